@@ -16,6 +16,7 @@ use tokio::process::Command;
 use super::output::{OMITTED, lines_before_omission};
 use super::page::Example;
 use crate::support::cluster::Cluster;
+use crate::support::node::search_path;
 use crate::support::wait::wait_until;
 
 /// The first node's port on the page; the others follow.
@@ -65,7 +66,7 @@ impl<'a> Runner<'a> {
         let command = self.addressed(&example.command).await;
         let mut shell = Command::new("bash");
         shell.args(["-c", &command]).stdin(Stdio::null()).kill_on_drop(true);
-        shell.env("PATH", self.path()).env("TETRARCH_ENDPOINTS", self.cluster.url(1));
+        shell.env("PATH", search_path()).env("TETRARCH_ENDPOINTS", self.cluster.url(1));
         shell.envs(&self.variables);
         let output = async {
             if command.starts_with("curl -sN ") {
@@ -82,13 +83,6 @@ impl<'a> Runner<'a> {
             printed = printed.replace(&format!("127.0.0.1:{port}"), &page_address(node));
         }
         printed.trim_end().to_owned()
-    }
-
-    /// Returns a path in which `tetrarch` is the binary under test.
-    fn path(&self) -> String {
-        let binary = std::path::Path::new(env!("CARGO_BIN_EXE_tetrarch"));
-        let dir = binary.parent().expect("the binary stands in a directory").display().to_string();
-        format!("{dir}:{}", std::env::var("PATH").unwrap_or_default())
     }
 
     /// Waits until all nodes have what earlier commands have changed: the settings of the cluster, and the

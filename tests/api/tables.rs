@@ -5,7 +5,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use tetrarch::config::{Machine, RawSetting, SETTINGS, Source, resolve};
 use tetrarch::service::ErrorCode;
@@ -13,6 +12,7 @@ use tetrarch::wire::LimitsView;
 
 use super::{UPDATE, is_updating};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::node::binary;
 
 /// A generated table stands between lines that begin with these.
 const BEGIN: &str = "<!-- generated from ";
@@ -20,7 +20,7 @@ const END: &str = "<!-- end of the generated table -->";
 
 #[test]
 fn the_page_of_settings_has_what_the_help_says() {
-    let mut serve = Command::new(env!("CARGO_BIN_EXE_tetrarch"));
+    let mut serve = binary();
     let help = String::from_utf8(serve.args(["serve", "--help"]).output().unwrap().stdout).unwrap();
     let rows = SETTINGS.iter().map(|name| {
         let (meaning, default) = without_default(&description(&help, name));

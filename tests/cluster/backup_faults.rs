@@ -10,11 +10,11 @@ use hyper::Method;
 use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions};
 use tetrarch::runtime::Env;
+use tetrarch_testkit::disk::Tmpfs;
 
 use super::s3_server::{Fault, S3Server};
 use super::support::cluster::{Cluster, Shape};
 use super::support::command::{ProgramOutput, tetrarch_with};
-use super::support::mount::Mount;
 use super::support::node::binary;
 use super::support::seed::seeded;
 use super::support::wait::wait_until;
@@ -109,7 +109,7 @@ async fn killed_backup_to_a_directory_is_completed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_to_a_full_disk_fails_and_is_completed() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(disk) = Mount::tmpfs(dir.path(), "small", 4) else { return };
+    let Some(disk) = Tmpfs::mount(dir.path(), "small", 4) else { return };
     let cluster = filled().await;
     let (location, variables) = (disk.at.display().to_string(), Vec::new());
     let failed = create(&cluster, &variables, &location).await;

@@ -2,10 +2,11 @@
 //! although one cluster and the bridge are stopped and started again meanwhile.
 
 use std::collections::BTreeSet;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use reqwest::Method;
 use serde_json::Value;
+use tetrarch_testkit::process::Process;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::node::binary;
@@ -13,29 +14,17 @@ use crate::support::wait::wait_until;
 
 const SPACES: [&str; 2] = ["counters", "sets"];
 
-/// The process of a bridge; it is killed when this is dropped.
-struct Bridge(Child);
-
-impl Bridge {
-    fn start(space: &str, one: &Cluster, other: &Cluster) -> Self {
-        let child = binary()
-            .args(["ns", "bridge", space, "--interval", "200ms", "--timeout", "2s"])
-            .args(["--endpoint", &one.all_urls().join(",")])
-            .args(["--to", &other.all_urls().join(",")])
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("the binary under test can be started");
-        Self(child)
-    }
-}
-
-impl Drop for Bridge {
-    fn drop(&mut self) {
-        // The test itself detects a bridge that has ended.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
+/// Starts the process of a bridge.
+fn start_bridge(space: &str, one: &Cluster, other: &Cluster) -> Process {
+    let child = binary()
+        .args(["ns", "bridge", space, "--interval", "200ms", "--timeout", "2s"])
+        .args(["--endpoint", &one.all_urls().join(",")])
+        .args(["--to", &other.all_urls().join(",")])
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("the binary under test can be started");
+    child.into()
 }
 
 /// The expected result of all writes.
@@ -82,14 +71,14 @@ async fn bridged_clusters_converge_despite_a_restart() {
     }
     let mut done = Done::default();
     done.write(&other, "early").await;
-    let mut bridges = SPACES.map(|space| Bridge::start(space, &one, &other));
+    let mut bridges = SPACES.map(|space| start_bridge(space, &one, &other));
     done.write(&one, "a").await;
     done.write(&other, "b").await;
     equal(&one, &other).await;
     done.remove(&one, "early-1-0").await;
     other.terminate_all().await;
     done.write(&one, "alone").await;
-    bridges[0] = Bridge::start(SPACES[0], &one, &other);
+    bridges[0] = start_bridge(SPACES[0], &one, &other);
     other.restart_all();
     other.wait_all_ready().await;
     done.write(&other, "back").await;
@@ -104,7 +93,7 @@ async fn bridged_clusters_converge_despite_a_restart() {
         }
     }
     for bridge in &mut bridges {
-        assert!(bridge.0.try_wait().unwrap().is_none(), "a bridge goes on until it is stopped");
+        assert!(bridge.ended().is_none(), "a bridge goes on until it is stopped");
     }
     drop(bridges);
     done.write(&one, "by file").await;

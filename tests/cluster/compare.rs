@@ -6,12 +6,13 @@
 //! same command does not measure twice.
 
 use std::path::Path;
-use std::process::Command;
 
 use tetrarch::bench::results::Report;
 
+use crate::support::node::binary;
+
 fn compare(out: &Path, choice: &str) -> Report {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tetrarch"));
+    let mut command = binary();
     command.args(["bench", "compare", "--json", "--seed", "5", "--out"]).arg(out);
     let done = command.args(choice.split(' ')).output().unwrap();
     let errors = String::from_utf8_lossy(&done.stderr).into_owned();
@@ -88,7 +89,7 @@ fn fault_of_one_run_does_not_reach_the_next() {
 #[ignore = "long: three clusters under load"]
 fn conditions_of_bench_elections_take_effect() {
     let dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tetrarch"));
+    let mut command = binary();
     command.args(["bench", "elections", "--duration", "2s", "--connections", "8", "--json"]);
     let done = command.arg("--data").arg(dir.path()).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{require_tool, tetrarch};
+use crate::support::node::search_path;
 use crate::support::ports;
 
 /// The id of the lost cluster on the page.
@@ -68,11 +69,9 @@ async fn the_drill_of_the_docs_runs_as_printed() {
         script = script.replace(&format!(":{printed}"), &format!(":{port}"));
     }
     let script = script.replace("/mnt/backups", &place).replace(CLUSTER, &lost);
-    let programs = Path::new(env!("CARGO_BIN_EXE_tetrarch")).parent().unwrap();
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
     let mut shell = tokio::process::Command::new("bash");
     shell.args(["-c", &script]).current_dir(dir.path()).stdin(Stdio::null());
-    let output = shell.env_clear().env("PATH", path).output().await.unwrap();
+    let output = shell.env_clear().env("PATH", search_path()).output().await.unwrap();
     let (stdout, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{stdout}{stderr}");

@@ -3,10 +3,10 @@
 
 use reqwest::Method;
 use tempfile::TempDir;
+use tetrarch_testkit::disk::Tmpfs;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::load::{Load, Plan};
-use crate::support::mount::Mount;
 use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 use crate::support::write_log::Reading;
@@ -21,7 +21,7 @@ const MIB_WITHOUT_CHECKPOINT: u64 = 140;
 struct SmallDisk {
     /// Fields are dropped in their order: the node must end before its file system is removed.
     cluster: Cluster,
-    disk: Mount,
+    disk: Tmpfs,
     _dir: TempDir,
 }
 
@@ -29,7 +29,7 @@ impl SmallDisk {
     /// Starts the cluster; returns `None` if this machine cannot mount the disk.
     async fn start(node: u64, mib: u64, shape: Shape) -> Option<Self> {
         let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-        let disk = Mount::tmpfs(dir.path(), "small", mib)?;
+        let disk = Tmpfs::mount(dir.path(), "small", mib)?;
         let data_dirs = [(node, disk.at.join("data"))].into();
         let cluster = Cluster::start(&Shape { data_dirs, ..shape }).await;
         Some(Self { cluster, disk, _dir: dir })

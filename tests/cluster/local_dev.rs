@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::security_cost::run_benchmarks;
 use super::support::command::{ProgramOutput, tetrarch, tool};
-use super::support::node::binary;
+use super::support::node::{binary, search_path};
 use super::support::ports;
 
 /// A running `tetrarch dev`.
@@ -99,9 +99,8 @@ async fn secure_dev_cluster_requires_its_token() {
     // Without the flag, the directory continues as it was; the printed commands work as they are.
     let mut dev = Dev::start(dir.path(), &[]);
     let output = dev.until("Ctrl-C");
-    let binary = Path::new(env!("CARGO_BIN_EXE_tetrarch")).parent().unwrap().display();
     let commands: Vec<_> = output.lines().filter(|line| line.starts_with("  ")).collect();
-    let script = format!("set -e; PATH={binary}:$PATH\n{}", commands.join("\n"));
+    let script = format!("set -e; PATH='{}'\n{}", search_path(), commands.join("\n"));
     let printed = tool("sh", &["-c", &script]).unwrap();
     assert!(commands.len() == 5 && printed.ends_with("world"), "{script}\n{printed}");
     dev.stop();

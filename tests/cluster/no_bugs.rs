@@ -1,4 +1,6 @@
 //! The ordinary binary has none of the planted bugs of the harness's self-test.
+//!
+//! This test ignores `TETRARCH_BINARY`: it knows the features only of the binary that Cargo built.
 
 use crate::support::command::tool;
 

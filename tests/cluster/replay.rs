@@ -4,7 +4,7 @@
 //! without values, and that the replay has as many operations and sites, and finds no errors.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use reqwest::Method;
 use tetrarch::bench::results::Report;
@@ -12,13 +12,14 @@ use tetrarch::wire::{TraceEnd, TraceLine, TraceRecord};
 
 use crate::support::api::Api;
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::node::binary;
 use crate::support::wait::wait_until;
 
 /// The number of requests that are sent to each node.
 const EACH: u64 = 40;
 
 fn recorder(out: &Path, urls: &[String], more: &[&str]) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_tetrarch"))
+    binary()
         .args(["bench", "record", "--json", "--duration", "600s", "--endpoint", &urls.join(",")])
         .args(["--records", &EACH.to_string(), "--out"])
         .arg(out)
@@ -136,7 +137,7 @@ async fn eventual_requests_are_recorded() {
 
 fn replayed(trace: &Path, all: u64) {
     let dir = tempfile::tempdir().unwrap();
-    let done = Command::new(env!("CARGO_BIN_EXE_tetrarch"))
+    let done = binary()
         .args(["bench", "replay", "--json", "--rtt-ms", "10", "--modes", "linearizable,lww,mv"])
         .arg(trace)
         .arg("--out")

@@ -1,7 +1,15 @@
-//! What the tests of all packages share: their seed, and the check of their prerequisites.
+//! What the tests of all packages and the harness share: the seed, the check of prerequisites, and
+//! the parts of a cluster of real processes. It imports none of the server's code.
 //!
 //! Promises: a run without variables makes the same random choices each time. A test that is left
 //! out says so, and in CI it fails.
+
+pub mod disk;
+pub mod fault_proxy;
+pub mod ports;
+pub mod process;
+pub mod server;
+pub mod tools;
 
 use std::env;
 use std::fmt::Display;
@@ -40,6 +48,27 @@ pub fn number(variable: &str, default: u64) -> u64 {
 pub fn prerequisite<T>(what: &str, found: Result<T, impl Display>) -> Option<T> {
     let is_required = env::var_os("CI").is_some_and(|value| !value.is_empty());
     check(what, found, is_required, &mut std::io::stderr())
+}
+
+/// A capability of Linux, with the number of its bit.
+#[derive(Clone, Copy, Debug)]
+pub enum Capability {
+    /// Allows creating network devices.
+    NetAdmin = 12,
+    /// Allows mounts and namespaces.
+    SysAdmin = 21,
+}
+
+/// Checks a capability, since root lacks some in a container; returns `None` if the test is left out.
+pub fn require_capability(capability: Capability) -> Option<()> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    let mask = mask.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok());
+    let found = mask.filter(|mask| mask & (1 << capability as u32) != 0).map(drop);
+    prerequisite(
+        "root on Linux",
+        found.ok_or(format!("the process lacks the capability {capability:?}")),
+    )
 }
 
 fn check<T>(

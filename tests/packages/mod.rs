@@ -22,6 +22,7 @@ use tempfile::TempDir;
 
 use crate::support::api::Api;
 use crate::support::command::{require_tool, tool};
+use crate::support::node::binary_path;
 use crate::support::ports;
 use crate::support::wait::wait_until;
 use root::Root;
@@ -29,7 +30,8 @@ use root::Root;
 /// Builds the packages; returns the tarball and, where there is `dpkg-deb`, the Debian package.
 fn build(out: &Path) -> (PathBuf, Option<PathBuf>) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/packaging/build.sh");
-    let binary = env!("CARGO_BIN_EXE_tetrarch");
+    let binary = binary_path();
+    let binary = binary.to_str().unwrap();
     let out_dir = out.to_str().unwrap();
     let moment = "SOURCE_DATE_EPOCH=1700000000";
     let args = [moment, "bash", script, "--quick", "--binary", binary, "--out", out_dir];

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use tetrarch_testkit::disk::Tmpfs;
 use tetrarch_testkit::prerequisite;
 
 use crate::support::command::{require_tool, tool};
-use crate::support::mount::Mount;
 
 /// The service of the Debian package.
 pub(crate) const UNIT: &str = "/usr/lib/systemd/system/tetrarch.service";
@@ -22,7 +22,7 @@ pub(crate) struct Root {
     changes: PathBuf,
     /// The mount points, in the order in which they were mounted.
     mounted: Vec<PathBuf>,
-    _memory: Mount,
+    _memory: Tmpfs,
 }
 
 impl Root {
@@ -34,7 +34,7 @@ impl Root {
         prerequisite("a machine without the package", absent)?;
         require_tool("adduser", "adduser")?;
         require_tool("deb-systemd-helper", "init-system-helpers")?;
-        let memory = Mount::tmpfs(dir, "root", MIB)?;
+        let memory = Tmpfs::mount(dir, "root", MIB)?;
         let [changes, work, at] = ["changes", "work", "at"].map(|name| {
             let path = memory.at.join(name);
             fs::create_dir(&path).unwrap();

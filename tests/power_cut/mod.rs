@@ -3,7 +3,7 @@
 //! Each node's data is on a separate ext4 file system on a loop device. A power failure consists
 //! of: kill -9, the file system's shutdown ioctl without flushing its journal, unmount, mount. A
 //! file that was written and not synced must be lost each time, or the test fails: a run without
-//! the fault proves nothing. It needs root, loop devices and python3; without them it is left out.
+//! the fault proves nothing. It needs root, loop devices and gcc; without them it is left out.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use reqwest::Method;
 use tempfile::TempDir;
+use tetrarch_testkit::disk::Disk;
 use tokio::time::Instant;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::load::{Load, Plan};
-use crate::support::mount::Mount;
 use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 use crate::support::write_log::Reading;
@@ -23,16 +23,20 @@ use crate::support::write_log::Reading;
 /// Small logs, so that segments are reused and checkpoints are being written when the power fails.
 const SMALL: [&str; 4] = ["--segment-mib", "9", "--checkpoint-after-mib", "1"];
 
-const DISK_MIB: u64 = 1024;
 const WRITERS: usize = 32;
 const WRITES: u64 = 400;
 
 /// Creates a disk for each node.
-fn disks(dir: &Path, ids: std::ops::RangeInclusive<u64>) -> Option<BTreeMap<u64, Mount>> {
-    ids.map(|id| Some((id, Mount::ext4(dir, &format!("disk-{id}"), DISK_MIB)?))).collect()
+async fn disks(dir: &Path, ids: std::ops::RangeInclusive<u64>) -> Option<BTreeMap<u64, Disk>> {
+    Disk::require_support()?;
+    let mut disks = BTreeMap::new();
+    for id in ids {
+        disks.insert(id, Disk::make(dir, id).await.unwrap());
+    }
+    Some(disks)
 }
 
-fn shape(disks: &BTreeMap<u64, Mount>) -> Shape {
+fn shape(disks: &BTreeMap<u64, Disk>) -> Shape {
     let data_dirs = disks.iter().map(|(id, disk)| (*id, disk.at.join("data"))).collect();
     Shape { flags: SMALL.to_vec(), data_dirs, ..Shape::default() }
 }
@@ -42,7 +46,7 @@ async fn acknowledged_writes_survive_a_power_cut() {
     let mut rng = seeded();
     let rounds = tetrarch_testkit::number("TETRARCH_POWER_ROUNDS", 2);
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(mut disks) = disks(dir.path(), 1..=3) else { return };
+    let Some(mut disks) = disks(dir.path(), 1..=3).await else { return };
     let mut cluster = Cluster::start(&shape(&disks)).await;
     let plan = Plan { value_bytes: 0..20_000, ..Plan::spread(WRITERS) };
     let load = Load::start(&cluster.api, &cluster.all_urls(), &plan, &mut rng);
@@ -54,10 +58,10 @@ async fn acknowledged_writes_survive_a_power_cut() {
         cluster.kill_all();
         let acked = load.acked();
         for disk in disks.values() {
-            disk.cut_power().unwrap();
+            disk.cut_power().await.unwrap();
         }
         for disk in disks.values_mut() {
-            disk.power_returns();
+            disk.power_returns().await.unwrap();
             cuts += 1;
         }
         let dark = Instant::now();
@@ -88,21 +92,21 @@ async fn acknowledged_writes_survive_a_power_cut() {
 async fn failed_fsync_stops_one_node_without_loss() {
     let mut rng = seeded();
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(mut disks) = disks(dir.path(), 2..=2) else { return };
+    let Some(mut disks) = disks(dir.path(), 2..=2).await else { return };
     let mut cluster = Cluster::start(&shape(&disks)).await;
     cluster.wait_leaders_home(1).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(WRITERS), &mut rng);
     load.progress(WRITES).await;
     let disk = disks.get_mut(&2).expect("node 2 has a disk of its own");
     // The node continues to run on a file system on which every operation fails from now on.
-    disk.cut_power().unwrap();
+    disk.cut_power().await.unwrap();
     let node = cluster.node_mut(2);
     let status = node.wait_exit().await;
     assert!(!status.success() && status.code().is_some(), "{status}:\n{}", node.tail());
     let log = node.log();
     assert!(log.contains("the log failed"), "the cause is not logged:\n{}", node.tail());
     load.progress(WRITES).await;
-    disk.power_returns();
+    disk.power_returns().await.unwrap();
     cluster.restart(2);
     cluster.wait_ready(2).await;
     cluster.wait_leaders_home(1).await;
@@ -118,7 +122,7 @@ async fn failed_fsync_stops_one_node_without_loss() {
 async fn history_in_purged_segments_outlasts_a_power_cut() {
     let mut rng = seeded();
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-    let Some(mut disks) = disks(dir.path(), 1..=1) else { return };
+    let Some(mut disks) = disks(dir.path(), 1..=1).await else { return };
     let Shape { flags, data_dirs, .. } = shape(&disks);
     let mut cluster =
         Cluster::start(&Shape { groups: Some(1), flags, data_dirs, ..Shape::one_node() }).await;
@@ -139,8 +143,8 @@ async fn history_in_purged_segments_outlasts_a_power_cut() {
     .await;
     cluster.kill_all();
     let disk = disks.get_mut(&1).unwrap();
-    disk.cut_power().unwrap();
-    disk.power_returns();
+    disk.cut_power().await.unwrap();
+    disk.power_returns().await.unwrap();
     cluster.restart_all();
     cluster.wait_all_ready().await;
     let (mut since, mut seen) = ("start".to_owned(), Vec::new());

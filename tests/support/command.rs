@@ -2,9 +2,9 @@
 //!
 //! Promises: a failure contains the program's output.
 
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
-use tetrarch_testkit::prerequisite;
+pub(crate) use tetrarch_testkit::tools::{require_tool, tool};
 
 use super::node::binary;
 
@@ -28,28 +28,6 @@ pub(crate) async fn tetrarch_with(variables: &[(&str, String)], args: &[&str]) -
     command.envs(variables.iter().cloned()).args(args).stdin(Stdio::null());
     let output = tokio::process::Command::from(command).output().await.expect("the binary starts");
     ran(&output)
-}
-
-/// Runs a tool of the system until it ends; the error is its output.
-pub(crate) fn tool(program: &str, args: &[&str]) -> Result<String, String> {
-    let output = Command::new(program)
-        .args(args)
-        .stdin(Stdio::null())
-        .output()
-        .map_err(|error| format!("{program} cannot be started: {error}"))?;
-    let ran = ran(&output);
-    if ran.success {
-        Ok(ran.stdout)
-    } else {
-        Err(format!("{program} {}: {}{}", args.join(" "), ran.stdout, ran.stderr))
-    }
-}
-
-/// Checks that a tool is on `PATH`; returns `None` if the test is left out.
-pub(crate) fn require_tool(program: &str, debian_package: &str) -> Option<()> {
-    let found = tool("sh", &["-c", "command -v \"$0\"", program]).map(drop);
-    let advice = format!("it is not on PATH; Debian has it in the package {debian_package}");
-    prerequisite(program, found.map_err(|_missing| advice))
 }
 
 fn ran(output: &Output) -> ProgramOutput {

@@ -14,10 +14,10 @@ pub(crate) mod command;
 pub(crate) mod digests;
 pub(crate) mod gaps;
 pub(crate) mod load;
-pub(crate) mod mount;
 pub(crate) mod node;
-pub(crate) mod ports;
 pub(crate) mod proxy;
 pub(crate) mod seed;
 pub(crate) mod wait;
 pub(crate) mod write_log;
+
+pub(crate) use tetrarch_testkit::ports;

@@ -4,11 +4,12 @@
 //! the handle that started it.
 
 use std::ffi::OsStr;
-use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use tetrarch_testkit::process::Process;
+use tetrarch_testkit::server;
 
 use super::wait::wait_until;
 
@@ -19,19 +20,29 @@ const TAIL: usize = 40;
 /// an upgrade.
 const NEXT: &str = "TETRARCH_NEXT_BINARY";
 
+/// The only variable of the user that reaches the servers.
+const PLANTED_BUG: &str = "TETRARCH_PLANTED_BUG";
+
+/// Returns the path of the binary under test: `TETRARCH_BINARY`, or the one that Cargo built.
+pub(crate) fn binary_path() -> PathBuf {
+    server::given_binary().unwrap_or_else(|| env!("CARGO_BIN_EXE_tetrarch").into())
+}
+
+/// Returns a value for `PATH` with which `tetrarch` is the binary under test.
+pub(crate) fn search_path() -> String {
+    let binary = binary_path();
+    assert!(binary.ends_with("tetrarch"), "TETRARCH_BINARY must name a file called tetrarch");
+    format!("{}:{}", binary.parent().unwrap().display(), std::env::var("PATH").unwrap())
+}
+
 /// Returns the command of the binary under test.
 pub(crate) fn binary() -> Command {
-    command(env!("CARGO_BIN_EXE_tetrarch").as_ref())
+    command(binary_path().as_ref())
 }
 
 fn command(program: &OsStr) -> Command {
-    let mut command = Command::new(program);
-    // Settings of the user who runs the tests must not reach the servers; a planted bug must.
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("TETRARCH_") && name != "TETRARCH_PLANTED_BUG" {
-            command.env_remove(name);
-        }
-    }
+    let mut command = server::command(program);
+    command.envs(std::env::var_os(PLANTED_BUG).map(|bug| (PLANTED_BUG, bug)));
     command
 }
 
@@ -43,7 +54,7 @@ pub(crate) struct Node {
     pub(crate) data_dir: PathBuf,
     pub(crate) log_file: PathBuf,
     flags: Vec<String>,
-    child: Option<Child>,
+    process: Option<Process>,
     /// Another build of the server; `None` for the one under test.
     pub(crate) program: Option<PathBuf>,
     /// The maximum number of open files; `None` for the default of the system.
@@ -70,7 +81,7 @@ impl Node {
             data_dir: data_dir.to_owned(),
             log_file: log_dir.join(format!("node-{id}.log")),
             flags: flags.to_vec(),
-            child: None,
+            process: None,
             program: None,
             open_files: None,
             memory_mib: None,
@@ -91,8 +102,7 @@ impl Node {
     /// Starts the process, always with the same command line (and, from the second time on, with
     /// the build that `TETRARCH_NEXT_BINARY` names). Its output is appended to its log.
     pub(crate) fn start(&mut self) {
-        assert!(self.child.is_none(), "node {} runs already", self.id);
-        let log = OpenOptions::new().create(true).append(true).open(&self.log_file).unwrap();
+        assert!(self.process.is_none(), "node {} runs already", self.id);
         let next = std::env::var_os(NEXT).filter(|_| self.is_known);
         let program = self.program.clone().map(PathBuf::into_os_string).or(next);
         let mut command = program.map_or_else(binary, |program| command(&program));
@@ -106,17 +116,9 @@ impl Node {
             command.args(["-c", &script]).arg(program);
         }
         self.is_known = true;
-        let child = command
-            .args(["serve", "--node", &self.id.to_string(), "--listen", &self.address()])
-            .arg("--data-dir")
-            .arg(&self.data_dir)
-            .args(&self.flags)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .expect("the binary under test can be started");
-        self.child = Some(child);
+        server::add_serve(&mut command, self.id, &self.address(), &self.data_dir);
+        server::log_to(command.args(&self.flags), &self.log_file).unwrap();
+        self.process = Some(command.spawn().expect("the binary under test can be started").into());
     }
 
     /// Sets the flags of the next start.
@@ -126,28 +128,23 @@ impl Node {
 
     /// Returns the process id.
     pub(crate) fn pid(&self) -> u32 {
-        self.child.as_ref().expect("the node runs").id()
+        self.process.as_ref().expect("the node runs").id()
     }
 
     /// Sends a signal to the process.
     pub(crate) fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("the node runs");
-        let pid = Pid::from_child(child);
-        kill_process(pid, signal).expect("a child can be signalled until it is waited for");
+        self.process.as_ref().expect("the node runs").signal(signal);
     }
 
     /// Sends SIGKILL, and waits until the process has ended.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().expect("a child can be killed until it is waited for");
-            child.wait().expect("a killed child can be waited for");
-        }
+        self.process = None;
     }
 
     /// Returns the exit status, once, after the process has ended by itself.
     pub(crate) fn exited(&mut self) -> Option<ExitStatus> {
-        let status = self.child.as_mut()?.try_wait().unwrap()?;
-        self.child = None;
+        let status = self.process.as_mut()?.ended()?;
+        self.process = None;
         Some(status)
     }
 
@@ -162,13 +159,12 @@ impl Node {
 
     /// Returns whether the process was started and has not been seen to end.
     pub(crate) fn runs(&self) -> bool {
-        self.child.is_some()
+        self.process.is_some()
     }
 
     /// Returns the complete log of the node.
     pub(crate) fn log(&self) -> String {
-        let bytes = fs::read(&self.log_file).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        server::read_log(&self.log_file, 0, u64::MAX)
     }
 
     /// Returns how often the log contains a text.
@@ -178,15 +174,6 @@ impl Node {
 
     /// Returns the last lines of the log.
     pub(crate) fn tail(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        let from = lines.len().saturating_sub(TAIL);
-        lines.get(from..).unwrap_or_default().join("\n")
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
+        server::last_lines(&self.log(), TAIL)
     }
 }

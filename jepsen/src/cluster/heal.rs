@@ -10,9 +10,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::json;
+use tetrarch_testkit::disk::Disk;
 use tokio::time::{sleep, timeout};
 
-use super::disk::Disk;
 use super::node::{ClusterEntry, TestNode};
 use super::status::ChangeError;
 use super::{ClockFault, Cluster, ClusterError, DiskFault, StallFault};

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use serde_json::{Value as Json, json};
+use tetrarch_testkit::process::Process;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::node::{ClusterEntry, TestNode};
-use super::process::Process;
 use super::status::{ChangeError, View};
 use super::{Cluster, ClusterError, InjectError, start};
 

@@ -7,7 +7,6 @@
 //! disk.
 
 mod corrupt_files;
-mod disk;
 mod heal;
 mod inject;
 mod membership;
@@ -15,7 +14,6 @@ mod network;
 mod node;
 #[cfg(test)]
 mod prerequisites;
-mod process;
 mod release;
 mod resharding;
 mod secure_files;
@@ -23,7 +21,6 @@ mod shim;
 mod start;
 mod status;
 mod tasks;
-mod tools;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -4,15 +4,17 @@
 //! whose disk was damaged is replaced by one with a new id, as the store requires. The replacement
 //! gets the number, the addresses and the log file of the old node.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::fs;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 
-use super::disk::Disk;
-use super::process::{Process, dies_with_us};
+use tetrarch_testkit::disk::Disk;
+use tetrarch_testkit::process::{Process, dies_with_us};
+use tetrarch_testkit::server;
+
 use super::secure_files::SecureFiles;
 use super::shim::Shim;
 use crate::node_urls::etcd_port;
@@ -125,11 +127,9 @@ impl TestNode {
         if let Some(secure) = &self.node_command.secure {
             secure.certify(self.server, self.listen.ip()).await?;
         }
-        let log = OpenOptions::new().create(true).append(true).open(&self.log)?;
-        self.log_from = log.metadata()?.len();
         self.was_ready = false;
         let mut command = self.command();
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        self.log_from = server::log_to(&mut command, &self.log)?;
         self.process = Some(Process::start(command).await?);
         Ok(())
     }
@@ -147,22 +147,15 @@ impl TestNode {
         words.splice(0..0, self.inside.iter().cloned());
         words.push(self.binary().to_string_lossy().into_owned());
         let mut words = words.into_iter();
-        let mut command = Command::new(words.next().unwrap_or_default());
+        let mut command = server::command(words.next().unwrap_or_default());
         command.args(words);
-        // Settings of the user who runs the tests must not reach the servers.
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("TETRARCH_") {
-                command.env_remove(name);
-            }
-        }
         command.envs(self.node_command.environment.iter().map(|(name, text)| (name, text)));
         if let Some(shim) = &self.shim {
             command.envs(shim.environment());
         }
-        command.args(["serve", "--node", &self.server.to_string()]);
-        command.args(["--listen", &self.listen.to_string(), "--advertise", &self.advertise]);
+        server::add_serve(&mut command, self.server, &self.listen.to_string(), &self.data);
+        command.args(["--advertise", &self.advertise]);
         command.args(["--peer-source", &self.source.to_string()]);
-        command.arg("--data-dir").arg(&self.data);
         match &self.entry {
             ClusterEntry::Found(founders) => command.args(["--founders", founders]),
             ClusterEntry::Join(urls) => command.args(["--join", urls]),
@@ -222,23 +215,12 @@ impl TestNode {
 
     /// Returns the log of the present process, or of the last one.
     pub(super) fn log_text(&self) -> String {
-        let read = || -> io::Result<Vec<u8>> {
-            let mut file = OpenOptions::new().read(true).open(&self.log)?;
-            let end = file.metadata()?.len();
-            let from = self.log_from.max(end.saturating_sub(TAIL_BYTES));
-            file.seek(SeekFrom::Start(from))?;
-            let mut bytes = Vec::new();
-            file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-            Ok(bytes)
-        };
-        String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
+        server::read_log(&self.log, self.log_from, TAIL_BYTES)
     }
 
     /// Returns the last lines of that log.
     pub(super) fn tail(&self) -> String {
-        let words = self.log_text();
-        let lines: Vec<&str> = words.lines().collect();
-        lines.get(lines.len().saturating_sub(TAIL_LINES)..).unwrap_or_default().join("\n")
+        server::last_lines(&self.log_text(), TAIL_LINES)
     }
 
     /// Removes the node's data.

@@ -10,6 +10,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tetrarch_testkit::tools::Source;
+
 const BYTES: usize = 4096;
 
 /// A field of the control file.
@@ -33,6 +35,13 @@ enum ShimField {
     ClocksMoved,
     Stalls,
 }
+
+/// The library that is preloaded into nodes.
+pub(super) const FAULT: Source = Source {
+    name: "fault",
+    text: include_str!("../../shim/fault.c"),
+    flags: &["-shared", "-fPIC", "-ldl"],
+};
 
 /// The faults of a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -178,13 +187,10 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::cluster::prerequisites::has_compiler;
-    use crate::cluster::tools::{FAULT, compiled};
+    use tetrarch_testkit::tools::{compiled, require_tool};
 
     async fn shim(dir: &Path) -> Option<Shim> {
-        if !has_compiler().await {
-            return None;
-        }
+        require_tool("gcc", "gcc")?;
         let library = compiled(FAULT, dir).await.unwrap();
         Some(Shim::make(&library, &dir.join("control"), dir).unwrap())
     }

@@ -4,25 +4,28 @@
 //! process may take one meanwhile; then all nodes start again with other ports.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, TcpListener};
+use std::fs;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Duration;
-use std::{fs, io};
 
-use crate::node_urls::{NodeUrls, etcd_port};
+use tetrarch_testkit::disk::Disk;
+use tetrarch_testkit::ports::PortBlock;
+use tetrarch_testkit::tools::compiled;
 
-use super::disk::Disk;
+use crate::node_urls::NodeUrls;
+
 use super::network::links::Links;
 use super::network::netns::Namespaces;
 use super::network::proxy;
 use super::node::{ClusterEntry, NodeAddress, NodeCommand, TestNode};
 use super::secure_files::SecureFiles;
-use super::shim::Shim;
+use super::shim::{FAULT, Shim};
 use super::status::StatusClient;
 use super::tasks::TaskSet;
-use super::{Backend, Cluster, ClusterError, ClusterOptions, Growth, tools};
+use super::{Backend, Cluster, ClusterError, ClusterOptions, Growth};
 
 /// The maximum number of founding members.
 const NODES_MAX: u32 = 7;
@@ -31,8 +34,6 @@ const NODES_MAX: u32 = 7;
 const PROXIED_MAX: u32 = 120;
 /// How many nodes can join in namespaces, which are all made at the start.
 const NAMESPACES_SPARE: u32 = 4;
-/// Ports below those that operating systems use for outgoing connections.
-const PORTS: std::ops::Range<u16> = 10_240..32_000;
 /// In a namespace every port is free.
 const NAMESPACE_PORT: u16 = 7101;
 /// The number of starts after which a taken port is not considered the cause any more.
@@ -155,11 +156,7 @@ pub(super) async fn add_disk_and_shim(
 ) -> Vec<String> {
     let mut missing = Vec::new();
     if options.own_disks {
-        let made = match tools::compiled(tools::POWER, &options.dir).await {
-            Ok(power) => Disk::make(&options.dir, test_node.number, &power).await,
-            Err(why) => Err(why),
-        };
-        match made {
+        match Disk::make(&options.dir, test_node.number.into()).await {
             Ok(disk) => {
                 test_node.data = disk.at.join("data");
                 test_node.disk = Some(disk);
@@ -172,7 +169,7 @@ pub(super) async fn add_disk_and_shim(
         let dir =
             test_node.disk.as_ref().map_or_else(|| options.dir.join("data"), |d| d.at.clone());
         let control = options.dir.join(format!("shim-{}", test_node.number));
-        let made = match tools::compiled(tools::FAULT, &options.dir).await {
+        let made = match compiled(FAULT, &options.dir).await {
             Ok(library) => fs::create_dir_all(&dir)
                 .and_then(|()| Shim::make(&library, &control, &dir))
                 .map_err(|error| error.to_string()),
@@ -226,25 +223,16 @@ pub fn log_file(dir: &Path, number: u32) -> PathBuf {
 
 /// Starts the proxy of a node and returns the port of both.
 async fn behind_proxy(tasks: &TaskSet, links: &Links, number: u32) -> Result<u16, ClusterError> {
-    let mut tried = Err(io::Error::other("no port was tried"));
-    for _ in 0..STARTS_MAX {
-        let Some(port) = free_port(proxy::own_address(number)) else { continue };
-        tried = proxy::start(tasks, links, number, port).await.map(|()| port);
-        if tried.is_ok() {
-            break;
-        }
-    }
     let what = "no proxy can listen on loopback (127.0.0.0/8 must be local, as on Linux)";
-    tried.map_err(ClusterError::io(what))
-}
-
-/// Returns a port that could be bound just now, as could its port for etcd's API.
-fn free_port(at: Ipv4Addr) -> Option<u16> {
-    // Not seeded: which ports are free does not depend on the test.
-    let mut rng = fastrand::Rng::new();
-    let tried = std::iter::repeat_with(|| rng.u16(PORTS)).take(100);
-    let is_free = |port| TcpListener::bind((at, port)).is_ok();
-    tried.into_iter().find(|port| is_free(*port) && is_free(etcd_port(*port)))
+    // The block also has the next port, which is for etcd's API.
+    let block = PortBlock::reserve(proxy::own_address(number)).map_err(ClusterError::io(what))?;
+    let port = block.first();
+    proxy::start(tasks, links, number, port).await.map_err(ClusterError::io(what))?;
+    tasks.spawn("port reservation", async move {
+        let _until_the_cluster_stops = block;
+        std::future::pending::<()>().await;
+    });
+    Ok(port)
 }
 
 /// Starts all nodes and waits until they are ready; returns a node whose port was taken.

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use tetrarch_testkit::disk::Disk;
+use tetrarch_testkit::tools::require_tool;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -26,11 +28,11 @@ const TIME_LIMIT: Duration = Duration::from_secs(300);
 static CLUSTERS: Semaphore = Semaphore::const_new(3);
 
 /// Returns the options of a cluster that supports a plan; `None` if a prerequisite is missing.
-async fn options(dir: &tempfile::TempDir, backend: Backend, spec: &str) -> Option<ClusterOptions> {
+fn options(dir: &tempfile::TempDir, backend: Backend, spec: &str) -> Option<ClusterOptions> {
     let (binary, requirements) = (prerequisites::server()?, parse(spec).unwrap().requirements());
-    let is_supported = (!requirements.own_disks || prerequisites::has_disks().await)
-        && (!requirements.shim || prerequisites::has_compiler().await)
-        && (backend == Backend::Proxy || prerequisites::has_namespaces().await);
+    let is_supported = (!requirements.own_disks || Disk::require_support().is_some())
+        && (!requirements.shim || require_tool("gcc", "gcc").is_some())
+        && (backend == Backend::Proxy || prerequisites::namespaces().is_some());
     is_supported.then(|| ClusterOptions {
         etcd_namespace: None,
         binary,
@@ -69,7 +71,7 @@ async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
 async fn isolated_node_leads_nothing_until_healed() {
     let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
-    let Some(options) = options(&dir, Backend::Proxy, "none").await else { return };
+    let Some(options) = options(&dir, Backend::Proxy, "none") else { return };
     let cluster = start_cluster(options).await;
     eventually("node 2 leads", async || {
         cluster.leaders().await.values().any(|leader| *leader == 2)
@@ -103,7 +105,7 @@ async fn isolated_node_leads_nothing_until_healed() {
 async fn secure_cluster_requires_tls_and_a_token() {
     let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
-    let Some(options) = options(&dir, Backend::Proxy, "join").await else { return };
+    let Some(options) = options(&dir, Backend::Proxy, "join") else { return };
     let cluster = start_cluster(ClusterOptions { secure: true, ..options }).await;
     let new = cluster.add_node().await.unwrap();
     assert_eq!(cluster.nodes(), [1, 2, 3, new]);
@@ -119,7 +121,7 @@ async fn secure_cluster_requires_tls_and_a_token() {
 async fn failed_node_is_restarted_and_killed_one_is_not() {
     let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
-    let Some(options) = options(&dir, Backend::Proxy, "disk:sync-error").await else { return };
+    let Some(options) = options(&dir, Backend::Proxy, "disk:sync-error") else { return };
     let cluster = start_cluster(options).await;
     let fault =
         DiskFault { sync_fails_ppm: 1_000_000, sync_fails_left: -1, ..DiskFault::default() };
@@ -147,7 +149,7 @@ async fn failed_node_is_restarted_and_killed_one_is_not() {
 async fn run_plan(backend: Backend, spec: &str, events: &[&str]) {
     let _permit = CLUSTERS.acquire().await.unwrap();
     let dir = tempfile::TempDir::with_prefix("jepsen-").unwrap();
-    let Some(options) = options(&dir, backend, spec).await else { return };
+    let Some(options) = options(&dir, backend, spec) else { return };
     let (plan, cluster) = (parse(spec).unwrap(), start_cluster(options).await);
     let recorder = Recorder::new(Clock::default());
     let mut rng = fastrand::Rng::with_seed(tetrarch_testkit::seed());

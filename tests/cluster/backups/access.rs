@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{ProgramOutput, tetrarch};
+use crate::support::node::binary;
 use crate::support::wait::wait_until;
 
 const LAST_SUCCESS: &str = "tetrarch_backup_last_success_timestamp_seconds ";
@@ -139,7 +140,7 @@ async fn an_idle_archive_is_recorded_and_follows_the_users() {
     assert!(status.contains(&format!(" ago, in {place}")), "{status}");
 
     let epoch = old.epoch().await;
-    let mut archive = tokio::process::Command::new(env!("CARGO_BIN_EXE_tetrarch"));
+    let mut archive = tokio::process::Command::from(binary());
     archive.args(old.arguments("admin", &format!("backup archive --every 100ms {place}")));
     let mut archive = archive.kill_on_drop(true).stderr(Stdio::null()).spawn().unwrap();
     old.wait_for_backups().await;

@@ -13,6 +13,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 
+use crate::support::node::binary_path;
 use crate::support::ports;
 use crate::support::wait::wait_until;
 
@@ -66,8 +67,8 @@ impl Terminal {
         for name in ["home", "bin"] {
             fs::create_dir(dir.path().join(name)).unwrap();
         }
-        let own = || PathBuf::from(env!("CARGO_BIN_EXE_tetrarch"));
-        let program = std::env::var_os("TETRARCH_MANUAL_BIN").map_or_else(own, PathBuf::from);
+        let program =
+            std::env::var_os("TETRARCH_MANUAL_BIN").map_or_else(binary_path, PathBuf::from);
         let program = program.canonicalize().expect("the program exists");
         std::os::unix::fs::symlink(program, dir.path().join("bin/tetrarch")).unwrap();
         let first_port = ports::consecutive(PRINTED.len());

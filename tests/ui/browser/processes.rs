@@ -4,10 +4,11 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 use tetrarch_testkit::prerequisite;
+use tetrarch_testkit::process::Process;
 
 use crate::support::wait::wait_until;
 
@@ -49,7 +50,7 @@ pub(super) struct Processes {
 
 #[derive(Debug)]
 struct Running {
-    child: Child,
+    process: Process,
     log: PathBuf,
 }
 
@@ -118,7 +119,7 @@ impl Running {
             .stderr(output)
             .spawn()
             .unwrap_or_else(|error| panic!("{name} cannot be started: {error}"));
-        Self { child, log }
+        Self { process: child.into(), log }
     }
 
     fn log(&self) -> String {
@@ -127,18 +128,8 @@ impl Running {
 
     /// Fails if the process has ended.
     fn check(&mut self) {
-        if let Some(status) = self.child.try_wait().unwrap() {
+        if let Some(status) = self.process.ended() {
             panic!("the browser or its driver ended with {status}:\n{}", self.log());
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let ended = self.child.kill().and_then(|()| self.child.wait());
-        if let Err(error) = ended {
-            println!("a process of the browser could not be ended: {error}");
         }
     }
 }

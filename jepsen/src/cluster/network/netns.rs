@@ -14,15 +14,15 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use tetrarch_testkit::process::{Process, dies_with_us};
+use tetrarch_testkit::tools::{Source, compiled, plain, tool_async};
 use tokio::net::UnixDatagram;
 use tokio::time::{sleep, timeout};
 
 use super::links::Links;
 use super::packet_switch;
 use crate::cluster::ClusterError;
-use crate::cluster::process::{Process, dies_with_us};
 use crate::cluster::tasks::TaskSet;
-use crate::cluster::tools::{self, plain, tool};
 
 /// The port of the harness.
 const OWN_PORT: u8 = 254;
@@ -32,6 +32,9 @@ const DEVICE: &str = "eth0";
 const JOINED_WITHIN: Duration = Duration::from_secs(10);
 /// How often the connection is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The program that connects a TAP device to the switch.
+const TAP: Source = Source { name: "tap", text: include_str!("../../../shim/tap.c"), flags: &[] };
 
 /// A counter that distinguishes the clusters of one process.
 static BUILT: AtomicU32 = AtomicU32::new(0);
@@ -55,7 +58,7 @@ impl Namespaces {
         nodes: u32,
     ) -> Result<Self, ClusterError> {
         let unavailable = |why| ClusterError::Unavailable(format!("network namespaces: {why}"));
-        let line = tools::compiled(tools::TAP, dir).await.map_err(unavailable)?;
+        let line = compiled(TAP, dir).await.map_err(unavailable)?;
         let process = std::process::id();
         let name = format!("tj{}x{}", process % 100_000, BUILT.fetch_add(1, Ordering::Relaxed));
         // The path of a socket must be short, which that of a run's directory may not be.
@@ -103,8 +106,8 @@ impl Namespaces {
     async fn port(&mut self, port: u8, program: &Path) -> Result<UnixDatagram, String> {
         let (space, device) = (self.space(port), self.device(port));
         if port != OWN_PORT {
-            tool("ip", &["netns", "add", &space]).await?;
-            tool("ip", &["-n", &space, "link", "set", "lo", "up"]).await?;
+            tool_async("ip", &["netns", "add", &space]).await?;
+            tool_async("ip", &["-n", &space, "link", "set", "lo", "up"]).await?;
         }
         let address = format!("{}/24", self.address(port));
         let ethernet = packet_switch::ethernet(port);
@@ -120,7 +123,7 @@ impl Namespaces {
             } else {
                 [&["-n", space.as_str()], step].concat()
             };
-            tool("ip", &words).await?;
+            tool_async("ip", &words).await?;
         }
         let (here, there) =
             (self.sockets.join(format!("{port}s")), self.sockets.join(format!("{port}")));

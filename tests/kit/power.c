@@ -1,5 +1,5 @@
 /* Takes the power from the file system that is mounted at a path: what was not synced is gone when it
-   is mounted again. An ioctl is unsafe code, which the harness does not have. */
+   is mounted again. An ioctl is unsafe code, which the kit does not have. */
 
 #include <fcntl.h>
 #include <stdint.h>

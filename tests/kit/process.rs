@@ -1,9 +1,9 @@
 //! The process of a node.
 //!
 //! Promises: a process is only signalled through the handle that started it, and has ended when the
-//! handle is dropped. If `setpriv` exists, it also ends with the harness, however that ends: the
-//! kernel sends the signal when the thread that started the process ends, so all processes are
-//! started by one thread that never ends.
+//! handle is dropped. With [`dies_with_us`] and [`Process::start`], it also ends with this program,
+//! however that ends: the kernel sends the signal when the thread that started the process ends, so
+//! these processes are started by one thread that never ends.
 
 use std::fs;
 use std::io;
@@ -45,8 +45,8 @@ fn starter() -> io::Result<&'static mpsc::Sender<SpawnRequest>> {
     Ok(STARTER.get_or_init(|| orders))
 }
 
-/// Returns the command prefix that makes a process end with the harness.
-pub(super) fn dies_with_us() -> &'static [&'static str] {
+/// Returns the command prefix that makes a process end with this program, if `setpriv` exists.
+pub fn dies_with_us() -> &'static [&'static str] {
     static FOUND: OnceLock<bool> = OnceLock::new();
     let found = FOUND.get_or_init(|| {
         let tried = Command::new("setpriv").args(["--pdeathsig", "KILL", "true"]).output();
@@ -57,37 +57,40 @@ pub(super) fn dies_with_us() -> &'static [&'static str] {
 
 /// A running process, or one that has ended and was not waited for yet.
 #[derive(Debug)]
-pub(super) struct Process {
+pub struct Process {
     child: Child,
     paused: bool,
 }
 
 impl Process {
     /// Starts a command.
-    pub(super) async fn start(command: Command) -> io::Result<Self> {
+    pub async fn start(command: Command) -> io::Result<Self> {
         let (reply, started) = oneshot::channel();
         let gone = || io::Error::other("the thread that starts processes is gone");
         starter()?.send(SpawnRequest { command, reply }).map_err(|_sent| gone())?;
         let child = started.await.map_err(|_closed| gone())??;
-        Ok(Self { child, paused: false })
+        Ok(child.into())
     }
 
-    pub(super) fn signal(&self, signal: Signal) {
+    /// Sends a signal.
+    pub fn signal(&self, signal: Signal) {
         // The process can be signalled until it was waited for; if it has ended by itself, a later
         // check detects that.
         kill_process(Pid::from_child(&self.child), signal).ok();
     }
 
-    pub(super) fn id(&self) -> u32 {
+    /// Returns the process id.
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    /// Returns whether [`Self::pause`] has stopped it.
+    pub fn is_paused(&self) -> bool {
         self.paused
     }
 
     /// Sends SIGSTOP, and waits until the kernel reports the process as stopped.
-    pub(super) async fn pause(&mut self) -> bool {
+    pub async fn pause(&mut self) -> bool {
         self.signal(Signal::STOP);
         let pid = self.child.id();
         let stopped = async {
@@ -101,24 +104,24 @@ impl Process {
     }
 
     /// Sends SIGCONT.
-    pub(super) fn resume(&mut self) {
+    pub fn resume(&mut self) {
         self.signal(Signal::CONT);
         self.paused = false;
     }
 
     /// Returns its exit status, once it has ended.
-    pub(super) fn ended(&mut self) -> Option<ExitStatus> {
+    pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
     /// Sends SIGKILL, and waits for its end; returns whether it has ended.
-    pub(super) async fn kill(&mut self) -> bool {
+    pub async fn kill(&mut self) -> bool {
         drop(self.child.kill());
         self.gone(GONE_WITHIN).await.is_some()
     }
 
     /// Waits until it has ended.
-    pub(super) async fn gone(&mut self, within: Duration) -> Option<ExitStatus> {
+    pub async fn gone(&mut self, within: Duration) -> Option<ExitStatus> {
         let ended = async {
             loop {
                 if let Some(status) = self.ended() {
@@ -128,6 +131,12 @@ impl Process {
             }
         };
         tokio::time::timeout(within, ended).await.ok()
+    }
+}
+
+impl From<Child> for Process {
+    fn from(child: Child) -> Self {
+        Self { child, paused: false }
     }
 }
 

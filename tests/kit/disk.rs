@@ -1,5 +1,5 @@
-//! The separate disk of a node: an ext4 file system in a file, whose power can fail and which can
-//! be full.
+//! Separate file systems: an ext4 in a file, whose power can fail and which can be full, and a tmpfs
+//! whose size can change.
 //!
 //! Why it exists: SIGKILL leaves the page cache intact, so that it cannot reveal missing syncs. The
 //! file system's shutdown ioctl drops the cache, as a power failure does. It needs root, loop
@@ -10,8 +10,11 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use super::tools::{plain, tool};
+use crate::tools::{Source, compiled, plain, require_tool, tool, tool_async};
+use crate::{Capability, prerequisite, require_capability};
 
+/// The program that cuts the power of a file system.
+const POWER: Source = Source { name: "power", text: include_str!("power.c"), flags: &[] };
 /// A file that is written and never synced.
 const PROBE_FILE: &str = "canary";
 /// The content of that file.
@@ -25,18 +28,26 @@ const DISK_MIB: u64 = 1024;
 
 /// A mounted file system, or one between a power failure and its return.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub struct Disk {
     image: PathBuf,
     /// The mount point.
-    pub(super) at: PathBuf,
+    pub at: PathBuf,
     power: PathBuf,
     mounted: bool,
 }
 
 impl Disk {
-    /// Creates and mounts the disk of a node under `dir`. `power` is the compiled program that cuts
-    /// the power.
-    pub(super) async fn make(dir: &Path, number: u32, power: &Path) -> Result<Self, String> {
+    /// Checks that this machine can make disks; returns `None` if the test is left out.
+    pub fn require_support() -> Option<()> {
+        require_capability(Capability::SysAdmin)?;
+        require_tool("mkfs.ext4", "e2fsprogs")?;
+        require_tool("gcc", "gcc")?;
+        prerequisite("a loop device", tool("losetup", &["--find"])).map(drop)
+    }
+
+    /// Creates and mounts the disk of a node under `dir`.
+    pub async fn make(dir: &Path, number: u64) -> Result<Self, String> {
+        let power = compiled(POWER, dir).await?;
         let words = |error: std::io::Error| error.to_string();
         let disks = dir.join("disks");
         fs::create_dir_all(&disks).map_err(words)?;
@@ -44,35 +55,44 @@ impl Disk {
         let file = OpenOptions::new().write(true).create(true).truncate(true).open(&image);
         file.and_then(|file| file.set_len(DISK_MIB << 20)).map_err(words)?;
         // Without reserved blocks, a full disk is also full for root.
-        tool("mkfs.ext4", &["-q", "-F", "-m", "0", plain(&image)?]).await?;
+        tool_async("mkfs.ext4", &["-q", "-F", "-m", "0", plain(&image)?]).await?;
         let at = disks.join(number.to_string());
         fs::create_dir_all(&at).map_err(words)?;
-        let mut disk = Self { image, at, power: power.to_owned(), mounted: false };
+        let mut disk = Self { image, at, power, mounted: false };
         disk.mount().await?;
         Ok(disk)
     }
 
     async fn mount(&mut self) -> Result<(), String> {
-        tool("mount", &["-o", "loop", plain(&self.image)?, plain(&self.at)?]).await?;
+        tool_async("mount", &["-o", "loop", plain(&self.image)?, plain(&self.at)?]).await?;
         self.mounted = true;
         Ok(())
     }
 
     /// Cuts the power. The file system is unusable until the power returns.
-    pub(super) async fn cut_power(&self) -> Result<(), String> {
+    pub async fn cut_power(&self) -> Result<(), String> {
+        if !self.mounted {
+            // The ioctl would stop the file system that contains the mount point.
+            return Err("the disk is not mounted".to_owned());
+        }
+        // ext4 writes a truncated file back when it is closed.
         let canary = self.at.join(PROBE_FILE);
-        let file = OpenOptions::new().write(true).create(true).truncate(true).open(canary);
+        let file = OpenOptions::new().write(true).create(true).truncate(false).open(canary);
         // A full disk has no space for the probe file; the power failure then counts without this
         // proof.
-        drop(file.and_then(|mut file| file.write_all(ALIVE)));
-        tool(plain(&self.power)?, &[plain(&self.at)?]).await.map(drop)
+        if let Err(error) = file.and_then(|mut file| file.write_all(ALIVE))
+            && error.kind() != std::io::ErrorKind::StorageFull
+        {
+            return Err(format!("cannot write the probe file: {error}"));
+        }
+        tool_async(plain(&self.power)?, &[plain(&self.at)?]).await.map(drop)
     }
 
     /// Mounts the file system again. It is an error if nothing was lost: then it was no power
     /// failure.
-    pub(super) async fn power_returns(&mut self) -> Result<(), String> {
+    pub async fn power_returns(&mut self) -> Result<(), String> {
         if self.mounted {
-            tool("umount", &[plain(&self.at)?]).await?;
+            tool_async("umount", &[plain(&self.at)?]).await?;
             self.mounted = false;
         }
         self.mount().await?;
@@ -88,7 +108,7 @@ impl Disk {
     }
 
     /// Fills the disk.
-    pub(super) fn fill(&self) -> Result<(), String> {
+    pub fn fill(&self) -> Result<(), String> {
         let words = |error: std::io::Error| error.to_string();
         let file = OpenOptions::new().append(true).create(true).open(self.at.join(FILL_FILE));
         let file = file.map_err(words)?;
@@ -110,7 +130,7 @@ impl Disk {
 
     /// Frees the space again.
     #[allow(clippy::disallowed_methods, reason = "no file of the store")]
-    pub(super) fn free(&self) -> Result<(), String> {
+    pub fn free(&self) -> Result<(), String> {
         match fs::remove_file(self.at.join(FILL_FILE)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.to_string()),
             _ => Ok(()),
@@ -125,9 +145,45 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         if self.mounted {
-            // Lazily: a process that is just ending may still use it. An error cannot be reported
-            // here.
-            drop(std::process::Command::new("umount").arg("-l").arg(&self.at).output());
+            unmount_lazily(&self.at);
         }
     }
+}
+
+/// A mounted tmpfs. It is for tests: a failure panics.
+#[derive(Debug)]
+pub struct Tmpfs {
+    /// The mount point.
+    pub at: PathBuf,
+}
+
+impl Tmpfs {
+    /// Mounts a tmpfs of so many MiB under `dir`; returns `None` if the test is left out.
+    pub fn mount(dir: &Path, name: &str, mib: u64) -> Option<Self> {
+        require_capability(Capability::SysAdmin)?;
+        let (at, size) = (dir.join(name), format!("size={mib}m"));
+        fs::create_dir_all(&at).expect("the mount point can be made");
+        let mounted =
+            plain(&at).and_then(|at| tool("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", at]));
+        mounted.expect("a tmpfs can be mounted");
+        Some(Self { at })
+    }
+
+    /// Changes the size.
+    pub fn resize(&self, mib: u64) {
+        let options = format!("remount,size={mib}m");
+        let resized = plain(&self.at).and_then(|at| tool("mount", &["-o", &options, at]));
+        resized.expect("a tmpfs can be resized");
+    }
+}
+
+impl Drop for Tmpfs {
+    fn drop(&mut self) {
+        unmount_lazily(&self.at);
+    }
+}
+
+/// Unmounts a file system that an ending process may still use. A drop cannot report an error.
+fn unmount_lazily(at: &Path) {
+    drop(plain(at).and_then(|at| tool("umount", &["-l", at])));
 }
