@@ -1,7 +1,6 @@
 //! A backup needs one endpoint, takes nothing of another cluster, and survives lost nodes and connections.
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +12,9 @@ use tetrarch::client::{Client, ClientOptions, ReadMode};
 use tetrarch::model::NodeId;
 use tetrarch::runtime::Env;
 use tetrarch::wire::ClusterView;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::support::cluster::{Cluster, Shape};
 use super::support::command::{ProgramOutput, tetrarch};
@@ -49,49 +48,26 @@ async fn value(client: &Client, ns: &str, key: &str) -> Option<Vec<u8>> {
 }
 
 /// The bytes of responses until each next cut, over all connections that share them.
-type Cuts = Arc<Mutex<VecDeque<usize>>>;
+#[derive(Clone)]
+struct Cuts(Arc<Mutex<VecDeque<usize>>>);
 
 fn cuts(bytes: &[usize]) -> Cuts {
-    Arc::new(Mutex::new(bytes.iter().copied().collect()))
+    Cuts(Arc::new(Mutex::new(bytes.iter().copied().collect())))
 }
 
-/// Copies responses until they end or reach a cut.
-async fn copy_until_cut(from: OwnedReadHalf, mut to: OwnedWriteHalf, cuts: Cuts) -> io::Result<()> {
-    let mut from = BufReader::new(from);
-    loop {
-        let bytes = from.fill_buf().await?;
-        let (count, is_cut) = {
-            let mut cuts = cuts.lock();
-            let count = cuts.front().map_or(bytes.len(), |left| bytes.len().min(*left));
-            cuts.iter_mut().take(1).for_each(|left| *left -= count);
-            (count, cuts.front() == Some(&0) && cuts.pop_front().is_some())
-        };
-        to.write_all(&bytes[..count]).await?;
-        if is_cut || count == 0 {
-            return to.shutdown().await;
+impl Filter for Cuts {
+    async fn filter(&mut self, from: Side, mut chunk: Vec<u8>) -> Action {
+        let mut cuts = self.0.lock();
+        if let (Side::Server, Some(left)) = (from, cuts.front_mut()) {
+            chunk.truncate(*left);
+            *left -= chunk.len();
+            if *left == 0 {
+                cuts.pop_front();
+                return Action::ReplyAndClose(chunk);
+            }
         }
-        from.consume(count);
+        Action::Forward(chunk)
     }
-}
-
-/// Starts a TCP proxy. For each connection, `route` returns the address to which it leads, and its cuts.
-async fn proxy(mut route: impl FnMut() -> (String, Cuts) + Send + 'static) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let (target, cuts) = route();
-            tokio::spawn(async move {
-                let (from_node, mut to_node) = TcpStream::connect(target).await?.into_split();
-                let (mut from_client, to_client) = client.into_split();
-                tokio::select! {
-                    _ = tokio::io::copy(&mut from_client, &mut to_node) => Ok(()),
-                    copied = copy_until_cut(from_node, to_client, cuts) => copied,
-                }
-            });
-        }
-    });
-    address
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -209,17 +185,18 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
     // the second cut is within the export. The client may open any number of connections for all that.
     let (right, mut wrong) = (ours.node(1).address(), Some(theirs.node(1).address()));
     let (left, foreign) = (cuts(&[100_000, 450_000]), cuts(&[300]));
-    let unread = Arc::clone(&foreign);
-    let balancer = proxy(move || match wrong.take_if(|_| left.lock().len() < 2) {
-        Some(wrong) => (wrong, Arc::clone(&foreign)),
-        None => (right.clone(), Arc::clone(&left)),
+    let unread = foreign.clone();
+    let balancer = FaultProxy::start(move |_| match wrong.take_if(|_| left.0.lock().len() < 2) {
+        Some(wrong) => (wrong, foreign.clone()),
+        None => (right.clone(), left.clone()),
     });
     let (_dir, place) = directory();
-    let made = run(&balancer.await, &["backup", "create", &place]).await;
+    let balancer = balancer.await.unwrap();
+    let made = run(&balancer.url(), &["backup", "create", &place]).await;
     for broken in ["the rows of group 1 broke off", "an export of the namespace notes broke off"] {
         assert!(made.stderr.contains(broken), "{made:?}");
     }
-    assert_ne!(unread.lock().front(), Some(&300), "the other cluster answered no request");
+    assert_ne!(unread.0.lock().front(), Some(&300), "the other cluster answered no request");
     let names = ["--ns", "default=rows", "--ns", "notes=export"];
     run(&theirs.url(1), &[&["backup", "restore", &place][..], &names].concat()).await;
     for ns in ["rows", "export"] {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use reqwest::Method;
 use tetrarch::client::{Client, ClientOptions, HttpVersion, WriteOptions};
 use tetrarch::runtime::Env;
-use tokio::net::{TcpListener, TcpStream};
+use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -173,29 +173,21 @@ async fn read(cluster: &Cluster, node: u64, path: &str) -> Answer {
     answer
 }
 
-/// Forwards connections to a node, but closes the first one in place of its response. Returns its URL.
-async fn lose_first_response(tasks: &mut JoinSet<()>, node: &str) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    let node = node.trim_start_matches("http://").to_owned();
-    tasks.spawn(async move {
-        let connect = async || {
-            (listener.accept().await.unwrap().0, TcpStream::connect(&node).await.unwrap())
-        };
-        let (mut client, server) = connect().await;
-        let (mut response, mut request) = server.into_split();
-        let mut first_byte = [0];
-        tokio::select! {
-            sent = tokio::io::copy(&mut client, &mut request) => panic!("the client left: {sent:?}"),
-            received = response.peek(&mut first_byte) => assert_eq!(received.unwrap(), 1),
-        }
-        drop(client);
-        loop {
-            let (mut client, mut server) = connect().await;
-            drop(tokio::io::copy_bidirectional(&mut client, &mut server).await);
-        }
-    });
-    url
+/// Closes the first connection of a proxy in place of its response.
+struct LostResponse {
+    is_first: bool,
+}
+
+impl Filter for LostResponse {
+    async fn filter(&mut self, from: Side, chunk: Vec<u8>) -> Action {
+        if self.is_first && from == Side::Server { Action::Close } else { Action::Forward(chunk) }
+    }
+}
+
+async fn lose_first_response(node: String) -> FaultProxy {
+    let mut is_first = true;
+    let route = move |_| (node.clone(), LostResponse { is_first: std::mem::take(&mut is_first) });
+    FaultProxy::start(route).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,10 +209,11 @@ async fn lost_response_never_makes_a_silent_second_write() {
     for node in &nodes {
         node.put("e", b"ready", "{}".into()).await.unwrap();
     }
-    let (mut relays, (report, reports)) = (JoinSet::new(), std::sync::mpsc::channel());
+    let (mut proxies, (report, reports)) = (Vec::new(), std::sync::mpsc::channel());
     let mut failing_over = async || {
-        let (first, report) =
-            (lose_first_response(&mut relays, &cluster.url(1)).await, report.clone());
+        let proxy = lose_first_response(cluster.node(1).address()).await;
+        let (first, report) = (proxy.url(), report.clone());
+        proxies.push(proxy);
         client(vec![first, cluster.url(2)])
             .on_possible_duplicate(move |write| report.send(write.receipt.clone()).unwrap())
     };

@@ -4,14 +4,15 @@ use std::ffi::OsStr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::body::Bytes;
-use axum::http::{HeaderMap, StatusCode, Uri};
 use reqwest::Method;
 use serde_json::Value;
 use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions, ReadMode};
 use tetrarch::runtime::Env;
 use tetrarch_backup::{BackupError, Place, Repository, Restored, Selection, Wanted};
+use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
 use super::support::cluster::{Cluster, Shape};
@@ -226,34 +227,60 @@ async fn restore_can_be_given_up_and_its_advice_works() {
 /// What a proxy has done with the first batch of a restore.
 #[derive(Default)]
 struct LateBatch {
-    held: Option<reqwest::Request>,
+    held: Option<String>,
     is_delivered: bool,
 }
 
-/// Starts a proxy that answers the first batch with 504, and delivers it just before the restore finishes.
-async fn delaying_proxy(node: String, late: Arc<Mutex<LateBatch>>) -> String {
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
-    let forward = async move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
-        let request = http.request(method, format!("{node}{uri}")).headers(headers).body(body);
-        let request = request.build().unwrap();
-        if uri.path().ends_with("/batch") && late.lock().unwrap().held.is_none() {
-            late.lock().unwrap().held = Some(request);
-            return (StatusCode::GATEWAY_TIMEOUT, HeaderMap::new(), Bytes::new());
+/// Answers the first batch with 504, and delivers it just before the restore finishes.
+#[derive(Clone)]
+struct BatchDelay {
+    node: String,
+    late: Arc<Mutex<LateBatch>>,
+    /// The part of a batch that this connection has received.
+    batch: Vec<u8>,
+}
+
+impl Filter for BatchDelay {
+    async fn filter(&mut self, from: Side, chunk: Vec<u8>) -> Action {
+        if from == Side::Client && (!self.batch.is_empty() || begins_post(&chunk, "/batch")) {
+            self.batch.extend(chunk);
+            if !is_whole_request(&self.batch) {
+                return Action::Forward(Vec::new());
+            }
+            let (batch, mut late) = (std::mem::take(&mut self.batch), self.late.lock().unwrap());
+            if late.held.is_some() {
+                return Action::Forward(batch);
+            }
+            late.held = Some(String::from_utf8(batch).unwrap());
+            let reply =
+                "HTTP/1.1 504 Gateway Timeout\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+            return Action::ReplyAndClose(reply.into());
         }
-        if uri.path().ends_with("/finish") {
-            let held = late.lock().unwrap().held.as_ref().unwrap().try_clone().unwrap();
-            http.execute(held).await.unwrap().bytes().await.unwrap();
-            late.lock().unwrap().is_delivered = true;
+        if begins_post(&chunk, "/finish") {
+            let held = self.late.lock().unwrap().held.clone().unwrap();
+            let held = held.replacen("\r\n", "\r\nconnection: close\r\n", 1);
+            let (mut node, mut response) =
+                (TcpStream::connect(&self.node).await.unwrap(), Vec::new());
+            node.write_all(held.as_bytes()).await.unwrap();
+            node.read_to_end(&mut response).await.unwrap();
+            self.late.lock().unwrap().is_delivered = response.starts_with(b"HTTP/1.1 ");
         }
-        let response = http.execute(request).await.unwrap();
-        let (status, mut headers) = (response.status(), response.headers().clone());
-        headers.remove("transfer-encoding");
-        (status, headers, response.bytes().await.unwrap())
-    };
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(axum::serve(listener, axum::Router::new().fallback(forward)).into_future());
-    url
+        Action::Forward(chunk)
+    }
+}
+
+/// Returns whether a chunk begins a POST to a path with this end.
+fn begins_post(chunk: &[u8], path_end: &str) -> bool {
+    let text = String::from_utf8_lossy(chunk);
+    let path = text.strip_prefix("POST ").and_then(|rest| rest.split([' ', '?']).next());
+    path.is_some_and(|path| path.ends_with(path_end))
+}
+
+fn is_whole_request(bytes: &[u8]) -> bool {
+    let text = str::from_utf8(bytes).unwrap_or_default();
+    let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+    length.expect("a batch has a length").parse() == Ok(body.len())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -263,8 +290,10 @@ async fn late_batch_of_a_restore_undoes_no_later_change() {
     archive(&filled().await.url(1), &dir).await;
     let new = Cluster::start(&Shape::one_node()).await;
     let late = Arc::<Mutex<LateBatch>>::default();
-    let proxy = delaying_proxy(new.url(1), Arc::clone(&late)).await;
-    let restored = restore(&dir, &proxy, &|_| {}).await.unwrap();
+    let filter =
+        BatchDelay { node: new.node(1).address(), late: Arc::clone(&late), batch: Vec::new() };
+    let proxy = FaultProxy::start(move |_| (filter.node.clone(), filter.clone())).await.unwrap();
+    let restored = restore(&dir, &proxy.url(), &|_| {}).await.unwrap();
     assert!(late.lock().unwrap().is_delivered);
     assert_eq!((restored.counts.keys, restored.continued.len()), (KEYS, 0));
     let client = client(&new.url(1));

@@ -6,22 +6,22 @@
 //! Promises: responses name relays in place of nodes, so a client that learns the leaders stays here.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::support::cluster::Cluster;
 use crate::support::ports;
 use crate::support::wait::GIVE_UP_AFTER;
 
-/// The text of the request whose response is to be withheld, and who gets its connection.
-type Wanted = Arc<Mutex<Option<(String, oneshot::Sender<TcpStream>)>>>;
+/// A withheld response. A drop closes the connection of the program that waits for it.
+type Withheld = oneshot::Receiver<()>;
+
+/// The text of the request whose response is to be withheld, and who waits for that.
+type Wanted = Arc<Mutex<Option<(String, oneshot::Sender<Withheld>)>>>;
 
 /// The addresses of each node and of its relay. Both have the same length.
 type Addresses = Arc<BTreeMap<u64, (String, String)>>;
@@ -29,16 +29,16 @@ type Addresses = Arc<BTreeMap<u64, (String, String)>>;
 /// One relay for each node.
 pub(super) struct Relays {
     addresses: Addresses,
-    tasks: BTreeMap<u64, JoinSet<()>>,
+    proxies: BTreeMap<u64, FaultProxy>,
     wanted: Wanted,
 }
 
 /// The wait for a response to withhold.
-pub(super) struct Interception(oneshot::Receiver<TcpStream>);
+pub(super) struct Interception(oneshot::Receiver<Withheld>);
 
 impl Interception {
-    /// Returns the connection of the program that waits for the response. A drop closes it.
-    pub(super) async fn wait(self) -> TcpStream {
+    /// Waits until the response is withheld.
+    pub(super) async fn wait(self) -> Withheld {
         let connection = timeout(GIVE_UP_AFTER, self.0).await;
         connection.expect("no such request has succeeded, so a kill would meet no work").unwrap()
     }
@@ -48,16 +48,21 @@ impl Relays {
     pub(super) async fn start(cluster: &Cluster) -> Self {
         let address = |port| format!("127.0.0.1:{port}");
         let ids = cluster.ids();
-        let pairs = ids.iter().zip(ports::free(ids.len()));
-        let pairs = pairs.map(|(id, port)| (*id, (address(cluster.node(*id).port), address(port))));
+        let ports: BTreeMap<u64, u16> = ids.iter().copied().zip(ports::free(ids.len())).collect();
+        let pairs =
+            ports.iter().map(|(id, port)| (*id, (cluster.node(*id).address(), address(*port))));
         let addresses: Addresses = Arc::new(pairs.collect());
-        let (mut tasks, wanted) = (BTreeMap::<u64, JoinSet<()>>::new(), Wanted::default());
-        for (id, (_, relay)) in addresses.iter() {
-            let listener = TcpListener::bind(relay).await.unwrap();
-            let task = accept(listener, *id, Arc::clone(&addresses), Arc::clone(&wanted));
-            tasks.entry(*id).or_default().spawn(task);
+        let (mut proxies, wanted) = (BTreeMap::new(), Wanted::default());
+        for (id, port) in ports {
+            let (addresses, wanted) = (Arc::clone(&addresses), Arc::clone(&wanted));
+            let (node, filter) = (
+                cluster.node(id).address(),
+                Interceptor { addresses, wanted, request: Vec::new() },
+            );
+            let proxy = FaultProxy::start_at(port, move |_| (node.clone(), filter.clone()));
+            proxies.insert(id, proxy.await.unwrap());
         }
-        Self { addresses, tasks, wanted }
+        Self { addresses, proxies, wanted }
     }
 
     /// Returns the value of `TETRARCH_ENDPOINTS`, with this node first.
@@ -76,55 +81,38 @@ impl Relays {
 
     /// Makes the relay of a node refuse connections, as a dead node does.
     pub(super) fn close(&mut self, id: u64) {
-        self.tasks.remove(&id);
+        self.proxies.remove(&id);
     }
 }
 
-async fn accept(listener: TcpListener, id: u64, addresses: Addresses, wanted: Wanted) {
-    let mut connections = JoinSet::new();
-    while let Ok((program, _)) = listener.accept().await {
-        connections.spawn(relay(program, id, Arc::clone(&addresses), Arc::clone(&wanted)));
-    }
-}
-
-async fn relay(
-    mut program: TcpStream,
-    id: u64,
+/// Withholds the wanted response, and replaces the addresses in all others.
+#[derive(Clone)]
+struct Interceptor {
     addresses: Addresses,
     wanted: Wanted,
-) -> io::Result<()> {
-    let mut node = TcpStream::connect(&addresses[&id].0).await?;
-    node.set_nodelay(true)?;
-    program.set_nodelay(true)?;
-    let (mut request, mut response) = (Vec::new(), Vec::with_capacity(1 << 16));
-    loop {
-        let sent = request.len();
-        tokio::select! {
-            count = program.read_buf(&mut request) => {
-                if count? == 0 {
-                    return Ok(());
-                }
-                node.write_all(&request[sent..]).await?;
-            }
-            count = node.read_buf(&mut response) => {
-                if count? == 0 {
-                    return Ok(());
-                }
-                let is_success = response.starts_with(b"HTTP/1.1 2");
-                let asked = String::from_utf8_lossy(&request).into_owned();
-                let found = wanted.lock().take_if(|(text, _)| is_success && asked.contains(&*text));
-                if let Some((_, sender)) = found {
-                    drop(sender.send(program));
-                    return Ok(());
-                }
-                for (node, relay) in addresses.values() {
-                    replace(&mut response, node.as_bytes(), relay.as_bytes());
-                }
-                program.write_all(&response).await?;
-                request.clear();
-                response.clear();
-            }
+    /// What the program has sent since the last response.
+    request: Vec<u8>,
+}
+
+impl Filter for Interceptor {
+    async fn filter(&mut self, from: Side, mut chunk: Vec<u8>) -> Action {
+        if from == Side::Client {
+            self.request.extend(&chunk);
+            return Action::Forward(chunk);
         }
+        let is_success = chunk.starts_with(b"HTTP/1.1 2");
+        let asked = String::from_utf8_lossy(&std::mem::take(&mut self.request)).into_owned();
+        let found = self.wanted.lock().take_if(|(text, _)| is_success && asked.contains(&*text));
+        if let Some((_, sender)) = found {
+            let (mut connection, withheld) = oneshot::channel();
+            drop(sender.send(withheld));
+            connection.closed().await;
+            return Action::Close;
+        }
+        for (node, relay) in self.addresses.values() {
+            replace(&mut chunk, node.as_bytes(), relay.as_bytes());
+        }
+        Action::Forward(chunk)
     }
 }
 

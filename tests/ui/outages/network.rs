@@ -6,9 +6,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpStream};
+use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 use crate::support::api::Api;
 use crate::support::node::Node;
@@ -23,7 +22,7 @@ const SOURCE_OF_NODE_1: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 pub(super) struct Network {
     nodes: Vec<Node>,
     is_cut: watch::Sender<bool>,
-    _relays: JoinSet<()>,
+    _relays: Vec<FaultProxy>,
     _dir: TempDir,
 }
 
@@ -31,13 +30,18 @@ impl Network {
     /// Starts the nodes and waits until all are ready.
     pub(super) async fn start() -> Self {
         let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
-        let (is_cut, mut relays) = (watch::Sender::new(false), JoinSet::new());
+        let (is_cut, mut relays) = (watch::Sender::new(false), Vec::new());
         let members: Vec<(u64, u16)> = (1..=3).zip(ports::free(3)).collect();
         let mut founders = Vec::new();
         for &(id, port) in &members {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            founders.push(format!("{id}={}", listener.local_addr().unwrap()));
-            relays.spawn(relay(listener, id, port, is_cut.subscribe()));
+            let is_cut = is_cut.subscribe();
+            let relay = FaultProxy::start(move |source| {
+                let is_of_node_1 = id == 1 || source.ip() == SOURCE_OF_NODE_1;
+                (format!("127.0.0.1:{port}"), Partition { is_of_node_1, is_cut: is_cut.clone() })
+            });
+            let relay = relay.await.unwrap();
+            founders.push(format!("{id}={}", relay.address()));
+            relays.push(relay);
         }
         let start = |(id, port): (u64, u16)| {
             let mut flags = vec![format!("--founders={}", founders.join(",")), "--groups=3".into()];
@@ -74,27 +78,19 @@ impl Network {
     }
 }
 
-/// Passes connections on to the node at `port`.
-async fn relay(listener: TcpListener, node: u64, port: u16, is_cut: watch::Receiver<bool>) {
-    let mut connections = JoinSet::new();
-    while let Ok((mut from, source)) = listener.accept().await {
-        let is_of_node_1 = node == 1 || source.ip() == SOURCE_OF_NODE_1;
-        let mut is_cut = is_cut.clone();
-        connections.spawn(async move {
-            let Ok(mut to) = TcpStream::connect(("127.0.0.1", port)).await else { return };
-            from.set_nodelay(true).and_then(|()| to.set_nodelay(true)).unwrap();
-            tokio::select! {
-                biased;
-                () = until(&mut is_cut, true), if is_of_node_1 => {}
-                _ = tokio::io::copy_bidirectional(&mut from, &mut to) => return,
-            }
-            // Bytes may be lost, so the connection is closed when the network is back.
-            until(&mut is_cut, false).await;
-        });
-    }
+/// Silences a connection of node 1 while that node is cut off.
+struct Partition {
+    is_of_node_1: bool,
+    is_cut: watch::Receiver<bool>,
 }
 
-/// Waits until the state of the network is `wanted`, or the network ends.
-async fn until(is_cut: &mut watch::Receiver<bool>, wanted: bool) {
-    drop(is_cut.wait_for(|now| *now == wanted).await);
+impl Filter for Partition {
+    async fn filter(&mut self, _from: Side, chunk: Vec<u8>) -> Action {
+        if !(self.is_of_node_1 && *self.is_cut.borrow()) {
+            return Action::Forward(chunk);
+        }
+        // The chunk is lost, so the connection is closed when the network is back.
+        drop(self.is_cut.wait_for(|is_cut| !is_cut).await);
+        Action::Close
+    }
 }
