@@ -286,11 +286,6 @@ impl Node {
         }
     }
 
-    /// Returns the shards of the eventual namespaces on this node.
-    pub fn shards(&self) -> &Arc<Shards> {
-        &self.shards
-    }
-
     /// Stops the groups and the shards, and flushes the log and the state.
     pub(super) async fn close(self) -> Result<(), AppError> {
         self.groups.stop().await;

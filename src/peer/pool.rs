@@ -152,7 +152,8 @@ impl TcpPeerPool {
     }
 
     /// Returns the state of the connections to all nodes that were ever used.
-    pub fn statuses(&self) -> Vec<(NodeId, LinkStatus)> {
+    #[cfg(test)]
+    pub(crate) fn statuses(&self) -> Vec<(NodeId, LinkStatus)> {
         let links = self.inner.links.read();
         let mut all: Vec<_> = links.iter().map(|(node, link)| (*node, link.status())).collect();
         all.sort_unstable_by_key(|(node, _)| *node);

@@ -135,11 +135,6 @@ impl Session {
         self.groups.get(&group).copied().unwrap_or(0)
     }
 
-    /// Returns the index of each group, in the order of groups.
-    pub fn iter(&self) -> impl Iterator<Item = (GroupId, u64)> + '_ {
-        self.groups.iter().map(|(&group, &index)| (group, index))
-    }
-
     /// Returns whether the session has no positions.
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty() && self.vectors.is_empty()

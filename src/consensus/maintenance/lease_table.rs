@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use crate::maintenance::limits::LEASE_CHANGES_MAX;
 use tetrarch_model::{LeaseEvent, LeaseId, LeaseState};
@@ -20,9 +20,7 @@ use tetrarch_model::{LeaseEvent, LeaseId, LeaseState};
 #[derive(Debug)]
 pub struct LeaseTable {
     inner: Mutex<Inner>,
-    /// Counts changes, so that a reader can wait for the next one.
-    changes: watch::Sender<u64>,
-    /// Notified of every change too. All tables of a node share it, so that one task can wait for
+    /// Notified of every change. All tables of a node share it, so that one task can wait for
     /// all of them.
     lease_notify: Arc<Notify>,
 }
@@ -52,14 +50,14 @@ impl Default for LeaseTable {
 impl LeaseTable {
     /// Creates an empty table that notifies `lease_notify` of its changes.
     pub fn with_notify(lease_notify: Arc<Notify>) -> Self {
-        Self { inner: Mutex::default(), changes: watch::Sender::new(0), lease_notify }
+        Self { inner: Mutex::default(), lease_notify }
     }
 
     /// Replaces all leases with those read from the rows.
     pub fn load(&self, leases: Vec<LeaseState>) {
         let leases = leases.into_iter().map(|lease| (lease.id, lease)).collect();
         *self.inner.lock() = Inner { leases, changed: None };
-        self.notify();
+        self.lease_notify.notify_one();
     }
 
     /// Applies the effects of entries.
@@ -89,11 +87,6 @@ impl LeaseTable {
             *changed = None;
         }
         drop(inner);
-        self.notify();
-    }
-
-    fn notify(&self) {
-        self.changes.send_modify(|changes| *changes += 1);
         self.lease_notify.notify_one();
     }
 
@@ -123,15 +116,12 @@ impl LeaseTable {
     pub fn count(&self) -> usize {
         self.inner.lock().leases.len()
     }
-
-    /// Watches a counter that changes whenever a lease does.
-    pub fn watch(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     fn lease(id: u64, renewed: u64) -> LeaseState {
@@ -166,11 +156,10 @@ mod tests {
     #[test]
     fn change_notifies_waiting_tasks() {
         let table = LeaseTable::default();
-        let mut watch = table.watch();
-        watch.mark_unchanged();
+        let is_notified = || table.lease_notify.notified().now_or_never().is_some();
         table.apply(&[]);
-        assert!(!watch.has_changed().unwrap());
+        assert!(!is_notified());
         table.apply(&[LeaseEvent::Renewed(lease(1, 1))]);
-        assert!(watch.has_changed().unwrap());
+        assert!(is_notified());
     }
 }

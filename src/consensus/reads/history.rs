@@ -20,27 +20,12 @@ use tetrarch_storage::{Checkpoint, StorageError};
 type HistoryResult<T> = Result<Result<T, HistoryTrimmed>, StorageError>;
 
 impl Groups {
-    /// Returns recorded changes of a local replica; see [`State::changes`].
+    /// Returns recorded changes of the keys from the first bound on and below the second.
     ///
     /// # Errors
     ///
     /// When there is no replica here or the state has failed; the inner error, when the changes are
     /// no longer retained.
-    pub fn changes(
-        &self,
-        group: GroupId,
-        after: u64,
-        prefix: &[u8],
-        bytes_max: usize,
-    ) -> Result<Result<Changes, HistoryTrimmed>, ReadError> {
-        self.read_state(group, |state| state.changes(group.0, after, prefix, bytes_max))
-    }
-
-    /// Returns recorded changes of the keys from the first bound on and below the second.
-    ///
-    /// # Errors
-    ///
-    /// See [`Groups::changes`].
     pub fn changes_within(
         &self,
         group: GroupId,
@@ -155,10 +140,5 @@ impl Groups {
         let index = group.read_index(deadline).await?.index;
         group.want_commit(index);
         Ok(index)
-    }
-
-    /// Drops the recorded changes of a local replica up to `floor`; see [`State::trim_history`].
-    pub fn trim_history(&self, group: GroupId, floor: u64) {
-        self.state().trim_history(group.0, floor);
     }
 }

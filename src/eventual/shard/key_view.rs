@@ -89,11 +89,12 @@ impl Shard {
     /// # Errors
     ///
     /// When the rows cannot be read.
-    pub fn read(&self, key: &[u8]) -> Result<(KeyView, Arc<Vector>), ReadError> {
+    #[cfg(test)]
+    pub(crate) fn read(&self, key: &[u8]) -> Result<(KeyView, Arc<Vector>), ReadError> {
         Ok(self.read_if(key, |_| true)?.expect("every size fits"))
     }
 
-    /// Returns the content of a key like [`Shard::read`], but reads sets and maps on a blocking thread.
+    /// Returns the content of a key, and its vector. Reads sets and maps on a blocking thread.
     /// `None` for one of a size that does not fit.
     ///
     /// # Errors

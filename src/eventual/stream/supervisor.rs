@@ -152,7 +152,8 @@ impl Streams {
     }
 
     /// Returns the metrics.
-    pub const fn metrics(&self) -> &StreamMetrics {
+    #[cfg(test)]
+    pub(crate) const fn metrics(&self) -> &StreamMetrics {
         &self.metrics
     }
 

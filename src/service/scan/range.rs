@@ -37,7 +37,8 @@ impl KeyRange {
     }
 
     /// Returns whether no key can be in the range.
-    pub fn is_empty(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
         self.to.as_ref().is_some_and(|to| *to <= self.from)
     }
 

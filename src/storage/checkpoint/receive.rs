@@ -118,11 +118,6 @@ impl CheckpointReceiver {
         Ok(OpenFile { file, stored, offset: 0, len })
     }
 
-    /// Returns the number of bytes received so far.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
     /// Verifies every checksum and makes the files durable. Blocks.
     pub fn finish(mut self) -> Result<Checkpoint, StorageError> {
         let parts = match (self.manifest.take(), self.open.take()) {

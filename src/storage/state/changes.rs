@@ -135,7 +135,8 @@ impl State {
     }
 
     /// Returns the index after which a group's history is complete; 0 for an unknown group.
-    pub fn history_floor(&self, group: GroupId) -> u64 {
+    #[cfg(test)]
+    pub(crate) fn history_floor(&self, group: GroupId) -> u64 {
         self.0.inner.find(group).map_or(0, |found| found.layers.read().history.floor())
     }
 }
