@@ -2,11 +2,15 @@
 //! without threads, so that the tests can pause the time.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
 
 use super::membership::bootstrap::Bootstrap;
 use super::membership::identity::Identity;
@@ -14,12 +18,13 @@ use super::membership::node_report::SelfDescription;
 use super::membership::peer_verifier::{PeerVerifier, VerifierInputs};
 use super::membership::rollback_detector::RollbackDetector;
 use super::metrics::ConsensusMetrics;
-use super::raft::group::RaftTiming;
-use super::raft::groups::GroupsConfig;
+use super::raft::group::{Group, RaftTiming};
+use super::raft::groups::{Groups, GroupsConfig};
+use super::rpc_channels::UNKNOWN_CHANNEL;
 use super::rpc_server::ConsensusRpcServer;
-use tetrarch_model::{Incarnation, NodeId};
-use tetrarch_peer::MemoryNetwork;
+use tetrarch_model::{GroupId, Incarnation, NodeId};
 use tetrarch_peer::memory::AcceptAllPeers;
+use tetrarch_peer::{Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected};
 use tetrarch_runtime::clock::TokioClock;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Clock, Env, Moment, Tasks};
@@ -60,16 +65,7 @@ pub(super) fn test_node_on(
     env: Env,
 ) -> (GroupsConfig, Arc<ConsensusRpcServer>) {
     let (metrics, disk) = (Metrics::default(), Arc::new(disk));
-    let options = LogOptions { segment_bytes: 64 * 1024, inline: true, ..LogOptions::default() };
-    let log_metrics = LogMetrics::new(&metrics);
-    let log = Log::open(disk.clone(), "log".into(), options, &env, log_metrics).unwrap();
-    let driven = log.clone();
-    env.tasks.spawn("log", async move {
-        loop {
-            tokio::time::sleep(FLUSH_TIME).await;
-            driven.drive();
-        }
-    });
+    let log = test_log(Arc::clone(&disk), 64 * 1024, &env);
     let (options, state_metrics) = (StateOptions::default(), StateMetrics::new(&metrics));
     let state = State::open(disk.clone(), None, options, &env, state_metrics, &|_| {}).unwrap();
     let catalog = Arc::new(watch::Sender::new(None));
@@ -108,6 +104,153 @@ pub(super) fn test_node_on(
         about: SelfDescription::default(),
     };
     (config, rpc_server)
+}
+
+/// Opens a log, and flushes it in a task.
+pub(super) fn test_log(disk: Arc<SimDisk>, segment_bytes: u64, env: &Env) -> Log {
+    let options = LogOptions { segment_bytes, inline: true, ..LogOptions::default() };
+    let metrics = LogMetrics::new(&Metrics::default());
+    let log = Log::open(disk, "log".into(), options, env, metrics).unwrap();
+    let driven = log.clone();
+    env.tasks.spawn("log", async move {
+        loop {
+            sleep(FLUSH_TIME).await;
+            driven.drive();
+        }
+    });
+    log
+}
+
+/// Checks a condition at an interval until it holds; returns how long that took.
+pub(super) async fn poll_until(
+    interval: Duration,
+    limit: Duration,
+    holds: impl Fn() -> bool,
+) -> Duration {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < limit, "the condition never holds");
+        sleep(interval).await;
+    }
+    began.elapsed()
+}
+
+/// Nodes on one network. Each test module adds the methods for its subject.
+pub(super) struct Cluster {
+    pub(super) network: MemoryNetwork,
+    pub(super) nodes: BTreeMap<u64, Arc<Groups>>,
+    /// The disks, which outlast their nodes.
+    pub(super) disks: BTreeMap<u64, SimDisk>,
+    heartbeat: Duration,
+    rejected_calls: Arc<AtomicU64>,
+}
+
+impl Cluster {
+    /// Returns a cluster without nodes.
+    pub(super) fn new(heartbeat: Duration) -> Self {
+        let (nodes, disks, rejected_calls) = Default::default();
+        Self { network: MemoryNetwork::new(1), nodes, disks, heartbeat, rejected_calls }
+    }
+
+    /// Starts a node on its disk. It rejects calls on the channels that its release does not know.
+    pub(super) async fn start(
+        &mut self,
+        id: u64,
+        unknown_channels: &'static [Channel],
+    ) -> Arc<Groups> {
+        self.start_with(id, unknown_channels, async |config| Arc::new(Groups::new(config).unwrap()))
+            .await
+    }
+
+    /// As [`Self::start`], with a function that makes the groups before the node accepts messages.
+    pub(super) async fn start_with(
+        &mut self,
+        id: u64,
+        unknown_channels: &'static [Channel],
+        make_groups: impl AsyncFnOnce(GroupsConfig) -> Arc<Groups>,
+    ) -> Arc<Groups> {
+        let (node, disk) = (NodeId(id), self.disks.entry(id).or_default().clone());
+        let (mut config, server) = test_node_on(disk, &self.network, node, test_env());
+        config.timing.heartbeat = self.heartbeat;
+        if !unknown_channels.is_empty() {
+            let (server, rejected_calls) = (Arc::clone(&server), Arc::clone(&self.rejected_calls));
+            let handler = Arc::new(OlderHandler { server, unknown_channels, rejected_calls });
+            let policy = Arc::new(AcceptAllPeers { node });
+            config.transport = Arc::new(self.network.attach(config.env.clone(), policy, handler));
+        }
+        let groups = make_groups(config).await;
+        server.open(Arc::clone(&groups));
+        self.nodes.insert(id, Arc::clone(&groups));
+        groups
+    }
+
+    pub(super) fn node(&self, id: u64) -> &Arc<Groups> {
+        &self.nodes[&id]
+    }
+
+    /// Returns a node's replica of group 1.
+    pub(super) fn replica(&self, id: u64) -> Arc<Group> {
+        self.node(id).group(GroupId(1)).unwrap()
+    }
+
+    /// Ends the tasks and connections of a node. Its state stays readable.
+    pub(super) fn kill(&self, id: u64) {
+        self.node(id).env().tasks.stop();
+        self.network.detach(NodeId(id));
+    }
+
+    /// Removes a node, if it runs, and cuts the power of its disk.
+    pub(super) async fn stop(&mut self, id: u64) {
+        let Some(groups) = self.nodes.remove(&id) else { return };
+        self.network.detach(NodeId(id));
+        groups.stop().await;
+        groups.env().tasks.stop();
+        self.disks[&id].power_cut(id);
+    }
+
+    /// Cuts both directions between two nodes.
+    pub(super) fn cut(&self, a: u64, b: u64) {
+        self.network.cut(NodeId(a), NodeId(b));
+        self.network.cut(NodeId(b), NodeId(a));
+    }
+
+    /// Returns the number of calls on channels that their receivers did not know.
+    pub(super) fn rejected_calls(&self) -> u64 {
+        self.rejected_calls.load(Ordering::Relaxed)
+    }
+}
+
+/// The request handler of a node of an older release.
+#[derive(Debug)]
+struct OlderHandler {
+    server: Arc<ConsensusRpcServer>,
+    unknown_channels: &'static [Channel],
+    rejected_calls: Arc<AtomicU64>,
+}
+
+#[async_trait]
+impl PeerRequestHandler for OlderHandler {
+    async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
+        if self.unknown_channels.contains(&channel) {
+            self.rejected_calls.fetch_add(1, Ordering::Relaxed);
+            return Err(Rejected::new(UNKNOWN_CHANNEL));
+        }
+        self.server.call(from, channel, body).await
+    }
+
+    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
+        self.server.stream(from, channel, header, stream).await;
+    }
+
+    async fn bulk(
+        &self,
+        from: NodeId,
+        channel: Channel,
+        header: Bytes,
+        body: mpsc::Receiver<io::Result<Bytes>>,
+    ) -> Result<Bytes, Rejected> {
+        self.server.bulk(from, channel, header, body).await
+    }
 }
 
 /// A clock that counts the time during which the machine is suspended; tokio's clock does not.

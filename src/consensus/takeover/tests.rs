@@ -1,29 +1,21 @@
 //! Tests takeovers with real replicas in virtual time, and pins the behaviour of openraft that they
 //! rely on.
 
-use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::poll::LocalReplica;
 use super::*;
-use crate::raft::group::{Group, RaftTiming};
-use crate::raft::groups::{Groups, GroupsConfig};
+use crate::raft::group::Group;
+use crate::raft::groups::Groups;
 use crate::raft::status::Role;
 use crate::raft::types::{TransferRequest, Vote};
-use crate::rpc_channels::{TAKEOVER, UNKNOWN_CHANNEL};
-use crate::rpc_server::ConsensusRpcServer;
-use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
+use crate::rpc_channels::TAKEOVER;
+use crate::testing::{Cluster, WAIT_MAX, poll_until};
 use crate::{ProposeError, Proposed};
 use tetrarch_model::Command;
-use tetrarch_peer::memory::AcceptAllPeers;
-use tetrarch_peer::{Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected};
 
 const ID: GroupId = GroupId(1);
 const HEARTBEAT: Duration = Duration::from_millis(300);
@@ -31,108 +23,43 @@ const HEARTBEAT: Duration = Duration::from_millis(300);
 /// Time for a takeover with the flushes of the test nodes. openraft's timers need eight heartbeats.
 const SOON: Duration = Duration::from_millis(100);
 
-/// The request handler of a node of release 0.2.0, which counts the polls.
-#[derive(Debug)]
-struct Older(Arc<ConsensusRpcServer>, Arc<AtomicU64>);
-
-#[async_trait]
-impl PeerRequestHandler for Older {
-    async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
-        if channel == TAKEOVER {
-            self.1.fetch_add(1, Ordering::Relaxed);
-            return Err(Rejected::new(UNKNOWN_CHANNEL));
-        }
-        self.0.call(from, channel, body).await
-    }
-
-    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
-        self.0.stream(from, channel, header, stream).await;
-    }
-
-    async fn bulk(
-        &self,
-        from: NodeId,
-        channel: Channel,
-        header: Bytes,
-        body: mpsc::Receiver<io::Result<Bytes>>,
-    ) -> Result<Bytes, Rejected> {
-        self.0.bulk(from, channel, header, body).await
-    }
-}
-
-/// Nodes whose groups are all led by node 1 at first.
-struct Cluster {
-    network: MemoryNetwork,
-    nodes: Vec<Arc<Groups>>,
-    refused_polls: Arc<AtomicU64>,
-}
-
 impl Cluster {
-    async fn new(nodes: u64) -> Self {
+    async fn of(nodes: u64) -> Self {
         Self::with(nodes, 1, None).await
     }
 
+    /// Returns nodes whose groups are all led by node 1. The node `older` runs release 0.2.0.
     async fn with(count: u64, groups: u64, older: Option<u64>) -> Self {
-        let network = MemoryNetwork::new(1);
-        network.set_delay(Duration::from_millis(1), Duration::from_millis(1));
-        let mut cluster = Self { network, nodes: Vec::new(), refused_polls: Arc::default() };
-        for node in 1..=count {
-            cluster.start(NodeId(node), older == Some(node));
+        let mut cluster = Self::new(HEARTBEAT);
+        cluster.network.set_delay(Duration::from_millis(1), Duration::from_millis(1));
+        for id in 1..=count {
+            if older == Some(id) {
+                cluster.start(id, &[TAKEOVER]).await;
+            } else {
+                let node = cluster.start(id, &[]).await;
+                node.env().tasks.spawn("takeover", run(Arc::clone(&node)));
+            }
         }
         for id in (1..=groups).map(GroupId) {
-            for node in &cluster.nodes {
+            for node in cluster.nodes.values() {
                 node.open(id).await.unwrap();
             }
             let first = cluster.node(1).group(id).unwrap();
             first.raft().initialize((1..=count).collect::<BTreeSet<_>>()).await.unwrap();
         }
         let has_begun = |group: &Arc<Group>| group.status().applied >= Some(1);
-        time_until(|| cluster.nodes.iter().all(|node| node.all().iter().all(has_begun))).await;
+        time_until(|| cluster.nodes.values().all(|node| node.all().iter().all(has_begun))).await;
         cluster
-    }
-
-    fn start(&mut self, node: NodeId, is_older: bool) {
-        let (mut config, rpc_server) = test_node(&self.network, node, test_env());
-        if is_older {
-            let handler = Arc::new(Older(Arc::clone(&rpc_server), Arc::clone(&self.refused_polls)));
-            let policy = Arc::new(AcceptAllPeers { node });
-            config.transport = Arc::new(self.network.attach(config.env.clone(), policy, handler));
-        }
-        let timing = RaftTiming { heartbeat: HEARTBEAT, ..TIMING };
-        let groups = Arc::new(Groups::new(GroupsConfig { timing, ..config }).unwrap());
-        rpc_server.open(Arc::clone(&groups));
-        if !is_older {
-            groups.env().tasks.spawn("takeover", run(Arc::clone(&groups)));
-        }
-        self.nodes.push(groups);
-    }
-
-    fn node(&self, node: u64) -> &Arc<Groups> {
-        self.nodes.iter().find(|groups| groups.node().0 == node).unwrap()
-    }
-
-    fn replica(&self, node: u64) -> Arc<Group> {
-        self.node(node).group(ID).unwrap()
     }
 
     fn vote(&self, node: u64) -> Vote {
         LocalReplica::of(self.replica(node)).vote
     }
 
-    fn kill(&self, node: u64) {
-        self.node(node).env().tasks.stop();
-        self.network.detach(NodeId(node));
-    }
-
-    fn cut(&self, a: u64, b: u64) {
-        self.network.cut(NodeId(a), NodeId(b));
-        self.network.cut(NodeId(b), NodeId(a));
-    }
-
     /// Returns the node other than 1 that has committed an entry as the leader of a group.
     fn successor(&self, id: GroupId) -> Option<u64> {
         let leads = |node: &&Arc<Groups>| node.group(id).unwrap().claim().is_some();
-        self.nodes[1..].iter().find(leads).map(|node| node.node().0)
+        self.nodes.values().skip(1).find(leads).map(|node| node.node().0)
     }
 
     async fn time_until_replaced(&self) -> Duration {
@@ -140,7 +67,7 @@ impl Cluster {
     }
 
     fn takeovers(&self) -> u64 {
-        self.nodes.iter().map(|node| node.metrics().takeovers.get()).sum()
+        self.nodes.values().map(|node| node.metrics().takeovers.get()).sum()
     }
 
     async fn write(&self, node: u64) -> Result<Proposed, ProposeError> {
@@ -157,17 +84,12 @@ impl Cluster {
 }
 
 async fn time_until(condition: impl Fn() -> bool) -> Duration {
-    let began = Instant::now();
-    while !condition() {
-        assert!(began.elapsed() < WAIT_MAX, "the condition never holds");
-        sleep(Duration::from_millis(1)).await;
-    }
-    began.elapsed()
+    poll_until(Duration::from_millis(1), WAIT_MAX, condition).await
 }
 
 #[tokio::test(start_paused = true)]
 async fn openraft_elects_at_once_after_a_transfer_to_itself() {
-    let cluster = Cluster::new(3).await;
+    let cluster = Cluster::of(3).await;
     let (old, replica) = (cluster.vote(2), cluster.replica(2));
     replica.raft().runtime_config().elect(false);
     replica.quiesce_state().set_ticker(false);
@@ -185,7 +107,7 @@ async fn openraft_elects_at_once_after_a_transfer_to_itself() {
 #[tokio::test(start_paused = true)]
 async fn longest_log_replaces_a_dead_leader_in_one_election() {
     for (behind, ahead) in [(2, 3), (3, 2)] {
-        let cluster = Cluster::new(3).await;
+        let cluster = Cluster::of(3).await;
         let term = cluster.vote(1).leader_id.term;
         cluster.cut(1, behind);
         cluster.write(1).await.unwrap();
@@ -200,7 +122,7 @@ async fn longest_log_replaces_a_dead_leader_in_one_election() {
 
 #[tokio::test(start_paused = true)]
 async fn voter_that_waits_for_its_next_poll_is_prompted() {
-    let cluster = Cluster::new(3).await;
+    let cluster = Cluster::of(3).await;
     // Node 3 is chosen for this group, and has polled in vain for long.
     cluster.cut(1, 3);
     sleep(Duration::from_millis(4400)).await;
@@ -212,7 +134,7 @@ async fn voter_that_waits_for_its_next_poll_is_prompted() {
 
 #[tokio::test(start_paused = true)]
 async fn two_dead_nodes_of_five_are_replaced() {
-    let cluster = Cluster::new(5).await;
+    let cluster = Cluster::of(5).await;
     cluster.kill(1);
     cluster.kill(3);
     assert!(cluster.time_until_replaced().await < SOON);
@@ -220,7 +142,7 @@ async fn two_dead_nodes_of_five_are_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn candidate_that_dies_is_replaced() {
-    let cluster = Cluster::new(5).await;
+    let cluster = Cluster::of(5).await;
     cluster.kill(1);
     let has_voted_for_3 = || cluster.replica(2).vote_tracker().latest_vote().unwrap().node_id == 3;
     time_until(has_voted_for_3).await;
@@ -232,7 +154,7 @@ async fn candidate_that_dies_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn replica_with_a_closed_gate_only_votes() {
     for (unfit, fit) in [(2, 3), (3, 2)] {
-        let cluster = Cluster::new(3).await;
+        let cluster = Cluster::of(3).await;
         let replica = cluster.replica(unfit);
         replica.campaign_gate().set_disk_well(replica.raft(), false);
         cluster.kill(1);
@@ -246,7 +168,7 @@ async fn older_voter_is_polled_once_and_the_timers_elect() {
     let cluster = Cluster::with(3, 1, Some(3)).await;
     cluster.kill(1);
     cluster.time_until_replaced().await;
-    assert_eq!((cluster.takeovers(), cluster.refused_polls.load(Ordering::Relaxed)), (0, 1));
+    assert_eq!((cluster.takeovers(), cluster.rejected_calls()), (0, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -280,7 +202,7 @@ async fn thousand_groups_are_all_replaced() {
 #[tokio::test(start_paused = true)]
 async fn new_leader_holds_requests_until_its_first_quorum() {
     for role in [Role::Candidate, Role::Leader] {
-        let cluster = Cluster::new(3).await;
+        let cluster = Cluster::of(3).await;
         let replica = cluster.replica(2);
         cluster.transfer_to_itself(2, cluster.vote(2)).await;
         time_until(|| replica.status().role == role).await;
@@ -293,7 +215,7 @@ async fn new_leader_holds_requests_until_its_first_quorum() {
 
 #[tokio::test(start_paused = true)]
 async fn candidate_without_votes_holds_requests_once() {
-    let cluster = Cluster::new(3).await;
+    let cluster = Cluster::of(3).await;
     cluster.cut(2, 1);
     cluster.cut(2, 3);
     cluster.transfer_to_itself(2, cluster.vote(2)).await;

@@ -2,14 +2,10 @@
 //! time.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -17,12 +13,10 @@ use crate::limits::{NODE_REPORT_REST, OLDER_NODE_REST};
 use crate::membership::identity::{FoundingMember, Identity};
 use crate::membership::{local_replicas, placement_driver};
 use crate::raft::codec;
-use crate::rpc_channels::{BOOTSTRAP, FOUNDING_FORMAT, NODE_REPORT, UNKNOWN_CHANNEL};
-use crate::rpc_server::ConsensusRpcServer;
-use crate::testing::{WAIT_MAX, test_env, test_node_on};
+use crate::rpc_channels::{BOOTSTRAP, FOUNDING_FORMAT, NODE_REPORT};
+use crate::testing::{Cluster, WAIT_MAX, test_env, test_node_on};
 use tetrarch_model::{ClusterId, GroupId, Incarnation};
-use tetrarch_peer::memory::AcceptAllPeers;
-use tetrarch_peer::{Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected};
+use tetrarch_peer::{Channel, MemoryNetwork, PeerRequestHandler};
 use tetrarch_storage::disk::SimDisk;
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -37,34 +31,13 @@ enum Release {
     Current,
 }
 
-/// A request handler that rejects the channels that its release does not know.
-#[derive(Debug)]
-struct ReleaseHandler(Release, Arc<ConsensusRpcServer>);
-
-#[async_trait]
-impl PeerRequestHandler for ReleaseHandler {
-    async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
-        match (self.0, channel) {
-            (Release::First, NODE_REPORT)
-            | (Release::First | Release::WithoutFile, FOUNDING_FORMAT) => {
-                Err(Rejected::new(UNKNOWN_CHANNEL))
-            }
-            _ => self.1.call(from, channel, body).await,
+impl Release {
+    fn unknown_channels(self) -> &'static [Channel] {
+        match self {
+            Self::First => &[NODE_REPORT, FOUNDING_FORMAT],
+            Self::WithoutFile => &[FOUNDING_FORMAT],
+            Self::Current => &[],
         }
-    }
-
-    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
-        self.1.stream(from, channel, header, stream).await;
-    }
-
-    async fn bulk(
-        &self,
-        from: NodeId,
-        channel: Channel,
-        header: Bytes,
-        body: mpsc::Receiver<io::Result<Bytes>>,
-    ) -> Result<Bytes, Rejected> {
-        self.1.bulk(from, channel, header, body).await
     }
 }
 
@@ -96,65 +69,47 @@ async fn store_record(disk: &SimDisk, node: NodeId, release: Release) -> bool {
     server.call(NodeId(1), BOOTSTRAP, codec::encode(&record())).await.is_ok()
 }
 
-struct Cluster {
-    network: MemoryNetwork,
-    disks: BTreeMap<u64, SimDisk>,
-    running: BTreeMap<u64, Arc<Groups>>,
-}
-
 impl Cluster {
     /// Returns founders that have stored the bootstrap record with these releases, and do not run.
-    async fn new(releases: [Release; 3]) -> Self {
-        let mut disks = BTreeMap::new();
+    async fn of_founders(releases: [Release; 3]) -> Self {
+        let mut cluster = Self::new(Duration::from_millis(250));
         for (node, release) in (1..).zip(releases) {
             let disk = SimDisk::new();
             assert!(store_record(&disk, NodeId(node), release).await);
             disk.kill();
-            disks.insert(node, disk);
+            cluster.disks.insert(node, disk);
         }
-        Self { network: MemoryNetwork::new(1), disks, running: BTreeMap::new() }
+        cluster
     }
 
     /// Returns a cluster that nodes 1 and 2 have begun without node 3.
     async fn without_third(third: Release) -> Self {
-        let mut cluster = Self::new([Release::Current, Release::Current, third]).await;
-        cluster.start(2, Release::Current).await;
-        cluster.start(1, Release::Current).await;
+        let mut cluster = Self::of_founders([Release::Current, Release::Current, third]).await;
+        cluster.start_release(2, Release::Current).await;
+        cluster.start_release(1, Release::Current).await;
         assert_eq!(cluster.first_format().await, 1, "a majority begins without the third founder");
         cluster
     }
 
     /// Starts a node, after a power cut if it runs.
-    async fn start(&mut self, id: u64, release: Release) {
+    async fn start_release(&mut self, id: u64, release: Release) {
         self.stop(id).await;
-        let (node, env, disk) = (NodeId(id), test_env(), self.disks[&id].clone());
-        let (mut config, server) = test_node_on(disk.clone(), &self.network, node, env.clone());
-        let handler = Arc::new(ReleaseHandler(release, Arc::clone(&server)));
-        let policy = Arc::new(AcceptAllPeers { node });
-        config.transport = Arc::new(self.network.attach(env.clone(), policy, handler));
-        config.timing.heartbeat = Duration::from_millis(250);
-        let groups = Arc::new(Groups::new(config).unwrap());
-        local_replicas::open_system(&groups, &record()).await.unwrap();
-        server.open(Arc::clone(&groups));
+        let open = async |config| {
+            let groups = Arc::new(Groups::new(config).unwrap());
+            local_replicas::open_system(&groups, &record()).await.unwrap();
+            groups
+        };
+        let groups = self.start_with(id, release.unknown_channels(), open).await;
         if release == Release::Current {
-            let file = FoundingFormatFile::new(Arc::new(disk));
+            let file = FoundingFormatFile::new(Arc::new(self.disks[&id].clone()));
             let driver = placement_driver::drive(Arc::clone(&groups), record(), file);
-            env.tasks.spawn("placement", driver);
+            groups.env().tasks.spawn("placement", driver);
         }
-        self.running.insert(id, groups);
-    }
-
-    async fn stop(&mut self, id: u64) {
-        let Some(groups) = self.running.remove(&id) else { return };
-        self.network.detach(NodeId(id));
-        groups.stop().await;
-        groups.env().tasks.stop();
-        self.disks[&id].power_cut(id);
     }
 
     /// Waits until every running node has a catalog that fulfils a condition.
     async fn wait_for(&self, what: &str, holds: impl Fn(&Catalog) -> bool) {
-        for groups in self.running.values() {
+        for groups in self.nodes.values() {
             let mut catalog = groups.catalog();
             let held = catalog.wait_for(|catalog| catalog.as_deref().is_some_and(&holds));
             let held = timeout(FOUND_REPORTS_MAX * 2, held).await;
@@ -164,7 +119,7 @@ impl Cluster {
 
     async fn first_format(&self) -> u64 {
         self.wait_for("the cluster is founded", Catalog::is_founded).await;
-        self.running[&1].catalog().borrow().as_ref().unwrap().format()
+        self.node(1).catalog().borrow().as_ref().unwrap().format()
     }
 
     async fn assert_finalized(&self) {
@@ -176,7 +131,7 @@ impl Cluster {
     async fn assert_waits_for_operator(&self) {
         let has_heard_all = async {
             loop {
-                let report = crate::membership::placement_view::ask(&self.running[&2]).await;
+                let report = crate::membership::placement_view::ask(self.node(2)).await;
                 let pending = report.map(|report| report.upgrade.expect("it is not finalized"));
                 if pending.is_some_and(|pending| pending.obstacle(None).is_none()) {
                     break;
@@ -197,10 +152,10 @@ impl Cluster {
 #[tokio::test(start_paused = true)]
 async fn punctual_founders_begin_in_newest_format() {
     let mut cluster =
-        Cluster::new([Release::Current, Release::Current, Release::WithoutFile]).await;
-    cluster.start(3, Release::WithoutFile).await;
-    cluster.start(2, Release::Current).await;
-    cluster.start(1, Release::Current).await;
+        Cluster::of_founders([Release::Current, Release::Current, Release::WithoutFile]).await;
+    cluster.start_release(3, Release::WithoutFile).await;
+    cluster.start_release(2, Release::Current).await;
+    cluster.start_release(1, Release::Current).await;
     assert_eq!(cluster.first_format().await, CATALOG_FORMAT);
 }
 
@@ -208,7 +163,7 @@ async fn punctual_founders_begin_in_newest_format() {
 async fn late_founder_finalizes_new_cluster() {
     let mut cluster = Cluster::without_third(Release::Current).await;
     cluster.assert_stays_in_oldest_format().await;
-    cluster.start(3, Release::Current).await;
+    cluster.start_release(3, Release::Current).await;
     cluster.assert_finalized().await;
 }
 
@@ -218,7 +173,7 @@ async fn late_founder_finalizes_after_restarts() {
     cluster.stop(1).await;
     cluster.stop(2).await;
     for node in 1..=3 {
-        cluster.start(node, Release::Current).await;
+        cluster.start_release(node, Release::Current).await;
     }
     cluster.assert_finalized().await;
 }
@@ -227,53 +182,53 @@ async fn late_founder_finalizes_after_restarts() {
 async fn late_founder_finalizes_under_another_leader() {
     let mut cluster = Cluster::without_third(Release::Current).await;
     cluster.stop(1).await;
-    cluster.start(3, Release::Current).await;
+    cluster.start_release(3, Release::Current).await;
     // Node 1 may have gone back to an older release.
     cluster.assert_stays_in_oldest_format().await;
-    assert_eq!(cluster.running[&2].leader(GroupId::SYSTEM), Some(NodeId(2)));
-    cluster.start(1, Release::Current).await;
+    assert_eq!(cluster.node(2).leader(GroupId::SYSTEM), Some(NodeId(2)));
+    cluster.start_release(1, Release::Current).await;
     cluster.assert_finalized().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn older_founder_upgraded_unheard_keeps_window() {
     let mut cluster = Cluster::without_third(Release::First).await;
-    cluster.start(3, Release::Current).await;
+    cluster.start_release(3, Release::Current).await;
     cluster.assert_waits_for_operator().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn founder_without_the_file_keeps_window() {
     let mut cluster = Cluster::without_third(Release::WithoutFile).await;
-    cluster.start(3, Release::WithoutFile).await;
+    cluster.start_release(3, Release::WithoutFile).await;
     cluster.assert_waits_for_operator().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn upgraded_cluster_keeps_window() {
-    let mut cluster = Cluster::new([Release::First; 3]).await;
+    let mut cluster = Cluster::of_founders([Release::First; 3]).await;
     for node in [3, 2, 1] {
-        cluster.start(node, Release::First).await;
+        cluster.start_release(node, Release::First).await;
     }
-    let system = cluster.running[&1].group(GroupId::SYSTEM).unwrap();
+    let system = cluster.node(1).group(GroupId::SYSTEM).unwrap();
     let wait = system.raft().wait(Some(WAIT_MAX));
     wait.applied_index_at_least(Some(1), "an entry of its own").await.unwrap();
-    assert!(propose(&cluster.running[&1], &first_catalog(&record(), 1, BTreeMap::new())).await);
+    assert!(propose(cluster.node(1), &first_catalog(&record(), 1, BTreeMap::new())).await);
     for node in 1..=3 {
-        cluster.start(node, Release::Current).await;
+        cluster.start_release(node, Release::Current).await;
     }
     cluster.assert_waits_for_operator().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn founder_that_went_back_at_once_keeps_window() {
-    let mut cluster = Cluster::new([Release::Current; 3]).await;
-    cluster.start(3, Release::First).await;
-    cluster.start(2, Release::Current).await;
-    cluster.start(1, Release::Current).await;
+    let mut cluster = Cluster::of_founders([Release::Current; 3]).await;
+    cluster.start_release(3, Release::First).await;
+    cluster.start_release(2, Release::Current).await;
+    cluster.start_release(1, Release::Current).await;
     assert_eq!(cluster.first_format().await, 1);
     for node in [3, 1] {
-        cluster.start(node, Release::Current).await;
+        cluster.start_release(node, Release::Current).await;
     }
     cluster.assert_waits_for_operator().await;
 }
@@ -281,10 +236,10 @@ async fn founder_that_went_back_at_once_keeps_window() {
 #[tokio::test(start_paused = true)]
 async fn late_founder_that_went_back_keeps_window() {
     let mut cluster = Cluster::without_third(Release::Current).await;
-    cluster.start(3, Release::First).await;
+    cluster.start_release(3, Release::First).await;
     cluster.assert_stays_in_oldest_format().await;
     for node in [3, 1] {
-        cluster.start(node, Release::Current).await;
+        cluster.start_release(node, Release::Current).await;
     }
     cluster.assert_waits_for_operator().await;
 }
@@ -294,15 +249,15 @@ async fn silent_joined_node_prevents_finalization() {
     let mut cluster = Cluster::without_third(Release::Current).await;
     let (node, address, incarnation) = (NodeId(4), "h:4".to_owned(), Incarnation(4));
     let add = CatalogCommand::AddNode { node, address, incarnation };
-    assert!(propose(&cluster.running[&1], &add).await);
-    cluster.start(3, Release::Current).await;
+    assert!(propose(cluster.node(1), &add).await);
+    cluster.start_release(3, Release::Current).await;
     cluster.assert_stays_in_oldest_format().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn removed_founder_is_not_waited_for() {
     let cluster = Cluster::without_third(Release::Current).await;
-    let groups = &cluster.running[&1];
+    let groups = cluster.node(1);
     let catalog = groups.catalog().borrow().clone().unwrap();
     let file = FoundingFormatFile::new(Arc::new(cluster.disks[&1].clone()));
     let mut record = record();

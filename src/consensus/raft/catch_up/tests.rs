@@ -6,22 +6,18 @@ use std::time::Duration;
 
 use openraft::EmptyNode;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, STREAM_ANSWER_MAX};
-use crate::raft::group::{Group, RaftTiming};
-use crate::raft::groups::Groups;
-use crate::testing::{TIMING, test_env, test_node};
+use crate::raft::group::Group;
+use crate::raft::groups::{Groups, GroupsConfig};
+use crate::testing::{Cluster, poll_until, test_log};
 use tetrarch_model::{
     Action, Command, GroupId, KeyExpiry, KeyOp, NamespaceId, NamespaceSpec, NodeId, Precondition,
     Request, ReturnRow, Slot, SlotRange, WriteOp,
 };
-use tetrarch_peer::MemoryNetwork;
 use tetrarch_placement::{Catalog, PlacementState};
-use tetrarch_runtime::Env;
-use tetrarch_runtime::metrics::Metrics;
 use tetrarch_storage::disk::SimDisk;
-use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
 
 const ID: GroupId = GroupId(1);
 const LEADER: NodeId = NodeId(1);
@@ -30,33 +26,26 @@ const SECOND: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(600);
 const VALUE_BYTES: usize = 50_000;
 
-/// Three nodes with the default heartbeat; node 1 leads all groups.
-struct Cluster {
-    network: MemoryNetwork,
-    nodes: Vec<Arc<Groups>>,
-    led: Vec<Arc<Group>>,
-}
-
 impl Cluster {
-    async fn new(groups: u64, voters: &[u64], copy_bytes_per_s: Option<u64>) -> Self {
-        let network = MemoryNetwork::new(1);
+    /// Returns three nodes with the default heartbeat; node 1 leads all groups.
+    async fn of_three(groups: u64, voters: &[u64], copy_bytes_per_s: Option<u64>) -> Self {
+        let mut cluster = Self::new(Duration::from_millis(300));
         let (mut catalog, mut placement) = (Catalog::unfounded(), PlacementState::default());
         placement.settings.copy_bytes_per_s = copy_bytes_per_s;
         catalog.placement = Some(placement);
-        let (mut nodes, mut catalogs) = (Vec::new(), Vec::new());
-        for node in (1..=3).map(NodeId) {
-            let (mut config, rpc_server) = test_node(&network, node, test_env());
-            config.timing = RaftTiming { heartbeat: Duration::from_millis(300), ..TIMING };
-            config.log = log_for_long_entries(&config.env);
-            catalogs.push(Arc::clone(&config.catalog));
-            let opened = Arc::new(Groups::new(config).unwrap());
-            rpc_server.open(Arc::clone(&opened));
+        let mut catalogs = Vec::new();
+        for node in 1..=3 {
+            let with_long_entries = async |mut config: GroupsConfig| {
+                config.log = test_log(Arc::new(SimDisk::new()), 1 << 20, &config.env);
+                catalogs.push(Arc::clone(&config.catalog));
+                Arc::new(Groups::new(config).unwrap())
+            };
+            let opened = cluster.start_with(node, &[], with_long_entries).await;
             for id in 1..=groups {
                 opened.open(GroupId(id)).await.unwrap();
             }
-            nodes.push(opened);
         }
-        let led = nodes[0].all();
+        let led = cluster.led();
         let start = async |group: &Arc<Group>| {
             group.raft().initialize(voters.iter().copied().collect::<BTreeSet<_>>()).await.unwrap();
             let wait = group.raft().wait(Some(PATIENCE));
@@ -64,22 +53,27 @@ impl Cluster {
             let (first, last) = (Slot::new(0).unwrap(), Slot::new(9).unwrap());
             let own = Command::SetOwnership { ranges: vec![SlotRange { first, last }], epoch: 1 };
             until(|| group.is_leader()).await;
-            assert!(propose(&nodes[0], group.id(), &own).await);
+            assert!(propose(cluster.node(1), group.id(), &own).await);
         };
         futures_util::future::join_all(led.iter().map(start)).await;
         catalogs[0].send_replace(Some(Arc::new(catalog)));
-        Self { network, nodes, led }
+        cluster
+    }
+
+    /// Returns the replicas of node 1.
+    fn led(&self) -> Vec<Arc<Group>> {
+        self.node(1).all()
     }
 
     /// Writes values to each group; returns their bytes.
     async fn fill(&self, values: u32) -> u64 {
         let fill = async |group: &Arc<Group>| {
             for key in 0..values {
-                assert!(propose(&self.nodes[0], group.id(), &put(key, VALUE_BYTES)).await);
+                assert!(propose(self.node(1), group.id(), &put(key, VALUE_BYTES)).await);
             }
         };
-        futures_util::future::join_all(self.led.iter().map(fill)).await;
-        self.led.len() as u64 * u64::from(values) * VALUE_BYTES as u64
+        futures_util::future::join_all(self.led().iter().map(fill)).await;
+        self.led().len() as u64 * u64::from(values) * VALUE_BYTES as u64
     }
 
     /// Lets node 3 miss what is written meanwhile.
@@ -91,9 +85,9 @@ impl Cluster {
 
     /// Writes to the first group at node 1 for ever; returns the longest time that a write has taken.
     fn keep_writing(&self, every: Duration, bytes: usize) -> Arc<Mutex<Duration>> {
-        let (node, longest) = (Arc::clone(&self.nodes[0]), Arc::new(Mutex::new(Duration::ZERO)));
+        let (node, longest) = (Arc::clone(self.node(1)), Arc::new(Mutex::new(Duration::ZERO)));
         let measured = Arc::clone(&longest);
-        self.nodes[0].env().tasks.spawn("test writer", async move {
+        self.node(1).env().tasks.spawn("test writer", async move {
             loop {
                 let (writer, measured) = (Arc::clone(&node), Arc::clone(&measured));
                 node.env().tasks.spawn("test write", async move {
@@ -119,7 +113,7 @@ impl Cluster {
     }
 
     async fn add_far_learner(&self) {
-        for group in &self.led {
+        for group in self.led() {
             group.raft().add_learner(FAR.0, EmptyNode {}, false).await.unwrap();
         }
     }
@@ -127,33 +121,15 @@ impl Cluster {
     /// Returns how long node 3 takes to have all entries so far, and the bytes that it is sent.
     async fn catch_up(&self) -> (Duration, u64) {
         let (began, before) = (Instant::now(), self.network.bytes_sent(LEADER, FAR));
-        let wanted: Vec<_> = self.led.iter().map(|group| (group, group.last_index())).collect();
-        until(|| wanted.iter().all(|(group, last)| group.match_index(FAR) >= Some(*last))).await;
+        let wanted: Vec<_> =
+            self.led().into_iter().map(|group| (group.last_index(), group)).collect();
+        until(|| wanted.iter().all(|(last, group)| group.match_index(FAR) >= Some(*last))).await;
         (began.elapsed(), self.network.bytes_sent(LEADER, FAR) - before)
     }
 }
 
-fn log_for_long_entries(env: &Env) -> Log {
-    let options = LogOptions { segment_bytes: 1 << 20, inline: true, ..LogOptions::default() };
-    let (disk, metrics) = (Arc::new(SimDisk::new()), LogMetrics::new(&Metrics::default()));
-    let log = Log::open(disk, "log".into(), options, env, metrics).unwrap();
-    let driven = log.clone();
-    env.tasks.spawn("log", async move {
-        loop {
-            sleep(SECOND / 100).await;
-            driven.drive();
-        }
-    });
-    log
-}
-
 async fn until(holds: impl Fn() -> bool) {
-    let waited = async {
-        while !holds() {
-            sleep(SECOND / 20).await;
-        }
-    };
-    timeout(PATIENCE, waited).await.unwrap();
+    poll_until(SECOND / 20, PATIENCE, holds).await;
 }
 
 async fn propose(node: &Groups, id: GroupId, command: &Command) -> bool {
@@ -176,8 +152,8 @@ fn put(key: u32, bytes: usize) -> Command {
 }
 
 async fn catch_up_on_slow_link(groups: u64, values: u32, bytes_per_s: u64) {
-    let cluster = Cluster::new(groups, &[1, 2, 3], None).await;
-    let terms = || cluster.led.iter().map(|group| group.leader_term()).collect::<Vec<_>>();
+    let cluster = Cluster::of_three(groups, &[1, 2, 3], None).await;
+    let terms = || cluster.led().iter().map(|group| group.leader_term()).collect::<Vec<_>>();
     let (before, bytes) = (terms(), cluster.fill_without_far_node(values).await);
     cluster.network.set_bandwidth(LEADER, FAR, Some(bytes_per_s));
     cluster.network.heal(LEADER, FAR);
@@ -200,10 +176,10 @@ async fn follower_of_100_groups_catches_up_at_8_mbit() {
 
 #[tokio::test(start_paused = true)]
 async fn new_leader_sends_no_entries_that_a_follower_has() {
-    let cluster = Cluster::new(1, &[1, 2, 3], None).await;
+    let cluster = Cluster::of_three(1, &[1, 2, 3], None).await;
     cluster.fill(30).await;
-    assert!(cluster.led[0].transfer_leader(NodeId(2)).await);
-    let next = cluster.nodes[1].group(ID).unwrap();
+    assert!(cluster.replica(1).transfer_leader(NodeId(2)).await);
+    let next = cluster.replica(2);
     until(|| next.is_caught_up(FAR)).await;
     let sent = cluster.network.bytes_sent(NodeId(2), FAR);
     assert!(sent < 2 * VALUE_BYTES as u64, "{sent} bytes");
@@ -211,27 +187,27 @@ async fn new_leader_sends_no_entries_that_a_follower_has() {
 
 #[tokio::test(start_paused = true)]
 async fn busy_leader_moves_at_200_ms_round_trip() {
-    let cluster = Cluster::new(1, &[1, 2, 3], None).await;
+    let cluster = Cluster::of_three(1, &[1, 2, 3], None).await;
     cluster.network.set_delay(SECOND / 10, SECOND / 10);
     let longest = cluster.keep_writing(SECOND / 100, 8);
     sleep(SECOND * 2).await;
-    let group = &cluster.led[0];
+    let group = &cluster.replica(1);
     assert!(!group.is_caught_up(FAR) && group.is_within(FAR, 0), "it lacks what is on its way");
     assert!(group.transfer_leader(FAR).await);
     sleep(SECOND).await;
-    assert!(cluster.nodes[2].group(ID).unwrap().is_leader());
+    assert!(cluster.replica(3).is_leader());
     assert!(*longest.lock() < SECOND * 3 / 2, "{longest:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn transfer_to_a_slow_follower_holds_no_write_back() {
-    let cluster = Cluster::new(1, &[1, 2, 3], None).await;
+    let cluster = Cluster::of_three(1, &[1, 2, 3], None).await;
     cluster.network.set_bandwidth(LEADER, FAR, Some(100_000));
     cluster.fill(10).await;
     let longest = cluster.keep_writing(SECOND / 100, 8);
     sleep(SECOND / 2).await;
-    assert!(!cluster.led[0].is_within(FAR, 0));
-    assert!(!cluster.led[0].transfer_leader(FAR).await);
+    assert!(!cluster.replica(1).is_within(FAR, 0));
+    assert!(!cluster.replica(1).transfer_leader(FAR).await);
     sleep(SECOND / 5).await;
     assert!((1..60).contains(&longest.lock().as_millis()), "{longest:?}");
 }
@@ -239,12 +215,12 @@ async fn transfer_to_a_slow_follower_holds_no_write_back() {
 #[tokio::test(start_paused = true)]
 async fn entries_and_checkpoints_share_the_copy_limit() {
     const RATE: u64 = 500_000;
-    let cluster = Cluster::new(2, &[1], Some(RATE)).await;
+    let cluster = Cluster::of_three(2, &[1], Some(RATE)).await;
     let bytes = cluster.fill(40).await;
-    Cluster::purge(&cluster.led[0]).await;
+    Cluster::purge(&cluster.replica(1)).await;
     cluster.add_far_learner().await;
     let (took, sent) = cluster.catch_up().await;
-    assert!(cluster.nodes[2].group(ID).unwrap().status().snapshot.is_some());
+    assert!(cluster.replica(3).status().snapshot.is_some());
     // The last piece is sent at the beginning of its time.
     let expected = (bytes - 2 * SNAPSHOT_CHUNK_BYTES as u64) / RATE..=bytes / RATE;
     assert!(expected.contains(&took.as_secs()), "{sent} bytes in {took:?}");
@@ -252,20 +228,20 @@ async fn entries_and_checkpoints_share_the_copy_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn learner_catches_up_under_writes_above_the_copy_limit() {
-    let cluster = Cluster::new(1, &[1], Some(250_000)).await;
+    let cluster = Cluster::of_three(1, &[1], Some(250_000)).await;
     cluster.fill(30).await;
     cluster.keep_writing(SECOND / 10, VALUE_BYTES);
     cluster.add_far_learner().await;
     let began = Instant::now();
-    until(|| cluster.led[0].is_within(FAR, 1)).await;
+    until(|| cluster.replica(1).is_within(FAR, 1)).await;
     assert!((2..=7).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn copy_limit_holds_back_nothing_that_a_commit_needs() {
-    let cluster = Cluster::new(2, &[1, 2, 3], Some(10_000)).await;
+    let cluster = Cluster::of_three(2, &[1, 2, 3], Some(10_000)).await;
     cluster.fill_without_far_node(25).await;
-    Cluster::purge(&cluster.led[0]).await;
+    Cluster::purge(&cluster.replica(1)).await;
     cluster.network.detach(NodeId(2));
     cluster.network.heal(LEADER, FAR);
     let (took, _) = cluster.catch_up().await;
@@ -274,8 +250,8 @@ async fn copy_limit_holds_back_nothing_that_a_commit_needs() {
 
 #[tokio::test(start_paused = true)]
 async fn learner_that_needs_one_checkpoint_after_another_is_reported() {
-    let cluster = Cluster::new(1, &[1], None).await;
-    let group = &cluster.led[0];
+    let cluster = Cluster::of_three(1, &[1], None).await;
+    let group = &cluster.replica(1);
     cluster.network.set_bandwidth(LEADER, FAR, Some(20_000));
     cluster.fill(1).await;
     Cluster::purge(group).await;
@@ -286,7 +262,7 @@ async fn learner_that_needs_one_checkpoint_after_another_is_reported() {
         until(|| group.behind().oldest_sent().is_some()).await;
         cluster.fill(1).await;
         let last = group.last_index();
-        cluster.nodes[0].state().checkpoint(ID.0).unwrap();
+        cluster.node(1).state().checkpoint(ID.0).unwrap();
         group.raft().trigger().snapshot().await.unwrap();
         until(|| group.status().snapshot >= Some(last)).await;
         group.raft().trigger().purge_log(last).await.unwrap();
