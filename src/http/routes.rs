@@ -5,9 +5,11 @@
 
 use axum::Router;
 use axum::extract::{Extension, Request, State};
+use axum::handler::Handler;
 use axum::http::Method;
 use axum::response::Response;
 use axum::routing::MethodRouter;
+use futures_util::future::BoxFuture;
 
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
@@ -88,16 +90,36 @@ pub(super) fn entry(pattern: &str) -> Option<&'static RouteEntry> {
     TABLE.iter().find(|entry| entry.path == pattern || entry.without_rest() == Some(pattern))
 }
 
+/// A handler with a boxed future. All have this one type, so that axum's code for a route is compiled once.
+type BoxedHandler = for<'a> fn(
+    &'a ApiState,
+    &'a RequestContext,
+    Request,
+) -> BoxFuture<'a, Result<Response, HttpError>>;
+
+/// Adapts a handler to axum.
+#[derive(Clone, Copy)]
+struct RouteHandler(BoxedHandler);
+
+impl Handler<(), ApiState> for RouteHandler {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request, state: ApiState) -> Self::Future {
+        let handler = move |State(state): State<ApiState>,
+                            Extension(request_ctx): Extension<RequestContext>,
+                            request: Request| async move {
+            let result = self.0(&state, &request_ctx, request).await;
+            rendered(result, &state, &request_ctx)
+        };
+        Handler::call(handler, request, state)
+    }
+}
+
 /// Creates the axum handler of a function. All handlers are functions of this form:
 /// `async fn(&ApiState, &RequestContext, Request) -> Result<Response, HttpError>`.
 macro_rules! handler {
     ($function:path) => {
-        |State(state): State<ApiState>,
-         Extension(request_ctx): Extension<RequestContext>,
-         request: Request| async move {
-            let result = $function(&state, &request_ctx, request).await;
-            rendered(result, &state, &request_ctx)
-        }
+        RouteHandler(|state, request_ctx, request| Box::pin($function(state, request_ctx, request)))
     };
 }
 
