@@ -16,7 +16,7 @@ if [ ! -e "$tools/complete" ]; then
 fi
 PATH=$tools/bin:$tools/node_modules/.bin:$PATH
 
-mypy --strict --cache-dir "$tools/cache" docs/examples/python tests/modes_chart.py
+mypy --strict --cache-dir "$tools/cache" docs/examples/python tests/modes_chart.py tests/compare_builds.py
 
 # ESLint reads only the files below its configuration, which must be beside its packages.
 rm -rf "${tools:?}"/{page,clients}
