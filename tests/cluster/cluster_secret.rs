@@ -45,11 +45,13 @@ async fn running_cluster_gets_a_secret() {
     for proof in ["optional", "required"] {
         for id in cluster.ids() {
             restart(&mut cluster, id, &right, proof).await;
+            writers.slow_down();
             cluster.wait_ready(id).await;
             writers.progress().await;
         }
     }
     restart(&mut cluster, 3, &wrong, "required").await;
+    writers.slow_down();
     wait_until("node 3 says why it is alone", async || {
         let node = cluster.node_mut(3);
         assert!(node.exited().is_none(), "it ended:\n{}", node.tail());
@@ -61,6 +63,7 @@ async fn running_cluster_gets_a_secret() {
     let answer = cluster.api.get_path(&cluster.url(3), "/readyz").await.unwrap();
     assert_eq!(answer.status, 503, "{}", answer.text());
     restart(&mut cluster, 3, &right, "required").await;
+    writers.slow_down();
     cluster.wait_ready(3).await;
     writers.progress().await;
     writers.stop().await;

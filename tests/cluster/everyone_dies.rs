@@ -32,6 +32,7 @@ async fn acknowledged_writes_survive_kill_of_all_nodes() {
         // Not a wait for a condition: the kill happens at a random moment of the load.
         tokio::time::sleep(Duration::from_millis(rng.u64(..200))).await;
         cluster.kill_all();
+        load.slow_down();
         let acked = load.acked();
         let dead = Instant::now();
         cluster.restart_all();

@@ -18,6 +18,7 @@ async fn wiped_directory_is_rejected() {
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
     load.progress(200).await;
     cluster.kill(2);
+    load.slow_down();
     fs::remove_dir_all(&cluster.node(2).data_dir).unwrap();
     refused(&mut cluster, 2, "is not the one that the cluster knows").await;
     load.progress(200).await;
@@ -32,6 +33,7 @@ async fn directory_from_an_old_copy_is_rejected() {
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
     load.progress(200).await;
     cluster.kill(3);
+    load.slow_down();
     let data = cluster.node(3).data_dir.clone();
     let backup = data.with_extension("backup");
     copy(&data, &backup);
@@ -40,6 +42,7 @@ async fn directory_from_an_old_copy_is_rejected() {
     cluster.wait_leaders_home(1).await;
     load.progress(400).await;
     cluster.kill(3);
+    load.slow_down();
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&backup, &data).unwrap();
     refused(&mut cluster, 3, "is an old copy").await;

@@ -60,6 +60,7 @@ async fn full_disk_stops_one_node_without_loss() {
     assert!(log.contains("the disk is full"), "the cause is not logged:\n{}", node.tail());
     load.progress(200).await;
 
+    load.slow_down();
     disk.resize(MIB_AFTER);
     cluster.restart(2);
     cluster.wait_ready(2).await;

@@ -162,6 +162,7 @@ async fn reader_has_all_data_and_no_vote() {
     let mut cluster = Cluster::start(&Shape::default()).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(8), &mut rng);
     load.progress(200).await;
+    load.slow_down();
     cluster.join(4, 1, &["--reader"]);
     cluster.wait_ready(4).await;
     cluster

@@ -172,11 +172,13 @@ async fn recovery_from_one_directory_names_its_losses() {
     let mut cluster = Cluster::start(&Shape { flags: SMALL.to_vec(), ..Shape::default() }).await;
     prepare(&cluster).await;
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
+    load.slow_down();
     let mut notes = Vec::new();
     for node in 1..=3 {
         notes.extend(write_notes(&cluster, node, 1).await);
     }
     load.progress(1_500).await;
+    load.slow_down();
     let path = "/v1/ns/default/keys?limit=1";
     let page = cluster.api.get_path(&cluster.url(1), path).await.unwrap();
     let session = page.header("kv-session").unwrap().to_owned();
@@ -189,8 +191,10 @@ async fn recovery_from_one_directory_names_its_losses() {
     refused(&["recover", "--from", &from, "--data-dir", &to, "--yes"], "a running process").await;
 
     // The others go on without node 1, and are lost then.
+    load.progress(50).await;
     cluster.kill(1);
     load.progress(600).await;
+    load.slow_down();
     notes.extend(write_notes(&cluster, 2, 2).await);
     cluster.kill_all();
     let write_log = load.stop().await;
@@ -238,17 +242,21 @@ async fn recovery_from_two_directories_loses_nothing() {
     let load = Load::start(&cluster.api, &cluster.all_urls(), &Plan::spread(16), &mut rng);
     load.progress(800).await;
     cluster.kill(1);
+    load.slow_down();
     let old_copy = cluster.node(1).data_dir.with_extension("copy");
     copy(&cluster.node(1).data_dir, &old_copy);
     load.progress(400).await;
+    load.slow_down();
     let mut notes = write_notes(&cluster, 2, 1).await;
     cluster.restart(1);
     cluster.wait_ready(1).await;
     load.progress(2_000).await;
+    load.slow_down();
     // Each of these writes has a batch of its own, and node 2 notes the log of node 1 every 256 batches.
     for round in 2..17 {
         notes.extend(write_notes(&cluster, 1, round).await);
     }
+    load.progress(50).await;
     cluster.kill_all();
     let write_log = load.stop().await;
     std::fs::remove_dir_all(&cluster.node(3).data_dir).unwrap();

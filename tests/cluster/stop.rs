@@ -16,6 +16,7 @@ async fn clean_stop_of_all_nodes_loses_nothing() {
     let asked = Instant::now();
     // Under load: requests in flight are answered, or refused with an outcome.
     cluster.terminate_all().await;
+    load.slow_down();
     println!("  stopped within {:?}", asked.elapsed());
     let started = Instant::now();
     cluster.restart_all();

@@ -84,6 +84,7 @@ async fn damaged_replicas_are_rebuilt_from_their_peers() {
     files(&dir, 2, "rows").iter().for_each(|file| std::fs::remove_file(file).unwrap());
     std::fs::remove_file(dir.join("checkpoints/g3/manifest")).unwrap();
     load.progress(50).await;
+    load.slow_down();
     cluster.restart(3);
     cluster.wait_ready(3).await;
     cluster.wait_leaders_home(1).await;

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::support::cluster::{Cluster, Shape};
 use super::support::node::Node;
+use super::support::pace::Pace;
 use super::support::ports;
 use super::support::wait::wait_until;
 
@@ -82,6 +83,7 @@ pub(super) async fn wait_ready(client: &Client, node: &mut Node) {
 pub(super) struct Writers {
     running: JoinSet<()>,
     stop: CancellationToken,
+    pace: Pace,
     written: Arc<AtomicU64>,
 }
 
@@ -89,8 +91,10 @@ impl Writers {
     pub(super) fn start(clients: [Client; 2], name: &str) -> Self {
         let (mut running, stop) = (JoinSet::new(), CancellationToken::new());
         let written = Arc::new(AtomicU64::new(0));
+        let pace = Pace::new(clients.len());
         for (writer, client) in clients.into_iter().enumerate() {
             let (stop, written, name) = (stop.clone(), Arc::clone(&written), name.to_owned());
+            let pace = pace.clone();
             running.spawn(async move {
                 for number in 0_u64.. {
                     if stop.is_cancelled() {
@@ -102,14 +106,21 @@ impl Writers {
                     let got = client.get("default", key.as_bytes(), ReadMode::Linearizable).await;
                     assert_eq!(got.unwrap().unwrap().value, value, "{key}");
                     written.fetch_add(1, Ordering::Relaxed);
+                    pace.wait().await;
                 }
             });
         }
-        Self { running, stop, written }
+        Self { running, stop, pace, written }
+    }
+
+    /// Lets the writers pause between their writes, until the test waits for their progress again.
+    pub(super) fn slow_down(&self) {
+        self.pace.slow_down();
     }
 
     /// Waits until 30 more writes are done.
     pub(super) async fn progress(&mut self) {
+        self.pace.speed_up();
         let goal = self.written.load(Ordering::Relaxed) + 30;
         wait_until("30 more writes are done", async || {
             if let Some(ended) = self.running.try_join_next() {
@@ -194,7 +205,7 @@ async fn tls_for_a_running_cluster() {
 
     let mut writers = Writers::start(clients(&plain), "plain");
     for (node, files) in NODES.into_iter().zip(&certificates) {
-        restart(&mut cluster, node, flags(files, "optional")).await;
+        restart(&mut cluster, &writers, node, flags(files, "optional")).await;
         writers.progress().await;
     }
     writers.stop().await;
@@ -202,7 +213,7 @@ async fn tls_for_a_running_cluster() {
 
     let mut writers = Writers::start(clients(&tls), "tls");
     for (node, files) in NODES.into_iter().zip(&certificates) {
-        restart(&mut cluster, node, flags(files, "required")).await;
+        restart(&mut cluster, &writers, node, flags(files, "required")).await;
         writers.progress().await;
     }
     let refused = cluster.api.get_path(&plain[0], "/readyz").await.unwrap();
@@ -213,6 +224,7 @@ async fn tls_for_a_running_cluster() {
     let newer = authority(newer.path());
     let both = [directory.authority(), newer.authority()].map(|path| std::fs::read(path).unwrap());
     std::fs::write(directory.authority(), both.concat()).unwrap();
+    writers.slow_down();
     wait_for_exchange(&cluster, 1).await;
     for (node, files) in NODES.into_iter().zip(&certificates) {
         let new = certificate(&newer, node);
@@ -222,7 +234,7 @@ async fn tls_for_a_running_cluster() {
     wait_for_exchange(&cluster, 2).await;
     writers.progress().await;
     // New connections between the nodes, and of a client that trusts only the new authority.
-    restart(&mut cluster, 1, flags(&certificates[0], "required")).await;
+    restart(&mut cluster, &writers, 1, flags(&certificates[0], "required")).await;
     writers.progress().await;
     writers.stop().await;
     let client = client(&newer, tls);
@@ -230,12 +242,13 @@ async fn tls_for_a_running_cluster() {
 }
 
 /// Stops a node in order, and starts it with other flags.
-async fn restart(cluster: &mut Cluster, id: u64, flags: Vec<String>) {
+async fn restart(cluster: &mut Cluster, writers: &Writers, id: u64, flags: Vec<String>) {
     let trusts = flags[flags.iter().position(|flag| flag == "--tls-ca").unwrap() + 1].clone();
     let files = ClientFiles::default().authority(trusts);
     let node = cluster.node_mut(id);
     node.signal(Signal::TERM);
     assert!(node.wait_exit().await.success(), "{}", node.tail());
+    writers.slow_down();
     node.set_flags(flags);
     node.start();
     let client = client_with(&files, vec![secure(&node.url())]);

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Answer, Api, WriteOutcome, write_outcome};
+use super::pace::Pace;
 use super::wait::wait_until;
 use super::write_log::{Ack, Acked, Content, Record, WriteLog};
 
@@ -50,6 +51,7 @@ impl Plan {
 pub(crate) struct Load {
     writers: JoinSet<WriteLog>,
     stop: CancellationToken,
+    pace: Pace,
     acked: Vec<Arc<AtomicU64>>,
 }
 
@@ -57,6 +59,7 @@ impl Load {
     /// Starts one writer for each prefix of the plan; each sends requests to random nodes.
     pub(crate) fn start(api: &Api, bases: &[String], plan: &Plan, rng: &mut fastrand::Rng) -> Self {
         let stop = CancellationToken::new();
+        let pace = Pace::new(plan.prefixes.len());
         let mut writers = JoinSet::new();
         let mut acked = Vec::new();
         for prefix in &plan.prefixes {
@@ -71,9 +74,14 @@ impl Load {
                 acked: count,
                 write_log: WriteLog::default(),
             };
-            writers.spawn(writer.run(stop.clone()));
+            writers.spawn(writer.run(stop.clone(), pace.clone()));
         }
-        Self { writers, stop, acked }
+        Self { writers, stop, pace, acked }
+    }
+
+    /// Lets the writers pause between their writes, until the test waits for their progress again.
+    pub(crate) fn slow_down(&self) {
+        self.pace.slow_down();
     }
 
     /// Returns the number of acknowledged writes so far.
@@ -88,6 +96,7 @@ impl Load {
 
     /// Waits until so many more writes have been acknowledged.
     pub(crate) async fn progress(&self, more: u64) {
+        self.pace.speed_up();
         let goal = self.acked() + more;
         wait_until(&format!("{more} more writes are acknowledged"), async || {
             let acked = self.acked();
@@ -98,6 +107,7 @@ impl Load {
 
     /// Waits until so many more writes of each writer have been acknowledged.
     pub(crate) async fn progress_of_each(&self, more: u64) {
+        self.pace.speed_up();
         let start = self.acked_by_writer();
         wait_until(&format!("every writer gets {more} more acknowledgements"), async || {
             let now = self.acked_by_writer();
@@ -110,6 +120,7 @@ impl Load {
     /// Waits until every writer has finished its request, and returns all records.
     pub(crate) async fn stop(mut self) -> WriteLog {
         self.stop.cancel();
+        self.pace.speed_up();
         let mut all = WriteLog::default();
         while let Some(write_log) = self.writers.join_next().await {
             all.merge(write_log.expect("a writer does not panic"));
@@ -135,7 +146,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(mut self, stop: CancellationToken) -> WriteLog {
+    async fn run(mut self, stop: CancellationToken, pace: Pace) -> WriteLog {
         let mut number = 0_u64;
         while !stop.is_cancelled() {
             number += 1;
@@ -145,6 +156,7 @@ impl Writer {
             while version < WRITES_PER_KEY && record.maybe.is_none() && !stop.is_cancelled() {
                 version += 1;
                 self.write(&mut record, version).await;
+                pace.wait().await;
             }
             self.write_log.records.push(record);
         }
@@ -158,8 +170,9 @@ impl Writer {
     /// Returns a unique value, which contains its key and version.
     fn value(&mut self, key: &str, version: u32) -> Bytes {
         let mut value = format!("{key}#{version}#").into_bytes();
-        let filler = self.rng.usize(self.value_bytes.clone());
-        value.extend(std::iter::repeat_with(|| self.rng.u8(..)).take(filler));
+        let mut filler = vec![0; self.rng.usize(self.value_bytes.clone())];
+        self.rng.fill(&mut filler);
+        value.append(&mut filler);
         value.into()
     }
 

@@ -15,6 +15,7 @@ pub(crate) mod digests;
 pub(crate) mod gaps;
 pub(crate) mod load;
 pub(crate) mod node;
+pub(crate) mod pace;
 pub(crate) mod proxy;
 pub(crate) mod seed;
 pub(crate) mod wait;
