@@ -21,6 +21,7 @@ const ABSENCES_MAX: u64 = 5;
 const INSTALLED: &str = "snapshot installed";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: 36 MB on real processes; the simulator has `slow_follower_gets_checkpoints`"]
 async fn late_follower_catches_up_by_snapshot() {
     let mut rng = seeded();
     let shape = Shape { groups: Some(GROUPS), flags: FORGETFUL.to_vec(), ..Shape::default() };

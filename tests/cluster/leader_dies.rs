@@ -19,6 +19,7 @@ const WRITES: u64 = 40;
 const SLOTS: u64 = 16_384;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: on real processes; the simulator has `scenarios::failover`"]
 async fn dead_leader_stalls_only_its_groups() {
     let mut rng = seeded();
     let mut cluster = Cluster::start(&Shape::default()).await;
@@ -110,6 +111,7 @@ fn report(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: on real processes; the simulator has `scenarios::failover`"]
 async fn paused_leader_is_replaced_and_returns() {
     let mut rng = seeded();
     let cluster = Cluster::start(&Shape::default()).await;

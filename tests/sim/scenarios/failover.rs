@@ -88,6 +88,41 @@ fn silent_leader_of_a_quiesced_group_is_replaced_within_a_second() {
 }
 
 #[test]
+fn failed_node_stalls_only_its_groups_and_loses_no_write() {
+    run_with(busy(), async |cluster| {
+        let mut paths = Vec::new();
+        for group in 1..=cluster.world.plan.groups {
+            let path = key_path(&cluster.key_in(group, "k").await);
+            cluster.expect(201, &Call::put(&path, "old")).await;
+            paths.push((group, path));
+        }
+        for (victim, failure) in [(1, Failure::Crash), (2, Failure::Pause)] {
+            let (led, others): (Vec<_>, Vec<_>) =
+                paths.iter().partition(|(group, _)| cluster.world.leader(*group) == Some(victim));
+            assert_eq!((led.len(), others.len()), (1, 2));
+            let (value, through) = (format!("{failure:?}"), cluster.next_node(victim));
+            let outage = cluster.fail(victim, failure);
+            for (group, path) in others {
+                // Shorter than a heartbeat.
+                let call = Call::put(path, &value).timeout(ms(200));
+                let status = cluster.send(through, &call).await.map(|response| response.status);
+                assert_eq!(status, Some(204), "group {group} has stalled");
+            }
+            for (group, path) in led {
+                assert_eq!(cluster.decide_at(through, &Call::put(path, &value)).await.status, 204);
+                assert_ne!(cluster.world.leader(*group), Some(victim));
+            }
+            cluster.recover(outage).await;
+            for node in cluster.nodes() {
+                for (_, path) in &paths {
+                    assert_eq!(cluster.decide_at(node, &Call::get(path)).await.text(), value);
+                }
+            }
+        }
+    });
+}
+
+#[test]
 fn leader_that_restarts_at_once_is_replaced() {
     run_with(busy(), async |cluster| {
         let (_, leader) = prepare(cluster).await;
