@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use reqwest::Method;
 use serde_json::Value;
 use tempfile::TempDir;
-use tetrarch::client::{Client, ClientOptions, ReadMode, WriteOptions};
+use tetrarch::client::{Client, ClientOptions, Item, ReadMode, ScanRequest, WriteOptions};
 use tetrarch::runtime::Env;
 
 use super::s3_server::S3Server;
@@ -20,6 +21,9 @@ use super::support::command::{ProgramOutput, tetrarch_with};
 use super::support::wait::wait_until;
 
 const KEYS: u64 = 1_500;
+
+/// The pause between two writes during the backups.
+const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 fn client(cluster: &Cluster) -> Client {
     let endpoints = cluster.all_urls();
@@ -49,8 +53,19 @@ fn write_on(client: Client, written: Arc<AtomicU64>) -> tokio::task::JoinHandle<
         for n in 0.. {
             client.put("default", format!("live/{n}").as_bytes(), value(n).into()).await.unwrap();
             written.store(n + 1, Ordering::SeqCst);
+            tokio::time::sleep(WRITE_PAUSE).await;
         }
     })
+}
+
+/// Waits until [`write_on`] has written 20 more keys.
+async fn more_writes(written: &AtomicU64) {
+    let goal = written.load(Ordering::SeqCst) + 20;
+    wait_until("more keys are written", async || {
+        let count = written.load(Ordering::SeqCst);
+        if count >= goal { Ok(()) } else { Err(format!("{count} of {goal}")) }
+    })
+    .await;
 }
 
 async fn value_of(client: &Client, ns: &str, key: &str) -> String {
@@ -158,13 +173,10 @@ async fn back_up(variables: Variables<'_>, dir: &str, location: &Path) -> u64 {
     }
     let written = Arc::new(AtomicU64::new(0));
     let writer = write_on(client(&cluster), Arc::clone(&written));
-    wait_until("200 keys are written", async || match written.load(Ordering::SeqCst) {
-        200.. => Ok(()),
-        fewer => Err(format!("{fewer}")),
-    })
-    .await;
+    more_writes(&written).await;
     run_with(variables, &["backup", "create", "--endpoint", &at, dir]).await;
     let first = chunks(location).len();
+    more_writes(&written).await;
     let before = written.load(Ordering::SeqCst);
     let newest = run_with(variables, &["backup", "create", "--endpoint", &at, dir]).await.stdout;
     writer.abort();
@@ -189,8 +201,20 @@ async fn has_all(cluster: &Cluster, live: u64) {
         let found = value_of(&client, "default", &format!("live/{n}")).await;
         assert_eq!(found, value(n), "live/{n} of {live}");
     }
+    let pair = |item| match item {
+        Item::Row(row) => (row.key, row.value.unwrap()),
+        Item::Prefix(prefix) => panic!("{prefix:?}"),
+    };
+    let items = client.scan("orders", ScanRequest::default());
+    let rows: BTreeMap<_, _> = items.map_ok(pair).try_collect().await.unwrap();
+    assert_eq!(rows.len() as u64, KEYS);
     for n in 0..KEYS {
-        assert_eq!(value_of(&client, "orders", &format!("k/{n:05}")).await, value(n));
+        let key = format!("k/{n:05}");
+        assert_eq!(rows[key.as_bytes()], value(n), "{key}");
+        // Unlike a scan, a read finds a key only in the right group.
+        if n.is_multiple_of(25) {
+            assert_eq!(value_of(&client, "orders", &key).await, value(n));
+        }
     }
     let (_, text, typed) = read(cluster, "/v1/ns/default/keys/a%2Fb%FF").await;
     assert_eq!(

@@ -59,7 +59,8 @@ impl Done {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bridged_clusters_converge_despite_a_restart() {
-    let shape = Shape::default();
+    // Eventual namespaces use no data group.
+    let shape = Shape { groups: Some(1), ..Shape::default() };
     let one = Cluster::start(&shape).await;
     let mut other = Cluster::start(&shape).await;
     for cluster in [&one, &other] {

@@ -28,7 +28,7 @@ fn compare(out: &Path, choice: &str) -> Report {
 #[test]
 fn compare_respects_the_delay_and_reuses_results() {
     let dir = tempfile::tempdir().unwrap();
-    let choice = "--quick --modes lww --workloads ycsb-f --rtt-ms 80 --duration 2s";
+    let choice = "--quick --modes lww --workloads cart --rtt-ms 80 --duration 2s --rate 100";
     let report = compare(dir.path(), choice);
     let [run] = report.runs.as_slice() else { panic!("{} runs", report.runs.len()) };
     let seen = run.visibility.as_ref().unwrap();

@@ -92,20 +92,21 @@ async fn consistent_backup_has_exactly_the_earlier_writes() {
         let at = cluster.all_urls().join(",");
         run(&["ns", "create", "busy", "--mode", "eventual", "--type", "lww", "--endpoint", &at])
             .await;
+        at_least(3 * KEYS).await;
+        client(&cluster).put("busy", b"first", "v".into()).await.unwrap();
         let busy = client(&cluster);
         let other_writer = tokio::spawn(async move {
             for n in 0.. {
                 busy.put("busy", format!("k{n}").as_bytes(), "v".into()).await.unwrap();
             }
         });
-        at_least(3 * KEYS).await;
         let before = written.load(Ordering::SeqCst);
         run(&["backup", "create", "--one-moment", "--endpoint", &at, &dir]).await;
         let after = written.load(Ordering::SeqCst);
-        at_least(after + KEYS).await;
-        writer.abort();
         assert!(!other_writer.is_finished(), "the other writer has failed");
         other_writer.abort();
+        at_least(after + KEYS).await;
+        writer.abort();
         (before, after)
     };
     assert!(after > before + 1, "nothing was written during the backup");

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use futures_util::{StreamExt, stream};
 use serde_json::Value;
 use tempfile::{NamedTempFile, TempDir};
 
@@ -18,6 +19,9 @@ use crate::support::wait::wait_until;
 
 /// The archives whose catalog has format 1, which allows no change of the settings.
 const OLDER_CATALOGS: [&str; 1] = ["0.1.0.tar.zst"];
+
+/// Concurrent reads share the messages that confirm a leader.
+const READS_AT_A_TIME: usize = 16;
 
 /// Returns the archives of the released versions in a folder of the repository.
 pub(super) fn archives(folder: &str) -> Vec<PathBuf> {
@@ -80,17 +84,18 @@ fn wrong(expected: &Value, answer: &Answer) -> Option<String> {
 
 /// Compares the responses of every node with the expected ones.
 async fn compare(cluster: &Cluster, expected: &[Value]) {
-    for url in cluster.all_urls() {
-        for expected in expected {
+    for url in &cluster.all_urls() {
+        let checks = expected.iter().map(|expected| async move {
             let path = expected["path"].as_str().unwrap();
             // The usage of a namespace is known a moment after the start.
             wait_until(&format!("{path} at {url} is as in the release"), async || {
-                let answer = cluster.api.get_path(&url, path).await;
+                let answer = cluster.api.get_path(url, path).await;
                 let answer = answer.map_err(|no_response| format!("{no_response:?}"))?;
                 wrong(expected, &answer).map_or(Ok(()), Err)
             })
             .await;
-        }
+        });
+        stream::iter(checks).buffer_unordered(READS_AT_A_TIME).collect::<()>().await;
     }
     println!("  {} responses of each node are as in the release", expected.len());
 }
