@@ -28,13 +28,16 @@ async fn verify_and_restore(archive: &Path) {
     let place = dir.path().join("place");
     fs::create_dir(&place).unwrap();
     unpack(archive, &place);
+    // Without its id, a backup is left out if the clock of this machine is before its date.
+    let manifest = fs::read_dir(place.join("backups")).unwrap().next().unwrap().unwrap().path();
+    let id = manifest.file_stem().unwrap().to_str().unwrap();
     let place = place.to_str().unwrap();
 
-    let verified = tetrarch(&["backup", "verify", place]).await;
+    let verified = tetrarch(&["backup", "verify", place, id]).await;
     assert!(verified.success, "{}{}", verified.stdout, verified.stderr);
     let cluster = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
     let url = cluster.url(1);
-    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place]).await;
+    let restored = tetrarch(&["backup", "restore", "--endpoint", &url, place, id]).await;
     assert!(restored.success, "{}{}", restored.stdout, restored.stderr);
 
     let expected = fs::read(archive.with_extension("").with_extension("json")).unwrap();
