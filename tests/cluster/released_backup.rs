@@ -30,7 +30,7 @@ async fn verify_and_restore(archive: &Path) {
     unpack(archive, &place);
     // Without its id, a backup is left out if the clock of this machine is before its date.
     let manifest = fs::read_dir(place.join("backups")).unwrap().next().unwrap().unwrap().path();
-    let id = manifest.file_stem().unwrap().to_str().unwrap();
+    let (id, _checksum) = manifest.file_stem().unwrap().to_str().unwrap().rsplit_once('-').unwrap();
     let place = place.to_str().unwrap();
 
     let verified = tetrarch(&["backup", "verify", place, id]).await;
