@@ -171,7 +171,10 @@ fn watch_at_the_receiver_of(parent: GroupId) {
     run_with(Plan { nodes: 4, groups: 1, ..plan() }, async |cluster| {
         let large = "v".repeat(256 << 10);
         for groups in [2, 1] {
-            for at in 0..48 {
+            // Writes after its retirement do not make the parent larger.
+            let is_retired = cluster.world.catalog().unwrap().retired(parent).is_some();
+            let count = if is_retired { 0 } else { 48 };
+            for at in 0..count {
                 cluster.decide(&Call::put(&key_path(&format!("large/{at}")), &large)).await;
             }
             cluster.decide(&Call::put(&key_path("key"), &format!("{}", 2 - groups))).await;
