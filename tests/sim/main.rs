@@ -100,9 +100,21 @@ fn known_seeds_keep_all_guarantees() {
 
 #[test]
 fn commands_beside_dead_nodes_end_or_name_what_they_wait_for() {
-    let mut total = check_seeds(Mix::DeadNodes, DEAD_NODES_SEEDS.into_iter());
+    // A short run with a removal and a wait.
+    check_dead_nodes(&[436_474_762], DEAD_NODES_SEEDS.into_iter().chain(12..16));
+}
+
+#[test]
+#[ignore = "long: runs all known seeds with commands beside dead nodes"]
+fn known_seeds_with_dead_nodes_keep_all_guarantees() {
+    check_dead_nodes(&DEAD_NODES_SEEDS, 12..16);
+}
+
+/// Runs seeds with dead nodes, and checks that they had commands beside one, a removal and a wait.
+fn check_dead_nodes(first: &[u64], mut further: impl Iterator<Item = u64>) {
+    let mut total = check_seeds(Mix::DeadNodes, first.iter().copied());
     // In another build a seed may have all its commands refused. Further seeds make up for that.
-    let (wanted, mut further) = (total.seeds, 12..16);
+    let wanted = total.seeds;
     while total.seeds_beside_dead < wanted || total.changes.removed == 0 || total.changes.waits == 0
     {
         let seed = further.next().unwrap_or_else(|| panic!("too little has happened: {total:?}"));
