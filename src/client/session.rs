@@ -98,9 +98,9 @@ fn decode(token: &str) -> Option<Seen> {
 fn encode(seen: &Seen) -> Option<String> {
     let (groups, spaces) = seen;
     let mut bytes = if spaces.is_empty() {
-        postcard::to_extend(groups, vec![VERSION]).ok()?
+        postcard::to_io(groups, vec![VERSION]).ok()?
     } else {
-        postcard::to_extend(seen, vec![VERSION_WITH_SPACES]).ok()?
+        postcard::to_io(seen, vec![VERSION_WITH_SPACES]).ok()?
     };
     let check = xxh3_64(&bytes);
     bytes.extend(check.to_be_bytes());

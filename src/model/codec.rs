@@ -88,7 +88,7 @@ fn seal_with_tails<H: Serialize>(version: u8, header: &H, tails: &[&[u8]]) -> By
     let mut buffer = Vec::with_capacity(HEADER_BYTES_GUESS + tail_bytes);
     buffer.push(version);
     let mut buffer =
-        postcard::to_extend(header, buffer).expect("headers hold only what postcard can write");
+        postcard::to_io(header, buffer).expect("headers hold only what postcard can write");
     for tail in tails {
         buffer.extend_from_slice(tail);
     }
@@ -130,7 +130,7 @@ pub fn seal_whole<T: Serialize>(record: &T, bytes: usize) -> Bytes {
     let mut buffer = Vec::with_capacity(HEADER_BYTES_GUESS + bytes);
     buffer.push(VERSION);
     let buffer =
-        postcard::to_extend(record, buffer).expect("records hold only what postcard can write");
+        postcard::to_io(record, buffer).expect("records hold only what postcard can write");
     Bytes::from(buffer)
 }
 

@@ -167,7 +167,7 @@ pub(super) fn query_hash(parts: &[&[u8]]) -> u64 {
 }
 
 fn seal(version: u8, cursor: &impl Serialize) -> String {
-    let bytes = postcard::to_extend(cursor, vec![version]);
+    let bytes = postcard::to_io(cursor, vec![version]);
     sealed_text::seal(
         bytes.expect("numbers and bytes are written into memory, which does not fail"),
     )

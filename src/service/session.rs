@@ -95,7 +95,7 @@ impl Session {
     pub fn text_of(group: GroupId, index: u64, origin: SessionOrigin) -> String {
         let positions = [(group, index), (origin.group, origin.index)];
         // A map is written as the sequence of its entries.
-        sealed(postcard::to_extend(&positions[..], with_version(VERSION)))
+        sealed(postcard::to_io(&positions[..], with_version(VERSION)))
     }
 
     /// Records that the client has seen this group at this index.
@@ -170,11 +170,10 @@ impl fmt::Display for Session {
         }
         let text = |vectors: &[(NamespaceId, Vector)]| {
             sealed(match vectors.is_empty() {
-                true => postcard::to_extend(&self.groups, with_version(VERSION)),
-                false => postcard::to_extend(
-                    &(&self.groups, vectors),
-                    with_version(VERSION_WITH_VECTORS),
-                ),
+                true => postcard::to_io(&self.groups, with_version(VERSION)),
+                false => {
+                    postcard::to_io(&(&self.groups, vectors), with_version(VERSION_WITH_VECTORS))
+                }
             })
         };
         let mut vectors = &self.vectors[..];

@@ -46,7 +46,7 @@ pub enum CodecError {
 
 /// Encodes a value after a version byte.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    let bytes = postcard::to_extend(value, vec![VERSION])
+    let bytes = postcard::to_io(value, vec![VERSION])
         .expect("a vector takes any length, and our types always serialize");
     Bytes::from(bytes)
 }
@@ -124,7 +124,7 @@ fn append_entry(mut bytes: Vec<u8>, entry: &Entry) -> Vec<u8> {
         EntryPayload::Membership(membership) => (EntryKind::Membership(membership.clone()), None),
     };
     bytes.push(VERSION);
-    let mut bytes = postcard::to_extend(&EntryHeader { log_id: entry.log_id, kind }, bytes)
+    let mut bytes = postcard::to_io(&EntryHeader { log_id: entry.log_id, kind }, bytes)
         .expect("a vector takes any length, and our types always serialize");
     if let Some(raw) = raw {
         bytes.extend_from_slice(raw);
@@ -193,7 +193,7 @@ pub struct EncodedMembership {
 impl EncodedMembership {
     /// Encodes a membership.
     pub fn new(membership: StoredMembership) -> Self {
-        let bytes = postcard::to_extend(&membership, Vec::new())
+        let bytes = postcard::to_io(&membership, Vec::new())
             .expect("a vector takes any length, and our types always serialize");
         Self { membership: Arc::new(membership), bytes: Bytes::from(bytes) }
     }
@@ -208,7 +208,7 @@ impl EncodedMembership {
 pub fn encode_applied_state(log_id: Option<LogId>, membership: &EncodedMembership) -> Bytes {
     let mut bytes = Vec::with_capacity(ENTRY_HEADER_BYTES + membership.bytes.len());
     bytes.push(VERSION);
-    let mut bytes = postcard::to_extend(&log_id, bytes)
+    let mut bytes = postcard::to_io(&log_id, bytes)
         .expect("a vector takes any length, and our types always serialize");
     bytes.extend_from_slice(&membership.bytes);
     Bytes::from(bytes)
@@ -236,7 +236,7 @@ pub fn encode_append(request: &AppendRequest) -> Bytes {
     let entries: usize = request.entries.iter().map(|entry| 4 + entry_capacity(entry)).sum();
     let mut bytes = Vec::with_capacity(APPEND_HEADER_BYTES + entries);
     bytes.push(VERSION);
-    let mut bytes = postcard::to_extend(&header, bytes)
+    let mut bytes = postcard::to_io(&header, bytes)
         .expect("a vector takes any length, and our types always serialize");
     for entry in &request.entries {
         let start = bytes.len() + 4;

@@ -96,7 +96,7 @@ impl FromStr for Vector {
 }
 
 fn sealed(content: &impl Serialize) -> String {
-    let bytes = postcard::to_extend(content, vec![VERSION]);
+    let bytes = postcard::to_io(content, vec![VERSION]);
     sealed_text::seal(bytes.expect("numbers and lists of them can be written"))
 }
 

@@ -172,7 +172,7 @@ impl HandshakeRejection {
 }
 
 fn encode<T: Serialize>(value: &T) -> Bytes {
-    let bytes = postcard::to_extend(value, vec![FORMAT])
+    let bytes = postcard::to_io(value, vec![FORMAT])
         .expect("plain numbers and strings always encode, and a vector always grows");
     Bytes::from(bytes)
 }

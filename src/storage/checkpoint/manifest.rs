@@ -59,7 +59,7 @@ pub(crate) struct HistoryFloors {
 impl Manifest {
     /// Returns one copy.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, vec![VERSION]).expect("a manifest is plain data");
+        let mut bytes = postcard::to_io(self, vec![VERSION]).expect("a manifest is plain data");
         bytes.put_u32_le(crc32c::crc32c(&bytes));
         bytes
     }

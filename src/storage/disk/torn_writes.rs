@@ -49,7 +49,7 @@ impl Change {
     pub(super) fn run(&self, image: &mut Vec<u8>) {
         match self {
             Self::Write(offset, bytes) => put(image, *offset, bytes),
-            Self::Length(len) => image.resize(*len, 0),
+            Self::Length(len) => resize(image, *len),
         }
     }
 
@@ -69,10 +69,16 @@ impl Change {
     }
 }
 
+/// Truncates an image or appends zeros. Without optimization, `Vec::resize` would append them one by one.
+fn resize(image: &mut Vec<u8>, len: usize) {
+    image.truncate(len);
+    image.extend_from_slice(&vec![0; len - image.len()]);
+}
+
 fn put(image: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     let end = offset + bytes.len();
     if image.len() < end {
-        image.resize(end, 0);
+        resize(image, end);
     }
     if let Some(target) = image.get_mut(offset..end) {
         target.copy_from_slice(bytes);

@@ -362,9 +362,11 @@ fn zero_rest(segment: &Segment, bytes: &[u8], from: u64) -> Result<(), StorageEr
     let failed = |error| StorageError::io("cut the torn tail of log segment", &segment.path, error);
     let start = usize::try_from(from).unwrap_or(usize::MAX);
     let rest = bytes.get(start..).unwrap_or_default();
+    let zeros = vec![0; CHUNK];
     let mut dirty = false;
     for (at, chunk) in rest.chunks(CHUNK).enumerate() {
-        if chunk.iter().any(|byte| *byte != 0) {
+        // One `memcmp`, which is fast without optimization too.
+        if !zeros.starts_with(chunk) {
             let offset = from + (at * CHUNK) as u64;
             segment.file.write_at(offset, &vec![0; chunk.len()]).map_err(failed)?;
             dirty = true;
