@@ -32,7 +32,9 @@ pub(super) async fn run_benchmarks(url: &str, ca_file: &str, token_file: &str) {
     let reach = ["--endpoint", url, "--ca-file", ca_file, "--token-file", token_file, "--json"];
     let kv = ["bench", "kv", "--duration", "200ms", "--connections", "4", "--keys", "20"];
     let load = ["bench", "load", "--duration", "1s", "--warmup", "100ms", "--connections", "2"];
-    for args in [[&kv[..], &["--http2"]].concat(), kv.to_vec(), load.to_vec()] {
+    // The keys are first written concurrently, each with a TLS handshake of its own.
+    let load = [&load[..], &["--keys", "8"]].concat();
+    for args in [[&kv[..], &["--http2"]].concat(), kv.to_vec(), load] {
         let done = tetrarch(&[&args[..], &reach].concat()).await;
         assert!(done.success, "{args:?}: {}", done.stderr);
         let first: Value =
