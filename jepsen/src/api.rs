@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use reqwest::Method;
 use reqwest::header::AUTHORIZATION;
 use serde_json::Value as Json;
@@ -296,7 +297,12 @@ impl Api {
     }
 
     /// Sends a request once to a base URL of a node, which a node that has left lacks.
-    async fn send_to(&self, node: u32, url: Option<String>, request: Request) -> Reply {
+    /// The future is boxed, so that the compiler does not check it again for each workload.
+    fn send_to(&self, node: u32, url: Option<String>, request: Request) -> BoxFuture<'_, Reply> {
+        Box::pin(self.exchange_with(node, url, request))
+    }
+
+    async fn exchange_with(&self, node: u32, url: Option<String>, request: Request) -> Reply {
         let nothing = |outcome, error: String| Reply { outcome, ..Reply::lost(node, &error) };
         let Some(url) = url else {
             return nothing(Outcome::NotApplied, format!("no node {node}"));

@@ -4,6 +4,7 @@
 //! has not chosen a library for cryptography. So requests over TLS go through hyper. Promises: time
 //! limits and errors mean the same on both paths; without credentials, only reqwest sends requests.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper::body::{Body as HttpBody, Bytes, Frame, Incoming, SizeHint};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -90,13 +92,30 @@ impl Credentials {
     }
 }
 
+/// A shared value behind a trait object. The compiler checks for each method of an async trait that all it
+/// uses is `Send`, which takes long for the fields of an HTTP client; here it does so once.
+#[derive(Clone)]
+struct Opaque<T>(Arc<dyn Borrow<T> + Send + Sync>);
+
+impl<T> Opaque<T> {
+    fn get(&self) -> &T {
+        (*self.0).borrow()
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Opaque<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.get().fmt(f)
+    }
+}
+
 /// Sends requests with one version of HTTP.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
-    plain: reqwest::Client,
+    plain: Opaque<reqwest::Client>,
     connect_within: Duration,
     http2: bool,
-    secure: Option<SecureClient>,
+    secure: Option<Opaque<SecureClient>>,
 }
 
 /// The part of a client that is only for secure clusters.
@@ -123,7 +142,7 @@ impl HttpClient {
             builder = builder.http2_prior_knowledge();
             builder = builder.http2_keep_alive_interval(silence).http2_keep_alive_timeout(within);
         }
-        Ok(Self { plain: builder.build()?, connect_within, http2, secure: None })
+        Ok(Self { plain: Opaque(Arc::new(builder.build()?)), connect_within, http2, secure: None })
     }
 
     /// Returns a client that uses TLS for `https://` URLs, and sends the token of the credentials.
@@ -146,19 +165,22 @@ impl HttpClient {
                 .http2_keep_alive_interval(self.http2.then_some(silence))
                 .http2_keep_alive_timeout(within)
                 .build(HttpsConnector::from((tcp, Arc::new(tls))));
-            SecureClient { credentials: credentials.clone(), http }
+            Opaque::<SecureClient>(Arc::new(SecureClient {
+                credentials: credentials.clone(),
+                http,
+            }))
         });
         Self { secure, ..self }
     }
 
     /// Returns the credentials for a secure cluster.
     pub fn credentials(&self) -> Option<&Credentials> {
-        self.secure.as_ref().map(|secure| &secure.credentials)
+        self.secure.as_ref().map(|secure| &secure.get().credentials)
     }
 
     /// Creates a request, which [`Self::send`] sends.
     pub fn request(&self, method: Method, url: impl AsRef<str>) -> RequestBuilder {
-        let request = self.plain.request(method, url.as_ref());
+        let request = self.plain.get().request(method, url.as_ref());
         match self.credentials().and_then(|credentials| credentials.token.as_ref()) {
             Some(token) => request.bearer_auth(token.text()),
             None => request,
@@ -170,14 +192,18 @@ impl HttpClient {
     /// # Errors
     ///
     /// When there is no response.
-    pub async fn send(&self, request: RequestBuilder) -> Result<Response, HttpError> {
+    pub fn send(&self, request: RequestBuilder) -> BoxFuture<'_, Result<Response, HttpError>> {
+        Box::pin(self.execute(request))
+    }
+
+    async fn execute(&self, request: RequestBuilder) -> Result<Response, HttpError> {
         let request = request.build()?;
         let Some(secure) = self.secure.as_ref().filter(|_| request.url().scheme() == "https")
         else {
-            return Ok(self.plain.execute(request).await?);
+            return Ok(self.plain.get().execute(request).await?);
         };
         let mut sleep = request.timeout().map(|timeout| Box::pin(tokio::time::sleep(*timeout)));
-        let sent = secure.http.request(hyper::Request::try_from(request)?);
+        let sent = secure.get().http.request(hyper::Request::try_from(request)?);
         let response = match &mut sleep {
             None => sent.await,
             Some(sleep) => tokio::select! {
