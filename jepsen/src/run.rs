@@ -97,7 +97,9 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
     }
     if workload.etcd_layout().is_some() && !options.target.can_serve_etcd() {
         let name = workload.name();
-        return Err(RunError::Usage(format!("{name} cannot use --attach or --older-binary")));
+        return Err(RunError::Usage(format!(
+            "{name} cannot use --attach, or an --older-binary before 0.3.0"
+        )));
     }
     let run_dir =
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;

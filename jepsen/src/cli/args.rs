@@ -115,16 +115,19 @@ impl RunArgs {
         self.seed.unwrap_or_else(|| fastrand::Rng::new().u64(..1_000_000_000))
     }
 
-    /// Returns the options of a run with this workload and nemesis.
-    pub(super) fn options(&self, workload: &str, nemesis: &str, seed: u64) -> TestOptions {
-        let nodes = u32::try_from(self.attach.len()).unwrap_or(u32::MAX);
-        let nodes = if nodes == 0 { self.nodes } else { nodes };
-        let target = if self.attach.is_empty() {
+    fn node_count(&self) -> u32 {
+        let attached = u32::try_from(self.attach.len()).unwrap_or(u32::MAX);
+        if attached == 0 { self.nodes } else { attached }
+    }
+
+    /// Returns the cluster of the runs.
+    pub(super) fn target(&self) -> Target {
+        if self.attach.is_empty() {
             Target::Start {
                 // An absolute path, because processes are started in other directories.
                 binary: absolute(&self.binary),
                 older_binary: self.older_binary.as_deref().map(absolute),
-                nodes,
+                nodes: self.node_count(),
                 backend: match self.backend {
                     BackendName::Proxy => Backend::Proxy,
                     BackendName::Namespaces => Backend::Namespaces,
@@ -136,7 +139,12 @@ impl RunArgs {
             }
         } else {
             Target::Attach(self.attach.clone())
-        };
+        }
+    }
+
+    /// Returns the options of a run with this workload and nemesis.
+    pub(super) fn options(&self, workload: &str, nemesis: &str, seed: u64) -> TestOptions {
+        let (nodes, target) = (self.node_count(), self.target());
         TestOptions {
             workload: workload.to_owned(),
             nemesis: nemesis.to_owned(),

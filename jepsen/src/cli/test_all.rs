@@ -134,7 +134,7 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
 /// Returns the options of all runs, with consecutive seeds.
 fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
     let workloads = if args.workloads.is_empty() {
-        let has_etcd = !args.run.is_attached() && !args.run.has_older_binary();
+        let has_etcd = args.run.target().can_serve_etcd();
         let all = workload::all().into_iter().filter(|it| has_etcd || it.etcd_layout().is_none());
         all.map(|workload| workload.name().to_owned()).collect()
     } else {

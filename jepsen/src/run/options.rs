@@ -47,8 +47,12 @@ impl Target {
     }
 
     /// Returns whether the run can make every node serve etcd's API.
-    pub(super) fn can_serve_etcd(&self) -> bool {
-        matches!(self, Self::Start { older_binary: None, .. })
+    pub(crate) fn can_serve_etcd(&self) -> bool {
+        let Self::Start { older_binary, .. } = self else { return false };
+        older_binary.as_ref().is_none_or(|older| {
+            let help = std::process::Command::new(older).args(["serve", "--help"]).output();
+            help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--etcd-listen"))
+        })
     }
 
     /// Returns the heartbeat interval of the nodes, if the run sets one.
