@@ -156,12 +156,18 @@ matrix() {
     --until-ok "$(size 200 400)" --interval "$(size 4s 5s)" --time-limit 15m "${@:2}"
 }
 
-# is_found_by BUG BUILD FILTER: succeeds if one of these tests fails with the bug. Not every seed exposes a bug.
+# run_with_bug BUG BUILD FILTER: runs tests with a bug, or as a control with none. Not every seed exposes a bug.
+run_with_bug() {
+  # A failure with a planted bug is no regression to shrink or to record.
+  PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 PROPTEST_MAX_SHRINK_ITERS=0 PROPTEST_RNG_SEED=1 TETRARCH_SEED=1 \
+    TETRARCH_TXN_SEEDS=200 TETRARCH_POWER_ROUNDS=10 TETRARCH_PLANTED_BUG=$1 run_tests "$2" "$3" --fail-fast
+}
+
+# is_found_by BUG BUILD FILTER: succeeds if one of these tests fails with the bug.
 is_found_by() {
   local output
-  # A failure with a planted bug is no regression to shrink or to record.
-  output=$(PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 PROPTEST_MAX_SHRINK_ITERS=0 PROPTEST_RNG_SEED=1 TETRARCH_SEED=1 \
-    TETRARCH_TXN_SEEDS=1000 TETRARCH_POWER_ROUNDS=10 TETRARCH_PLANTED_BUG=$1 run_tests "$2" "$3" --fail-fast 2>&1)
+  output=$(run_with_bug "$@" 2>&1)
+  grep -aA1 -m1 'panicked at' <<<"$output"
   sed -nE 's/^ +FAIL \[.* ([^ ]+)$/found by \1/p' <<<"$output" | sort -u | grep . && return
   echo "$output"
   return 1
@@ -191,7 +197,7 @@ deterministic_steps() {
   if wants planted; then
     once "planted bugs in the simulation" run_tests optimized 'test(/^planted::/)'
     for tests in "${!UNIT_DETECTORS[@]}"; do
-      once "$tests without planted bugs" run_tests planted "test($tests)" || continue
+      once "$tests without planted bugs" run_with_bug "" planted "test($tests)" || continue
       for bug in ${UNIT_DETECTORS[$tests]}; do once "planted bug $bug" is_found_by "$bug" planted "test($tests)"; done
     done
   fi
@@ -225,6 +231,8 @@ cluster_steps() {
   [ -z "$soak" ] || plans=()
   # A node can leave, and a replica move, only with more nodes than replicas.
   wants harness && once "matrix" matrix matrix "${plans[@]}" --http2 --nodes 4 --jobs "$jobs"
+  # Other faults in the same run would excuse an eventual node that does not answer during a partition.
+  wants harness && once "availability during partitions" matrix partitions -w converge,loss -n partition --jobs 2
   wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
     --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m
   if wants processes; then
@@ -246,13 +254,14 @@ cluster_steps() {
 
 # These steps and `script_steps` have few clusters at a time, and so run beside each other.
 small_steps() {
-  local bug
+  local bug power_cuts='binary(cluster) & test(/^power_cut::.*survive_a_power_cut/)'
   wants harness && once "tests of the harness" run_tests plain "$HARNESS_TESTS" "$ignored"
   wants unit && once "long unit tests in real time" \
     run_tests plain "($REAL_TIME_TESTS) - ($HARNESS_TESTS)" --run-ignored=only
+  wants planted || return
+  once "power cuts without planted bugs" run_with_bug "" plain "$power_cuts" || return
   for bug in increment-loses-deletions purged-before-sync; do
-    wants planted && once "planted bug $bug, power cuts" \
-      is_found_by "$bug" plain 'binary(cluster) & test(/^power_cut::.*survive_a_power_cut/)'
+    once "planted bug $bug, power cuts" is_found_by "$bug" plain "$power_cuts"
   done
 }
 

@@ -202,9 +202,10 @@ impl SelfTest {
         check_binary(&self.binary).await?;
         let (trials, path) = (self.trials()?, self.store.join(RESULTS));
         let position = |result: &CaseResult| trials.iter().position(|it| it.has_result(result));
-        let mut results: Vec<CaseResult> =
-            if self.resumes { jobs::load(&path)? } else { Vec::new() };
-        results.retain(|result| result.is_passed() && position(result).is_some());
+        let saved: Vec<CaseResult> = if self.resumes { jobs::load(&path)? } else { Vec::new() };
+        let (mut results, unselected): (Vec<_>, Vec<_>) =
+            saved.into_iter().partition(|result| position(result).is_some());
+        results.retain(CaseResult::is_passed);
         results.iter().for_each(&mut report);
         let mut open = trials.clone();
         open.retain(|trial| !results.iter().any(|result| trial.has_result(result)));
@@ -225,7 +226,7 @@ impl SelfTest {
                 report(&result);
                 results.push(result);
                 results.sort_by_key(position);
-                jobs::save(&path, &results)?;
+                jobs::save(&path, &results.iter().chain(&unselected).collect::<Vec<_>>())?;
             }
         }
         Ok(results)

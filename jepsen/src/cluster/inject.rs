@@ -333,11 +333,6 @@ impl Cluster {
         self.links.iter().for_each(|(_, link)| link.set_block(LinkBlock::Open));
     }
 
-    /// Removes the shapes of all links.
-    pub fn plain_links(&self) {
-        self.links.iter().for_each(|(_, link)| link.set_shape(LinkShape::default()));
-    }
-
     /// Returns the counters of a directed link.
     pub fn link_counts(&self, from: u32, to: u32) -> LinkCounts {
         self.links.get(from, to).map(super::network::links::Link::counts).unwrap_or_default()

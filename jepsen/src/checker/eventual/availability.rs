@@ -27,7 +27,7 @@ const OWN: &[&str] = &["kill", "pause", "restarts", "transfer"];
 /// Changes of the cluster that no node has a reason to notice. A node that leaves is [`leaving`].
 const HARMLESS: &[&str] = &["join", "move"];
 /// Events of the nemesis that are no faults.
-const NOTES: &[&str] = &["heal", "link-delay"];
+const NOTES: &[&str] = &["heal", "link-delay", "silence"];
 /// How long a node may need after it was down or paused until it answers as before, in nanoseconds.
 const AFTERMATH: u64 = 10_000_000_000;
 /// A fault is recorded when it is in force: it may have affected requests for so long before. The nodes
