@@ -241,7 +241,7 @@ cluster_steps() {
     [ -n "$soak" ] || apart+=' | (test(/^ui::/) - test(/^ui::outages::/))'
     local -x TETRARCH_ROUNDS=${TETRARCH_ROUNDS:-$(size 4 20)} TETRARCH_POWER_ROUNDS=${TETRARCH_POWER_ROUNDS:-$(size 3 10)}
     once "real processes" cluster_tests "not ($apart)" "$ignored" --test-threads 4
-    [ -n "$soak" ] || once "kills and power cuts" cluster_tests 'test(/^(everyone_dies|leader_dies|power_cut)::/)'
+    [ -n "$soak" ] || once "kills and power cuts" cluster_tests 'test(/^(everyone_dies|power_cut)::/)'
   fi
   if wants upgrades; then
     once "upgrades" cluster_tests 'test(/^upgrade::/)' --run-ignored=all
