@@ -35,7 +35,7 @@ const LISTEN_FOR: Duration = Duration::from_secs(10);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: 10,000 connections"]
 async fn hostile_clients_do_not_harm_other_clients() {
-    raise_descriptors();
+    tetrarch::runtime::descriptors::Descriptors::raise();
     let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     let honest = Honest::start(&cluster);
@@ -231,13 +231,6 @@ impl Honest {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.expect("the honest client was always served");
     }
-}
-
-fn raise_descriptors() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).expect("the soft limit can be raised to the hard one");
 }
 
 /// Returns the resident memory of a node's process.

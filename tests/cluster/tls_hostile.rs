@@ -37,6 +37,8 @@ fn hello(version: u8, length: u16, rng: &mut fastrand::Rng) -> Vec<u8> {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hostile_tls_clients_do_not_harm_others() {
+    // An ordinary user begins with a limit of 1,024 open files.
+    tetrarch::runtime::descriptors::Descriptors::raise();
     let mut rng = seed::seeded();
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let directory = authority(root.path());
