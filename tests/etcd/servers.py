@@ -89,18 +89,19 @@ class Servers:
 class Cluster:
     """Three nodes with a listener for etcd's API for each of one or two namespaces, which it does not create."""
 
-    def __init__(self, servers: Servers, binary: str, namespaces: list[str]) -> None:
+    def __init__(self, servers: Servers, binary: str, namespaces: list[str], base_port: int = BASE_PORT) -> None:
+        self.base_port = base_port
         self.servers = servers
         self.binary = binary
         self.namespaces = namespaces
-        self.addresses = {node: f"127.0.0.1:{BASE_PORT + node}" for node in NODES}
+        self.addresses = {node: f"127.0.0.1:{base_port + node}" for node in NODES}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         for node in NODES:
             self.start(node)
         wait_for("the cluster", self.is_whole)
 
     def etcd_port(self, namespace: str, node: int) -> int:
-        return BASE_PORT + 10 * (1 + self.namespaces.index(namespace)) + node
+        return self.base_port + 10 * (1 + self.namespaces.index(namespace)) + node
 
     def start(self, node: int) -> None:
         name = f"node-{node}"
