@@ -1,7 +1,6 @@
 //! Gives a request the routing table that it needs, and waits for it while the node starts.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_util::FutureExt;
 
@@ -11,10 +10,6 @@ impl Coordinator {
     /// Returns the routing table of a bootstrapped cluster.
     pub(crate) fn routing_table(&self) -> Option<Arc<RoutingTable>> {
         self.routing_table.get()
-    }
-
-    pub(crate) fn reads_by_followers(&self) -> bool {
-        self.follower_reads.load(Ordering::Relaxed)
     }
 
     /// Returns a routing table that contains this linearizable namespace; the newest catalog is

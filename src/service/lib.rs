@@ -66,9 +66,7 @@ mod tests;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use crate::limits::FOLLOWER_READS;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::{Catalog, NamespaceLimits, slot_of};
@@ -204,7 +202,6 @@ struct Coordinator {
     lease_approvals: LeaseApprovals,
     large_key_reads: tokio::sync::Semaphore,
     switch_progress: mode_switch::JobProgress,
-    follower_reads: AtomicBool,
     transactions: transactions::Transactions,
     etcd: etcd::EtcdState,
 }
@@ -266,7 +263,6 @@ impl Service {
             lease_approvals: LeaseApprovals::default(),
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             switch_progress: mode_switch::JobProgress::default(),
-            follower_reads: AtomicBool::new(FOLLOWER_READS),
             transactions: transactions::Transactions::default(),
             etcd: etcd::EtcdState::default(),
         };

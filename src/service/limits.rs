@@ -164,10 +164,6 @@ pub const LOCK_LEAVE_MAX: Duration = Duration::from_secs(5);
 /// The time before its deadline at which a request stops waiting in a lock queue, to leave it.
 pub const LOCK_LEAVE_MARGIN: Duration = Duration::from_millis(500);
 
-/// Whether followers serve linearizable reads at the read index of the leader; otherwise they
-/// forward the reads.
-pub const FOLLOWER_READS: bool = true;
-
 /// The most groups whose minimum epoch is raised in parallel for one change of a namespace.
 pub const EPOCH_FENCE_PARALLEL_MAX: usize = 64;
 

@@ -71,12 +71,9 @@ async fn leader_executes_requests_locally() {
 async fn follower_forwards_once_to_the_leader() {
     let world = World::new();
     let (_leader, service) = (world.service(1, true), world.service(2, true));
-    service.coordinator.follower_reads.store(false, std::sync::atomic::Ordering::Relaxed);
     let written = put(&service, 1_000).await.unwrap();
     assert_eq!(written.leader, Some(NodeId(1)));
-    let got = get(&service, ReadMode::Linearizable, 1_000).await.unwrap();
-    assert_eq!((got.served_by, got.row.unwrap().write_index), (NodeId(1), written.index));
-    assert_eq!(world.forwards(), [1, 1]);
+    assert_eq!(world.forwards(), [1]);
 }
 
 #[tokio::test(start_paused = true)]

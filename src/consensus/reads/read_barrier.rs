@@ -28,7 +28,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::Moment;
 
-type BarrierReply = oneshot::Sender<Result<u64, ReadError>>;
+type BarrierReply = oneshot::Sender<Result<(), ReadError>>;
 
 /// The read barrier of one group.
 #[derive(Debug)]
@@ -52,12 +52,12 @@ impl Barrier {
     }
 
     /// Waits until openraft takes this node for the leader, after a round of requests to a quorum,
-    /// and until everything is applied that was committed when the round began. Returns that index.
+    /// and until everything is applied that was committed when the round began.
     ///
     /// # Errors
     ///
     /// See [`ReadError`].
-    pub async fn wait(&self, env: &Env, deadline: Moment) -> Result<u64, ReadError> {
+    pub async fn wait(&self, env: &Env, deadline: Moment) -> Result<(), ReadError> {
         let (answer, answered) = oneshot::channel();
         match self.queue.try_send(answer) {
             Ok(()) => {}
@@ -118,7 +118,7 @@ impl BarrierRounds {
 
 /// Runs one quorum round. `sent_commit` is the highest commit index that was sent to other replicas
 /// when the round began.
-async fn round(group: GroupId, raft: &Raft, sent_commit: u64) -> Result<u64, ReadError> {
+async fn round(group: GroupId, raft: &Raft, sent_commit: u64) -> Result<(), ReadError> {
     let confirm = raft.get_read_linearizer(ReadPolicy::ReadIndex);
     let confirmed = tokio::time::timeout(BARRIER_WAIT_MAX, confirm).await;
     let confirmed = confirmed.map_err(|_elapsed| ReadError::TimedOut)?;
@@ -141,7 +141,7 @@ async fn round(group: GroupId, raft: &Raft, sent_commit: u64) -> Result<u64, Rea
                 "group {group}: the read index {index} is below {sent_commit}, which followers may \
                  have shown"
             );
-            Ok(index)
+            Ok(())
         }
         Ok(Err(_behind)) => Err(ReadError::TimedOut),
         Err(fatal) => Err(ReadError::Stopped { reason: fatal.to_string() }),

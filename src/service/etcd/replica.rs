@@ -177,7 +177,7 @@ impl EtcdNamespace {
         context: &Context,
     ) -> Option<(GroupId, EtcdAnswer)> {
         let coordinator = &self.service.coordinator;
-        let routes = coordinator.routing_table().filter(|_| coordinator.reads_by_followers())?;
+        let routes = coordinator.routing_table()?;
         let (group, epoch) = (routes.group(slot)?, routes.catalog.epoch);
         let deadline = catch_up_as_follower(coordinator, group, 0, context.deadline).await?;
         let query = self.query_by(&routes, slot, wanted).ok()?;

@@ -76,7 +76,6 @@ impl Service {
         let row_read = row_read_for(&routes).ok();
         if let Some(row_read) = &row_read
             && row_read.staleness == StalenessBound::Linearizable
-            && coordinator.reads_by_followers()
             && let Some(group) = routes.group(row_read.slot)
             && let Some(response) =
                 read_as_follower(coordinator, group, routes.catalog.epoch, row_read, context).await

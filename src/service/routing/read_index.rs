@@ -116,7 +116,7 @@ impl Coordinator {
         group: GroupId,
     ) -> Option<NodeId> {
         let zone = catalog.zone(self.node);
-        let is_read = matches!(request, GroupRequest::Read(_)) && self.reads_by_followers();
+        let is_read = matches!(request, GroupRequest::Read(_));
         let is_near = |node: &NodeId| {
             catalog.zone(*node) == zone
                 && self.transport.is_connected(*node)
