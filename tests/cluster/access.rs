@@ -54,6 +54,8 @@ async fn revoked_token_is_refused_at_every_node() {
     for node in cluster.ids() {
         wait_status(&cluster, node, 401, "wrong").await;
     }
+    let missing = tetrarch(&["kv", "get", "--endpoint", &at, "k"]).await;
+    assert!(missing.stderr.contains("with --token-file"), "{}", missing.stderr);
     let auth = async |args: &[&str]| run(&[&["auth"], args, &with].concat()).await.stdout;
     auth(&["set-role", "--rule", "default/eu/:read,write,watch", "clerk"]).await;
     auth(&["set-user", "--role", "clerk", "ann"]).await;
