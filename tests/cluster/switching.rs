@@ -17,8 +17,8 @@ use crate::support::wait::wait_until;
 /// The number of clients of each node.
 const CLIENTS: u64 = 3;
 
-/// The number of initial keys, so that copying takes some time.
-const KEYS: u64 = 3_000;
+/// The number of initial keys, so that copying takes an optimized server some time.
+const KEYS: u64 = 30_000;
 
 /// The number of counters.
 const COUNTERS: u64 = 5;
@@ -163,6 +163,7 @@ async fn switch_and_kill(cluster: &mut Cluster, name: &str, body: &str) {
         if phase == "freezing" { Err(view.to_string()) } else { Ok(phase) }
     })
     .await;
+    assert_ne!(phase, "done", "the switch has ended before the kill");
     cluster.kill(driver);
     println!("  node {driver}, which drove the switch, was killed while it was {phase}");
     cluster.restart(driver);
