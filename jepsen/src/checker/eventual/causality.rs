@@ -141,7 +141,8 @@ pub(super) fn keys<'a>(history: &'a History, lost_disks: &LostDisks) -> BTreeMap
 /// The number of passes: what is certain after one pass makes more certain in the next.
 const ROUNDS: usize = 3;
 /// Faults that restart no node.
-const KEEPING: &[&str] = &["partition", "packet", "pause", "clock", "heal", "link-delay"];
+const KEEPING: &[&str] =
+    &["partition", "packet", "pause", "clock", "slow", "heal", "link-delay", "silence"];
 
 /// Returns whether nodes may have been restarted.
 fn starts_again(history: &History) -> bool {

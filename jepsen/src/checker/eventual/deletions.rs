@@ -24,7 +24,7 @@ use crate::report::windows;
 
 /// Events of the nemesis during which no node need miss more writes than the logs keep.
 const WITHOUT_ABSENCE: &[&str] =
-    &["heal", "silence", "link-delay", "slow", "packet", "clock", "leave", "move"];
+    &["heal", "silence", "link-delay", "slow", "packet", "clock", "leave", "move", "upgrade"];
 
 /// The checker of deletions.
 #[derive(Clone, Copy, Debug)]
