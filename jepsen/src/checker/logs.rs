@@ -63,6 +63,11 @@ const ALLOWED: &[(&[&str], &str)] = &[
         "Raft's message about a request whose connection was closed by a planned stop",
     ),
     (
+        &["openraft::core::sm::worker", "the state is closed"],
+        "Raft's message about an entry that it applied too late for a planned stop; the state refuses it \
+         whole, and the next start applies it from the log",
+    ),
+    (
         &["did not stop in time"],
         "a node that should stop while its disk or its peers hang is ended after its time limit",
     ),
@@ -354,6 +359,17 @@ mod tests {
         assert_eq!(verdict.validity, Validity::Invalid);
         let verdict = of("thread 'x' panicked at src/a.rs: the log is poisoned\n");
         assert_eq!(verdict.validity, Validity::Invalid);
+    }
+
+    #[test]
+    fn apply_may_fail_only_because_the_state_is_closed() {
+        let line = "ERROR openraft::core::sm::worker: when Write Apply: the working index failed";
+        for (reason, expected) in
+            [("the state is closed", Validity::Valid), ("group 1, entry 7", Validity::Invalid)]
+        {
+            let verdict = under("transfer", &format!("{line}: {reason}\n"));
+            assert_eq!(verdict.validity, expected, "{reason}");
+        }
     }
 
     #[test]
