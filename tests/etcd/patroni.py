@@ -20,6 +20,7 @@ import pwd
 import random
 import re
 import secrets
+import shutil
 import subprocess
 from contextlib import closing, suppress
 from typing import Any
@@ -122,6 +123,8 @@ class Member:
                 "listen": sql,
                 "connect_address": sql,
                 "data_dir": str(self.data),
+                # Patroni needs further programs, such as pg_controldata, to which PATH may have no link.
+                "bin_dir": os.path.dirname(os.path.realpath(str(shutil.which("postgres")))),
                 "pgpass": str(home / "pgpass"),
                 "basebackup": ["no-sync", {"checkpoint": "fast"}],
                 "parameters": {"unix_socket_directories": str(home), "fsync": "off"},
