@@ -10,7 +10,7 @@ use std::path::Path;
 use tetrarch_cli::config::Config;
 use tetrarch_http::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
 use tetrarch_http::{HttpService, is_token};
-use tetrarch_placement::{AccessCommand, RejectionCode, TokenEntry};
+use tetrarch_placement::{AccessCommand, Feature, RejectionCode, TokenEntry};
 use tetrarch_runtime::{causes, read_secret};
 use tetrarch_service::access::TOKEN_FILE_LABEL;
 use tetrarch_service::{Access, Context, Credentials, ErrorKind, Outcome, Service, token_hash};
@@ -76,7 +76,9 @@ pub(super) async fn keep(service: Service, api: HttpService, AdminToken(token): 
                 created_ms: clock.wall_ms(),
                 expires_ms: None,
             };
-            let command = match service.catalog().is_some_and(|catalog| catalog.allows_commands_2())
+            let command = match service
+                .catalog()
+                .is_some_and(|catalog| catalog.allows(Feature::CheckedRights))
             {
                 true => AccessCommand::RequireFromReserve { hash, token },
                 false => AccessCommand::Require { hash, token },

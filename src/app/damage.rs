@@ -3,7 +3,7 @@
 use super::error::AppError;
 use tetrarch_consensus::raft::rebuild;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_storage::State;
 
@@ -28,8 +28,9 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
 /// know the children of a later resharding.
 fn may_pass(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
     let is_later = group.0 < EVENTUAL_GROUP_BASE && catalog.hosted_group(group).is_none();
-    let has_other_replicas =
-        catalog.allows_commands_2() && catalog.replicas > 1 && catalog.present_nodes().count() > 1;
+    let has_other_replicas = catalog.allows(Feature::ReplicaRebuild)
+        && catalog.replicas > 1
+        && catalog.present_nodes().count() > 1;
     rebuild::is_possible(catalog, group, node)
         || catalog.is_dropped(group)
         || (is_later && has_other_replicas)

@@ -27,6 +27,12 @@ pub enum ProposeError {
         /// The limit.
         max: usize,
     },
+    /// A node of an older release could not read the command.
+    #[error("{}", tetrarch_placement::not_finalized(*min_format))]
+    NotFinalized {
+        /// The format of the catalog that the command needs.
+        min_format: u64,
+    },
     /// The deadline passed before the command was submitted to the group.
     #[error("the deadline passed while the command waited in the queue")]
     TimedOut,

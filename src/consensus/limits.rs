@@ -344,6 +344,9 @@ pub const NODE_REPORT_REST: Duration = Duration::from_secs(3);
 /// Interval between two requests for the reports of all nodes while one of them runs release 0.1.0.
 pub const OLDER_NODE_REST: Duration = Duration::from_secs(30);
 
+/// How long a proposal waits until this node learns of a finalization that the proposer knows.
+pub const FORMAT_WAIT_MAX: Duration = Duration::from_secs(1);
+
 /// How long the first catalog waits until every founding member has reported the formats that it
 /// knows.
 pub const FOUND_REPORTS_MAX: Duration = Duration::from_secs(10);

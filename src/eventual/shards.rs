@@ -28,7 +28,7 @@ use crate::limits::{
 use tetrarch_model::eventual::{DataType, Member, Members};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
-use tetrarch_placement::{Catalog, Mode, NamespaceEntry, NodeState};
+use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeState};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_storage::{GroupId, State, log::Log};
@@ -121,7 +121,7 @@ fn shard_settings(
             Some(_) => AccessMode::ReadOnly,
         },
         replica_state,
-        allows_commands_2: catalog.allows_commands_2(),
+        stores_duplicates: catalog.allows(Feature::RequestsV2),
         epoch: catalog.epoch,
     }
 }

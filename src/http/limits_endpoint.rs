@@ -20,6 +20,7 @@ use tetrarch_model::limits::{
     NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX, PATCH_WORK_MAX,
     RECORD_REPLY_BYTES_MAX, RESULT_BYTES_MAX,
 };
+use tetrarch_placement::Feature;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::{
     HTTP_CONNECTIONS_MAX, KEY_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, SESSION_TEXT_BYTES_MAX,
@@ -47,7 +48,8 @@ pub(super) async fn limits(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let is_finalized = state.service.catalog().is_some_and(|catalog| catalog.allows_commands_2());
+    let is_finalized =
+        state.service.catalog().is_some_and(|catalog| catalog.allows(Feature::RequestsV2));
     let mut response = json(StatusCode::OK, &view(state.service.memory().limit(), is_finalized));
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)

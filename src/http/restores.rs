@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::limits::{ADMIN_BODY_BYTES_MAX, RESTORE_BODY_BYTES_MAX, RESTORE_KEYS_BYTES_MAX};
 use tetrarch_model::etcd::{GrantKind, KeyValue};
+use tetrarch_placement::Feature;
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
@@ -48,7 +49,7 @@ pub(super) async fn list(
             filling: restore.is_filling,
         }
     });
-    let supported = catalog.allows_commands_2();
+    let supported = catalog.allows(Feature::Restores);
     Ok(json(StatusCode::OK, &wire::RestoresView { supported, unfinished: unfinished.collect() }))
 }
 

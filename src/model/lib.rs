@@ -22,6 +22,7 @@ pub mod lease;
 pub mod lease_clock;
 pub mod limits;
 pub mod lock;
+mod min_format;
 pub mod number;
 pub mod op;
 mod patch;

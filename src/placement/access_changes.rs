@@ -11,7 +11,7 @@ use super::access::{ADMIN_ROLE, AccessState, Rule, TokenEntry, TokenHash};
 use super::catalog::Catalog;
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
-use super::replica_changes::NOT_FINALIZED;
+use super::feature::Feature;
 use crate::limits::{
     ACCESS_LABEL_BYTES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_PREFIX_BYTES_MAX, ACCESS_RESERVE,
     NAMESPACE_NAME_BYTES_MAX, ROLES_MAX, RULES_MAX, TOKENS_MAX, USERS_MAX,
@@ -99,9 +99,6 @@ impl Catalog {
         &mut self,
         command: &AccessCommand,
     ) -> Result<Change, CatalogRejection> {
-        if self.placement.is_none() {
-            return refuse(RejectionCode::NotFinalized, NOT_FINALIZED);
-        }
         let mut next = self.access.clone();
         next.apply(command)?;
         if next == self.access {
@@ -113,7 +110,7 @@ impl Catalog {
                 format!("no user would have the role {ADMIN_ROLE}; give it to another user first"),
             );
         }
-        if self.allows_commands_2() {
+        if self.allows(Feature::CheckedRights) {
             next.created.retain(|user, _| next.users.contains_key(user));
             let new = next.users.keys().filter(|user| !self.access.users.contains_key(*user));
             next.created.extend(new.map(|user| (user.clone(), self.epoch + 1)));

@@ -1,15 +1,14 @@
 //! The catalog: nodes, groups and namespaces as one replicated value with an epoch.
 //!
-//! Promises: equal catalogs have equal bytes, since all maps are ordered, and decoding returns what
-//! was encoded. [`change`](super::change) defines how the catalog changes. Relies on group 0 to
-//! replicate it, and on [`codec`] for the encoding.
+//! [`change`](super::change) defines how the catalog changes, and `catalog_codec` its bytes. Relies on group 0
+//! to replicate it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessState;
+use super::catalog_codec::VERSION_WITH_PLACEMENT;
 use super::departures::Departure;
 use super::floors::Floor;
 use super::mode_switch::ModeSwitch;
@@ -18,7 +17,6 @@ use super::resharding::Resharding;
 use super::restore::Restores;
 use super::topology::Topology;
 use crate::limits::{HISTORY_MS_DEFAULT, VALUE_BYTES_MAX};
-use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::eventual::DataType;
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
@@ -246,25 +244,6 @@ impl NamespaceEntry {
 /// The name of the namespace that every cluster has from the beginning.
 pub const DEFAULT_NAMESPACE: &str = "default";
 
-const WHAT: &str = "catalog";
-
-/// The newest format of the catalog that this release knows.
-///
-/// The format says what every node must understand, in the catalog and elsewhere: a release writes
-/// and sends what an older one does not know only after
-/// [`CatalogCommand::Finalize`](super::CatalogCommand::Finalize) has changed the catalog to the
-/// format that goes with it. Release 0.1.0 knows format 1, and release 0.2.0 format 2. Format 3 adds
-/// [`AccessState::created`], [`Catalog::floors`], [`Catalog::restores`], [`Catalog::departures`],
-/// [`Catalog::resharding`], [`Catalog::etcd_listeners`] and [`Catalog::name`], and allows version 2 of the commands and rows of groups.
-pub const CATALOG_FORMAT: u64 = 3;
-
-/// The first format that allows version 2 of the commands and rows of groups.
-const FORMAT_WITH_COMMANDS_2: u64 = 3;
-
-/// The version byte of format 2. From this format on, a [`PlacementState`] and an [`AccessState`]
-/// follow the other fields.
-const VERSION_WITH_PLACEMENT: u8 = 2;
-
 impl Default for Catalog {
     fn default() -> Self {
         Self::unfounded()
@@ -301,88 +280,9 @@ impl Catalog {
         self.epoch > 0
     }
 
-    /// Returns the format of the catalog, see [`CATALOG_FORMAT`].
+    /// Returns the format of the catalog, see [`CATALOG_FORMAT`](crate::CATALOG_FORMAT).
     pub fn format(&self) -> u64 {
         if self.placement.is_some() { u64::from(self.finalized_format) } else { 1 }
-    }
-
-    /// Returns whether every node knows version 2 of the commands, rows and messages of groups.
-    /// Release 0.2.0 knows only version 1.
-    pub fn allows_commands_2(&self) -> bool {
-        self.format() >= FORMAT_WITH_COMMANDS_2
-    }
-
-    /// Returns the catalog's bytes.
-    pub fn encode(&self) -> Bytes {
-        match &self.placement {
-            None => codec::seal(self, &[]),
-            Some(placement) if self.allows_commands_2() => {
-                let fields = (
-                    self,
-                    placement,
-                    &self.access,
-                    &self.access.created,
-                    &self.floors,
-                    &self.restores,
-                    &self.departures,
-                    (&self.resharding, &self.etcd_listeners, &self.name),
-                );
-                codec::seal_as(self.finalized_format, &fields)
-            }
-            Some(placement) => {
-                codec::seal_as(self.finalized_format, &(self, placement, &self.access))
-            }
-        }
-    }
-
-    /// Decodes a catalog.
-    pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        if let Some(found) = bytes.first().map(|found| u64::from(*found))
-            && found > CATALOG_FORMAT
-        {
-            return Err(CodecError::Newer { what: WHAT, found, known: CATALOG_FORMAT });
-        }
-        let Some(&version) = bytes.first().filter(|found| **found >= VERSION_WITH_PLACEMENT) else {
-            let (catalog, tail) = codec::open(WHAT, bytes)?;
-            codec::no_tail(WHAT, &tail)?;
-            return Ok(Self { finalized_format: VERSION_WITH_PLACEMENT, ..catalog });
-        };
-        let ((catalog, placement, access), tail): ((Self, PlacementState, AccessState), Bytes) =
-            if version == VERSION_WITH_PLACEMENT {
-                codec::open_as(version, WHAT, bytes)?
-            } else {
-                let (
-                    (
-                        catalog,
-                        placement,
-                        access,
-                        created,
-                        floors,
-                        restores,
-                        departures,
-                        (resharding, etcd_listeners, name),
-                    ),
-                    tail,
-                ) = codec::open_as(version, WHAT, bytes)?;
-                (
-                    (
-                        Self {
-                            floors,
-                            restores,
-                            departures,
-                            resharding,
-                            etcd_listeners,
-                            name,
-                            ..catalog
-                        },
-                        placement,
-                        AccessState { created, ..access },
-                    ),
-                    tail,
-                )
-            };
-        codec::no_tail(WHAT, &tail)?;
-        Ok(Self { placement: Some(placement), access, finalized_format: version, ..catalog })
     }
 
     /// Returns the group that owns a slot. This is a linear search: routing uses a

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use super::assign::assign;
 use super::catalog::{Catalog, DEFAULT_NAMESPACE, NamespaceEntry, NodeEntry, NodeState};
 use super::command::{CatalogCommand, CatalogReply, RejectionCode};
+use super::feature::not_finalized;
 use super::joining::check_zone;
 use super::namespaces::{NamespaceSettings, NamespaceSettingsChange};
 use super::node_checks::{check_address, check_founders};
@@ -68,6 +69,9 @@ impl Catalog {
                 RejectionCode::NotFounded,
                 "the cluster is not founded yet; wait until its founding members have met",
             ),
+            _ if command.min_format() > self.format() => {
+                refuse(RejectionCode::NotFinalized, not_finalized(command.min_format()))
+            }
             CatalogCommand::AddNode { node, address, incarnation } => {
                 self.add_node(*node, address, *incarnation)
             }

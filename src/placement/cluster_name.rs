@@ -3,7 +3,6 @@
 use super::catalog::Catalog;
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
-use super::restore::NOT_FINALIZED;
 use crate::limits::CLUSTER_NAME_BYTES_MAX;
 
 /// Checks the name of a cluster; an empty one is none.
@@ -24,9 +23,6 @@ pub fn check_cluster_name(name: &str) -> Result<(), String> {
 
 impl Catalog {
     pub(super) fn set_name(&mut self, name: &str) -> Result<Change, CatalogRejection> {
-        if !self.allows_commands_2() {
-            return refuse(RejectionCode::NotFinalized, NOT_FINALIZED);
-        }
         if let Err(reason) = check_cluster_name(name) {
             return refuse(RejectionCode::Invalid, reason);
         }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::access_changes::AccessCommand;
 use super::authorized::Proof;
-use super::catalog::{CATALOG_FORMAT, Layout, Mode, NamespaceEntry, NamespaceLimits};
+use super::catalog::{Layout, Mode, NamespaceEntry, NamespaceLimits};
+use super::feature::CATALOG_FORMAT;
 use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
 use super::placement_state::{NodeAttributes, ReplicaChange};
 use super::resharding::ReshardCommand;

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{Catalog, Mode, NodeState};
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
+use super::feature::Feature;
 use super::placement_state::ReplicaChange;
 use super::planner::ClusterFacts;
-use super::restore::NOT_FINALIZED;
 use tetrarch_model::{GroupId, NodeId};
 
 /// What the catalog knows of a node that is being removed or replaced.
@@ -64,7 +64,7 @@ impl Catalog {
 
     /// Gives a node a state in which it leaves.
     pub(super) fn begin_departure(&mut self, node: NodeId, state: NodeState) {
-        if self.allows_commands_2() {
+        if self.allows(Feature::Departures) {
             if self.nodes.get(&node).is_some_and(|entry| entry.state == NodeState::Joining) {
                 self.departures.entry(node).or_default().was_joining = true;
             }
@@ -77,7 +77,7 @@ impl Catalog {
 
     /// Marks a leaving node as removed.
     pub(super) fn end_departure(&mut self, node: NodeId) {
-        if self.allows_commands_2() {
+        if self.allows(Feature::Departures) {
             self.pass_on_links(node);
             self.departures.remove(&node);
         }
@@ -87,7 +87,6 @@ impl Catalog {
     /// Lets a node that is being removed or replaced stay. Planned changes go on; the planner gives
     /// the node its share again.
     pub(super) fn cancel_removal(&mut self, node: NodeId) -> Result<Change, CatalogRejection> {
-        self.check_format_3()?;
         match self.state_of(node)? {
             NodeState::Active | NodeState::Joining => return Ok(Change::None),
             NodeState::Removed => {
@@ -114,7 +113,6 @@ impl Catalog {
         node: NodeId,
         successor: Option<NodeId>,
     ) -> Result<Change, CatalogRejection> {
-        self.check_format_3()?;
         let begun = match successor {
             Some(new) => self.replace(node, new)?,
             None if self.is_leaving(node) => Change::None,
@@ -133,20 +131,12 @@ impl Catalog {
         group: GroupId,
         change: ReplicaChange,
     ) -> Result<Change, CatalogRejection> {
-        self.check_format_3()?;
         let resumed = ReplicaChange { is_cancelled: false, ..change };
         let planned = self.placement.as_mut().and_then(|p| p.changes.get_mut(&group));
         if let Some(planned) = planned.filter(|planned| **planned == change) {
             *planned = resumed;
         }
         self.finish_change(group, resumed)
-    }
-
-    fn check_format_3(&self) -> Result<(), CatalogRejection> {
-        match self.allows_commands_2() {
-            true => Ok(()),
-            false => refuse(RejectionCode::NotFinalized, NOT_FINALIZED),
-        }
     }
 }
 

@@ -8,7 +8,6 @@ use super::catalog::Catalog;
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
 use super::namespaces::check_name;
-use super::restore::NOT_FINALIZED;
 use crate::limits::{ADDRESS_BYTES_MAX, ETCD_LISTENERS_MAX};
 use tetrarch_model::NodeId;
 
@@ -24,9 +23,6 @@ impl Catalog {
         node: NodeId,
         urls: &EtcdUrls,
     ) -> Result<Change, CatalogRejection> {
-        if !self.allows_commands_2() {
-            return refuse(RejectionCode::NotFinalized, NOT_FINALIZED);
-        }
         if !self.nodes.contains_key(&node) {
             return refuse(RejectionCode::UnknownNode, format!("there is no node {node}"));
         }

@@ -6,15 +6,13 @@
 use std::collections::BTreeMap;
 
 use super::assign::{alternate_zones, assign_in_order};
-use super::catalog::{CATALOG_FORMAT, Catalog, NodeState};
+use super::catalog::{Catalog, NodeState};
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
+use super::feature::{CATALOG_FORMAT, Feature};
 use super::placement_state::NodeAttributes;
 use tetrarch_model::zone::check_node_zone;
 use tetrarch_model::{Incarnation, NodeId};
-
-const NEEDS_FORMAT_3: &str = "nodes of release 0.2.0 could not read this change: upgrade all nodes, \
-                              then run `tetrarch cluster finalize`";
 
 /// Rejects a zone that no node may have.
 pub(super) fn check_zone(zone: &str) -> Result<(), CatalogRejection> {
@@ -27,7 +25,7 @@ impl Catalog {
     pub(super) fn set_first_format(&mut self, format: u64) {
         let replicas = self.replicas;
         self.finalize(format);
-        if self.allows_commands_2() {
+        if self.allows(Feature::JoinWithRole) {
             self.replicas = replicas;
         }
     }
@@ -53,9 +51,6 @@ impl Catalog {
         incarnation: Incarnation,
         attributes: &NodeAttributes,
     ) -> Result<Change, CatalogRejection> {
-        if !self.allows_commands_2() {
-            return refuse(RejectionCode::NotFinalized, NEEDS_FORMAT_3);
-        }
         check_zone(&attributes.zone)?;
         let is_new = !self.nodes.contains_key(&node);
         let change = self.add_node(node, address, incarnation)?;
@@ -67,9 +62,6 @@ impl Catalog {
     }
 
     pub(super) fn activate(&mut self, node: NodeId) -> Result<Change, CatalogRejection> {
-        if !self.allows_commands_2() {
-            return refuse(RejectionCode::NotFinalized, NEEDS_FORMAT_3);
-        }
         // A voter becomes active when its replacement ends, but a reader never gets the replicas for that.
         let replaces = self.replacement_chain().contains(&node) && !self.is_reader(node);
         if self.state_of(node)? != NodeState::Joining || replaces {
@@ -84,7 +76,7 @@ impl Catalog {
     pub fn accepts_reader(&self) -> bool {
         let mut finalized = self.clone();
         finalized.finalize(CATALOG_FORMAT);
-        self.allows_commands_2()
+        self.allows(Feature::JoinWithRole)
             || super::catalog::wide(self.staying_voters().len()) >= finalized.replicas
     }
 
@@ -100,7 +92,7 @@ impl Catalog {
     /// format 3 on only the last voter is refused.
     pub(super) fn check_may_read_only(&self, node: NodeId) -> Result<(), CatalogRejection> {
         let has_other_voter = self.staying_voters().iter().any(|voter| *voter != node);
-        match self.allows_commands_2() && has_other_voter {
+        match self.allows(Feature::JoinWithRole) && has_other_voter {
             true => Ok(()),
             false => self.check_enough_stay(node),
         }

@@ -17,11 +17,13 @@ pub mod access_changes;
 pub mod assign;
 mod authorized;
 pub mod catalog;
+mod catalog_codec;
 pub mod change;
 mod cluster_name;
 pub mod command;
 mod departures;
 mod etcd_urls;
+mod feature;
 mod floors;
 mod joining;
 pub mod limits;
@@ -48,13 +50,13 @@ pub use access::{
 pub use access_changes::AccessCommand;
 pub use authorized::Proof;
 pub use catalog::{
-    CATALOG_FORMAT, Catalog, GroupEntry, Layout, Mode, NamespaceEntry, NamespaceLimits, NodeEntry,
-    NodeState,
+    Catalog, GroupEntry, Layout, Mode, NamespaceEntry, NamespaceLimits, NodeEntry, NodeState,
 };
 pub use cluster_name::check_cluster_name;
 pub use command::{CatalogCommand, CatalogReply, PlacementCommand, RejectionCode};
 pub use departures::Departure;
 pub use etcd_urls::{EtcdListeners, EtcdUrls};
+pub use feature::{CATALOG_FORMAT, Feature, min_format_of, not_finalized};
 pub use floors::Floor;
 pub use mode_switch::{ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, Siblings};
 pub use namespaces::check_namespace_name;
@@ -65,7 +67,6 @@ pub use rebalance::{
     transfers,
 };
 pub use recovery::OnlyNode;
-pub use replica_changes::NOT_FINALIZED;
 pub use resharding::{GroupCount, Lineage, Operation, ReshardCommand, Resharding};
 pub use slots::{SlotTable, ranges, slot_of};
 pub use tolerance::{FaultTolerance, GroupVoters, ZoneTolerance, weakest_voters};

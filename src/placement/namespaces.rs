@@ -228,9 +228,6 @@ impl Catalog {
         settings: &NamespaceSettings,
     ) -> Result<(), CatalogRejection> {
         let wrong = |reason: &str| refuse(RejectionCode::Invalid, reason);
-        if settings.layout.is_etcd() && !self.allows_commands_2() {
-            return refuse(RejectionCode::NotFinalized, crate::restore::NOT_FINALIZED);
-        }
         match (settings.mode, settings.data_type) {
             (Mode::Linearizable, _) if settings.layout.is_etcd() && settings.history_ms == 0 => {
                 wrong("backups and watches of this layout need the change history: it cannot be 0s")

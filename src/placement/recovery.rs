@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog::{CATALOG_FORMAT, Catalog, GroupEntry, NodeEntry, NodeState};
+use super::catalog::{Catalog, GroupEntry, NodeEntry, NodeState};
 use super::command::{CatalogCommand, CatalogReply};
+use super::feature::CATALOG_FORMAT;
 use super::mode_switch::ModeSwitchStep;
 use tetrarch_model::{ClusterId, Incarnation, NamespaceId, NodeId};
 

@@ -16,19 +16,12 @@ use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use tetrarch_model::zone::{check_node_zone, check_zone};
 use tetrarch_model::{GroupId, NodeId};
 
-/// Why a command is rejected that needs a newer format of the catalog.
-pub const NOT_FINALIZED: &str = "nodes of release 0.1.0 could not read this change, and the upgrade \
-                                 from that release is not finalized: upgrade all nodes, then run \
-                                 `tetrarch cluster finalize`, after which no node can go back";
-
 impl Catalog {
     pub(super) fn apply_to_placement(
         &mut self,
         command: &PlacementCommand,
     ) -> Result<Change, CatalogRejection> {
-        let Some(placement) = &mut self.placement else {
-            return refuse(RejectionCode::NotFinalized, NOT_FINALIZED);
-        };
+        let placement = self.placement.as_mut().expect("`apply` has checked the format");
         match command {
             PlacementCommand::DescribeNode { node, attributes } => {
                 self.describe_node(*node, attributes)

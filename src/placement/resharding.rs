@@ -176,9 +176,6 @@ impl Catalog {
         &mut self,
         command: &ReshardCommand,
     ) -> Result<Change, CatalogRejection> {
-        if !self.allows_commands_2() {
-            return refuse(RejectionCode::NotFinalized, super::restore::NOT_FINALIZED);
-        }
         let (before, wanted) = (self.resharding.clone(), self.groups_wanted());
         let is_running = |id: &u64| self.running_operation().is_some_and(|it| it.id == *id);
         match command {

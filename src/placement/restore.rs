@@ -31,10 +31,6 @@ use tetrarch_model::{GroupId, NamespaceId, NodeId};
 /// The first character of an alias. No name of a namespace has it.
 const ALIAS_MARK: char = '~';
 
-/// Why a restore is refused before the catalog has format 3.
-pub const NOT_FINALIZED: &str = "nodes of release 0.2.0 could not read this change: upgrade all \
-                                 nodes, then run `tetrarch cluster finalize`";
-
 /// What the catalog knows of restores. Empty before format 3.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restores {

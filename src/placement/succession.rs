@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, NamespaceEntry, NodeState};
+use super::feature::Feature;
 use super::topology::{LinkMode, SiteLink, Topology};
 use tetrarch_model::NodeId;
 
@@ -17,7 +18,7 @@ impl Catalog {
     /// that replace others.
     pub fn topology_of<'a>(&self, entry: &'a NamespaceEntry) -> Cow<'a, Topology> {
         let stored = Cow::Borrowed(&entry.topology);
-        if !self.allows_commands_2() {
+        if !self.allows(Feature::Departures) {
             return stored;
         }
         match &entry.topology {

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, GroupEntry, NodeState};
 use super::command::{CatalogCommand, PlacementCommand};
+use super::feature::Feature;
 use super::placement_state::ReplicaChange;
 use super::planner::{ClusterFacts, NodeFacts, plan_replicas};
 use crate::limits::{FREE_SPACE_PART, NODE_STABLE_MS, REPLACE_NODES_MIN};
@@ -225,7 +226,7 @@ impl Forecast {
         let needed = match change.is_cancelled {
             false => change.add,
             // Before format 3, a change whose new voters are committed is undone like any other.
-            true => change.remove.filter(|_| !self.catalog.allows_commands_2()),
+            true => change.remove.filter(|_| !self.catalog.allows(Feature::Departures)),
         };
         let silent = self.silent(&needed.into_iter().collect());
         let may_be_done = self.cancelled.get(&group) == Some(&change);

@@ -11,10 +11,9 @@ use futures_util::future::join_all;
 
 use tetrarch_consensus::rpc_channels::STATUS;
 use tetrarch_model::NodeId;
-use tetrarch_placement::restore::NOT_FINALIZED;
 use tetrarch_placement::waits::refusal;
 use tetrarch_placement::{
-    Catalog, CatalogCommand, ClusterFacts, NodeFacts, PlacementCommand, RejectionCode,
+    Catalog, CatalogCommand, ClusterFacts, Feature, NodeFacts, PlacementCommand, RejectionCode,
 };
 
 use super::Service;
@@ -37,7 +36,7 @@ impl Service {
         context: Context,
     ) -> Result<u64, ServiceError> {
         let catalog = Arc::clone(&self.newest_routes(&context).await?.catalog);
-        if catalog.allows_commands_2() {
+        if catalog.allows(Feature::Departures) {
             let command = PlacementCommand::DropNode { node, successor };
             return self.change_placement(command, &context).await;
         }
@@ -66,10 +65,6 @@ impl Service {
         node: NodeId,
         context: Context,
     ) -> Result<u64, ServiceError> {
-        if !self.newest_routes(&context).await?.catalog.allows_commands_2() {
-            let (code, reason) = (RejectionCode::NotFinalized, NOT_FINALIZED.to_owned());
-            return Err(ErrorKind::Refused { code, reason }.into());
-        }
         let command = CatalogCommand::Placement(PlacementCommand::CancelRemoval { node });
         self.change(&command, &context).await
     }

@@ -84,11 +84,6 @@ impl Service {
     ) -> Result<NamespaceChangeResult, ServiceError> {
         let NamespaceRequest { name, mode, layout, limits, quota, history, data_type, topology } =
             request;
-        // A node of release 0.2.0 would stop at the command.
-        if layout.is_etcd() && !self.newest_routes(&context).await?.catalog.allows_commands_2() {
-            let reason = tetrarch_placement::restore::NOT_FINALIZED.to_owned();
-            return Err(ErrorKind::Refused { code: RejectionCode::NotFinalized, reason }.into());
-        }
         let command = CatalogCommand::CreateNamespace {
             name: name.clone(),
             mode,
@@ -225,7 +220,7 @@ impl Service {
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<CatalogChange, ServiceError> {
-        self.coordinator.wait_for_catalog(context).await?;
+        self.require_format(command.min_format(), context).await?;
         let idempotency_key = self.coordinator.idempotency_key(context);
         let router = |routes: &RoutingTable| {
             let action = Action::Catalog(context.authorized(routes, command).encode());

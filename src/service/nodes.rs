@@ -53,6 +53,7 @@ impl Service {
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<u64, ServiceError> {
+        self.require_format(command.min_format(), context).await?;
         let router = |routes: &RoutingTable| {
             let command = context.authorized(routes, command);
             let request = GroupRequest::Propose(Command::Catalog(command.encode()).encode());

@@ -127,7 +127,7 @@ impl Service {
         if is_checked {
             self.check_can_end(&command, context).await?;
         }
-        self.change_if_finalized(&command, context).await
+        self.change(&command, context).await
     }
 
     /// Returns the settings that decide about replicas and leaders, with every change that was

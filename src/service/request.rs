@@ -15,7 +15,9 @@ use tetrarch_model::eventual::DataType;
 use tetrarch_model::{
     Cmp, GroupId, LeaseId, NamespaceSpec, Precondition, ReturnRow, WriteIndex, WriteOp,
 };
-use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology};
+use tetrarch_placement::{
+    Catalog, Feature, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology,
+};
 use tetrarch_runtime::Moment;
 
 use super::access::{Access, Admission};
@@ -314,7 +316,7 @@ pub struct NamespaceChange {
 /// Returns the specification of a namespace that groups take in commands.
 pub(super) fn namespace_spec(catalog: &Catalog, entry: &NamespaceEntry) -> NamespaceSpec {
     // A backup needs the changes to have whole transactions across groups, also without a history.
-    let has_transactions = entry.layout == Layout::Spread && catalog.allows_commands_2();
+    let has_transactions = entry.layout == Layout::Spread && catalog.allows(Feature::Transactions);
     NamespaceSpec {
         id: entry.id,
         ordered: entry.layout == Layout::Ordered,

@@ -161,11 +161,6 @@ impl Service {
         groups: Option<u64>,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        if !self.newest_routes(context).await?.catalog.allows_commands_2() {
-            let code = tetrarch_placement::RejectionCode::NotFinalized;
-            let reason = tetrarch_placement::restore::NOT_FINALIZED.to_owned();
-            return Err(ErrorKind::Refused { code, reason }.into());
-        }
         self.change(&CatalogCommand::Reshard(ReshardCommand::SetGroups(groups)), context).await
     }
 

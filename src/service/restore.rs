@@ -22,10 +22,8 @@ use crate::replica_read::{PageQuery, ReplicaQuery, read_index, read_page, scan_e
 use crate::routing::epoch_fence::{groups_with_keys, holders_of};
 use crate::{Context, Service};
 use tetrarch_model::{GroupId, NamespaceId, rows};
-use tetrarch_placement::restore::{
-    NOT_FINALIZED, RestoreCommand, RestoreProgress, RestoreTarget, restore_alias,
-};
-use tetrarch_placement::{Catalog, CatalogCommand, Mode, NamespaceEntry, RejectionCode};
+use tetrarch_placement::restore::{RestoreCommand, RestoreProgress, RestoreTarget, restore_alias};
+use tetrarch_placement::{Catalog, CatalogCommand, Mode, NamespaceEntry};
 
 /// A run of a restore that may write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,11 +193,6 @@ impl Service {
         command: RestoreCommand,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        // A node of release 0.2.0 would stop at the command.
-        if !self.coordinator.wait_for_catalog(context).await?.catalog.allows_commands_2() {
-            let (code, reason) = (RejectionCode::NotFinalized, NOT_FINALIZED.to_owned());
-            return Err(ErrorKind::Refused { code, reason }.into());
-        }
         self.step_switch("", &CatalogCommand::Restore(command), context).await
     }
 

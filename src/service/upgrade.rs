@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tetrarch_consensus::{PendingUpgrade, PlacementReport};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, NOT_FINALIZED, RejectionCode};
+use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, RejectionCode, not_finalized};
 
+use super::Service;
 use super::error::{ErrorKind, ServiceError};
 use super::limits::STATUS_TIMEOUT;
 use super::request::Context;
-use super::{Service, no_catalog};
 
 /// An upgrade that is not finalized.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,26 +53,20 @@ impl Service {
         self.change(&CatalogCommand::Finalize { format: CATALOG_FORMAT }, &context).await
     }
 
-    /// Makes a change that release 0.1.0 cannot read.
-    ///
-    /// # Errors
-    ///
-    /// `Refused` when the upgrade from that release is not finalized.
-    pub(super) async fn change_if_finalized(
+    /// Refuses what needs a newer format than the newest catalog has.
+    pub(crate) async fn require_format(
         &self,
-        command: &CatalogCommand,
+        min_format: u64,
         context: &Context,
-    ) -> Result<u64, ServiceError> {
-        let is_finalized = |catalog: &Catalog| catalog.placement.is_some();
-        if !is_finalized(&self.coordinator.wait_for_catalog(context).await?.catalog) {
-            // This node's catalog may be old.
-            self.coordinator.catalog_refresher.catalog(context.deadline).await?;
-            if !is_finalized(&*self.catalog().ok_or_else(no_catalog)?) {
-                let (code, reason) = (RejectionCode::NotFinalized, NOT_FINALIZED.to_owned());
-                return Err(ErrorKind::Refused { code, reason }.into());
-            }
+    ) -> Result<(), ServiceError> {
+        // This node's catalog may be old.
+        if self.coordinator.wait_for_catalog(context).await?.catalog.format() >= min_format
+            || self.newest_routes(context).await?.catalog.format() >= min_format
+        {
+            return Ok(());
         }
-        self.change(command, context).await
+        let (code, reason) = (RejectionCode::NotFinalized, not_finalized(min_format));
+        Err(ErrorKind::Refused { code, reason }.into())
     }
 
     /// Returns the upgrade that is not finalized, if there is one. `report` is that of the driver, if

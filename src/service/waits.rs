@@ -12,7 +12,7 @@ use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
 use tetrarch_placement::links::{Link, holders, links};
 use tetrarch_placement::waits::{Obstacle, Wait, listed};
-use tetrarch_placement::{Catalog, LinkMode, Mode, NamespaceEntry, Topology};
+use tetrarch_placement::{Catalog, Feature, LinkMode, Mode, NamespaceEntry, Topology};
 
 use super::Service;
 use super::health::HealthReport;
@@ -178,7 +178,7 @@ fn of_silent_node(catalog: &Catalog, node: NodeId) -> String {
 
 /// Says that an order to give up a node's writes has no effect yet, if that is so.
 fn early_order(catalog: &Catalog, node: NodeId) -> Option<String> {
-    (!catalog.allows_commands_2() && catalog.groups_on(node).next().is_some()).then(|| {
+    (!catalog.allows(Feature::Departures) && catalog.groups_on(node).next().is_some()).then(|| {
         format!(
             "Until the upgrade is finalized, `--drop-writes` is not stored: give it again when the \
              replicas of node {node} have moved"

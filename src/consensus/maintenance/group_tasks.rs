@@ -20,7 +20,7 @@ use tetrarch_model::{
     ClockReading, ClockRecord, GroupId, LeaseEvent, LeaseId, LeaseState, Maintenance,
     MaintenanceReply, NamespaceId, Ownership, SlotRange, StoredClock,
 };
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Clock, Moment};
 
@@ -224,7 +224,7 @@ impl GroupMaintenance {
     /// Returns the record of the lease clock that is due, if this node leads the group and all nodes
     /// can apply such a record. The next one waits for [`Self::record_finished`].
     pub fn next_record(&mut self, catalog: &Catalog) -> Option<ClockRecord> {
-        if self.term.is_none() || !catalog.allows_commands_2() {
+        if self.term.is_none() || !catalog.allows(Feature::LeaseClock) {
             return None;
         }
         self.timer.next_record(&self.deadlines.lock())

@@ -35,6 +35,7 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::stopped::log_stopped;
 use tetrarch_model::GroupId;
+use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
@@ -51,7 +52,8 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     loop {
         tick.tick().await;
         let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
-        let is_finalized = catalog.as_ref().is_some_and(|catalog| catalog.allows_commands_2());
+        let allows_manifests =
+            catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::Manifests));
         let budget = present_budget(state, budget);
         let now = catalog.map(|catalog| catalog.epoch);
         let system = GroupId::SYSTEM;
@@ -63,7 +65,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
             }
         }
         // The stored catalog is what keeps release 0.2.0 from this directory.
-        if is_finalized && epoch == now {
+        if allows_manifests && epoch == now {
             state.allow_increments();
         }
         for id in state.checkpoints_due() {

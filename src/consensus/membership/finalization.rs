@@ -19,7 +19,7 @@ use super::replica_moves::propose;
 use crate::limits::FOUND_REPORTS_MAX;
 use crate::raft::groups::Groups;
 use tetrarch_model::NodeId;
-use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, ReshardCommand};
+use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, Feature, ReshardCommand};
 use tetrarch_runtime::{Moment, causes};
 use tetrarch_storage::StorageError;
 
@@ -131,7 +131,7 @@ impl Finalizer {
         }
         let format = if silent.is_empty() { observations.common_format() } else { 1 };
         if propose(groups, &first_catalog(&self.record, format, zones)).await
-            && format == CATALOG_FORMAT
+            && format >= Feature::Resharding.min_format()
         {
             set_first_groups(groups).await;
         }
@@ -234,7 +234,7 @@ fn first_catalog(
 ) -> CatalogCommand {
     let nodes = record.members.iter().map(|m| (m.node, m.address.clone(), m.incarnation)).collect();
     let (cluster, groups, replicas) = (record.cluster, record.groups, record.replicas);
-    if format == CATALOG_FORMAT && !zones.is_empty() {
+    if format >= Feature::JoinWithRole.min_format() && !zones.is_empty() {
         CatalogCommand::FoundInZones { format, cluster, nodes, groups, replicas, zones }
     } else if format > 1 {
         CatalogCommand::FoundInFormat { format, cluster, nodes, groups, replicas }

@@ -35,8 +35,8 @@ use crate::rpc_channels::REPLICA_CHANGE;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerError, Priority};
 use tetrarch_placement::{
-    Action, CATALOG_FORMAT, Catalog, CatalogCommand, NodeAttributes, NodeState, PlacementCommand,
-    ReplicaChange, plan,
+    Action, CATALOG_FORMAT, Catalog, CatalogCommand, Feature, NodeAttributes, NodeState,
+    PlacementCommand, ReplicaChange, plan,
 };
 use tetrarch_runtime::Moment;
 
@@ -329,7 +329,7 @@ impl Driver {
 /// Returns whether a node that has reported its handover confirms it by this catalog. The report may
 /// be from a removal that was cancelled, after which the node has accepted writes again.
 async fn confirms_handover(groups: &Groups, catalog: &Catalog, node: NodeId) -> bool {
-    if !catalog.allows_commands_2() {
+    if !catalog.allows(Feature::Departures) {
         return true;
     }
     if node == groups.node() {

@@ -25,7 +25,7 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::waits::BLOCKED_STEP;
-use tetrarch_placement::{Catalog, ReplicaChange};
+use tetrarch_placement::{Catalog, Feature, ReplicaChange};
 use tetrarch_runtime::planted::{self, Bug};
 
 /// Answers the driver's request for the next step.
@@ -54,7 +54,7 @@ pub(super) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) ->
     let mut voters = change.voters_after(&entry.replicas);
     let new_voters = ReplicaChange { is_cancelled: false, ..change }.voters_after(&entry.replicas);
     let is_too_late = change.is_cancelled
-        && catalog.allows_commands_2()
+        && catalog.allows(Feature::Departures)
         && members.voters == new_voters
         && !members.is_joint;
     if is_too_late {

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use super::copy_pace::CopyPace;
 use super::deletion::delete_replica;
+use super::format_gate;
 use super::group::{Group, GroupParts, RaftTiming};
 use super::log_store::LogStore;
 use super::network::NetworkFactory;
@@ -39,7 +40,7 @@ use crate::resharding::ReshardTasks;
 use crate::takeover::Takeovers;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{CATALOG_FORMAT, Catalog};
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::{Env, causes};
 use tetrarch_storage::StorageError;
@@ -390,9 +391,12 @@ impl Groups {
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
-        let is_finalized =
-            || self.config.catalog.borrow().as_ref().is_some_and(|it| it.allows_commands_2());
-        proposal_queue::admit(&self.config.log, &self.config.state, &command, is_finalized)?;
+        let mut format = format_gate::format(self.config.catalog.borrow().as_deref());
+        if format < CATALOG_FORMAT {
+            let remaining = deadline.since(self.config.env.clock.now());
+            format = Box::pin(format_gate::check(self.catalog(), &command, remaining)).await?;
+        }
+        proposal_queue::admit(&self.config.log, &self.config.state, &command, format)?;
         group.proposals().propose(&self.config.env, command, deadline).await
     }
 

@@ -9,6 +9,7 @@ pub mod codec;
 pub mod copy_pace;
 mod deletion;
 pub mod followers;
+mod format_gate;
 pub mod group;
 pub mod groups;
 pub mod log_store;

@@ -31,6 +31,7 @@ use crate::membership::leader_balancer::known::KnownLeader;
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::replica_state::QuiesceState;
 use tetrarch_model::{Command, NodeId};
+use tetrarch_placement::Feature;
 use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
@@ -75,11 +76,11 @@ pub(super) fn admit(
     log: &Log,
     state: &State,
     command: &Bytes,
-    is_finalized: impl FnOnce() -> bool,
+    format: u64,
 ) -> Result<(), ProposeError> {
     let (bytes, mut max) = (command.len(), command_bytes_max(log));
     let released_max = log.released_entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX;
-    if bytes > released_max && !is_finalized() {
+    if bytes > released_max && format < Feature::LargeEntries.min_format() {
         max = max.min(released_max);
     }
     if bytes > max {

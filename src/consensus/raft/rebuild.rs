@@ -25,14 +25,14 @@ use crate::limits::{REBUILD_RETRY, REBUILD_WAIT_MAX};
 use crate::rpc_channels::{REBUILD_CHECKPOINT, REBUILD_REQUEST};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Priority, Rejected};
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_storage::Checkpoint;
 use tetrarch_storage::log::EncodedLogId;
 
 /// Returns whether other nodes can supply the checkpoint of a group that this node has lost.
 pub fn is_possible(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
     let replicas = catalog.hosted_group(group).map(|entry| &entry.replicas);
-    catalog.allows_commands_2()
+    catalog.allows(Feature::ReplicaRebuild)
         && group != GroupId::SYSTEM
         && replicas.is_some_and(|replicas| replicas.iter().any(|replica| *replica != node))
 }

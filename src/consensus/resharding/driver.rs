@@ -22,7 +22,7 @@ use tetrarch_model::reshard::{BASE_DISTANCE, GroupUsage, Reshard, ReshardReply};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::resharding::policy::{self, NextOperation, ReshardPlan};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, ClusterFacts, GroupCount, Lineage, Operation, ReshardCommand,
+    Catalog, CatalogCommand, ClusterFacts, Feature, GroupCount, Lineage, Operation, ReshardCommand,
 };
 use tetrarch_runtime::{Backoff, Moment};
 
@@ -36,7 +36,8 @@ async fn drive(groups: &Arc<Groups>) {
     // Every node keeps these times, so that the age of a parent outlasts a change of the leader.
     let mut first_seen = FirstSeen::new();
     loop {
-        let catalog = changes.borrow_and_update().clone().filter(|it| it.allows_commands_2());
+        let catalog =
+            changes.borrow_and_update().clone().filter(|it| it.allows(Feature::Resharding));
         let running = catalog.as_ref().and_then(|catalog| Some(catalog.running_operation()?.id));
         // A copier may have been started by a newer catalog than this one.
         let epoch = catalog.as_ref().map_or(0, |catalog| catalog.epoch);

@@ -91,7 +91,7 @@ impl ShardInner {
     /// Returns what decides now which records are kept.
     pub(crate) fn retention(&self) -> Retention {
         let settings = self.settings.read();
-        let (nodes, stores_duplicates) = (Arc::clone(&settings.nodes), settings.allows_commands_2);
+        let (nodes, stores_duplicates) = (Arc::clone(&settings.nodes), settings.stores_duplicates);
         drop(settings);
         let (live, now) = (self.live.read(), self.env.clock.now());
         Retention {

@@ -84,8 +84,8 @@ pub struct ShardSettings {
     pub access_mode: AccessMode,
     /// What clients may do, as far as this node is concerned.
     pub replica_state: ReplicaState,
-    /// Whether the catalog allows rows that release 0.2.0 does not know.
-    pub allows_commands_2: bool,
+    /// Whether the catalog allows the rows of duplicate writes, which release 0.2.0 does not know.
+    pub stores_duplicates: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
 }

@@ -75,7 +75,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
     } = shard_config;
     let group = crate::storage_group_id(namespace);
     let shard_rows = ShardRows { state, group, data_type, member };
-    let index = replay(&shard_rows, &log, settings.allows_commands_2)?;
+    let index = replay(&shard_rows, &log, settings.stores_duplicates)?;
     let (head, local_head) = load_heads(&shard_rows)?;
     let (digests, _rows) = audit::compute_digests(&shard_rows)?;
     let log_start = log_start(&log, &shard_rows, &local_head)?;

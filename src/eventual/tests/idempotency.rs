@@ -134,7 +134,7 @@ async fn reuse_of_an_expired_key_is_no_duplicate() {
 #[tokio::test(start_paused = true)]
 async fn duplicate_has_no_row_before_the_upgrade_is_finalized() {
     let replicas = counters(2);
-    replicas[0].shard.set_settings(ShardSettings { allows_commands_2: false, ..settings(2) });
+    replicas[0].shard.set_settings(ShardSettings { stores_duplicates: false, ..settings(2) });
     replicas[0].add(1).await;
     replicas[1].add(1).await;
     heal(&replicas).await;

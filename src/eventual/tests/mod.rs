@@ -103,7 +103,7 @@ fn settings(nodes: u64) -> ShardSettings {
         limits: NamespaceLimits::default(),
         access_mode: super::AccessMode::ReadWrite,
         replica_state: super::ReplicaState::Complete,
-        allows_commands_2: true,
+        stores_duplicates: true,
         epoch: 1,
     }
 }

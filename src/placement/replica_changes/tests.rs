@@ -1,6 +1,7 @@
 //! Tests of the commands that move replicas: what they refuse, and what a change leaves behind.
 
 use super::*;
+use crate::Feature;
 use crate::{CATALOG_FORMAT, CatalogCommand, CatalogReply};
 use tetrarch_model::{ClusterId, Incarnation};
 
@@ -48,7 +49,7 @@ fn catalog_keeps_format_1_until_finalized() {
     assert_eq!((catalog.encode().first(), catalog.format()), (Some(&1), 1));
     let finalize = CatalogCommand::Finalize { format: CATALOG_FORMAT };
     let epoch = catalog.apply(&finalize).epoch();
-    assert_eq!((catalog.encode().first(), catalog.format()), (Some(&3), CATALOG_FORMAT));
+    assert_eq!((catalog.encode().first(), catalog.format()), (Some(&4), CATALOG_FORMAT));
     assert_eq!(catalog.apply(&finalize).epoch(), epoch, "the second time changes nothing");
 }
 
@@ -58,11 +59,11 @@ fn catalog_keeps_format_2_until_finalized() {
     drop(catalog.apply(&CatalogCommand::Finalize { format: 2 }));
     apply(&mut catalog, PlacementCommand::Prefer { leaders: Vec::new() });
     let mut catalog = Catalog::decode(&catalog.encode()).unwrap();
-    assert_eq!((catalog.encode().first(), catalog.allows_commands_2()), (Some(&2), false));
+    assert_eq!((catalog.encode().first(), catalog.allows(Feature::Departures)), (Some(&2), false));
     drop(catalog.apply(&CatalogCommand::Finalize { format: CATALOG_FORMAT }));
     drop(catalog.apply(&CatalogCommand::Finalize { format: 2 }));
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
-    assert_eq!((catalog.encode().first(), catalog.allows_commands_2()), (Some(&3), true));
+    assert_eq!((catalog.encode().first(), catalog.allows(Feature::Departures)), (Some(&4), true));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{NOT_FINALIZED, Restore, RestoreCommand, RestoreProgress, RestoreTarget};
+use super::{Restore, RestoreCommand, RestoreProgress, RestoreTarget};
 use crate::catalog::{Catalog, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
@@ -48,9 +48,6 @@ impl RestoreTarget {
 
 impl Catalog {
     pub(crate) fn apply_to_restores(&mut self, command: &RestoreCommand) -> Changed {
-        if !self.allows_commands_2() {
-            return refuse(RejectionCode::NotFinalized, NOT_FINALIZED);
-        }
         match command {
             RestoreCommand::Begin { targets } => self.begin_restore(targets),
             RestoreCommand::Start { run, namespaces, floor } => {

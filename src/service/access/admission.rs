@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use tetrarch_placement::{CatalogCommand, Grant, Proof};
+use tetrarch_placement::{CatalogCommand, Feature, Grant, Proof};
 
 use super::limits::ACCESS_CATALOG_WAIT_MAX;
 use super::table::AccessTable;
@@ -141,8 +141,10 @@ impl Context {
         command: &CatalogCommand,
     ) -> CatalogCommand {
         let by = match &self.admission.0 {
-            Basis::Anybody(_) if routes.catalog.allows_commands_2() => Proof::None,
-            Basis::User(identity) if routes.catalog.allows_commands_2() => identity.proof.clone(),
+            Basis::Anybody(_) if routes.catalog.allows(Feature::CheckedRights) => Proof::None,
+            Basis::User(identity) if routes.catalog.allows(Feature::CheckedRights) => {
+                identity.proof.clone()
+            }
             _ => return command.clone(),
         };
         CatalogCommand::Authorized { by, command: Box::new(command.clone()) }

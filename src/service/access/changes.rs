@@ -106,7 +106,7 @@ impl Service {
         let can_take_rights = command.can_take_rights();
         let is_removal =
             matches!(command, AccessCommand::DeleteUser { .. } | AccessCommand::RevokeToken { .. });
-        let result = self.change_if_finalized(&CatalogCommand::Access(command), context).await;
+        let result = self.change(&CatalogCommand::Access(command), context).await;
         let epoch = match &result {
             Ok(_) if !can_take_rights => return (result, None),
             // No other change came between, so the command was applied to that state.

@@ -21,7 +21,7 @@ use tetrarch_consensus::BACKUP_READ;
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::{PeerStream, Priority};
-use tetrarch_placement::NodeState;
+use tetrarch_placement::{Feature, NodeState};
 
 use super::limits::{RELAY_BYTES, RELAY_STALL_MAX};
 use super::streams::{self, Pieces, holding};
@@ -199,7 +199,7 @@ impl Service {
     /// Returns the other nodes that can relay a group, the likeliest first; `None` if there is none.
     fn remote_replicas(&self, group: GroupId) -> Option<Vec<NodeId>> {
         let transport = &self.coordinator.transport;
-        let catalog = self.catalog().filter(|catalog| catalog.allows_commands_2())?;
+        let catalog = self.catalog().filter(|catalog| catalog.allows(Feature::BackupRelay))?;
         let entry = catalog.groups.get(&group)?;
         let mut others = entry.replicas.clone();
         others.retain(|node| *node != self.node());
@@ -275,7 +275,7 @@ impl Service {
             let reason = format!("node {node} is no member: `tetrarch cluster status` lists them");
             return Err(ErrorKind::Invalid { reason }.into());
         }
-        if !catalog.allows_commands_2() {
+        if !catalog.allows(Feature::BackupRelay) {
             let reason =
                 format!("nodes relay only after the upgrade is finalized: ask node {node}");
             return Err(unavailable(reason));

@@ -10,7 +10,7 @@ use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
 use tetrarch_placement::planner::estimate::{is_spare, may_be_spare};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, CatalogReply, NodeAttributes, NodeState, PlacementCommand,
+    Catalog, CatalogCommand, CatalogReply, Feature, NodeAttributes, NodeState, PlacementCommand,
     RejectionCode,
 };
 
@@ -61,7 +61,7 @@ impl Service {
             return self.add_node(node, address, incarnation, context).await;
         }
         let catalog = Arc::clone(&self.newest_routes(&context).await?.catalog);
-        if catalog.allows_commands_2() {
+        if catalog.allows(Feature::JoinWithRole) {
             let join = CatalogCommand::Join { node, address, incarnation, attributes };
             return self.change(&join, &context).await;
         }
@@ -92,7 +92,7 @@ impl Service {
             let Some(catalog) = self.catalog() else { continue };
             match catalog.nodes.get(&node).map(|entry| entry.state) {
                 Some(NodeState::Active | NodeState::Removed) => return,
-                Some(NodeState::Joining) if catalog.allows_commands_2() => {}
+                Some(NodeState::Joining) if catalog.allows(Feature::JoinWithRole) => {}
                 _ => continue,
             }
             if coordinator.shards.obstacle().is_none() && self.awaits_no_replica(catalog).await {

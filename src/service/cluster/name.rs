@@ -1,7 +1,6 @@
 //! Reads and sets the name of the cluster.
 
-use tetrarch_placement::restore::NOT_FINALIZED;
-use tetrarch_placement::{CatalogCommand, RejectionCode, check_cluster_name};
+use tetrarch_placement::{CatalogCommand, check_cluster_name};
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::{Context, Service};
@@ -36,11 +35,6 @@ impl Service {
         context: &Context,
     ) -> Result<u64, ServiceError> {
         check_cluster_name(&name).map_err(|reason| ErrorKind::Invalid { reason })?;
-        // A node of release 0.2.0 would stop at the command.
-        if !self.newest_routes(context).await?.catalog.allows_commands_2() {
-            let (code, reason) = (RejectionCode::NotFinalized, NOT_FINALIZED.to_owned());
-            return Err(ErrorKind::Refused { code, reason }.into());
-        }
         self.change(&CatalogCommand::SetName(name), context).await
     }
 }

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use tetrarch_model::NodeId;
 use tetrarch_model::etcd::Wanted;
-use tetrarch_placement::{CatalogCommand, EtcdUrls};
+use tetrarch_placement::{CatalogCommand, EtcdUrls, Feature};
 
 use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
@@ -103,7 +103,7 @@ impl Service {
         let node = self.node();
         loop {
             wait_until(self.coordinator.groups.catalog(), |catalog| {
-                let catalog = catalog.as_ref().filter(|catalog| catalog.allows_commands_2());
+                let catalog = catalog.as_ref().filter(|catalog| catalog.allows(Feature::Etcd));
                 catalog.is_some_and(|it| {
                     it.etcd_listeners.get(&node).map_or(&[][..], Vec::as_slice) != urls
                 })

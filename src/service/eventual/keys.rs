@@ -17,8 +17,8 @@ use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
 use tetrarch_model::eventual::limits::SIBLINGS_BYTES_MAX;
 use tetrarch_model::eventual::text::Context as Seen;
 use tetrarch_model::eventual::{DataType, Dot, KeyChange, KeyView, OpRejection, Vector, ViewSize};
-use tetrarch_placement::Mode;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
+use tetrarch_placement::{Feature, Mode};
 
 use super::EventualNamespace;
 
@@ -227,7 +227,7 @@ impl EventualNamespace {
         // have learned of the finalization before this one.
         let (routes, of_user) =
             (self.coordinator.routing_table(), idempotency_key.number_of_user());
-        let is_of_user = routes.is_some_and(|routes| routes.catalog.allows_commands_2())
+        let is_of_user = routes.is_some_and(|routes| routes.catalog.allows(Feature::RequestsV2))
             || self.shard.remembered(of_user).map_err(read_failed)?.is_some();
         Ok((if is_of_user { of_user } else { idempotency_key.number() }, request))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tetrarch_model::rows::LAST_BACKUP_KEY;
 use tetrarch_model::{Command, GroupId, LastBackup};
-use tetrarch_placement::RejectionCode;
+use tetrarch_placement::Feature;
 
 use crate::Service;
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
@@ -42,17 +42,8 @@ impl Service {
         every_s: Option<u64>,
         context: &Context,
     ) -> Result<u64, ServiceError> {
-        let mut routes = self.coordinator.wait_for_catalog(context).await?;
-        if !routes.catalog.allows_commands_2() {
-            // This node's catalog may be old.
-            routes = self.newest_routes(context).await?;
-        }
-        if !routes.catalog.allows_commands_2() {
-            let reason = "the cluster records backups only after its upgrade is finalized: run \
-                `tetrarch cluster finalize`";
-            let code = RejectionCode::NotFinalized;
-            return Err(ErrorKind::Refused { code, reason: reason.to_owned() }.into());
-        }
+        self.require_format(Feature::BackupRecord.min_format(), context).await?;
+        let routes = self.coordinator.wait_for_catalog(context).await?;
         let own = routes.catalog.cluster;
         if own.to_string() != cluster {
             let reason = format!(
@@ -86,7 +77,8 @@ impl Service {
     pub fn backup_times(&self, schedule: Option<&BackupReport>) -> Option<BackupTimes> {
         let last = self.last_backup();
         let found = schedule.and_then(|schedule| schedule.last_success_ms);
-        let is_recording = self.catalog().is_some_and(|catalog| catalog.allows_commands_2());
+        let is_recording =
+            self.catalog().is_some_and(|catalog| catalog.allows(Feature::BackupRecord));
         if schedule.is_none() && !is_recording {
             return None;
         }

@@ -261,7 +261,13 @@ fn releases(facts: &Facts) -> Option<Problem> {
 fn upgrade(facts: &Facts) -> Option<Problem> {
     let upgrade = facts.view.upgrade.as_ref()?;
     let also_off = match upgrade.format {
-        1 => "moving replicas, zones, changes of users and settings, ",
+        1 => {
+            "moving replicas, zones, changes of users and settings, idempotency records that last whatever \
+             other clients write, ttls that survive a restart, and "
+        }
+        2 => {
+            "idempotency records that last whatever other clients write, ttls that survive a restart, and "
+        }
         _ => "",
     };
     Some(Problem {
@@ -272,8 +278,8 @@ fn upgrade(facts: &Facts) -> Option<Problem> {
         since_ms: None,
         effect: format!(
             "All requests are served, and every node can still go back to the older release. What \
-             that release does not know is off: {also_off}idempotency records that last whatever \
-             other clients write, and ttls that survive a restart."
+             that release does not know is off: {also_off}the protection against late changes of the \
+             cluster and late deletions of a prefix."
         ),
         remedy: match &upgrade.waits_for {
             Some(reason) => format!("It cannot be finalized yet: {reason}."),

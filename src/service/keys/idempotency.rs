@@ -20,6 +20,7 @@ use tetrarch_model::{
     Action, Command, GroupId, NamespaceId, Request, RequestV2, ScopedIdempotencyKey, Slot,
     end_of_prefix, idempotency_row_key, records,
 };
+use tetrarch_placement::Feature;
 
 use self::repeats::Version1Write;
 use crate::error::{ErrorKind, ServiceError};
@@ -148,7 +149,7 @@ impl Coordinator {
             idempotency_key: idempotency_key.map(|key| key.scoped(scope)),
             action,
         };
-        if is_plain || !routes.catalog.allows_commands_2() {
+        if is_plain || !routes.catalog.allows(Feature::RequestsV2) {
             let earlier = idempotency_key.map(|key| Version1Write::new(scope, key, &request));
             let request = GroupRequest::Propose(Command::Request(request).encode());
             return Ok(RoutedRequest { target, request, repeatable: false, earlier });

@@ -13,7 +13,7 @@ use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 use crate::resharding::{TagGroups, across_resharding};
 use crate::transactions::replay::in_order;
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp};
-use tetrarch_placement::{NamespaceEntry, slot_of};
+use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
 
 use super::rejection::rejection_kind;
 use super::write::{ProposalResult, op_bytes};
@@ -57,7 +57,9 @@ impl Service {
         let entry = routes.writable(namespace)?;
         let parts = plan::parts(&routes, entry, request)?;
         let (home, others) = match parts.split_first() {
-            Some((home, others)) if !others.is_empty() && routes.catalog.allows_commands_2() => {
+            Some((home, others))
+                if !others.is_empty() && routes.catalog.allows(Feature::Transactions) =>
+            {
                 (home, others)
             }
             _ => return self.txn_in_one_entry(&routes, namespace, request, context).await,
@@ -199,7 +201,7 @@ impl Coordinator {
     ) -> Result<Txn, ServiceError> {
         let entry = routes.namespace(namespace)?;
         let is_numeric = |comparison: &Comparison| matches!(comparison.test, KeyTest::Number(..));
-        if !routes.catalog.allows_commands_2() && request.compare.iter().any(is_numeric) {
+        if !routes.catalog.allows(Feature::Transactions) && request.compare.iter().any(is_numeric) {
             let reason = "a number as the value of a condition needs all nodes of the cluster to run this \
                           release, and the upgrade to be finalized: see `tetrarch cluster status`";
             return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());

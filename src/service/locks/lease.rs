@@ -14,7 +14,7 @@ use futures_util::FutureExt;
 use tetrarch_model::{
     Action, GroupId, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot,
 };
-use tetrarch_placement::slot_of;
+use tetrarch_placement::{Feature, slot_of};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 use super::lease_access::{LeaseCheck, LeaseUse, lease_user};
@@ -34,7 +34,7 @@ const SCOPE: NamespaceId = NamespaceId(0);
 
 /// Refuses a ttl that release 0.2.0 could not restore from a backup, while nodes can go back to it.
 pub(crate) fn check_ttl_is_known(routes: &RoutingTable, ttl_ms: u64) -> Result<(), ServiceError> {
-    if routes.catalog.allows_commands_2() || ttl_ms <= ceil_ms(UNFINALIZED_TTL_MAX) {
+    if routes.catalog.allows(Feature::LeaseClock) || ttl_ms <= ceil_ms(UNFINALIZED_TTL_MAX) {
         return Ok(());
     }
     let reason = "a ttl is at most 24h until the upgrade is finalized: choose a shorter one, or run \
@@ -94,10 +94,12 @@ impl Service {
         let routes = self.coordinator.wait_for_catalog(context).await?;
         let ttl_ms = ceil_ms(ttl);
         check_ttl_is_known(&routes, ttl_ms)?;
-        let op = match context.access.identity().filter(|_| routes.catalog.allows_commands_2()) {
-            Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(&user) },
-            None => LeaseOp::Grant { id, ttl_ms },
-        };
+        let op =
+            match context.access.identity().filter(|_| routes.catalog.allows(Feature::LeaseOwners))
+            {
+                Some(user) => LeaseOp::GrantTo { id, ttl_ms, user: lease_user(&user) },
+                None => LeaseOp::Grant { id, ttl_ms },
+            };
         let result = self.lease_op(id, op, Some(idempotency_key), context).await?;
         let (group, index) = (result.group, result.index);
         match &result.reply {

@@ -8,7 +8,7 @@ use crate::resharding::TagGroups;
 use crate::restore::missing_namespace;
 use crate::routing::route::eventual;
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
-use tetrarch_placement::{Catalog, Layout, Mode, NamespaceEntry, slot_of};
+use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of};
 
 /// A namespace and its groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl NamespaceGroups {
                 .map(|(id, _)| *id)
                 .collect(),
         };
-        let has_intents = groups.len() > 1 && catalog.allows_commands_2();
+        let has_intents = groups.len() > 1 && catalog.allows(Feature::Transactions);
         let restored =
             groups.iter().map(|group| (*group, catalog.restores.min_index(entry.id, *group)));
         Self {

@@ -241,6 +241,7 @@ pub(crate) fn propose_rejection(error: ProposeError) -> ForwardError {
         ProposeError::NotLeader { leader } => ForwardError::NotLeader { leader },
         ProposeError::Overloaded => ForwardError::Overloaded,
         ProposeError::TooLarge { max, .. } => ForwardError::too_large(max),
+        ProposeError::NotFinalized { .. } => ForwardError::Stopped { reason: error.to_string() },
         ProposeError::TimedOut => ForwardError::TimedOut,
         ProposeError::Unknown { reason } => ForwardError::Unknown { reason },
         ProposeError::Stopped { reason } => ForwardError::Stopped { reason },

@@ -17,7 +17,7 @@ use crate::limits::{
     FOLLOWER_LAG_WAIT_MAX, READ_INDEX_QUEUE_MAX, READ_INDEX_ROUNDS_MAX, READ_INDEX_WAIT_MAX,
 };
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -165,8 +165,9 @@ async fn run_round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
     let attempt =
         RemoteAttempt { node: leader, group, leader: Some(leader), is_repeatable: true, timeout };
     // The vote is read after all reads of this round have arrived.
-    let is_known =
-        coordinator.routing_table().is_some_and(|routes| routes.catalog.allows_commands_2());
+    let is_known = coordinator
+        .routing_table()
+        .is_some_and(|routes| routes.catalog.allows(Feature::ReadIndexByVote));
     let vote = coordinator.groups.vote(group).filter(|_| is_known);
     let request = vote.map_or(GroupRequest::ReadIndex, GroupRequest::ReadIndexByVote);
     match coordinator

@@ -13,6 +13,7 @@ use tracing::Instrument;
 use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{PeerStream, Rejected};
+use tetrarch_placement::Feature;
 
 use super::forward::{
     ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, encode_response,
@@ -155,7 +156,10 @@ impl ServiceRpcServer {
         );
         let response = match response.await {
             ReplicaResponse::Changes(changes)
-                if self.service.catalog().is_some_and(|catalog| catalog.allows_commands_2()) =>
+                if self
+                    .service
+                    .catalog()
+                    .is_some_and(|catalog| catalog.allows(Feature::BackupRelay)) =>
             {
                 first_part(changes)
             }

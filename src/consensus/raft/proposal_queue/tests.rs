@@ -22,7 +22,9 @@ async fn command_that_does_not_fit_into_the_log_is_refused() {
     for (is_finalized, entry) in
         [(true, log.entry_bytes_max()), (false, log.released_entry_bytes_max())]
     {
-        let admit = |bytes| admit(log, &config.state, &vec![0; bytes].into(), || is_finalized);
+        let admit = |bytes| {
+            admit(log, &config.state, &vec![0; bytes].into(), if is_finalized { 3 } else { 2 })
+        };
         let max = entry - limits::ENTRY_HEAD_BYTES_MAX;
         assert_eq!(admit(max), Ok(()));
         assert_eq!(admit(max + 1), Err(ProposeError::TooLarge { bytes: max + 1, max }));

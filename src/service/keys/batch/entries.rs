@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 
 use tetrarch_model::limits::RESULT_BYTES_MAX;
 use tetrarch_model::{Action, GroupId, KeyOp, KeyReply, Patch, Reply, ReturnRow, WriteOp};
+use tetrarch_placement::Feature;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -183,7 +184,7 @@ impl Batch {
 /// Returns the writes for one entry. Until the upgrade is finalized the group does not limit the size
 /// of its reply, so only a few of them may return a value of unknown length.
 fn first_entry<'a>(routes: &RoutingTable, writes: &'a [IndexedWrite]) -> &'a [IndexedWrite] {
-    if routes.catalog.allows_commands_2() {
+    if routes.catalog.allows(Feature::RequestsV2) {
         return writes;
     }
     let returns_value = |request: &KeyRequest| match &request.op {

@@ -25,7 +25,7 @@ use tetrarch_model::inherited::{InheritedChange, InheritedRecord};
 use tetrarch_model::rows::{IDEMPOTENCY, RECORD, namespace_rows};
 use tetrarch_model::{Command, GroupId, NamespaceId, NodeId};
 use tetrarch_peer::Priority;
-use tetrarch_placement::Mode;
+use tetrarch_placement::{Feature, Mode};
 
 /// Records of a replica of an eventual namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ impl CopyJob<'_> {
     /// Copies the idempotency records, once the upgrade is finalized.
     pub(in crate::mode_switch) async fn copy_records(&self) -> Result<(), JobError> {
         let catalog = Arc::clone(&self.routes.catalog);
-        if !catalog.allows_commands_2() {
+        if !catalog.allows(Feature::RequestsV2) {
             return Ok(());
         }
         // Also without records of its own the old namespace may have inherited some.

@@ -1,0 +1,114 @@
+//! The bytes of the catalog in each format. The version byte is the format.
+//!
+//! Promises: equal catalogs have equal bytes, since all maps are ordered, and decoding returns what was
+//! encoded. Relies on postcard, which writes a struct as its fields alone: each format is the one before it
+//! with further fields.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::access::AccessState;
+use super::catalog::Catalog;
+use super::departures::Departure;
+use super::etcd_urls::EtcdListeners;
+use super::feature::CATALOG_FORMAT;
+use super::floors::Floor;
+use super::placement_state::PlacementState;
+use super::resharding::Resharding;
+use super::restore::Restores;
+use tetrarch_model::codec::{self, CodecError};
+use tetrarch_model::{NamespaceId, NodeId};
+
+const WHAT: &str = "catalog";
+
+/// The first format that has a [`PlacementState`].
+pub(super) const VERSION_WITH_PLACEMENT: u8 = 2;
+
+#[derive(Serialize, Deserialize)]
+struct Format2 {
+    /// The fields that serde does not skip.
+    format_1: Catalog,
+    placement: PlacementState,
+    access: AccessState,
+}
+
+/// Format 4 has the same fields.
+#[derive(Serialize, Deserialize)]
+struct Format3 {
+    format_2: Format2,
+    users_created: BTreeMap<String, u64>,
+    floors: BTreeMap<NamespaceId, Floor>,
+    restores: Restores,
+    departures: BTreeMap<NodeId, Departure>,
+    resharding: Resharding,
+    etcd_listeners: EtcdListeners,
+    name: String,
+}
+
+impl Format2 {
+    fn of(mut catalog: Catalog) -> Self {
+        Self {
+            placement: catalog.placement.take().unwrap_or_default(),
+            access: std::mem::take(&mut catalog.access),
+            format_1: catalog,
+        }
+    }
+
+    fn into_catalog(self) -> Catalog {
+        Catalog { placement: Some(self.placement), access: self.access, ..self.format_1 }
+    }
+}
+
+impl Format3 {
+    fn of(mut catalog: Catalog) -> Self {
+        Self {
+            users_created: std::mem::take(&mut catalog.access.created),
+            floors: std::mem::take(&mut catalog.floors),
+            restores: std::mem::take(&mut catalog.restores),
+            departures: std::mem::take(&mut catalog.departures),
+            resharding: std::mem::take(&mut catalog.resharding),
+            etcd_listeners: std::mem::take(&mut catalog.etcd_listeners),
+            name: std::mem::take(&mut catalog.name),
+            format_2: Format2::of(catalog),
+        }
+    }
+
+    fn into_catalog(self) -> Catalog {
+        let Self { floors, restores, departures, resharding, etcd_listeners, name, .. } = self;
+        let mut catalog = self.format_2.into_catalog();
+        catalog.access.created = self.users_created;
+        Catalog { floors, restores, departures, resharding, etcd_listeners, name, ..catalog }
+    }
+}
+
+fn open<T: DeserializeOwned>(version: u8, bytes: &Bytes) -> Result<T, CodecError> {
+    let (fields, tail) = codec::open_as(version, WHAT, bytes)?;
+    codec::no_tail(WHAT, &tail)?;
+    Ok(fields)
+}
+
+impl Catalog {
+    /// Returns the catalog's bytes.
+    pub fn encode(&self) -> Bytes {
+        match self.format() {
+            1 => codec::seal(self, &[]),
+            2 => codec::seal_as(self.finalized_format, &Format2::of(self.clone())),
+            _ => codec::seal_as(self.finalized_format, &Format3::of(self.clone())),
+        }
+    }
+
+    /// Decodes a catalog.
+    pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
+        let version = bytes.first().copied().unwrap_or(1);
+        let catalog = match u64::from(version) {
+            0 | 1 => open(1, bytes)?,
+            2 => open::<Format2>(version, bytes)?.into_catalog(),
+            3..=CATALOG_FORMAT => open::<Format3>(version, bytes)?.into_catalog(),
+            found => return Err(CodecError::Newer { what: WHAT, found, known: CATALOG_FORMAT }),
+        };
+        Ok(Self { finalized_format: version.max(VERSION_WITH_PLACEMENT), ..catalog })
+    }
+}

@@ -1,0 +1,171 @@
+//! What a cluster may use only once all its nodes know it, and the format that each command needs.
+//!
+//! A node stops at a log entry, file or message that it cannot decode. So a release uses what an older one
+//! does not know only after [`CatalogCommand::Finalize`] has raised the format of the catalog. Commands need
+//! no check of their own: every proposal is compared with [`min_format_of`]. A [`Feature`] is for code that
+//! chooses between an older and a newer way.
+
+use tetrarch_model::Command;
+
+use super::access_changes::AccessCommand;
+use super::catalog::Catalog;
+use super::command::{CatalogCommand, PlacementCommand};
+
+/// The newest format of the catalog that this release knows.
+///
+/// The format says what every node must understand, in the catalog and elsewhere. Release 0.1.0 knows
+/// format 1, release 0.2.0 format 2, and release 0.3.0 format 3.
+pub const CATALOG_FORMAT: u64 = 4;
+
+/// Something that an older release does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Requests of version 2: idempotency records that last and belong to a user, and limited replies.
+    RequestsV2,
+    /// Transactions across groups, and numeric conditions.
+    Transactions,
+    /// The recorded lease clock, and ttls above a day.
+    LeaseClock,
+    /// Leases that belong to a user.
+    LeaseOwners,
+    /// Rights that are checked when a change of the catalog is applied, and the reserve of users and tokens.
+    CheckedRights,
+    /// Splits and merges of groups.
+    Resharding,
+    /// etcd's API.
+    Etcd,
+    /// Restores that keep clients out and raise revisions.
+    Restores,
+    /// Reads of a backup that another node relays, in parts.
+    BackupRelay,
+    /// The record of the last backup.
+    BackupRecord,
+    /// Removals that can be cancelled or give up writes, and links that a replacement inherits.
+    Departures,
+    /// Nodes that join with their zone and role.
+    JoinWithRole,
+    /// Replicas that get a lost checkpoint from other nodes.
+    ReplicaRebuild,
+    /// Checkpoints that consist of a manifest and its files.
+    Manifests,
+    /// Log entries that are larger than the limit of release 0.2.0.
+    LargeEntries,
+    /// A follower's request for the read index that names its vote.
+    ReadIndexByVote,
+    /// Forwarded proposals that expire by the clock of the leader.
+    StrictDeadlines,
+}
+
+impl Feature {
+    /// Returns the first format of the catalog that allows the feature.
+    pub const fn min_format(self) -> u64 {
+        match self {
+            Self::RequestsV2
+            | Self::Transactions
+            | Self::LeaseClock
+            | Self::LeaseOwners
+            | Self::CheckedRights
+            | Self::Resharding
+            | Self::Etcd
+            | Self::Restores
+            | Self::BackupRelay
+            | Self::BackupRecord
+            | Self::Departures
+            | Self::JoinWithRole
+            | Self::ReplicaRebuild
+            | Self::Manifests
+            | Self::LargeEntries
+            | Self::ReadIndexByVote => 3,
+            Self::StrictDeadlines => 4,
+        }
+    }
+}
+
+impl Catalog {
+    /// Returns whether every node knows a feature.
+    pub fn allows(&self, feature: Feature) -> bool {
+        self.format() >= feature.min_format()
+    }
+}
+
+/// Returns why something is refused that needs a newer format than the catalog has, and what to do.
+pub fn not_finalized(min_format: u64) -> String {
+    format!(
+        "nodes of release 0.{}.0 could not read this change, and the upgrade from that release is not \
+         finalized: upgrade all nodes, then run `tetrarch cluster finalize`, after which no node can go back",
+        min_format.saturating_sub(1)
+    )
+}
+
+/// Returns the format that a command needs, with the change of the catalog that it carries. A change that
+/// does not decode needs a format that no release knows.
+pub fn min_format_of(command: &Command) -> u64 {
+    let of_change = |bytes| CatalogCommand::decode(bytes).map_or(u64::MAX, |it| it.min_format());
+    command.min_format().max(command.catalog_change().map_or(1, of_change))
+}
+
+impl CatalogCommand {
+    /// Returns the first format of the catalog in which the command may be proposed. The commands that set
+    /// the format are exempt: their proposer asks the nodes what they know.
+    pub fn min_format(&self) -> u64 {
+        match self {
+            Self::CreateNamespace { layout, .. } if layout.is_etcd() => 3,
+            Self::Found { .. }
+            | Self::FoundInFormat { .. }
+            | Self::FoundInZones { .. }
+            | Self::Finalize { .. }
+            | Self::AddNode { .. }
+            | Self::SetAddress { .. }
+            | Self::Replace { .. }
+            | Self::Moved { .. }
+            | Self::CreateNamespace { .. }
+            | Self::ChangeNamespace { .. }
+            | Self::DeleteNamespace { .. }
+            | Self::Purged { .. }
+            | Self::SwitchNamespace { .. }
+            | Self::StepSwitch { .. } => 1,
+            Self::Placement(command) => command.min_format(),
+            Self::Access(command) => command.min_format(),
+            Self::Authorized { command, .. } => command.min_format().max(3),
+            Self::Restore(_)
+            | Self::Join { .. }
+            | Self::Activate { .. }
+            | Self::Reshard(_)
+            | Self::SetEtcdUrls { .. }
+            | Self::SetName(_) => 3,
+        }
+    }
+}
+
+impl PlacementCommand {
+    const fn min_format(&self) -> u64 {
+        match self {
+            Self::DescribeNode { .. }
+            | Self::RemoveNode { .. }
+            | Self::FinishRemoval { .. }
+            | Self::Configure { .. }
+            | Self::PlanChange { .. }
+            | Self::CountReplica { .. }
+            | Self::CancelChange { .. }
+            | Self::FinishChange { .. }
+            | Self::Prefer { .. } => 2,
+            Self::CancelRemoval { .. } | Self::DropNode { .. } | Self::CompleteChange { .. } => 3,
+        }
+    }
+}
+
+impl AccessCommand {
+    const fn min_format(&self) -> u64 {
+        match self {
+            Self::Require { .. }
+            | Self::Open
+            | Self::SetRole { .. }
+            | Self::DeleteRole { .. }
+            | Self::SetUser { .. }
+            | Self::DeleteUser { .. }
+            | Self::AddToken { .. }
+            | Self::RevokeToken { .. } => 2,
+            Self::RequireFromReserve { .. } => 3,
+        }
+    }
+}
