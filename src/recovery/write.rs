@@ -27,7 +27,7 @@ use tetrarch_placement::{Layout, Mode, slot_of};
 use tetrarch_runtime::DirectoryLock;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_storage::disk::RealDisk;
-use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
+use tetrarch_storage::log::{Log, LogMetrics, LogOptions, end_mark_path};
 use tetrarch_storage::{Disk, State, StorageError};
 
 /// The reason in the identity of an incomplete directory.
@@ -246,8 +246,10 @@ impl RecoveryPlan {
     reason = "the identity says that the directory has nothing but an interrupted recovery"
 )]
 fn remove_parts(root: &Path) -> std::io::Result<()> {
-    for part in PARTS {
-        match std::fs::remove_dir_all(root.join(part)) {
+    let directories = PARTS.map(|part| std::fs::remove_dir_all(root.join(part)));
+    let end_mark = std::fs::remove_file(root.join(end_mark_path(Path::new("log"))));
+    for removed in directories.into_iter().chain([end_mark]) {
+        match removed {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }

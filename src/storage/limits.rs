@@ -270,7 +270,7 @@ pub const PAGE_CHANGES_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Steps after which a page is returned although it is not full.
 pub const PAGE_STEPS_MAX: usize = 64;
 
-/// Size of one log segment: large enough that a new segment (two more syncs) is rare, small enough
+/// Size of one log segment: large enough that a new segment (three more syncs) is rare, small enough
 /// that purging frees space in useful steps.
 pub const LOG_SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 

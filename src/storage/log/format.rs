@@ -9,6 +9,9 @@
 //! salt, and a value that imitates a batch cannot know it. A batch names the floor as well: older
 //! segments may be removed only once that is durable, so that recovery can tell a removed segment
 //! from a missing one. Integers are little-endian.
+//!
+//! What the headers say about provisional batches stands in bytes that releases up to 0.3.0 fill with zeros
+//! and ignore.
 
 use bytes::Bytes;
 
@@ -26,6 +29,10 @@ pub(super) const BATCH_HEADER: usize = 56;
 const SEGMENT_MAGIC: u32 = u32::from_le_bytes(*b"TTSG");
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"TTBT");
 const SEGMENT_HEADER: usize = 48;
+/// The bytes of a segment's header before its second checksum.
+const SEGMENT_HEADER_EXTENDED: usize = 52;
+/// The flag of a provisional batch.
+const PROVISIONAL: u8 = 1;
 
 /// Rounds an offset up to the next sector boundary.
 pub(super) fn align(offset: u64) -> u64 {
@@ -74,6 +81,8 @@ pub(super) struct SegmentHeader {
     pub(super) salt: u64,
     pub(super) first_lsn: u64,
     pub(super) floor: u64,
+    /// The last batch before this segment that is not provisional.
+    pub(super) reported_lsn: u64,
 }
 
 impl SegmentHeader {
@@ -85,6 +94,8 @@ impl SegmentHeader {
         out.extend_from_slice(&self.salt.to_le_bytes());
         out.extend_from_slice(&self.first_lsn.to_le_bytes());
         out.extend_from_slice(&self.floor.to_le_bytes());
+        out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
+        out.extend_from_slice(&self.reported_lsn.to_le_bytes());
         out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
         out.resize(SECTOR_LEN, 0);
         out
@@ -98,14 +109,15 @@ impl SegmentHeader {
         }
         let version = fields.u8()?;
         fields.take(3)?;
-        let header = Self {
-            version,
-            seq: fields.u64()?,
-            salt: fields.u64()?,
-            first_lsn: fields.u64()?,
-            floor: fields.u64()?,
-        };
-        (fields.u32()? == crc32c::crc32c(covered)).then_some(header)
+        let (seq, salt, first_lsn, floor) =
+            (fields.u64()?, fields.u64()?, fields.u64()?, fields.u64()?);
+        if fields.u32()? != crc32c::crc32c(covered) {
+            return None;
+        }
+        let (stored, extended) = (fields.u64()?, bytes.get(..SEGMENT_HEADER_EXTENDED)?);
+        let is_stored = fields.u32()? == crc32c::crc32c(extended);
+        let reported_lsn = if is_stored { stored } else { first_lsn.saturating_sub(1) };
+        Some(Self { version, seq, salt, first_lsn, floor, reported_lsn })
     }
 }
 
@@ -113,6 +125,7 @@ impl SegmentHeader {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchHeader {
     pub(super) version: u8,
+    pub(super) is_provisional: bool,
     pub(super) seq: u64,
     pub(super) salt: u64,
     pub(super) lsn: u64,
@@ -125,7 +138,8 @@ impl BatchHeader {
     pub(super) fn encode(&self) -> [u8; BATCH_HEADER] {
         let mut out = Vec::with_capacity(BATCH_HEADER);
         out.extend_from_slice(&BATCH_MAGIC.to_le_bytes());
-        out.extend_from_slice(&[self.version, 0, 0, 0]);
+        let flags = if self.is_provisional { PROVISIONAL } else { 0 };
+        out.extend_from_slice(&[self.version, flags, 0, 0]);
         out.extend_from_slice(&self.seq.to_le_bytes());
         out.extend_from_slice(&self.salt.to_le_bytes());
         out.extend_from_slice(&self.lsn.to_le_bytes());
@@ -143,10 +157,11 @@ impl BatchHeader {
         if fields.u32()? != BATCH_MAGIC {
             return None;
         }
-        let version = fields.u8()?;
-        fields.take(3)?;
+        let (version, flags) = (fields.u8()?, fields.u8()?);
+        fields.take(2)?;
         let header = Self {
             version,
+            is_provisional: flags & PROVISIONAL != 0,
             seq: fields.u64()?,
             salt: fields.u64()?,
             lsn: fields.u64()?,
@@ -155,6 +170,11 @@ impl BatchHeader {
             body_crc: fields.u32()?,
         };
         (fields.u32()? == crc32c::crc32c(covered)).then_some(header)
+    }
+
+    /// Returns the bytes that the batch takes in its segment.
+    pub(super) fn padded_len(&self) -> u64 {
+        align(BATCH_HEADER as u64 + u64::from(self.body_len))
     }
 
     /// Returns the bytes of the records after the header if they are complete and match the

@@ -12,8 +12,8 @@
 //! * After the first failed write or sync the log is poisoned: queued requests complete with an
 //!   error. Later requests change nothing and complete with an error at once, on the caller's
 //!   thread. Nothing is retried; only a restart helps, because it reads what is really on the disk.
-//! * `open` refuses any damage except a torn last batch, and any missing segment that is still
-//!   needed, except the newest ones, whose loss leaves no trace.
+//! * `open` refuses any damage except a torn last batch that was never acknowledged: also a segment
+//!   that is short, or missing and still needed, and a log that ends before its high-water mark.
 //!
 //! The queue has no bound of its own, because `append` may not block and Raft may not refuse
 //! entries from the leader. Callers check `is_overloaded` and refuse new work.
@@ -21,6 +21,8 @@
 //! Relies on: `Disk`, and on callers that purge only entries covered by a checkpoint.
 
 mod durable_entries;
+mod end_check;
+mod end_mark;
 mod format;
 mod index;
 mod metrics;
@@ -28,6 +30,7 @@ mod offline;
 #[cfg(feature = "planted-bugs")]
 mod planted_late_write;
 mod preallocate;
+mod provisional;
 mod read;
 mod recover;
 mod rewrite;
@@ -51,6 +54,7 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 pub use durable_entries::DurableEntries;
+pub use end_mark::end_mark_path;
 pub use metrics::LogMetrics;
 pub use offline::OfflineLog;
 pub(crate) use segment::Segment;
@@ -61,6 +65,7 @@ pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogS
 
 use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_RELEASED_ENTRY_PART};
 use crate::{Disk, GroupId, StorageError};
+use end_mark::EndMarkFile;
 use shared::Shared;
 use space::entry_bytes_max;
 use tetrarch_runtime::Env;
@@ -132,8 +137,9 @@ impl Log {
             options,
             metrics,
             clock: Arc::clone(&env.clock),
-            recovered: numbers.lsn,
-            flushed: AtomicU64::new(numbers.lsn),
+            recovered: numbers.reported_lsn,
+            flushed: AtomicU64::new(numbers.reported_lsn),
+            is_provisional: false.into(),
             fsyncs: AtomicU64::new(0),
             batches: AtomicU64::new(0),
             spares: AtomicUsize::new(0),
@@ -141,8 +147,8 @@ impl Log {
             is_shrinking: false.into(),
         });
         let (pool, position) = (recovered.pool, recovered.position);
-        let rng = Arc::clone(&env.rng);
-        let mut writer = Writer::new(Arc::clone(&shared), rng, pool, position, numbers)?;
+        let (rng, mark) = (Arc::clone(&env.rng), EndMarkFile::new(disk, &dir));
+        let mut writer = Writer::new(Arc::clone(&shared), rng, pool, mark, position, numbers)?;
         let inline = if inline {
             Some(Arc::new(Mutex::new(writer)))
         } else {
@@ -271,16 +277,6 @@ impl Log {
                 return Ok(entries);
             }
         }
-    }
-
-    /// Returns the number of the last durable batch. It never decreases, not even over restarts.
-    pub fn flushed_lsn(&self) -> u64 {
-        self.shared.flushed.load(Ordering::Acquire)
-    }
-
-    /// Returns the number of the last durable batch that `open` found.
-    pub fn recovered_lsn(&self) -> u64 {
-        self.shared.recovered
     }
 
     /// Returns whether callers should refuse new work: the queue is too long, the disk has no room

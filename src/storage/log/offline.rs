@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::format::{SECTOR, SegmentHeader};
+use super::end_mark::EndMark;
 use super::index::LogIndex;
-use super::recover::{Recovery, check_version, corrupt, find_batch, segments};
-use super::segment::{Segment, SegmentPool, segment_path};
+use super::read;
+use super::recover::{Recovery, segments};
+use super::segment::SegmentPool;
 use super::types::{Entry, GroupState, LogOptions};
-use super::{read, recover};
 use crate::{Disk, GroupId, OpenMode, StorageError};
 
 /// The log of a stopped node.
@@ -26,14 +26,6 @@ pub struct OfflineLog {
     lsn: u64,
 }
 
-/// The last segment with a valid header, whose end is checked when no other follows.
-struct LastSegment {
-    path: std::path::PathBuf,
-    header: SegmentHeader,
-    bytes: Vec<u8>,
-    end: recover::End,
-}
-
 impl OfflineLog {
     /// Reads the segments below `dir`. Damage is not an error: see [`OfflineLog::damage`].
     ///
@@ -42,30 +34,20 @@ impl OfflineLog {
     /// When the directory cannot be listed.
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StorageError> {
         let names = disk.list(dir).map_err(|e| StorageError::io("list log directory", dir, e))?;
-        let pool =
-            SegmentPool::open(Arc::clone(disk), dir, &[], LogOptions::default().segment_bytes)?;
+        let segment_bytes = LogOptions::default().segment_bytes;
+        let pool = SegmentPool::open(Arc::clone(disk), dir, &[], segment_bytes)?;
         let (_obsolete, run) = segments(&names);
         let mut recovery = Recovery::new(disk, pool);
-        let (mut damage, mut last) = (Vec::new(), None);
-        for (at, seq) in run.iter().enumerate() {
-            let is_last = at + 1 == run.len();
-            let read = examine(&mut recovery, &**disk, &segment_path(dir, *seq), *seq, is_last);
-            match read {
-                Ok(None) => {}
-                Ok(found) => last = found,
-                Err(error) => {
-                    damage.push(error);
-                    last = None;
-                    break;
-                }
-            }
-        }
-        if let Some(LastSegment { path, header, bytes, end }) = last {
-            damage.extend(recovery.check_nothing_after(&path, &header, &bytes, &end).err());
-        }
+        let mut damage = Vec::new();
+        let mark = EndMark::read(&**disk, dir).unwrap_or_else(|error| {
+            damage.push(error);
+            None
+        });
+        let read = recovery.read(dir, &run, OpenMode::Read);
+        damage.extend(read.and_then(|()| recovery.check_end(dir, mark, segment_bytes)).err());
         damage.extend(recovery.check_floor(dir, run.first().copied()).err());
         damage.extend(recovery.check_holes(dir).err());
-        let lsn = recovery.out.numbers.lsn;
+        let lsn = recovery.out.numbers.reported_lsn;
         Ok(Self { log_index: recovery.out.log_index, damage, lsn })
     }
 
@@ -74,7 +56,7 @@ impl OfflineLog {
         &self.damage
     }
 
-    /// Returns the number of the last batch that was read.
+    /// Returns the number of the last batch that was read and is not provisional.
     pub fn lsn(&self) -> u64 {
         self.lsn
     }
@@ -129,36 +111,4 @@ impl OfflineLog {
         }
         Ok(entries)
     }
-}
-
-/// Reads a segment into the index. Returns `None` for one that was just being started when the node
-/// stopped.
-fn examine(
-    recovery: &mut Recovery,
-    disk: &dyn Disk,
-    path: &Path,
-    seq: u64,
-    is_last: bool,
-) -> Result<Option<LastSegment>, StorageError> {
-    let failed = |error| StorageError::io("read log segment", path, error);
-    let file = disk.open(path, OpenMode::Read).map_err(failed)?;
-    let len = file.len().map_err(failed)?;
-    let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
-    let count = file.read_at(0, &mut bytes).map_err(failed)?;
-    bytes.truncate(count);
-    let Some(header) = SegmentHeader::decode(&bytes).filter(|header| header.seq == seq) else {
-        let has_batches = find_batch(&bytes, SECTOR, |batch| batch.seq == seq).is_some();
-        if !is_last || has_batches || (recovery.before.is_none() && seq > 1) {
-            return Err(corrupt(path, 0, "the segment header is damaged"));
-        }
-        return Ok(None);
-    };
-    check_version(path, header.version)?;
-    recovery.check_first_lsn(path, &header)?;
-    recovery.raise_floor(path, seq, header.floor)?;
-    let segment = Segment { seq, path: path.to_owned(), file, len };
-    recovery.out.log_index.segments.insert(seq, Arc::new(segment));
-    let end = recovery.batches(path, &header, &bytes)?;
-    recovery.before = Some((path.to_owned(), end));
-    Ok(Some(LastSegment { path: path.to_owned(), header, bytes, end }))
 }

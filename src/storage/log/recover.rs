@@ -2,11 +2,12 @@
 //!
 //! Why it exists: after a power cut the last batch may be torn, and that is the only damage that is
 //! expected. It is cut off and overwritten with zeros. All other damage (a bad checksum with valid
-//! batches after it, a missing segment, a jump of the lsn) means that acknowledged bytes are lost:
-//! the log refuses to open, and the error names the file and the offset.
+//! batches after it, a missing or short segment, a jump of the lsn) means that acknowledged bytes are
+//! lost: the log refuses to open, and the error names the file and the offset.
 //!
 //! Promises: everything that `recover` returns is durable. After a killed process the last batch
-//! may be only in the page cache, and after a failed sync not even there.
+//! may be only in the page cache, and after a failed sync not even there. The segments of a log that is
+//! refused stay as they are.
 //!
 //! Relies on: segments are written one after the other, and a segment's header (synced before its
 //! first batch) names the last lsn of the segment before it. Headers and batches name the floor,
@@ -15,6 +16,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::end_mark::EndMark;
 use super::format::{self, BATCH_HEADER, BatchHeader, Record, SECTOR, SegmentHeader, VERSION};
 use super::index::LogIndex;
 use super::segment::{Segment, SegmentPool, segment_path, segment_seq};
@@ -44,6 +46,8 @@ pub(super) struct Numbers {
     pub(super) seq: u64,
     /// The last durable batch.
     pub(super) lsn: u64,
+    /// The last durable batch that is not provisional.
+    pub(super) reported_lsn: u64,
     /// The oldest segment that is needed.
     pub(super) floor: u64,
 }
@@ -51,8 +55,22 @@ pub(super) struct Numbers {
 /// The end of the valid batches in a segment, and why the next one is not valid.
 #[derive(Clone, Copy)]
 pub(super) struct End {
-    offset: u64,
-    reason: &'static str,
+    pub(super) offset: u64,
+    pub(super) reason: &'static str,
+}
+
+/// The last segment with a valid header that was read.
+pub(super) struct LastSegment {
+    pub(super) segment: Arc<Segment>,
+    pub(super) header: SegmentHeader,
+    pub(super) bytes: Vec<u8>,
+    pub(super) end: End,
+}
+
+/// A newest segment without header and batches, as a power cut leaves one that was being started.
+pub(super) struct HeaderlessSegment {
+    pub(super) seq: u64,
+    pub(super) len: u64,
 }
 
 pub(super) fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> StorageError {
@@ -76,11 +94,11 @@ pub(super) fn recover(
     let pool = SegmentPool::open(Arc::clone(disk), dir, &names, options.segment_bytes)?;
     let (obsolete, run) = segments(&names);
     let mut recovery = Recovery::new(disk, pool);
-    for (at, seq) in run.iter().enumerate() {
-        recovery.segment(&segment_path(dir, *seq), *seq, at + 1 == run.len(), options)?;
-    }
+    recovery.read(dir, &run, OpenMode::ReadWrite)?;
+    recovery.check_end(dir, EndMark::read(&**disk, dir)?, options.segment_bytes)?;
     recovery.check_floor(dir, run.first().copied())?;
     recovery.check_holes(dir)?;
+    recovery.repair(dir, options)?;
     for seq in obsolete {
         let path = segment_path(dir, seq);
         let removed = disk.remove(&path);
@@ -101,8 +119,8 @@ pub(super) fn segments(names: &[PathBuf]) -> (Vec<u64>, Vec<u64>) {
 pub(super) struct Recovery {
     disk: Arc<dyn Disk>,
     pub(super) out: Recovered,
-    /// The previous segment: its path, and where and why its batches end.
-    pub(super) before: Option<(PathBuf, End)>,
+    pub(super) last: Option<LastSegment>,
+    pub(super) headerless: Option<HeaderlessSegment>,
 }
 
 impl Recovery {
@@ -113,19 +131,31 @@ impl Recovery {
             position: None,
             numbers: Numbers::default(),
         };
-        Self { disk: Arc::clone(disk), out, before: None }
+        Self { disk: Arc::clone(disk), out, last: None, headerless: None }
+    }
+
+    /// Reads consecutive segments into the index, up to the first damage. It changes no file.
+    pub(super) fn read(
+        &mut self,
+        dir: &Path,
+        run: &[u64],
+        mode: OpenMode,
+    ) -> Result<(), StorageError> {
+        let is_last = |seq| run.last() == Some(&seq);
+        run.iter().try_for_each(|seq| self.segment(dir, *seq, is_last(*seq), mode))
     }
 
     fn segment(
         &mut self,
-        path: &Path,
+        dir: &Path,
         seq: u64,
         is_last: bool,
-        options: &LogOptions,
+        mode: OpenMode,
     ) -> Result<(), StorageError> {
+        let path = &segment_path(dir, seq);
         let failed = |error| StorageError::io("read log segment", path, error);
-        let file = self.disk.open(path, OpenMode::ReadWrite).map_err(failed)?;
-        if is_last {
+        let file = self.disk.open(path, mode).map_err(failed)?;
+        if is_last && mode == OpenMode::ReadWrite {
             // Earlier segments were synced before the next one was started.
             file.sync().and_then(|()| file.forget()).map_err(failed)?;
         }
@@ -133,43 +163,42 @@ impl Recovery {
         let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];
         let count = file.read_at(0, &mut bytes).map_err(failed)?;
         bytes.truncate(count);
-        self.out.numbers.seq = seq;
         let Some(header) = SegmentHeader::decode(&bytes).filter(|header| header.seq == seq) else {
-            return self.without_header(path, seq, is_last, &bytes, options);
+            let has_batches = find_batch(&bytes, SECTOR, |batch| batch.seq == seq).is_some();
+            // Only the very first segment has no segment before it.
+            if !is_last || has_batches || (self.last.is_none() && seq > 1) {
+                return Err(corrupt(path, 0, "the segment header is damaged"));
+            }
+            self.headerless = Some(HeaderlessSegment { seq, len });
+            return Ok(());
         };
         check_version(path, header.version)?;
         self.check_first_lsn(path, &header)?;
         self.raise_floor(path, seq, header.floor)?;
+        self.out.numbers.seq = seq;
         let segment = Arc::new(Segment { seq, path: path.to_owned(), file, len });
         self.out.log_index.segments.insert(seq, Arc::clone(&segment));
         let end = self.batches(path, &header, &bytes)?;
-        if is_last {
-            self.check_nothing_after(path, &header, &bytes, &end)?;
-            zero_rest(&segment, &bytes, end.offset)?;
-            let (salt, offset) = (header.salt, end.offset);
-            self.out.position = Some(Position { segment, salt, offset });
-        }
-        self.before = Some((path.to_owned(), end));
+        self.last = Some(LastSegment { segment, header, bytes, end });
         Ok(())
     }
 
     /// Checks that a segment starts at the lsn at which the one before it ended.
-    pub(super) fn check_first_lsn(
-        &mut self,
-        path: &Path,
-        header: &SegmentHeader,
-    ) -> Result<(), StorageError> {
-        match &self.before {
-            None => self.out.numbers.lsn = header.first_lsn.saturating_sub(1),
+    fn check_first_lsn(&mut self, path: &Path, header: &SegmentHeader) -> Result<(), StorageError> {
+        match &self.last {
+            None => {
+                self.out.numbers.lsn = header.first_lsn.saturating_sub(1);
+                self.out.numbers.reported_lsn = header.reported_lsn;
+            }
             Some(_) if header.first_lsn == self.out.numbers.lsn + 1 => {}
-            Some((before, end)) if header.first_lsn > self.out.numbers.lsn => {
+            Some(LastSegment { segment, end, .. }) if header.first_lsn > self.out.numbers.lsn => {
                 let (lsn, next) = (self.out.numbers.lsn, header.first_lsn);
                 let reason = format!(
                     "{}; the last valid batch is {lsn}, but {} starts with batch {next}",
                     end.reason,
                     path.display()
                 );
-                return Err(corrupt(before, end.offset, reason));
+                return Err(corrupt(&segment.path, end.offset, reason));
             }
             Some(_) => {
                 let (lsn, next) = (self.out.numbers.lsn, header.first_lsn);
@@ -182,41 +211,19 @@ impl Recovery {
         Ok(())
     }
 
-    /// Handles a segment without a valid header: a power cut while the last segment was started
-    /// leaves one without header and batches.
-    fn without_header(
-        &mut self,
-        path: &Path,
-        seq: u64,
-        is_last: bool,
-        bytes: &[u8],
-        options: &LogOptions,
-    ) -> Result<(), StorageError> {
-        let has_batches = find_batch(bytes, SECTOR, |batch| batch.seq == seq).is_some();
-        // Only the very first segment has no segment before it.
-        if !is_last || has_batches || (self.before.is_none() && seq > 1) {
-            return Err(corrupt(path, 0, "the segment header is damaged"));
+    /// Removes what a power cut has left incomplete, so that the writer can continue.
+    fn repair(&mut self, dir: &Path, options: &LogOptions) -> Result<(), StorageError> {
+        if let Some(HeaderlessSegment { seq, len }) = self.headerless.take() {
+            self.out.pool.recycle(&segment_path(dir, seq), len, options.recycle_max)?;
         }
-        self.out.pool.recycle(path, bytes.len() as u64, options.recycle_max)?;
-        self.out.numbers.seq = seq - 1;
-        let Some((before, end)) = self.before.take() else { return Ok(()) };
-        // So the segment before it is the last one.
-        let segment = self.out.log_index.segments.get(&(seq - 1));
-        let Some(segment) = segment.cloned() else { return Ok(()) };
-        let mut bytes = vec![0; usize::try_from(segment.len).unwrap_or(usize::MAX)];
-        let failed = |error| StorageError::io("read log segment", &before, error);
-        let count = segment.file.read_at(0, &mut bytes).map_err(failed)?;
-        bytes.truncate(count);
-        let header = SegmentHeader::decode(&bytes)
-            .ok_or_else(|| corrupt(&before, 0, "the segment header changed while it was read"))?;
-        self.check_nothing_after(&before, &header, &bytes, &end)?;
-        zero_rest(&segment, &bytes, end.offset)?;
-        let (salt, offset) = (header.salt, end.offset);
-        self.out.position = Some(Position { segment, salt, offset });
+        if let Some(LastSegment { segment, header, bytes, end }) = self.last.take() {
+            zero_rest(&segment, &bytes, end.offset)?;
+            self.out.position = Some(Position { segment, salt: header.salt, offset: end.offset });
+        }
         Ok(())
     }
 
-    pub(super) fn batches(
+    fn batches(
         &mut self,
         path: &Path,
         segment: &SegmentHeader,
@@ -261,34 +268,15 @@ impl Recovery {
                 )?;
             }
             self.out.numbers.lsn = batch.lsn;
+            if !batch.is_provisional {
+                self.out.numbers.reported_lsn = batch.lsn;
+            }
             self.raise_floor(path, segment.seq, batch.floor)?;
-            offset = format::align(offset + (BATCH_HEADER + body.len()) as u64);
+            offset += batch.padded_len();
         }
     }
 
-    pub(super) fn check_nothing_after(
-        &self,
-        path: &Path,
-        header: &SegmentHeader,
-        bytes: &[u8],
-        end: &End,
-    ) -> Result<(), StorageError> {
-        let later = |batch: &BatchHeader| {
-            (batch.seq, batch.salt) == (header.seq, header.salt) && batch.lsn > self.out.numbers.lsn
-        };
-        if let Some((later, lsn)) = find_batch(bytes, end.offset + SECTOR, later) {
-            let reason = format!("{}, but batch {lsn} at offset {later} is valid", end.reason);
-            return Err(corrupt(path, end.offset, reason));
-        }
-        Ok(())
-    }
-
-    pub(super) fn raise_floor(
-        &mut self,
-        path: &Path,
-        seq: u64,
-        floor: u64,
-    ) -> Result<(), StorageError> {
+    fn raise_floor(&mut self, path: &Path, seq: u64, floor: u64) -> Result<(), StorageError> {
         if floor > seq {
             return Err(corrupt(
                 path,
@@ -334,7 +322,7 @@ impl Recovery {
     }
 }
 
-pub(super) fn check_version(path: &Path, found: u8) -> Result<(), StorageError> {
+fn check_version(path: &Path, found: u8) -> Result<(), StorageError> {
     if found > VERSION {
         return Err(StorageError::Version { path: path.to_owned(), found, known: VERSION });
     }

@@ -4,8 +4,8 @@
 //! one that grows. `preallocate` makes the new ones.
 //!
 //! Promises: a renamed file is written to only after its directory was synced, so that a power cut
-//! never leaves new content under an old name. The content of a spare file is never read. A segment to
-//! which a history file links is never reused.
+//! never leaves new content under an old name. The size of a spare file is durable, and its content is
+//! never read. A segment to which a history file links is never reused.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -83,12 +83,11 @@ impl SegmentPool {
             let Some(number) = spare_number(name) else { continue };
             pool.next_number = pool.next_number.max(number);
             let path = dir.join(name);
-            let len = pool
-                .disk
-                .open(&path, OpenMode::Read)
-                .and_then(|file| file.len())
-                .map_err(|error| StorageError::io("read log spare", &path, error))?;
-            if len == bytes {
+            let failed = |error| StorageError::io("read log spare", &path, error);
+            let file = pool.disk.open(&path, OpenMode::Read).map_err(failed)?;
+            if file.len().map_err(failed)? == bytes {
+                // The last process may have been killed before it synced the last zeros.
+                file.sync().map_err(failed)?;
                 pool.free.push(path);
             } else {
                 pool.remove(&path)?;

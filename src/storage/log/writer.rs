@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::end_mark::{EndMark, EndMarkFile};
 use super::format::{self, BATCH_HEADER, BatchHeader, Record, SECTOR, SegmentHeader, VERSION};
 use super::index::LiveItem;
 use super::recover::{Numbers, Position};
@@ -29,6 +30,7 @@ pub(super) struct Writer {
     shared: Arc<Shared>,
     rng: Arc<Rng>,
     pool: SegmentPool,
+    end_mark: EndMarkFile,
     segment: Arc<Segment>,
     salt: u64,
     offset: u64,
@@ -54,18 +56,20 @@ impl Writer {
         shared: Arc<Shared>,
         rng: Arc<Rng>,
         pool: SegmentPool,
+        end_mark: EndMarkFile,
         position: Option<Position>,
-        Numbers { seq, lsn, floor }: Numbers,
+        numbers: Numbers,
     ) -> Result<Self, StorageError> {
-        let mut pool = pool;
+        let (mut pool, Numbers { seq, lsn, floor, .. }) = (pool, numbers);
         let Position { segment, salt, offset } = match position {
             Some(position) => position,
-            None => roll(&shared, &rng, &mut pool, &Numbers { seq: seq + 1, lsn, floor })?,
+            None => roll(&shared, &rng, &mut pool, &Numbers { seq: seq + 1, ..numbers })?,
         };
-        let writer = Self {
+        let mut writer = Self {
             shared,
             rng,
             pool,
+            end_mark,
             segment,
             salt,
             offset,
@@ -78,6 +82,7 @@ impl Writer {
             poisoned: None,
             out_of_room: None,
         };
+        writer.end_mark.store(writer.end())?;
         writer.update_gauges();
         Ok(writer)
     }
@@ -154,13 +159,16 @@ impl Writer {
         }
         assert!(self.offset + need <= self.segment.len, "a batch fits into an empty segment");
         let floor = self.oldest_needed();
-        self.write(body_len, floor)?;
+        let is_provisional = self.shared.is_provisional.load(Ordering::Acquire);
+        self.write(body_len, floor, is_provisional)?;
         self.floor = floor;
         self.add_to_index(&records);
         self.offset += need;
         self.lsn += 1;
         self.batch_bytes = (15 * self.batch_bytes + need) / 16;
-        self.shared.flushed.store(self.lsn, Ordering::Release);
+        if !is_provisional {
+            self.shared.flushed.store(self.lsn, Ordering::Release);
+        }
         self.shared.batches.fetch_add(1, Ordering::Relaxed);
         #[allow(clippy::cast_precision_loss, reason = "metrics need no exact values")]
         {
@@ -170,6 +178,11 @@ impl Writer {
         Ok(())
     }
 
+    /// Returns how far the log is durable.
+    fn end(&self) -> EndMark {
+        EndMark { seq: self.segment.seq, len: self.segment.len, lsn: self.lsn }
+    }
+
     /// Returns the oldest segment with live items, before the current batch.
     fn oldest_needed(&self) -> u64 {
         let log_index = self.shared.log_index.lock();
@@ -177,10 +190,16 @@ impl Writer {
         needed.next().copied().unwrap_or(self.segment.seq)
     }
 
-    fn write(&mut self, body_len: usize, floor: u64) -> Result<(), StorageError> {
+    fn write(
+        &mut self,
+        body_len: usize,
+        floor: u64,
+        is_provisional: bool,
+    ) -> Result<(), StorageError> {
         let body = self.buffer.get(BATCH_HEADER..BATCH_HEADER + body_len).unwrap_or_default();
         let header = BatchHeader {
             version: VERSION,
+            is_provisional,
             seq: self.segment.seq,
             salt: self.salt,
             lsn: self.lsn + 1,
@@ -203,6 +222,7 @@ impl Writer {
                 .file
                 .sync()
                 .map_err(|error| StorageError::io("sync log segment", path, error))?;
+            self.end_mark.advance(EndMark { lsn: header.lsn, ..self.end() })?;
         }
         self.shared.metrics.fsync_seconds.observe(clock.now().since(start).as_secs_f64());
         self.shared.fsyncs.fetch_add(1, Ordering::Relaxed);
@@ -230,9 +250,12 @@ impl Writer {
     }
 
     fn roll(&mut self) -> Result<(), StorageError> {
-        let next = Numbers { seq: self.segment.seq + 1, lsn: self.lsn, floor: self.floor };
+        let reported_lsn = self.shared.flushed.load(Ordering::Acquire);
+        let next =
+            Numbers { seq: self.segment.seq + 1, lsn: self.lsn, reported_lsn, floor: self.floor };
         let position = roll(&self.shared, &self.rng, &mut self.pool, &next)?;
         (self.segment, self.salt, self.offset) = (position.segment, position.salt, position.offset);
+        self.end_mark.store(self.end())?;
         self.out_of_room = None;
         self.shared.queue.lock().full = false;
         Ok(())
@@ -362,12 +385,13 @@ fn roll(
     shared: &Shared,
     rng: &Rng,
     pool: &mut SegmentPool,
-    &Numbers { seq, lsn, floor }: &Numbers,
+    &Numbers { seq, lsn, reported_lsn, floor }: &Numbers,
 ) -> Result<Position, StorageError> {
     let segment = pool.take(seq)?;
     let salt = rng.next();
     let floor = floor.max(1);
-    let header = SegmentHeader { version: VERSION, seq, salt, first_lsn: lsn + 1, floor };
+    let header =
+        SegmentHeader { version: VERSION, seq, salt, first_lsn: lsn + 1, floor, reported_lsn };
     segment
         .file
         .write_at(0, &header.encode())

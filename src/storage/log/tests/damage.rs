@@ -7,14 +7,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::super::format::{BatchHeader, VERSION};
-use super::{Log, SimDisk, all, entries, log_id, no_callback, open, record_outcome, try_open};
+use super::{
+    Log, SimDisk, all, drive_until_sync, entries, log_id, no_callback, open, record_outcome,
+    try_open,
+};
 use crate::{Disk, OpenMode, StorageError};
 
-fn segment(seq: u64) -> PathBuf {
+pub(super) fn segment(seq: u64) -> PathBuf {
     PathBuf::from(format!("log/segment-{seq:010}.log"))
 }
 
-fn copy(disk: &SimDisk, from: &Path, to: &Path) {
+pub(super) fn copy(disk: &SimDisk, from: &Path, to: &Path) {
     let from = disk.open(from, OpenMode::Read).unwrap();
     let mut bytes = vec![0; usize::try_from(from.len().unwrap()).unwrap()];
     from.read_at(0, &mut bytes).unwrap();
@@ -84,6 +87,7 @@ fn value_that_imitates_a_batch_is_ignored() {
     let log = open(&disk);
     let fake = BatchHeader {
         version: VERSION,
+        is_provisional: false,
         seq: 1,
         salt: 12345,
         lsn: 2,
@@ -95,7 +99,7 @@ fn value_that_imitates_a_batch_is_ignored() {
     let at = 1024 - 56 - 21 - 8;
     value[at..at + 56].copy_from_slice(&fake.encode());
     log.append(1, vec![super::Entry { index: 0, bytes: Bytes::from(value) }], no_callback());
-    log.drive();
+    drive_until_sync(&disk, &log);
     drop(log);
     // The batch is torn at its header; its body contains a copy of a valid batch.
     let mut sector = [0; 56];

@@ -4,7 +4,9 @@
 mod crash;
 mod damage;
 mod expected;
+mod lost_end;
 mod model;
+mod provisional;
 mod space;
 
 use std::path::{Path, PathBuf};
@@ -48,6 +50,13 @@ fn try_open_with(disk: &SimDisk, options: LogOptions) -> Result<Log, StorageErro
 
 fn open(disk: &SimDisk) -> Log {
     try_open(disk).unwrap()
+}
+
+/// Writes one batch, and kills the process before the batch is synced and acknowledged.
+fn drive_until_sync(disk: &SimDisk, log: &Log) {
+    disk.die_at_sync(disk.syncs() + 1);
+    log.drive();
+    disk.kill();
 }
 
 fn record_outcome(outcomes: &Outcomes, id: u64) -> FlushCallback {
@@ -110,10 +119,12 @@ fn writes_survive_a_restart() {
 fn bit_flip_before_last_batch_reports_its_offset() {
     let disk = SimDisk::new();
     let log = open(&disk);
-    for index in 0..3 {
+    for index in 0..2 {
         log.append(1, entries(index, 1, 100), no_callback());
         log.drive();
     }
+    log.append(1, entries(2, 1, 100), no_callback());
+    drive_until_sync(&disk, &log);
     drop(log);
     let path = Path::new("log/segment-0000000001.log");
     disk.flip_bit(path, 1024 + 80, 3).unwrap();

@@ -1,0 +1,133 @@
+//! The high-water mark of the log: a file beside its directory that says how far the log was durable.
+//!
+//! Why it exists: the segments cannot show that their end is missing. A newest segment that was deleted,
+//! emptied, zeroed or replaced by an older version looks like a log that was never written further.
+//!
+//! Promises: the mark is never ahead of the durable log, so no power cut makes a start refuse the log. It names a
+//! segment durably before the segment's first batch. It is overwritten after each batch without a sync: it is exact
+//! unless the power was cut, and then as old as the system's last write-back. Relies on: a sector is never torn.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::format::{Fields, VERSION};
+use crate::{Disk, DiskFile, OpenMode, StorageError};
+
+const MAGIC: u32 = u32::from_le_bytes(*b"TTEN");
+/// The bytes of a mark before its checksum.
+const COVERED: usize = 32;
+
+/// How far a log was durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct EndMark {
+    /// The newest segment.
+    pub(super) seq: u64,
+    /// The size of its file.
+    pub(super) len: u64,
+    /// The last batch.
+    pub(super) lsn: u64,
+}
+
+/// Returns the path of the mark of the log in `dir`. It is outside of `dir`, which may be on another disk.
+pub fn end_mark_path(dir: &Path) -> PathBuf {
+    dir.with_extension("used")
+}
+
+impl EndMark {
+    /// Reads the mark of the log in `dir`. `None` if the file is missing, empty as release 0.3.0 leaves it, or
+    /// damaged: the log has lost nothing then.
+    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, StorageError> {
+        let path = end_mark_path(dir);
+        let failed = |error| StorageError::io("read the end of the log in", &path, error);
+        if !disk.exists(&path).map_err(failed)? {
+            return Ok(None);
+        }
+        let mut bytes = [0; COVERED + 4];
+        let file = disk.open(&path, OpenMode::Read).map_err(failed)?;
+        file.read_at(0, &mut bytes).map_err(failed)?;
+        Ok(Self::decode(&bytes))
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(COVERED + 4);
+        out.extend_from_slice(&MAGIC.to_le_bytes());
+        out.extend_from_slice(&[VERSION, 0, 0, 0]);
+        for number in [self.seq, self.len, self.lsn] {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
+        out
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut fields = Fields(bytes);
+        if (fields.u32()?, fields.u8()?) != (MAGIC, VERSION) {
+            return None;
+        }
+        fields.take(3)?;
+        let mark = Self { seq: fields.u64()?, len: fields.u64()?, lsn: fields.u64()? };
+        (fields.u32()? == crc32c::crc32c(bytes.get(..COVERED)?)).then_some(mark)
+    }
+}
+
+/// Writes the mark of a log.
+#[derive(Debug)]
+pub(super) struct EndMarkFile {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// `None` until the file has a durable mark.
+    file: Option<Arc<dyn DiskFile>>,
+}
+
+impl EndMarkFile {
+    pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
+        Self { disk, path: end_mark_path(dir), file: None }
+    }
+
+    /// Stores a mark durably. If a full disk has no room for the file, the next call tries again: the node must
+    /// start, so that it can free space.
+    pub(super) fn store(&mut self, mark: EndMark) -> Result<(), StorageError> {
+        let Some(file) = &self.file else {
+            return match self.open(mark) {
+                Err(error) if error.is_refused_write() => {
+                    tracing::warn!(
+                        file = %self.path.display(),
+                        "the disk has no room to record the end of the log: until the next segment, only other nodes \
+                         can notice that the log has lost its end"
+                    );
+                    Ok(())
+                }
+                opened => opened.map(|file| self.file = Some(file)),
+            };
+        };
+        self.write(&**file, mark)?;
+        file.sync().map_err(|error| self.sync_failed(error))
+    }
+
+    /// Replaces the mark by a later one, without a sync.
+    pub(super) fn advance(&self, mark: EndMark) -> Result<(), StorageError> {
+        self.file.as_ref().map_or(Ok(()), |file| self.write(&**file, mark))
+    }
+
+    fn open(&self, mark: EndMark) -> Result<Arc<dyn DiskFile>, StorageError> {
+        let failed = |error| StorageError::write("record the end of the log in", &self.path, error);
+        let exists = self.disk.exists(&self.path).map_err(failed)?;
+        let mode = if exists { OpenMode::ReadWrite } else { OpenMode::Create };
+        let file = self.disk.open(&self.path, mode).map_err(failed)?;
+        self.write(&*file, mark)?;
+        let dir = self.path.parent().unwrap_or(Path::new(""));
+        file.sync()
+            .and_then(|()| self.disk.sync_dir(dir))
+            .map_err(|error| self.sync_failed(error))?;
+        Ok(file)
+    }
+
+    fn write(&self, file: &dyn DiskFile, mark: EndMark) -> Result<(), StorageError> {
+        file.write_at(0, &mark.encode())
+            .map_err(|error| StorageError::write("record the end of the log in", &self.path, error))
+    }
+
+    fn sync_failed(&self, error: std::io::Error) -> StorageError {
+        StorageError::io("sync the end of the log in", &self.path, error)
+    }
+}
