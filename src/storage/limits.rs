@@ -333,9 +333,5 @@ pub const LOG_FILL_SYNC_BYTES: u64 = 256 * 1024;
 /// longer than the slower syncs do.
 pub const LOG_LARGE_BATCH_BYTES: u64 = 64 * 1024;
 
-/// Rows of a digest after which its deadline is checked.
-pub const DIGEST_ROWS_PER_CHECK: u64 = 1024;
-
-/// Frozen memtables of a group from which on a digest flushes them to the working index first,
-/// because each lookup searches all of them.
-pub const DIGEST_FROZEN_MAX: usize = 4;
+/// Values that a running digest keeps, one for each batch of entries: those of some seconds in a busy group.
+pub const DIGEST_VALUES_MAX: usize = 8_192;

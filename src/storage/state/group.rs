@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::compaction::Compaction;
+use super::digest::RunningDigests;
 use super::history::History;
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
@@ -90,6 +91,8 @@ pub(super) struct Layers {
     pub(super) history: History,
     /// The removed rows that scans have met since all rows were last written anew.
     pub(super) skipped_rows: AtomicU64,
+    /// The digests that follow these rows.
+    pub(super) digests: RunningDigests,
 }
 
 impl Layers {

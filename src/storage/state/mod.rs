@@ -62,7 +62,7 @@ use tetrarch_runtime::Env;
 
 pub use self::changes::Changes;
 pub use self::checkpoint_rows::CheckpointRows;
-pub use self::digest::Digest;
+pub use self::digest::{Digest, DigestRange, RunningDigest};
 pub use self::history::{Change, ReplacedBytes};
 pub use self::metrics::StateMetrics;
 pub use self::options::{IndexRebuild, Read, RebuildProgress, StateOptions, StateStats};
@@ -182,6 +182,7 @@ impl Applying<'_> {
                 key.first().is_none_or(|first| *first < HISTORY),
                 "keys from {HISTORY:#x} on are reserved for the history in checkpoints"
             );
+            self.layers.correct_digests(&*self.inner.engine, self.group, &key, value.as_ref());
             if let Some(recorded) = recorded {
                 let is_shared = self.is_shared(&key, recorded.before.as_ref());
                 self.layers.history.record(index, key.clone(), value.clone(), recorded, is_shared);
@@ -258,6 +259,9 @@ impl State {
             // must not find an applied index ahead of them.
             inner.check()?;
             let result = f(&mut Applying { inner, group, layers: &mut layers });
+            if result.is_ok() {
+                layers.record_digests();
+            }
             let forgotten = inner.settle_history(&found, &mut layers);
             (result, layers.index(), forgotten)
         };

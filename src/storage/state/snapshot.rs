@@ -317,6 +317,7 @@ impl Inner {
                 base: Some(checkpoint.clone()),
                 history: std::mem::take(&mut old.history),
                 skipped_rows: skipped.into(),
+                digests: std::mem::take(&mut old.digests),
             }
         })?;
         self.stored_chunks.add(stored);
