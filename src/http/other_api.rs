@@ -31,7 +31,7 @@ use crate::{ApiState, HttpService};
 static ROUTE: RouteEntry = RouteEntry {
     path: "etcd",
     limit_class: LimitClass::Request,
-    needs: &[],
+    operations: &[],
     open: MethodRouter::new,
 };
 

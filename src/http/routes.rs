@@ -1,5 +1,5 @@
-//! The table of all routes. The router, the labels of metrics and the tests of the description use
-//! it.
+//! The table of all routes. The router, the access checks, the labels of metrics and `/openapi.json`
+//! are made from it.
 //!
 //! Promises: a route that is not in the table does not exist.
 
@@ -10,6 +10,7 @@ use axum::http::Method;
 use axum::response::Response;
 use axum::routing::MethodRouter;
 use futures_util::future::BoxFuture;
+use utoipa::OpenApi;
 
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
@@ -26,11 +27,13 @@ use super::eventual::{convergence, export, losses};
 use super::keys::{read, write};
 use super::members;
 use super::namespaces::{self, mode_switch};
+use super::openapi::errors;
 use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
 use super::{
     ApiState, RequestContext, admin, auth, batch, group_rows, last_backup, leases, limits_endpoint,
-    locks, openapi, overview, placement, probes, resharding, restores, scan, trace, txn, ui, watch,
+    lists, locks, openapi, overview, placement, probes, resharding, restores, scan, trace, txn, ui,
+    watch,
 };
 
 /// The route of a key in the path.
@@ -50,18 +53,30 @@ pub(super) struct RouteEntry {
     pub(super) path: &'static str,
     /// The limit that its requests count against.
     pub(super) limit_class: LimitClass,
-    /// What a client needs for each method.
-    pub(super) needs: &'static [(&'static str, Need)],
+    /// Its methods.
+    pub(super) operations: &'static [Operation],
     /// Creates the handlers.
     pub(super) open: fn() -> MethodRouter<ApiState>,
+}
+
+/// One method of a route.
+pub(super) struct Operation {
+    /// The method, in lower case.
+    pub(super) method: &'static str,
+    /// What a client needs for it.
+    need: Need,
+    /// The errors that it can return, besides those of [`errors::EVERY`].
+    pub(super) errors: &'static [&'static [ErrorCode]],
+    /// Returns what the handler's `#[utoipa::path]` says.
+    pub(super) describe: fn() -> utoipa::openapi::OpenApi,
 }
 
 impl RouteEntry {
     /// Returns what a request with this method needs; `None` if the method has no handler.
     pub(super) fn need(&self, method: &Method) -> Option<Need> {
         let of = |method: &str| {
-            let is_it = |(name, _): &&(&str, Need)| method.eq_ignore_ascii_case(name);
-            self.needs.iter().find(is_it).map(|(_, need)| *need)
+            let is_it = |operation: &&Operation| method.eq_ignore_ascii_case(operation.method);
+            self.operations.iter().find(is_it).map(|operation| operation.need)
         };
         // The handler of GET answers HEAD too, unless HEAD has its own.
         of(method.as_str()).or_else(|| of("get").filter(|_| method == Method::HEAD))
@@ -70,7 +85,7 @@ impl RouteEntry {
     /// Returns the methods, in lower case.
     #[cfg(test)]
     pub(super) fn methods(&self) -> impl Iterator<Item = &'static str> {
-        self.needs.iter().map(|(name, _)| *name)
+        self.operations.iter().map(|operation| operation.method)
     }
 
     /// Returns whether its requests are counted by namespace: those that read and write keys.
@@ -123,132 +138,237 @@ macro_rules! handler {
     };
 }
 
-macro_rules! table {
-    ($($path:expr, $limit_class:ident: $($method:ident $handler:path => $need:expr),+;)+) => {
-        /// All routes.
-        pub(super) const TABLE: &[RouteEntry] = &[$(RouteEntry {
+/// Creates the [`RouteEntry`] of one path of the table.
+macro_rules! route_entry {
+    ($path:expr, $limit_class:ident, {
+        $($method:ident $($handler:ident)::+ => $need:expr, [$($set:ident),* $(; $($code:ident),+)?];)+
+    }) => {
+        RouteEntry {
             path: $path,
             limit_class: LimitClass::$limit_class,
-            needs: &[$((stringify!($method), $need)),+],
-            open: || MethodRouter::new()$(.$method(handler!($handler)))+,
-        }),+];
+            operations: &[$(Operation {
+                method: stringify!($method),
+                need: $need,
+                errors: &[$(errors::$set,)* $(&[$(ErrorCode::$code),+])?],
+                // A function for each operation: one for all is slow to optimize.
+                describe: {
+                    #[derive(OpenApi)]
+                    #[openapi(paths($($handler)::+))]
+                    struct Description;
+                    Description::openapi
+                },
+            }),+],
+            open: || MethodRouter::new()$(.$method(handler!($($handler)::+)))+,
+        }
+    };
+}
+
+/// Declares all routes. A row has the paths, their [`LimitClass`], and for each method
+/// `method handler => need, [sets of errors; single error codes];`. The sets are those of [`errors`].
+macro_rules! table {
+    ($($($path:expr),+ => $limit_class:ident $operations:tt)+) => {
+        /// All routes.
+        pub(super) const TABLE: &[RouteEntry] =
+            &[$($(route_entry!($path, $limit_class, $operations)),+),+];
     };
 }
 
 table! {
-    KEY_ROUTE, Request:
-        get read::get_key => Need::Key(Right::Read),
-        head read::head_key => Need::Key(Right::Read),
+    KEY_ROUTE, KEY64_ROUTE => Request {
+        get read::get_key => Need::Key(Right::Read), [GROUP, NAMESPACE, KEY, READ, CONDITION];
+        head read::head_key => Need::Key(Right::Read), [GROUP, NAMESPACE, KEY, READ, CONDITION];
         put write::put_key => Need::Key(Right::Write),
+            [GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE];
         delete write::delete_key => Need::Key(Right::Delete),
-        patch write::patch_key => Need::Patch;
-    KEYS_ROUTE, Request:
+            [GROUP, NAMESPACE, KEY, READ, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE];
+        patch write::patch_key => Need::Patch,
+            [GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, PATCH, EVENTUAL_WRITE];
+    }
+    KEYS_ROUTE => Request {
         get scan::list => Need::Range(Right::Read),
-        delete scan::delete_prefix => Need::Range(Right::Delete);
-    "/v1/ns/{ns}/watch", Own: get watch::watch => Need::Range(Right::Watch);
-    "/v1/ns/{ns}/trace", Own: get trace::trace => Need::Namespace(Right::Admin);
-    KEY64_ROUTE, Request:
-        get read::get_key => Need::Key(Right::Read),
-        head read::head_key => Need::Key(Right::Read),
-        put write::put_key => Need::Key(Right::Write),
-        delete write::delete_key => Need::Key(Right::Delete),
-        patch write::patch_key => Need::Patch;
-    "/v1/ns/{ns}/receipts/{receipt}", Request: get losses::receipt => Need::QueryKey(Right::Read);
-    "/v1/ns/{ns}/conflicts", Own: get losses::conflicts => Need::Range(Right::Read);
-    "/v1/ns/{ns}/conflicts/totals", Request: get losses::totals => Need::Range(Right::Read);
-    "/v1/ns/{ns}/conflicts/duplicates", Request:
-        get losses::duplicates => Need::Range(Right::Read);
-    "/v1/ns/{ns}/conflicts/{receipt}/restore", Request:
-        post losses::restore => Need::QueryKey(Right::Write);
-    "/v1/ns/{ns}/convergence", Request: get convergence::convergence => Need::Known;
-    "/v1/ns/{ns}/convergence/pass", Request:
-        post convergence::pass => Need::Namespace(Right::Admin);
-    "/v1/ns/{ns}/vector", Request: get export::vector => Need::Known;
-    "/v1/ns/{ns}/export", Own: post export::export => Need::Namespace(Right::Read);
-    "/v1/ns/{ns}/import", Own: post export::import => Need::Namespace(Right::Write);
-    TXN_ROUTE, Request: post txn::txn => Need::Body;
-    BATCH_ROUTE, Own: post batch::batch => Need::Body;
-    "/v1/ns/{ns}/locks", Request: get super::lists::locks => Need::Range(Right::Lock);
-    "/v1/ns/{ns}/locks/{*name}", Request:
-        get locks::get => Need::Lock,
+            [GROUP, NAMESPACE, EVENTUAL_READ; InvalidCursor, NotAcceptable, ViewGone];
+        delete scan::delete_prefix => Need::Range(Right::Delete),
+            [GROUP, NAMESPACE, EVENTUAL_WRITE; ViewGone, ConfirmationMissing];
+    }
+    "/v1/ns/{ns}/watch" => Own {
+        get watch::watch => Need::Range(Right::Watch), [GROUP, NAMESPACE, WATCH];
+    }
+    "/v1/ns/{ns}/trace" => Own {
+        get trace::trace => Need::Namespace(Right::Admin), [GROUP, NAMESPACE];
+    }
+    "/v1/ns/{ns}/receipts/{receipt}" => Request {
+        get losses::receipt => Need::QueryKey(Right::Read), [GROUP, NAMESPACE, KEY, EVENTUAL_READ];
+    }
+    "/v1/ns/{ns}/conflicts" => Own {
+        get losses::conflicts => Need::Range(Right::Read),
+            [GROUP, NAMESPACE, EVENTUAL_READ; InvalidCursor, NotAcceptable, HistoryTrimmed,
+             TooManyWatches];
+    }
+    "/v1/ns/{ns}/conflicts/totals" => Request {
+        get losses::totals => Need::Range(Right::Read), [GROUP, NAMESPACE, KEY, EVENTUAL_READ];
+    }
+    "/v1/ns/{ns}/conflicts/duplicates" => Request {
+        get losses::duplicates => Need::Range(Right::Read),
+            [GROUP, NAMESPACE, EVENTUAL_READ; InvalidCursor];
+    }
+    "/v1/ns/{ns}/conflicts/{receipt}/restore" => Request {
+        post losses::restore => Need::QueryKey(Right::Write),
+            [GROUP, NAMESPACE, KEY, EVENTUAL_WRITE; NothingToRestore];
+    }
+    "/v1/ns/{ns}/convergence" => Request {
+        get convergence::convergence => Need::Known, [GROUP, NAMESPACE];
+    }
+    "/v1/ns/{ns}/convergence/pass" => Request {
+        post convergence::pass => Need::Namespace(Right::Admin), [GROUP, NAMESPACE, LINK];
+    }
+    "/v1/ns/{ns}/vector" => Request { get export::vector => Need::Known, [GROUP, NAMESPACE]; }
+    "/v1/ns/{ns}/export" => Own {
+        post export::export => Need::Namespace(Right::Read), [GROUP, NAMESPACE];
+    }
+    "/v1/ns/{ns}/import" => Own {
+        post export::import => Need::Namespace(Right::Write), [GROUP, NAMESPACE, IMPORT];
+    }
+    TXN_ROUTE => Request {
+        post txn::txn => Need::Body,
+            [GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, PATCH, TXN];
+    }
+    BATCH_ROUTE => Own {
+        post batch::batch => Need::Body, [NAMESPACE; UnsupportedMediaType, Undetermined];
+    }
+    "/v1/ns/{ns}/locks" => Request {
+        get lists::locks => Need::Range(Right::Lock), [GROUP, NAMESPACE; InvalidCursor];
+    }
+    "/v1/ns/{ns}/locks/{*name}", "/v1/ns/{ns}/lock" => Request {
+        get locks::get => Need::Lock, [GROUP, NAMESPACE, KEY];
         post locks::acquire => Need::Lock,
-        delete locks::release => Need::Lock;
-    "/v1/ns/{ns}/lock", Request:
-        get locks::get => Need::Lock,
-        post locks::acquire => Need::Lock,
-        delete locks::release => Need::Lock;
-    NAMESPACES_PATH, Request:
-        get namespaces::list => Need::User,
-        post namespaces::create => Need::Create;
-    "/v1/namespaces/{ns}", Request:
-        get namespaces::describe => Need::Known,
+            [GROUP, NAMESPACE, KEY, BODY, IDEMPOTENCY, LEASE, NEW_LEASE; LockHeld, LockNotHeld,
+             LockQueueFull, LeaseKeysExceeded];
+        delete locks::release => Need::Lock,
+            [GROUP, NAMESPACE, KEY, IDEMPOTENCY, LEASE; LockNotHeld];
+    }
+    NAMESPACES_PATH => Request {
+        get namespaces::list => Need::User, [];
+        post namespaces::create => Need::Create,
+            [GROUP, BODY, IDEMPOTENCY, CATALOG; NamespaceExists, NamespaceDeleted, Restoring];
+    }
+    "/v1/namespaces/{ns}" => Request {
+        get namespaces::describe => Need::Known, [NAMESPACE];
         patch namespaces::change => Need::Namespace(Right::Admin),
-        delete namespaces::delete => Need::Namespace(Right::Admin);
-    "/v1/namespaces/{ns}/switch", Request:
-        get mode_switch::get => Need::Known,
+            [GROUP, NAMESPACE, BODY, IDEMPOTENCY, CATALOG; NamespaceDeleted];
+        delete namespaces::delete => Need::Namespace(Right::Admin),
+            [GROUP, NAMESPACE, IDEMPOTENCY, CATALOG];
+    }
+    "/v1/namespaces/{ns}/switch" => Request {
+        get mode_switch::get => Need::Known, [GROUP, NAMESPACE; NoSwitch];
         post mode_switch::begin => Need::Namespace(Right::Admin),
-        delete mode_switch::cancel => Need::Namespace(Right::Admin);
-    "/v1/namespaces/{ns}/switch/check", Request:
-        post mode_switch::check => Need::Namespace(Right::Admin);
-    "/v1/namespaces/{ns}/restore", Request: delete restores::abort => Need::Cluster;
-    RESTORES_PATH, Request:
-        get restores::list => Need::User,
-        post restores::begin => Need::Cluster;
-    "/v1/restores/{run}", Request: patch restores::advance => Need::Cluster;
-    "/v1/restores/{run}/keys", Request: post restores::load => Need::Cluster;
-    "/v1/restores/{run}/finish", Request: post restores::finish => Need::Cluster;
-    LEASES_PATH, Request:
-        get super::lists::leases => Need::User,
-        post leases::grant => Need::Lease;
-    "/v1/leases/{id}", Request:
-        get leases::get => Need::Body,
-        delete leases::end => Need::Lease;
-    "/v1/leases/{id}/renew", Request: post leases::renew => Need::Lease;
-    LIMITS_PATH, Request: get limits_endpoint::limits => Need::Status;
-    OPENAPI_PATH, Request: get openapi::openapi => Need::Nothing;
-    CLUSTER_PATH, Request: get admin::cluster => Need::Status;
-    MEMBERS_PATH, Request: get members::members => Need::Status;
-    OVERVIEW_PATH, Own: get overview::overview => Need::Status;
-    DIGEST_PATH, Request: get admin::digest => Need::Cluster;
-    NODES_PATH, Request: post admin::join => Need::Cluster;
-    REPLACE_PATH, Request: post admin::replace => Need::Cluster;
-    REMOVE_PATH, Request: post placement::remove => Need::Cluster;
-    CANCEL_REMOVAL_PATH, Request: post placement::cancel_removal => Need::Cluster;
-    FINALIZE_PATH, Request: post placement::finalize => Need::Cluster;
-    MOVE_PATH, Request: post placement::move_replica => Need::Cluster;
-    tetrarch_wire::RESHARDING_PATH, Request:
-        get resharding::read => Need::User,
-        put resharding::set => Need::Cluster;
-    tetrarch_wire::NAME_PATH, Request:
-        get placement::name => Need::User,
-        put placement::set_name => Need::Cluster;
-    SETTINGS_PATH, Request:
-        get placement::settings => Need::User,
-        patch placement::change_settings => Need::Cluster;
-    "/v1/cluster/groups/{group}", Request: get placement::explain => Need::User;
-    "/v1/cluster/groups/{group}/rows", Own: get group_rows::rows => Need::Cluster;
-    "/v1/cluster/groups/{group}/changes", Request: get group_rows::changes => Need::Cluster;
-    CUT_PATH, Request: post group_rows::cut => Need::Cluster;
-    LAST_BACKUP_PATH, Request: put last_backup::record => Need::Cluster;
-    ROUTE_PATH, Request: get admin::route => Need::Body;
-    AUTH_PATH, Request: get auth::show => Need::Cluster;
-    "/v1/auth/self", Request: get auth::own => Need::User;
-    "/v1/auth/require", Request: post auth::require => Need::Cluster;
-    "/v1/auth/open", Request: post auth::open => Need::Cluster;
-    "/v1/auth/users/{user}", Request:
-        put auth::put_user => Need::Cluster,
-        delete auth::delete_user => Need::Cluster;
-    "/v1/auth/roles/{role}", Request:
-        put auth::put_role => Need::Cluster,
-        delete auth::delete_role => Need::Cluster;
-    "/v1/auth/tokens", Request: post auth::create_token => Need::Cluster;
-    "/v1/auth/tokens/{token}", Request: delete auth::revoke_token => Need::Cluster;
-    "/", Request: get ui::root => Need::Nothing;
-    ui::PAGE_PATH, Request: get ui::page => Need::Nothing;
-    "/ui/", Request: get ui::with_slash => Need::Nothing;
-    "/livez", Probe: get probes::livez => Need::Nothing;
-    "/readyz", Probe: get probes::readyz => Need::Nothing;
-    "/metrics", Probe: get probes::metrics => Need::Metrics;
+            [GROUP, NAMESPACE, BODY, IDEMPOTENCY, CATALOG; NoSwitch, SwitchBlocked];
+        delete mode_switch::cancel => Need::Namespace(Right::Admin),
+            [GROUP, NAMESPACE, IDEMPOTENCY, CATALOG; NoSwitch];
+    }
+    "/v1/namespaces/{ns}/switch/check" => Request {
+        post mode_switch::check => Need::Namespace(Right::Admin), [GROUP, NAMESPACE, BODY];
+    }
+    "/v1/namespaces/{ns}/restore" => Request {
+        delete restores::abort => Need::Cluster, [GROUP, IDEMPOTENCY, CATALOG; RefusedNotFound];
+    }
+    RESTORES_PATH => Request {
+        get restores::list => Need::User, [];
+        post restores::begin => Need::Cluster, [GROUP, BODY, CATALOG, RESTORE; NamespaceNotEmpty];
+    }
+    "/v1/restores/{run}" => Request {
+        patch restores::advance => Need::Cluster, [GROUP, BODY, CATALOG, RESTORE];
+    }
+    "/v1/restores/{run}/keys" => Request {
+        post restores::load => Need::Cluster, [GROUP, NAMESPACE, BODY];
+    }
+    "/v1/restores/{run}/finish" => Request {
+        post restores::finish => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG, RESTORE];
+    }
+    LEASES_PATH => Request {
+        get lists::leases => Need::User, [GROUP; InvalidCursor];
+        post leases::grant => Need::Lease, [GROUP, NAMESPACE, KEY, BODY, IDEMPOTENCY, NEW_LEASE];
+    }
+    "/v1/leases/{id}" => Request {
+        get leases::get => Need::Body, [GROUP, LEASE];
+        delete leases::end => Need::Lease, [GROUP, LEASE, IDEMPOTENCY];
+    }
+    "/v1/leases/{id}/renew" => Request { post leases::renew => Need::Lease, [GROUP, LEASE]; }
+    LIMITS_PATH => Request { get limits_endpoint::limits => Need::Status, []; }
+    OPENAPI_PATH => Request { get openapi::openapi => Need::Nothing, []; }
+    CLUSTER_PATH => Request { get admin::cluster => Need::Status, []; }
+    MEMBERS_PATH => Request { get members::members => Need::Status, []; }
+    OVERVIEW_PATH => Own { get overview::overview => Need::Status, []; }
+    DIGEST_PATH => Request { get admin::digest => Need::Cluster, [; Internal]; }
+    NODES_PATH => Request {
+        post admin::join => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    REPLACE_PATH => Request {
+        post admin::replace => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    REMOVE_PATH => Request {
+        post placement::remove => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    CANCEL_REMOVAL_PATH => Request {
+        post placement::cancel_removal => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    FINALIZE_PATH => Request { post placement::finalize => Need::Cluster, [GROUP, BODY, CATALOG]; }
+    MOVE_PATH => Request {
+        post placement::move_replica => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    tetrarch_wire::RESHARDING_PATH => Request {
+        get resharding::read => Need::User, [GROUP];
+        put resharding::set => Need::Cluster, [GROUP, BODY, CATALOG];
+    }
+    tetrarch_wire::NAME_PATH => Request {
+        get placement::name => Need::User, [GROUP];
+        put placement::set_name => Need::Cluster, [GROUP, BODY, CATALOG];
+    }
+    SETTINGS_PATH => Request {
+        get placement::settings => Need::User, [GROUP];
+        patch placement::change_settings => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    "/v1/cluster/groups/{group}" => Request {
+        get placement::explain => Need::User, [GROUP; RefusedNotFound];
+    }
+    "/v1/cluster/groups/{group}/rows" => Own {
+        get group_rows::rows => Need::Cluster, [GROUP; RefusedNotFound];
+    }
+    "/v1/cluster/groups/{group}/changes" => Request {
+        get group_rows::changes => Need::Cluster, [GROUP; RefusedNotFound, ViewGone];
+    }
+    CUT_PATH => Request { post group_rows::cut => Need::Cluster, [GROUP]; }
+    LAST_BACKUP_PATH => Request {
+        put last_backup::record => Need::Cluster, [GROUP, BODY, CATALOG];
+    }
+    ROUTE_PATH => Request { get admin::route => Need::Body, [NAMESPACE, KEY]; }
+    AUTH_PATH => Request { get auth::show => Need::Cluster, [GROUP]; }
+    "/v1/auth/self" => Request { get auth::own => Need::User, []; }
+    "/v1/auth/require" => Request {
+        post auth::require => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    "/v1/auth/open" => Request { post auth::open => Need::Cluster, [GROUP, CATALOG]; }
+    "/v1/auth/users/{user}" => Request {
+        put auth::put_user => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        delete auth::delete_user => Need::Cluster, [GROUP, CATALOG; RefusedNotFound];
+    }
+    "/v1/auth/roles/{role}" => Request {
+        put auth::put_role => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        delete auth::delete_role => Need::Cluster, [GROUP, CATALOG; RefusedNotFound];
+    }
+    "/v1/auth/tokens" => Request {
+        post auth::create_token => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+    }
+    "/v1/auth/tokens/{token}" => Request {
+        delete auth::revoke_token => Need::Cluster, [GROUP, CATALOG; RefusedNotFound];
+    }
+    "/" => Request { get ui::root => Need::Nothing, []; }
+    ui::PAGE_PATH => Request { get ui::page => Need::Nothing, []; }
+    "/ui/" => Request { get ui::with_slash => Need::Nothing, []; }
+    "/livez" => Probe { get probes::livez => Need::Nothing, [; Invalid]; }
+    "/readyz" => Probe { get probes::readyz => Need::Nothing, [; Invalid, NotReady]; }
+    "/metrics" => Probe {
+        get probes::metrics => Need::Metrics, [; Invalid, Unauthenticated, Forbidden, Unavailable];
+    }
 }
 
 /// Creates the router of all routes.

@@ -2,11 +2,11 @@
 //!
 //! Why it exists: clients and test tools are generated from it, so it must be complete and correct.
 //! Schemas come from the wire types, successful responses from the handlers, parameters from
-//! `parameters`, errors from one table. This module combines them.
+//! `parameters`, errors from the table of routes. This module combines them.
 //!
 //! Promises: OpenAPI 3.1; all routes of the table and no others; every response is declared.
 
-mod errors;
+pub(super) mod errors;
 mod generators;
 mod security;
 
@@ -29,6 +29,8 @@ use tetrarch_wire as wire;
 
 use super::parameters::{Declaration, documented};
 use super::parse::refuse_query;
+use super::routes::{Operation, RouteEntry, TABLE};
+use super::server::concurrency_limits::LimitClass;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
 use crate::parameters::query::{NAME64, TARGET_KEY64};
@@ -52,106 +54,6 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
 )]
 struct ApiDoc;
 
-/// Describes each operation in a function of its own: one function for all is slow to optimize.
-macro_rules! operations {
-    ($($($segment:ident)::+,)+) => {
-        &[$({
-            #[derive(OpenApi)]
-            #[openapi(paths($($segment)::+))]
-            struct Operation;
-            Operation::openapi
-        }),+]
-    };
-}
-
-const OPERATIONS: &[fn() -> utoipa::openapi::OpenApi] = operations![
-    super::keys::read::get_key,
-    super::keys::read::head_key,
-    super::keys::write::put_key,
-    super::keys::write::delete_key,
-    super::keys::write::patch_key,
-    super::scan::list,
-    super::scan::delete_prefix,
-    super::watch::watch,
-    super::trace::trace,
-    super::eventual::losses::receipt,
-    super::eventual::losses::conflicts,
-    super::eventual::losses::totals,
-    super::eventual::losses::duplicates,
-    super::eventual::losses::restore,
-    super::eventual::convergence::convergence,
-    super::eventual::convergence::pass,
-    super::eventual::export::vector,
-    super::eventual::export::export,
-    super::eventual::export::import,
-    super::txn::txn,
-    super::batch::batch,
-    super::lists::locks,
-    super::locks::acquire,
-    super::locks::get,
-    super::locks::release,
-    super::namespaces::list,
-    super::namespaces::create,
-    super::namespaces::describe,
-    super::namespaces::change,
-    super::namespaces::delete,
-    super::namespaces::mode_switch::begin,
-    super::namespaces::mode_switch::check,
-    super::namespaces::mode_switch::get,
-    super::namespaces::mode_switch::cancel,
-    super::restores::list,
-    super::restores::begin,
-    super::restores::advance,
-    super::restores::load,
-    super::restores::finish,
-    super::restores::abort,
-    super::lists::leases,
-    super::leases::grant,
-    super::leases::get,
-    super::leases::renew,
-    super::leases::end,
-    super::limits_endpoint::limits,
-    super::admin::cluster,
-    super::members::members,
-    super::overview::overview,
-    super::admin::digest,
-    super::admin::join,
-    super::admin::replace,
-    super::placement::remove,
-    super::placement::cancel_removal,
-    super::placement::finalize,
-    super::placement::move_replica,
-    super::placement::name,
-    super::placement::set_name,
-    super::placement::settings,
-    super::placement::change_settings,
-    super::resharding::read,
-    super::resharding::set,
-    super::placement::explain,
-    super::group_rows::rows,
-    super::group_rows::changes,
-    super::group_rows::cut,
-    super::last_backup::record,
-    super::admin::route,
-    super::auth::show,
-    super::auth::own,
-    super::auth::require,
-    super::auth::open,
-    super::auth::put_user,
-    super::auth::delete_user,
-    super::auth::put_role,
-    super::auth::delete_role,
-    super::auth::create_token,
-    super::auth::revoke_token,
-    super::ui::root,
-    super::ui::page,
-    super::ui::with_slash,
-    super::probes::livez,
-    super::probes::readyz,
-    super::probes::metrics,
-    openapi,
-];
-
 /// Returns this description of the API.
 #[utoipa::path(get, path = "/openapi.json", operation_id = "openapi", tag = "operations",
     responses((status = 200, description = "OpenAPI 3.1", body = Object)))]
@@ -174,7 +76,8 @@ pub(super) async fn openapi(
 
 /// Returns the whole description.
 pub(super) fn document() -> Value {
-    let api = OPERATIONS.iter().fold(ApiDoc::openapi(), |api, describe| api.merge_from(describe()));
+    let operations = TABLE.iter().flat_map(|entry| entry.operations);
+    let api = operations.fold(ApiDoc::openapi(), |api, it| api.merge_from((it.describe)()));
     let described = serde_json::to_value(api);
     let mut document = described.expect("the description is made of text and numbers");
     if let Some(info) = document.get_mut("info").and_then(Value::as_object_mut) {
@@ -184,9 +87,13 @@ pub(super) fn document() -> Value {
         add_parameters(paths);
         also_by_query(paths, "key", TARGET_KEY64.declaration);
         also_by_query(paths, "lock", NAME64.declaration);
-        for (path, item) in paths.iter_mut() {
-            for (method, operation) in item.as_object_mut().into_iter().flatten() {
-                finish(path, method, operation);
+        for entry in TABLE {
+            let path = entry.path.replace("{*", "{");
+            for declared in entry.operations {
+                let item = paths.get_mut(&path);
+                if let Some(operation) = item.and_then(|item| item.get_mut(declared.method)) {
+                    finish(&path, declared.method, errors_of(entry, declared), operation);
+                }
             }
         }
     }
@@ -265,10 +172,11 @@ fn also_by_query(paths: &mut Map<String, Value>, kind: &str, in_query: Declarati
 }
 
 /// Returns the errors of an operation by status.
-fn errors_of(operation: &str, method: &str) -> BTreeMap<u16, Vec<&'static str>> {
+fn errors_of(entry: &RouteEntry, operation: &Operation) -> BTreeMap<u16, Vec<&'static str>> {
     let mut codes: BTreeMap<u16, Vec<&str>> = BTreeMap::new();
-    let is_change = !matches!(method, "get" | "head");
-    let declared = errors::of(operation).into_iter().flatten().flatten().copied();
+    let is_change = !matches!(operation.method, "get" | "head");
+    let common = if matches!(entry.limit_class, LimitClass::Probe) { &[] } else { errors::EVERY };
+    let declared = common.iter().chain(operation.errors.iter().copied().flatten()).copied();
     for code in declared.chain(is_change.then_some(ErrorCode::CrossOrigin)) {
         let of_status = codes.entry(code.status()).or_default();
         if !of_status.contains(&code.as_str()) {
@@ -279,10 +187,9 @@ fn errors_of(operation: &str, method: &str) -> BTreeMap<u16, Vec<&'static str>> 
 }
 
 /// Adds what every operation has: its errors, and the common headers.
-fn finish(path: &str, method: &str, operation: &mut Value) {
+fn finish(path: &str, method: &str, codes: BTreeMap<u16, Vec<&str>>, operation: &mut Value) {
     let id = operation["operationId"].as_str().unwrap_or_default().to_owned();
     let known = id.strip_suffix("64").unwrap_or(&id);
-    let codes = errors_of(known, method);
     let probe = !path.starts_with("/v1/");
     if !probe {
         let timeout = json!({

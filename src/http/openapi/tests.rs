@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use super::super::routes::TABLE;
 use super::*;
 
 /// Returns the operation of a request, if the description has its path.
@@ -87,8 +86,6 @@ fn openapi_is_well_formed() {
         let id = operation["operationId"].as_str().unwrap().to_owned();
         assert!(ids.insert(id.clone()), "{id} occurs twice");
         assert!(operation["summary"].is_string(), "{id} has no summary");
-        let known = id.strip_suffix("64").unwrap_or(&id);
-        assert!(errors::of(known).is_some(), "the errors of {known} are not declared");
         let named: BTreeSet<&str> =
             path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
         let parameters = operation["parameters"].as_array().cloned().unwrap_or_default();
