@@ -9,7 +9,6 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use tetrarch_consensus::rpc_server::ConsensusRpcServer;
-use tetrarch_consensus::{BACKUP_READ, FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ, STATUS};
 use tetrarch_eventual::EventualRpcServer;
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected};
@@ -29,22 +28,20 @@ pub(super) struct RpcDispatcher {
 #[async_trait]
 impl PeerRequestHandler for RpcDispatcher {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
-        match channel {
-            FORWARD => self.service.handle(from, body).await,
-            STATUS => Ok(self.service.status(&body)),
-            HEALTH_REPORT => Ok(self.service.health()),
-            REPLICA_READ => self.service.replica_read(body).await,
-            MODE_SWITCH => self.service.mode_switch(body).await,
-            _ if EventualRpcServer::takes(channel) => self.eventual.call(from, channel, body).await,
-            _ => self.raft.call(from, channel, body).await,
+        if ServiceRpcServer::takes(channel) {
+            self.service.call(from, channel, body).await
+        } else if EventualRpcServer::takes(channel) {
+            self.eventual.call(from, channel, body).await
+        } else {
+            self.raft.call(from, channel, body).await
         }
     }
 
     async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
         if EventualRpcServer::takes(channel) {
             self.eventual.stream(from, channel, header, stream).await;
-        } else if channel == BACKUP_READ {
-            self.service.backup_read(&header, stream).await;
+        } else if ServiceRpcServer::takes(channel) {
+            self.service.stream(from, channel, &header, stream).await;
         } else {
             self.raft.stream(from, channel, header, stream).await;
         }

@@ -1,152 +1,240 @@
-//! The channels of the peer transport for the consensus module and the service, and the encoding of
-//! calls (tag, group, payload) and replies (the flushed LSN of the answering node, payload).
+//! The channels of the consensus module, each with the types of its messages.
+//!
+//! Its numbers are those that neither the service (16 to 19, 22, 24, 40 to 63) nor the eventual module
+//! (32 to 39) has. `docs/peer-protocol.md` says what older releases do with each.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use tetrarch_model::GroupId;
-use tetrarch_peer::Channel;
+use crate::maintenance::namespace_purge::PurgedNamespaces;
+use crate::maintenance::usage_reports::{self, GroupUsage};
+use crate::membership::identity::BootstrapRecord;
+use crate::membership::member_list::MemberList;
+use crate::membership::node_report::NodeReport;
+use crate::membership::placement_view::PlacementReport;
+use crate::membership::replica_moves::MoveReply;
+use crate::quiesce::messages::QuiesceHeartbeat;
+use crate::raft::codec;
+use crate::raft::network::SnapshotHeader;
+use crate::raft::types::{
+    AppendRequest, AppendResponse, LeaderId, SnapshotResponse, TransferRequest, TransferResponse,
+    VoteRequest, VoteResponse,
+};
+use crate::reads::commit_reports::CommitReport;
+use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
+use crate::takeover;
+use tetrarch_model::codec::{CodecError, open};
+use tetrarch_model::{ClusterId, GroupId, LeaseId, NamespaceId, NodeId};
+use tetrarch_peer::Priority::{Control, Data};
+use tetrarch_peer::{BulkChannel, CallChannel, Encoding, StreamChannel};
+use tetrarch_placement::ReplicaChange;
 
-/// A stream of append requests for one group, and of their results.
-pub const RAFT_STREAM: Channel = Channel(1);
-/// A single Raft request: heartbeat, vote, pre-vote, leader transfer.
-pub const RAFT_CALL: Channel = Channel(2);
-/// A checkpoint for a follower (bulk).
-pub const SNAPSHOT: Channel = Channel(3);
-/// Commit reports of the groups that a node leads; see `reads::commit_reports`.
-pub const COMMIT_REPORTS: Channel = Channel(4);
-/// Bootstrap of the cluster.
-pub const BOOTSTRAP: Channel = Channel(5);
-/// One step of a replica move.
-pub const REPLICA_MOVE: Channel = Channel(6);
-/// The deleted namespaces that a node's groups have purged; see `maintenance::namespace_purge`.
-pub const PURGED_NAMESPACES: Channel = Channel(7);
-/// Leases that their owner groups have ended; see `maintenance::remote_leases`.
-pub const REMOTE_LEASES: Channel = Channel(8);
-/// The usage of each namespace in a node's groups; see `maintenance::usage_reports`.
-pub const NAMESPACE_USAGE: Channel = Channel(9);
-/// The newest votes of a node's replicas; see `reads::check_leader`.
-pub const CHECK_LEADER: Channel = Channel(10);
-/// Quiesce heartbeats of a node; see `quiesce`.
-pub const QUIESCE: Channel = Channel(11);
-/// The report of a node to the driver of replica changes; see `membership::node_report`.
-pub const NODE_REPORT: Channel = Channel(12);
-/// Whether a node runs a replica because of a recent catalog; see `membership::node_report`.
-pub const REPLICA_READY: Channel = Channel(13);
-/// One step of a planned replica change; see `membership::replica_change`.
-pub const REPLICA_CHANGE: Channel = Channel(14);
-/// What the driver of replica changes knows; see `membership::placement_view`.
-pub const PLACEMENT_VIEW: Channel = Channel(15);
-/// The members of the cluster as a node knows them; see `membership::member_list`.
-pub const MEMBER_LIST: Channel = Channel(20);
-/// A request to hold back proposals for a moment; see `raft::write_hold`.
-pub const WRITE_HOLD: Channel = Channel(21);
-/// The catalog format that a founding member knew; see `membership::founding_format`.
-pub const FOUNDING_FORMAT: Channel = Channel(23);
-/// A poll of the voters of groups whose leader may be lost; see `takeover`.
-pub const TAKEOVER: Channel = Channel(25);
-/// A replica's request for a checkpoint in place of a damaged one; see `raft::rebuild`.
-pub const REBUILD_REQUEST: Channel = Channel(26);
-/// That checkpoint (bulk).
-pub const REBUILD_CHECKPOINT: Channel = Channel(27);
-/// The requests of a resharding. Used only once an upgrade is finalized.
-pub const RESHARD: Channel = Channel(28);
-/// A client's request, forwarded to the leader (of the service).
-pub const FORWARD: Channel = Channel(16);
-/// A node's own view of the cluster (of the service).
-pub const STATUS: Channel = Channel(17);
-/// A request of a scan or a watch to a replica (of the service).
-pub const REPLICA_READ: Channel = Channel(18);
-/// A request of the driver of a mode switch, or of a client that watches the switch (of the
-/// service).
-pub const MODE_SWITCH: Channel = Channel(19);
+/// A stream of append requests for one group, and of their results as [`Flushed`].
+pub(crate) const RAFT_STREAM: StreamChannel<GroupId> = StreamChannel::new(1, Encoding::POSTCARD);
+/// A single append request, also as heartbeat.
+pub(crate) const RAFT_APPEND: RaftCall<AppendRequest, AppendResponse> =
+    raft_call_in(Encoding::new(encode_append, decode_append).starting_with(&[APPEND_TAG]));
+/// A request for a vote.
+pub(crate) const RAFT_VOTE: RaftCall<VoteRequest, VoteResponse> = raft_call::<2, _, _>();
+/// The question whether a vote would be granted.
+pub(crate) const RAFT_PRE_VOTE: RaftCall<VoteRequest, VoteResponse> = raft_call::<3, _, _>();
+/// A request to take over leadership.
+pub(crate) const RAFT_TRANSFER: RaftCall<TransferRequest, TransferResponse> =
+    raft_call::<4, _, _>();
+/// A checkpoint for a follower.
+pub(crate) const SNAPSHOT: BulkChannel<SnapshotHeader, Flushed<SnapshotResponse>> =
+    BulkChannel::new(3, Encoding::POSTCARD, Flushed::ENCODING);
+/// The commit reports of the groups that a node leads. The request says whether the disk of the sender
+/// is in trouble.
+pub(crate) const COMMIT_REPORTS: CallChannel<bool, Vec<CommitReport>> =
+    CallChannel::new(4, Control, APPENDED_FLAG, Encoding::POSTCARD);
+/// The bootstrap record for a founding member.
+pub(crate) const BOOTSTRAP: CallChannel<BootstrapRecord, ()> =
+    CallChannel::new(5, Control, Encoding::POSTCARD, Encoding::EMPTY);
+/// One step of the move of a replica from one node to another.
+pub(crate) const REPLICA_MOVE: CallChannel<(GroupId, NodeId, NodeId), MoveReply> =
+    CallChannel::postcard(6, Data);
+/// The deleted namespaces that a node's groups have purged.
+pub(crate) const PURGED_NAMESPACES: CallChannel<(), PurgedNamespaces> =
+    CallChannel::postcard(7, Data);
+/// Which of these leases their owner group has ended; `None` from a node that does not lead it.
+pub(crate) const REMOTE_LEASES: CallChannel<(GroupId, Vec<LeaseId>), Option<Vec<LeaseId>>> =
+    CallChannel::postcard(8, Data);
+/// The usage of these namespaces in the groups that a node leads.
+pub(crate) const NAMESPACE_USAGE: CallChannel<Vec<NamespaceId>, Vec<GroupUsage>> =
+    CallChannel::new(9, Data, Encoding::POSTCARD, usage_reports::ENCODING);
+/// Whether the newest vote of each of a node's replicas is for this leader.
+pub(crate) const CHECK_LEADER: CallChannel<Vec<(GroupId, LeaderId)>, Flushed<Vec<bool>>> =
+    CallChannel::new(10, Control, Encoding::POSTCARD, Flushed::ENCODING);
+/// A quiesce heartbeat. The reply has the groups on which the node does not agree.
+pub(crate) const QUIESCE: CallChannel<QuiesceHeartbeat, Vec<GroupId>> =
+    CallChannel::postcard(11, Control);
+/// The report of a node to the driver of replica changes.
+pub(crate) const NODE_REPORT: CallChannel<(), NodeReport> = CallChannel::postcard(12, Data);
+/// The next index of a replica, if the node runs it because of the catalog at this epoch or a later one.
+pub(crate) const REPLICA_READY: CallChannel<(GroupId, u64), Option<u64>> =
+    CallChannel::postcard(13, Data);
+/// One step of a planned replica change.
+pub(crate) const REPLICA_CHANGE: CallChannel<(GroupId, ReplicaChange), MoveReply> =
+    CallChannel::postcard(14, Data);
+/// What the driver of replica changes knows.
+pub(crate) const PLACEMENT_VIEW: CallChannel<(), PlacementReport> = CallChannel::postcard(15, Data);
+/// The members of the cluster as a node knows them.
+pub(crate) const MEMBER_LIST: CallChannel<(), Option<MemberList>> =
+    CallChannel::postcard(20, Control);
+/// A request to hold back proposals for a moment, or to release them.
+pub(crate) const WRITE_HOLD: CallChannel<bool, ()> = CallChannel::postcard(21, Control);
+/// The catalog format that a founding member knew.
+pub(crate) const FOUNDING_FORMAT: CallChannel<ClusterId, Option<u64>> =
+    CallChannel::postcard(23, Data);
+/// A poll of the voters of groups whose leader may be lost, or a prompt to campaign.
+pub(crate) const TAKEOVER: CallChannel<takeover::Request, Vec<Option<takeover::ReplicaState>>> =
+    CallChannel::postcard(25, Control);
+/// A replica's request for a checkpoint that reaches at least this index, in place of a damaged one.
+pub(crate) const REBUILD_REQUEST: CallChannel<(GroupId, u64), ()> =
+    CallChannel::new(26, Data, Encoding::POSTCARD, Encoding::EMPTY);
+/// That checkpoint.
+pub(crate) const REBUILD_CHECKPOINT: BulkChannel<SnapshotHeader, ()> =
+    BulkChannel::new(27, Encoding::POSTCARD, Encoding::EMPTY);
+/// An encoded command of a resharding for the leader of a group.
+pub(crate) const RESHARD_PROPOSE: CallChannel<(GroupId, Bytes), ProposalResult> =
+    CallChannel::new(28, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);
+/// An order to a copier of a resharding.
+pub(crate) const RESHARD_COPY: CallChannel<CopyOrder, CopyStatus> =
+    CallChannel::new(28, Data, Encoding::tagged::<1>(), Encoding::POSTCARD);
+/// What the driver of reshardings does; `None` from a node at which it does not run.
+pub(crate) const RESHARD_PROGRESS: CallChannel<(), Option<ReshardProgress>> =
+    CallChannel::new(28, Data, Encoding::tagged::<2>(), Encoding::POSTCARD);
 
-/// A node's report about its health (of the service).
-pub const HEALTH_REPORT: Channel = Channel(22);
-/// A stream with rows, changes or an export, which another node relays to a backup (of the service).
-pub const BACKUP_READ: Channel = Channel(24);
+/// A version byte, and the byte 1 only if the flag is set.
+const APPENDED_FLAG: Encoding<bool> = Encoding::new(
+    |&is_set| Bytes::from_static(if is_set { &[codec::VERSION, 1] } else { &[codec::VERSION] }),
+    |bytes| Ok(bytes.get(1) == Some(&1)),
+);
 
-/// The rejection of a call on a channel that the node does not know, as release 0.1.0 words it.
-pub const UNKNOWN_CHANNEL: &str = "unknown channel";
-
-/// The kind of Raft request that a call carries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RaftCall {
-    /// Append entries, also as heartbeat.
-    Append,
-    /// A vote.
-    Vote,
-    /// A pre-vote: whether a vote would be granted.
-    PreVote,
-    /// A request to take over leadership.
-    Transfer,
-}
-
-impl RaftCall {
-    const fn tag(self) -> u8 {
-        match self {
-            Self::Append => 1,
-            Self::Vote => 2,
-            Self::PreVote => 3,
-            Self::Transfer => 4,
-        }
-    }
-
-    const fn from_tag(tag: u8) -> Option<Self> {
-        match tag {
-            1 => Some(Self::Append),
-            2 => Some(Self::Vote),
-            3 => Some(Self::PreVote),
-            4 => Some(Self::Transfer),
-            _ => None,
-        }
-    }
-}
-
-/// Encodes a Raft request.
-pub fn encode_call(call: RaftCall, group: GroupId, payload: &[u8]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(9 + payload.len());
-    bytes.put_u8(call.tag());
-    bytes.put_u64(group.0);
-    bytes.put_slice(payload);
-    bytes.freeze()
-}
-
-/// Decodes a Raft request; `None` when it is malformed.
-pub fn decode_call(bytes: &Bytes) -> Option<(RaftCall, GroupId, Bytes)> {
-    let (tag, rest) = bytes.split_first()?;
-    let (group, payload) = rest.split_first_chunk::<8>()?;
-    let group = GroupId(u64::from_be_bytes(*group));
-    Some((RaftCall::from_tag(*tag)?, group, bytes.slice_ref(payload)))
-}
-
-/// Encodes a reply with the flushed LSN of this node, from which other nodes detect that its data
+/// A reply with the flushed LSN of the node that sends it, from which other nodes detect that its data
 /// directory was restored from an old copy.
-pub fn encode_reply(flushed_lsn: u64, payload: &[u8]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(8 + payload.len());
-    bytes.put_u64(flushed_lsn);
-    bytes.put_slice(payload);
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Flushed<T> {
+    /// The LSN.
+    pub(crate) lsn: u64,
+    /// The reply.
+    pub(crate) reply: T,
+}
+
+impl<T: Serialize + DeserializeOwned> Flushed<T> {
+    const ENCODING: Encoding<Self> = Encoding::new(Self::encode, Self::decode);
+
+    /// Encodes the LSN in eight bytes, and then the reply.
+    pub(crate) fn encode(&self) -> Bytes {
+        [&self.lsn.to_be_bytes()[..], &codec::encode(&self.reply)].concat().into()
+    }
+
+    /// Decodes what [`Self::encode`] wrote.
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
+        let (lsn, reply) = split_number(bytes, 0)?;
+        Ok(Self { lsn, reply: open(RAFT_MESSAGE, &reply)?.0 })
+    }
+}
+
+/// A Raft request to a group. All share a channel: a tag, the group in eight bytes, the request.
+pub(crate) type RaftCall<Q, R> = CallChannel<(GroupId, Q), Flushed<R>>;
+
+const APPEND_TAG: u8 = 1;
+const RAFT_MESSAGE: &str = "raft message";
+
+const fn raft_call_in<Q, R>(request: Encoding<(GroupId, Q)>) -> RaftCall<Q, R>
+where
+    R: Serialize + DeserializeOwned,
+{
+    CallChannel::new(2, Control, request, Flushed::ENCODING)
+}
+
+const fn raft_call<const TAG: u8, Q, R>() -> RaftCall<Q, R>
+where
+    Q: Serialize + DeserializeOwned,
+    R: Serialize + DeserializeOwned,
+{
+    let encoding = Encoding::<(GroupId, Q)>::new(
+        |(group, request)| to_group(TAG, *group, &codec::encode(request)),
+        |bytes| {
+            let (group, request) = split_number(bytes, 1)?;
+            Ok((GroupId(group), open(RAFT_MESSAGE, &request)?.0))
+        },
+    );
+    raft_call_in(encoding.starting_with(const { &[TAG] }))
+}
+
+fn encode_append((group, request): &(GroupId, AppendRequest)) -> Bytes {
+    to_group(APPEND_TAG, *group, &codec::encode_append(request))
+}
+
+fn decode_append(bytes: &Bytes) -> Result<(GroupId, AppendRequest), CodecError> {
+    let (group, request) = split_number(bytes, 1)?;
+    let request = codec::decode_append(&request)
+        .map_err(|error| CodecError::Malformed { what: RAFT_MESSAGE, reason: error.to_string() })?;
+    Ok((GroupId(group), request))
+}
+
+fn to_group(tag: u8, group: GroupId, request: &[u8]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(9 + request.len());
+    bytes.put_u8(tag);
+    bytes.put_u64(group.0);
+    bytes.put_slice(request);
     bytes.freeze()
 }
 
-/// Decodes a reply with its flushed LSN; `None` when it is malformed.
-pub fn decode_reply(bytes: &Bytes) -> Option<(u64, Bytes)> {
-    let (lsn, payload) = bytes.split_first_chunk::<8>()?;
-    Some((u64::from_be_bytes(*lsn), bytes.slice_ref(payload)))
+/// Returns the number of eight bytes at `offset`, and what follows it.
+fn split_number(bytes: &Bytes, offset: usize) -> Result<(u64, Bytes), CodecError> {
+    let short = CodecError::Length { what: RAFT_MESSAGE, expected: offset + 8, found: bytes.len() };
+    let (number, rest) = bytes.get(offset..).and_then(<[u8]>::split_first_chunk).ok_or(short)?;
+    Ok((u64::from_be_bytes(*number), bytes.slice_ref(rest)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::types::Vote;
+
+    fn request<Q, R>(call: &CallChannel<Q, R>, request: &Q) -> (u8, Vec<u8>) {
+        let bytes = call.encode_request(request).into_bytes();
+        assert!(call.accepts(call.number(), &bytes));
+        let decoded = call.decode_request(&bytes).unwrap();
+        assert_eq!(call.encode_request(&decoded).into_bytes(), bytes);
+        (call.number().0, bytes.to_vec())
+    }
 
     #[test]
-    fn calls_and_replies_round_trip_unless_truncated() {
-        for call in [RaftCall::Append, RaftCall::Vote, RaftCall::PreVote, RaftCall::Transfer] {
-            let bytes = encode_call(call, GroupId(7), b"x");
-            assert_eq!(decode_call(&bytes).unwrap(), (call, GroupId(7), Bytes::from_static(b"x")));
-        }
-        assert_eq!(decode_reply(&encode_reply(9, b"y")).unwrap(), (9, Bytes::from_static(b"y")));
-        assert!(decode_call(&Bytes::from_static(&[1, 2, 3])).is_none());
-        assert!(decode_call(&Bytes::from_static(&[99, 0, 0, 0, 0, 0, 0, 0, 0])).is_none());
-        assert!(decode_reply(&Bytes::from_static(&[1, 2, 3])).is_none());
+    fn requests_have_the_bytes_that_released_nodes_send() {
+        let (group, vote) = (GroupId(7), Vote::new(3, 2));
+        let to_7 = |tag: u8, rest: &[u8]| (2, [&[tag, 0, 0, 0, 0, 0, 0, 0, 7][..], rest].concat());
+        let candidate = (group, VoteRequest::new(vote, None));
+        assert_eq!(request(&RAFT_VOTE, &candidate), to_7(2, &codec::encode(&candidate.1)));
+        assert_eq!(request(&RAFT_PRE_VOTE, &candidate), to_7(3, &codec::encode(&candidate.1)));
+        let append =
+            AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        let expected = to_7(1, &codec::encode_append(&append));
+        assert_eq!(request(&RAFT_APPEND, &(group, append)), expected);
+        assert_eq!(request(&COMMIT_REPORTS, &false), (4, vec![1]));
+        assert_eq!(request(&COMMIT_REPORTS, &true), (4, vec![1, 1]));
+        assert_eq!(request(&PURGED_NAMESPACES, &()), (7, vec![1]));
+        let command = (group, Bytes::from_static(b"c"));
+        assert_eq!(request(&RESHARD_PROPOSE, &command), (28, vec![1, 0, 7, 1, b'c']));
+        assert_eq!(request(&RESHARD_PROGRESS, &()), (28, vec![1, 2]));
+    }
+
+    #[test]
+    fn reply_begins_with_the_flushed_lsn() {
+        let reply = Flushed { lsn: 9, reply: vec![true] };
+        assert_eq!(CHECK_LEADER.encode_reply(&reply), [0, 0, 0, 0, 0, 0, 0, 9, 1, 1, 1][..]);
+        assert_eq!(Flushed::decode(&reply.encode()), Ok(reply));
+    }
+
+    #[test]
+    fn truncated_raft_messages_are_rejected() {
+        let short = Bytes::from_static(&[2, 2, 3]);
+        RAFT_VOTE.decode_request(&short).unwrap_err();
+        Flushed::<bool>::decode(&short).unwrap_err();
     }
 }

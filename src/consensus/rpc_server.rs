@@ -5,6 +5,7 @@
 //! that cannot be decoded is rejected. Every Raft reply carries the flushed LSN of this node (see
 //! `membership::rollback_detector`).
 
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
@@ -13,24 +14,27 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use tokio::sync::{OnceCell, mpsc};
 
+use super::maintenance::{namespace_purge, remote_leases, usage_reports};
 use super::membership::bootstrap::Bootstrap;
-use super::membership::{member_list, node_report, placement_view, replica_change, replica_moves};
+use super::membership::member_list::MemberList;
+use super::membership::{node_report, placement_view, replica_change, replica_moves};
 use super::raft::codec;
 use super::raft::group::Group;
 use super::raft::groups::Groups;
-use super::raft::network::SnapshotHeader;
-use super::raft::types::{AppendRequest, Fatal, LeaderId, Snapshot, SnapshotMeta};
-use super::raft::{rebuild, write_hold};
+use super::raft::rebuild;
+use super::raft::types::{AppendRequest, LeaderId, Snapshot, SnapshotMeta};
 use super::reads::commit_reports;
 use super::rpc_channels::{
-    self, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, FOUNDING_FORMAT, MEMBER_LIST, NAMESPACE_USAGE,
-    NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_CALL, RAFT_STREAM,
-    REBUILD_CHECKPOINT, REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE,
-    REPLICA_READY, RaftCall, SNAPSHOT, TAKEOVER, UNKNOWN_CHANNEL, WRITE_HOLD,
+    BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, FOUNDING_FORMAT, Flushed, MEMBER_LIST,
+    NAMESPACE_USAGE, NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND,
+    RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST,
+    REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS,
+    RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
-use super::{maintenance, quiesce, takeover};
+use super::{quiesce, resharding, takeover};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected};
+use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
+use tetrarch_placement::ReplicaMove;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::Checkpoint;
 
@@ -70,36 +74,19 @@ impl ConsensusRpcServer {
         }
     }
 
-    async fn raft_call(&self, from: NodeId, body: &Bytes) -> Result<Bytes, Rejected> {
-        let (call, id, payload) =
-            rpc_channels::decode_call(body).ok_or_else(|| Rejected::new("malformed raft call"))?;
+    /// Returns a replica that may take part in an election.
+    fn voter(&self, id: GroupId) -> Result<Arc<Group>, Rejected> {
         let group = self.group(id)?;
-        if call != RaftCall::Append && !group.campaign_gate().counts() {
-            return Err(Rejected::new("this replica does not count yet"));
+        match group.campaign_gate().counts() {
+            true => Ok(group),
+            false => Err(Rejected::new("this replica does not count yet")),
         }
-        let raft = group.raft();
-        let answer = match call {
-            RaftCall::Append => {
-                let request = codec::decode_append(&payload).map_err(unreadable)?;
-                codec::encode(&raft.append_entries(request).await.map_err(failed)?)
-            }
-            RaftCall::Vote => {
-                let request = codec::decode("vote request", &payload).map_err(unreadable)?;
-                codec::encode(&raft.vote(request).await.map_err(failed)?)
-            }
-            RaftCall::PreVote => {
-                if quiesce::driver::refuses_pre_vote(self.groups()?, id, from) {
-                    return Err(Rejected::new("the leader of this quiesced group is well"));
-                }
-                let request = codec::decode("pre-vote request", &payload).map_err(unreadable)?;
-                codec::encode(&raft.pre_vote(request).await.map_err(failed)?)
-            }
-            RaftCall::Transfer => {
-                let request = codec::decode("transfer request", &payload).map_err(unreadable)?;
-                codec::encode(&raft.handle_transfer_leader(request).await.map_err(failed)?)
-            }
-        };
-        Ok(rpc_channels::encode_reply(self.groups()?.log().flushed_lsn(), &answer))
+    }
+
+    /// Adds the flushed LSN to a reply of openraft.
+    fn flushed<T>(&self, result: Result<T, impl Error>) -> Result<Flushed<T>, Rejected> {
+        let reply = result.map_err(failed)?;
+        Ok(Flushed { lsn: self.groups()?.log().flushed_lsn(), reply })
     }
 
     /// Stores the bytes of a checkpoint, and checks them.
@@ -121,47 +108,44 @@ impl ConsensusRpcServer {
         tasks.blocking(move || receiver.finish()).await.map_err(failed)
     }
 
-    async fn snapshot(
+    async fn rebuild_checkpoint(
         &self,
         from: NodeId,
-        channel: Channel,
         header: &Bytes,
         body: mpsc::Receiver<io::Result<Bytes>>,
     ) -> Result<Bytes, Rejected> {
-        let header: SnapshotHeader =
-            codec::decode("snapshot header", header).map_err(unreadable)?;
-        let groups = self.groups()?;
-        if channel == REBUILD_CHECKPOINT && rebuild::is_needed(groups, header.group) {
-            let checkpoint = self.receive(from, header.group, body).await?;
-            return rebuild::install(groups, &header, checkpoint)
-                .await
-                .map(|()| Bytes::new())
-                .map_err(failed);
-        }
-        if channel != SNAPSHOT {
+        let (header, groups) = (REBUILD_CHECKPOINT.decode_header(header)?, self.groups()?);
+        if !rebuild::is_needed(groups, header.group) {
             return Err(Rejected::new(format!("group {} needs no checkpoint", header.group)));
         }
+        let checkpoint = self.receive(from, header.group, body).await?;
+        rebuild::install(groups, &header, checkpoint).await.map_err(failed)?;
+        Ok(REBUILD_CHECKPOINT.encode_reply(&()))
+    }
+
+    async fn snapshot(
+        &self,
+        from: NodeId,
+        header: &Bytes,
+        body: mpsc::Receiver<io::Result<Bytes>>,
+    ) -> Result<Bytes, Rejected> {
+        let header = SNAPSHOT.decode_header(header)?;
         let group = self.group(header.group)?;
         let checkpoint = self.receive(from, header.group, body).await?;
         let meta =
             SnapshotMeta { last_log_id: header.last_log_id, last_membership: header.membership };
         let snapshot = Snapshot { meta, snapshot: checkpoint };
         let answer = group.raft().install_full_snapshot(header.vote, snapshot).await;
-        let answer = codec::encode(&answer.map_err(failed)?);
-        Ok(rpc_channels::encode_reply(groups.log().flushed_lsn(), &answer))
+        Ok(SNAPSHOT.encode_reply(&self.flushed(answer)?))
     }
 
     async fn append_stream(&self, header: &Bytes, stream: PeerStream) -> Result<(), Rejected> {
-        let id: GroupId = codec::decode("stream header", header).map_err(unreadable)?;
-        let group = self.group(id)?;
-        let log = self.groups()?.log().clone();
+        let group = self.group(RAFT_STREAM.decode_header(header).map_err(failed)?)?;
         let PeerStream { send, recv, .. } = stream;
         let results = group.raft().stream_append(requests(recv));
         let mut results = std::pin::pin!(results);
         while let Some(result) = results.next().await {
-            let result = result.map_err(|fatal: Fatal| failed(fatal))?;
-            let answer = rpc_channels::encode_reply(log.flushed_lsn(), &codec::encode(&result));
-            if send.send(answer).await.is_err() {
+            if send.send(self.flushed(result)?.encode()).await.is_err() {
                 break;
             }
         }
@@ -170,19 +154,16 @@ impl ConsensusRpcServer {
 }
 
 /// Answers for each claim whether this node's newest vote is for that leader.
-///
-/// # Errors
-///
-/// When the request cannot be decoded.
-pub(crate) fn check_leader(groups: &Groups, body: &[u8]) -> Result<Bytes, Rejected> {
-    let claims: Vec<(GroupId, LeaderId)> =
-        codec::decode("leadership check", body).map_err(unreadable)?;
+pub(crate) fn check_leader(
+    groups: &Groups,
+    claims: Vec<(GroupId, LeaderId)>,
+) -> Flushed<Vec<bool>> {
     let confirms = |(id, leader): (GroupId, LeaderId)| {
         let is_for = groups.group(id).is_some_and(|group| group.vote_tracker().is_for(leader));
         is_for || planted::active(Bug::ConfirmedUnlooked)
     };
-    let votes: Vec<bool> = claims.into_iter().map(confirms).collect();
-    Ok(rpc_channels::encode_reply(groups.log().flushed_lsn(), &codec::encode(&votes)))
+    let reply = claims.into_iter().map(confirms).collect();
+    Flushed { lsn: groups.log().flushed_lsn(), reply }
 }
 
 /// Decodes append requests as they arrive; the stream ends at the first malformed one.
@@ -199,53 +180,58 @@ fn requests(recv: mpsc::Receiver<Bytes>) -> impl Stream<Item = AppendRequest> + 
     })
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "map_err passes it by value")]
-fn unreadable(error: codec::CodecError) -> Rejected {
-    Rejected::new(error.to_string())
-}
-
-fn failed(error: impl std::error::Error) -> Rejected {
+fn failed(error: impl Error) -> Rejected {
     Rejected::new(error.to_string())
 }
 
 #[async_trait]
 impl PeerRequestHandler for ConsensusRpcServer {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
-        match channel {
-            RAFT_CALL => self.raft_call(from, &body).await,
-            CHECK_LEADER => check_leader(self.groups()?, &body),
-            COMMIT_REPORTS => {
-                let groups = self.groups()?;
-                groups.fitness().record_request(groups.env().clock.now(), from, &body);
-                Ok(commit_reports::answer(groups).await)
-            }
-            BOOTSTRAP => self.bootstrap.receive(&body),
-            FOUNDING_FORMAT => self.bootstrap.founding_format().answer(&body),
-            REPLICA_MOVE => Ok(replica_moves::answer(self.groups()?, &body).await),
-            NODE_REPORT => Ok(node_report::answer(self.groups()?)),
-            REPLICA_READY => node_report::answer_prepared(self.groups()?, &body),
-            REPLICA_CHANGE => Ok(replica_change::answer(self.groups()?, &body).await),
-            MEMBER_LIST => Ok(member_list::answer(self.groups()?.catalog().borrow().as_deref())),
-            PLACEMENT_VIEW => placement_view::answer(self.groups()?),
-            WRITE_HOLD => write_hold::answer(self.groups()?, &body),
-            PURGED_NAMESPACES => Ok(maintenance::namespace_purge::answer(self.groups()?)),
-            REMOTE_LEASES => maintenance::remote_leases::answer(self.groups()?, &body).await,
-            NAMESPACE_USAGE => maintenance::usage_reports::answer(self.groups()?, &body),
-            REBUILD_REQUEST => rebuild::answer(self.groups()?, from, &body).await,
-            rpc_channels::RESHARD => {
-                Box::pin(crate::resharding::answer(self.groups()?, &body)).await
-            }
-            TAKEOVER => takeover::answer(self.groups()?, &body),
-            QUIESCE => quiesce::driver::answer(self.groups()?, from, &body),
-            Channel(other) => {
-                tracing::warn!(%from, channel = other, "a call on an unknown channel");
-                Err(Rejected::new(UNKNOWN_CHANNEL))
-            }
-        }
+        let groups = || self.groups();
+        serve_calls!(from, channel, &body, {
+            RAFT_APPEND((id, request)) =>
+                self.flushed(self.group(id)?.raft().append_entries(request).await)?,
+            RAFT_VOTE((id, request)) => self.flushed(self.voter(id)?.raft().vote(request).await)?,
+            RAFT_PRE_VOTE((id, request)) => {
+                let group = self.voter(id)?;
+                if quiesce::driver::refuses_pre_vote(groups()?, id, from) {
+                    return Err(Rejected::new("the leader of this quiesced group is well"));
+                }
+                self.flushed(group.raft().pre_vote(request).await)?
+            },
+            RAFT_TRANSFER((id, request)) =>
+                self.flushed(self.voter(id)?.raft().handle_transfer_leader(request).await)?,
+            CHECK_LEADER(claims) => check_leader(groups()?, claims),
+            COMMIT_REPORTS(is_in_trouble) => {
+                let groups = groups()?;
+                groups.fitness().record_request(groups.env().clock.now(), from, is_in_trouble);
+                commit_reports::local_commit_reports(groups).await
+            },
+            BOOTSTRAP(record) => self.bootstrap.receive(record)?,
+            FOUNDING_FORMAT(cluster) => self.bootstrap.founding_format().answer(cluster)?,
+            REPLICA_MOVE((group, from, to)) =>
+                replica_moves::step(groups()?, &ReplicaMove { group, from, to }).await,
+            NODE_REPORT(()) => node_report::here(groups()?),
+            REPLICA_READY((id, epoch)) => node_report::answer_prepared(groups()?, id, epoch),
+            REPLICA_CHANGE((id, change)) => replica_change::step(groups()?, id, change).await,
+            MEMBER_LIST(()) => groups()?.catalog().borrow().as_deref().map(MemberList::of),
+            PLACEMENT_VIEW(()) => placement_view::answer(groups()?)?,
+            WRITE_HOLD(is_held) => groups()?.hold_own_writes(is_held),
+            PURGED_NAMESPACES(()) => namespace_purge::local_purged(groups()?),
+            REMOTE_LEASES((id, leases)) => remote_leases::expired_locally(groups()?, id, &leases).await,
+            NAMESPACE_USAGE(wanted) => usage_reports::answer(groups()?, &wanted),
+            REBUILD_REQUEST((id, least)) => rebuild::answer(groups()?, from, id, least).await?,
+            RESHARD_PROPOSE((id, command)) =>
+                Box::pin(resharding::propose_here(groups()?, id, command)).await,
+            RESHARD_COPY(order) => Box::pin(resharding::order(groups()?, order)).await,
+            RESHARD_PROGRESS(()) => resharding::progress_here(groups()?),
+            TAKEOVER(request) => takeover::answer(groups()?, request),
+            QUIESCE(heartbeat) => quiesce::driver::answer(groups()?, from, &heartbeat)?,
+        })
     }
 
     async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
-        if channel != RAFT_STREAM {
+        if channel != RAFT_STREAM.number() {
             tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
             return;
         }
@@ -261,10 +247,13 @@ impl PeerRequestHandler for ConsensusRpcServer {
         header: Bytes,
         body: mpsc::Receiver<io::Result<Bytes>>,
     ) -> Result<Bytes, Rejected> {
-        if channel != SNAPSHOT && channel != REBUILD_CHECKPOINT {
-            return Err(Rejected::new(UNKNOWN_CHANNEL));
-        }
-        let result = self.snapshot(from, channel, &header, body).await;
+        let result = if channel == SNAPSHOT.number() {
+            self.snapshot(from, &header, body).await
+        } else if channel == REBUILD_CHECKPOINT.number() {
+            self.rebuild_checkpoint(from, &header, body).await
+        } else {
+            return Err(Rejected::unknown_channel(from, channel));
+        };
         if let Err(refused) = &result {
             tracing::warn!(%from, %refused, "cannot install a snapshot");
         }

@@ -20,11 +20,12 @@ use super::membership::rollback_detector::RollbackDetector;
 use super::metrics::ConsensusMetrics;
 use super::raft::group::{Group, RaftTiming};
 use super::raft::groups::{Groups, GroupsConfig};
-use super::rpc_channels::UNKNOWN_CHANNEL;
 use super::rpc_server::ConsensusRpcServer;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
 use tetrarch_peer::memory::AcceptAllPeers;
-use tetrarch_peer::{Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected};
+use tetrarch_peer::{
+    Channel, MemoryNetwork, PeerRequestHandler, PeerStream, Rejected, UNKNOWN_CHANNEL,
+};
 use tetrarch_runtime::clock::TokioClock;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Clock, Env, Moment, Tasks};

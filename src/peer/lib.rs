@@ -22,6 +22,7 @@
 
 mod backlog;
 mod bulk;
+mod channels;
 mod connection;
 mod data_queues;
 mod dial;
@@ -62,6 +63,7 @@ use tetrarch_model::NodeId;
 use tetrarch_runtime::Moment;
 
 pub use backlog::{Backlog, limit_unsent_bytes};
+pub use channels::{BulkChannel, CallChannel, Encoded, Encoding, StreamChannel, UNKNOWN_CHANNEL};
 pub use dial::{Dialer, Resolver};
 pub use fault_injection::{LAB_PATH, NetworkFaults};
 pub use handshake::PEER_PATH;
@@ -75,8 +77,8 @@ pub use secret::{ClusterSecret, SecretError};
 pub use security::PeerSecurity;
 pub use suspicion::{Suspects, Suspicion};
 
-/// The part of the receiving node to which a message is addressed. The modules above assign the
-/// numbers.
+/// The part of the receiving node to which a message is addressed. The modules above declare each
+/// number with its messages: as [`CallChannel`], [`StreamChannel`] or [`BulkChannel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Channel(pub u8);
 

@@ -8,6 +8,8 @@ mod relay;
 mod relay_server;
 mod streams;
 
+pub(crate) use relay::RelayRequest;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;

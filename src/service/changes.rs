@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use tetrarch_consensus::rpc_channels::STATUS;
 use tetrarch_model::NodeId;
 use tetrarch_placement::waits::refusal;
 use tetrarch_placement::{
@@ -20,6 +19,7 @@ use super::Service;
 use super::error::{ErrorKind, ServiceError};
 use super::limits::{ORDER_CHECK_MAX, ORDER_CHECK_PAUSE};
 use super::request::Context;
+use crate::rpc_channels::PLAIN_STATUS;
 
 impl Service {
     /// Begins to remove a node, or to replace it by `successor`, and gives up the writes of eventual
@@ -48,7 +48,7 @@ impl Service {
         };
         let finish = CatalogCommand::Placement(PlacementCommand::FinishRemoval { node });
         let is_empty = Catalog::clone(&catalog).apply(&finish).epoch().is_some();
-        if is_empty && self.call_node(node, STATUS).await.is_none() {
+        if is_empty && self.call_node(node, &PLAIN_STATUS).await.is_none() {
             return self.change(&finish, &context).await;
         }
         Ok(epoch)
@@ -110,7 +110,7 @@ impl Service {
                 && (facts.silent_ms(*node) > 0 || !coordinator.transport.is_connected(*node))
         });
         let ask = |node| async move {
-            let reply = tokio::time::timeout(limit, self.call_node(node, STATUS)).await;
+            let reply = tokio::time::timeout(limit, self.call_node(node, &PLAIN_STATUS)).await;
             (node, matches!(reply, Ok(Some(_))))
         };
         let mut answers = join_all(doubtful.map(ask)).await;

@@ -15,13 +15,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_consensus::rpc_channels::STATUS;
 use tetrarch_consensus::{GroupStatus, Role, VoterSets};
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId, SlotRange};
+use tetrarch_peer::Encoded;
 use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState, weakest_voters};
 
 use super::{PlacementInfo, Service, UpgradeInfo};
+use crate::rpc_channels::STATUS;
 
 pub use join::READER_WOULD_VOTE;
 
@@ -38,20 +39,13 @@ pub struct NodeReport {
 
 const WHAT: &str = "node report";
 
-/// The request for a report with the sets of voters. Released nodes ignore it; they send an empty request, and
-/// reject a report with appended fields.
-const WITH_VOTER_SETS: Bytes = Bytes::from_static(&[1]);
-
 /// The sets of voters of the replicas that are in a joint membership change: at most one entry for each
 /// replica of the report.
 type JointChanges = BTreeMap<GroupId, Vec<BTreeSet<NodeId>>>;
 
 impl NodeReport {
-    /// Encodes the report as the response to a request.
-    pub(super) fn encode(&self, request: &[u8]) -> Bytes {
-        if request.is_empty() {
-            return codec::seal(self, &[]);
-        }
+    /// Encodes the report with the sets of voters.
+    pub(crate) fn encode(&self) -> Bytes {
         let joint = self.groups.iter().filter_map(|status| match &status.voter_sets {
             VoterSets::Joint(sets) => Some((status.group, sets.clone())),
             VoterSets::Uniform | VoterSets::Unknown => None,
@@ -59,7 +53,7 @@ impl NodeReport {
         codec::seal(self, &[&codec::seal(&joint.collect::<JointChanges>(), &[])])
     }
 
-    fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (mut report, appended): (Self, _) = codec::open(WHAT, bytes)?;
         if !appended.is_empty() {
             // A later release may append more.
@@ -73,8 +67,8 @@ impl NodeReport {
     }
 
     /// Decodes the report of another node; logs why this is not possible.
-    pub(super) fn read(node: NodeId, bytes: &Bytes) -> Option<Self> {
-        let decoded = Self::decode(bytes).inspect_err(|error| {
+    pub(super) fn read(node: NodeId, reply: &Encoded<Self>) -> Option<Self> {
+        let decoded = reply.decode().inspect_err(|error| {
             tracing::warn!(%node, %error, "cannot decode the status report of a node");
         });
         decoded.ok()
@@ -235,13 +229,8 @@ impl Service {
     }
 
     pub(super) async fn fetch_report(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
-        let response = self.request_status(node).await?;
+        let response = self.call_node(node, &STATUS).await?;
         Some((node, NodeReport::read(node, &response)?))
-    }
-
-    /// Requests the encoded [`NodeReport`] of another node; `None` if it does not answer.
-    pub(super) async fn request_status(&self, node: NodeId) -> Option<Bytes> {
-        self.call_node_with(node, STATUS, WITH_VOTER_SETS).await
     }
 
     pub(super) fn report(&self) -> NodeReport {

@@ -51,6 +51,7 @@ mod resharding;
 mod response;
 mod restore;
 mod routing;
+mod rpc_channels;
 mod scan;
 mod session;
 pub mod transactions;

@@ -14,12 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 
-use tetrarch_consensus::rpc_channels::HEALTH_REPORT;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{Channel, Priority};
+use tetrarch_peer::{CallChannel, Encoded};
 use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::Moment;
 
@@ -29,6 +27,7 @@ use crate::health::{
 };
 use crate::limits::{OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT, USAGE_FIRST_MAX};
 use crate::request_counts::NamespaceRequests;
+use crate::rpc_channels::{HEALTH_REPORT, STATUS};
 use crate::{ClusterView, Service};
 
 /// The state, the problems and the load of the cluster at one moment.
@@ -189,30 +188,26 @@ impl Service {
                 let health = if before.is_some_and(|before| before.runs_first_release(*node)) {
                     None
                 } else {
-                    self.call_node(*node, HEALTH_REPORT).await
+                    self.call_node(*node, &HEALTH_REPORT).await
                 };
                 (health, clock.wall_ms())
             };
-            let (status, (health, received_ms)) = tokio::join!(self.request_status(*node), health);
+            let (status, (health, received_ms)) =
+                tokio::join!(self.call_node(*node, &STATUS), health);
             Replies { node: *node, status, health, sent_ms, received_ms }
         }))
         .await
     }
 
     /// Requests a report of another node; `None` if it does not answer, or does not know the channel.
-    pub(crate) async fn call_node(&self, node: NodeId, channel: Channel) -> Option<Bytes> {
-        self.call_node_with(node, channel, Bytes::new()).await
-    }
-
-    /// Requests a report like [`Self::call_node`], with a body.
-    pub(crate) async fn call_node_with(
+    /// The caller decodes it, since an overview does that off the async threads.
+    pub(crate) async fn call_node<R>(
         &self,
         node: NodeId,
-        channel: Channel,
-        request: Bytes,
-    ) -> Option<Bytes> {
-        let transport = &self.coordinator.transport;
-        let call = transport.call(node, channel, Priority::Data, request, STATUS_TIMEOUT);
+        call: &CallChannel<(), R>,
+    ) -> Option<Encoded<R>> {
+        let transport = &*self.coordinator.transport;
+        let call = call.call_encoded(transport, node, call.encode_request(&()), STATUS_TIMEOUT);
         // The transport has a timeout of its own; this one holds even if that one does not.
         tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()
     }
@@ -230,9 +225,9 @@ impl Service {
         let mut clock_leads: BTreeMap<NodeId, i64> = [(here, 0)].into();
         for reply in replies {
             let status =
-                reply.status.as_ref().and_then(|bytes| NodeReport::read(reply.node, bytes));
+                reply.status.as_ref().and_then(|status| NodeReport::read(reply.node, status));
             statuses.extend(status.map(|status| (reply.node, status)));
-            let health = reply.health.as_ref().map(HealthReport::decode);
+            let health = reply.health.as_ref().map(Encoded::decode);
             match health {
                 // A node without a catalog knows nothing yet, also not which nodes it has lost.
                 Some(Ok(report)) if report.wall_ms == 0 => {}
@@ -278,8 +273,8 @@ impl Service {
 /// The replies of a node.
 struct Replies {
     node: NodeId,
-    status: Option<Bytes>,
-    health: Option<Bytes>,
+    status: Option<Encoded<NodeReport>>,
+    health: Option<Encoded<HealthReport>>,
     sent_ms: u64,
     received_ms: u64,
 }

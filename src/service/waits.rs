@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 
-use tetrarch_consensus::rpc_channels::HEALTH_REPORT;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
 use tetrarch_placement::links::{Link, holders, links};
@@ -15,9 +14,9 @@ use tetrarch_placement::waits::{Obstacle, Wait, listed};
 use tetrarch_placement::{Catalog, Feature, LinkMode, Mode, NamespaceEntry, Topology};
 
 use super::Service;
-use super::health::HealthReport;
 use super::health::text::time;
 use super::limits::WAIT_NAMESPACES_MAX;
+use crate::rpc_channels::HEALTH_REPORT;
 
 /// What an unfinished change waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,8 +68,8 @@ impl Service {
         if node == self.coordinator.node {
             return self.coordinator.health_report().not_handed_over;
         }
-        let reply = self.call_node(node, HEALTH_REPORT).await;
-        let report = reply.and_then(|bytes| HealthReport::decode(&bytes).ok());
+        let reply = self.call_node(node, &HEALTH_REPORT).await;
+        let report = reply.and_then(|report| report.decode().ok());
         report.unwrap_or_default().not_handed_over
     }
 }

@@ -11,39 +11,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use crate::limits::CATALOG_PROPOSE_MAX;
 use crate::maintenance::limits::USAGE_CALL_MAX;
-use crate::raft::codec;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::PURGED_NAMESPACES;
 use tetrarch_model::{Command, GroupId, NamespaceId, NodeId};
-use tetrarch_peer::Priority;
 use tetrarch_placement::{Catalog, CatalogCommand};
 
 /// The namespaces that each group reports as purged.
-pub(super) type PurgedNamespaces = BTreeMap<GroupId, BTreeSet<NamespaceId>>;
+pub(crate) type PurgedNamespaces = BTreeMap<GroupId, BTreeSet<NamespaceId>>;
 
-fn local_purged(groups: &Groups) -> PurgedNamespaces {
+/// Returns the reports of the groups here.
+pub(crate) fn local_purged(groups: &Groups) -> PurgedNamespaces {
     let reports = groups.all().into_iter().map(|group| (group.id(), group.purged_namespaces()));
     reports.filter(|(_, purged)| !purged.is_empty()).collect()
 }
 
-/// Answers the leader of the system group.
-pub fn answer(groups: &Groups) -> Bytes {
-    codec::encode(&local_purged(groups))
-}
-
 async fn ask(groups: &Groups, node: NodeId) -> PurgedNamespaces {
-    let request = Bytes::from_static(&[codec::VERSION]);
-    let call =
-        groups.transport().call(node, PURGED_NAMESPACES, Priority::Data, request, USAGE_CALL_MAX);
-    let Ok(answer) = call.await else { return PurgedNamespaces::new() };
-    codec::decode("reports of purged namespaces", &answer).unwrap_or_else(|error| {
-        tracing::warn!(%node, %error, "cannot decode the reports of purged namespaces");
-        PurgedNamespaces::new()
-    })
+    let call = PURGED_NAMESPACES.call(groups.transport().as_ref(), node, &(), USAGE_CALL_MAX);
+    call.await.unwrap_or_default()
 }
 
 /// Collects the reports and removes from the catalog the namespaces that no group holds. Called on

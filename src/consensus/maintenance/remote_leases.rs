@@ -12,15 +12,12 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 
 use crate::maintenance::limits::LEASE_CHECK_MAX;
-use crate::raft::codec;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
 use crate::rpc_channels::REMOTE_LEASES;
 use tetrarch_model::{GroupId, LeaseId, NodeId};
-use tetrarch_peer::{Priority, Rejected};
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The error when no leader of the owner group answered.
@@ -76,22 +73,8 @@ impl RemoteLeaseOwners {
         if node == self.groups.node() {
             return expired_locally(&self.groups, owner, ids).await;
         }
-        let request = codec::encode(&(owner, ids));
-        let call = self.groups.transport().call(
-            node,
-            REMOTE_LEASES,
-            Priority::Data,
-            request,
-            LEASE_CHECK_MAX,
-        );
-        let answer = call.await.ok()?;
-        match codec::decode::<Option<Vec<LeaseId>>>("ended leases", &answer) {
-            Ok(missing) => missing,
-            Err(error) => {
-                tracing::warn!(%node, %error, "cannot decode the reply about remote leases");
-                None
-            }
-        }
+        let transport = self.groups.transport().as_ref();
+        REMOTE_LEASES.call(transport, node, &(owner, ids.to_vec()), LEASE_CHECK_MAX).await.ok()?
     }
 }
 
@@ -113,7 +96,11 @@ impl LeaseOwner for RemoteLeaseOwners {
 
 /// Returns the leases that an owner group led here no longer knows; `None` when this node does not
 /// lead it.
-async fn expired_locally(groups: &Groups, owner: GroupId, ids: &[LeaseId]) -> Option<Vec<LeaseId>> {
+pub(crate) async fn expired_locally(
+    groups: &Groups,
+    owner: GroupId,
+    ids: &[LeaseId],
+) -> Option<Vec<LeaseId>> {
     let group = groups.group(owner).filter(|group| group.is_leader())?;
     let deadline = groups.env().clock.now() + LEASE_CHECK_MAX;
     group.barrier(deadline).await.ok()?;
@@ -130,15 +117,4 @@ async fn expired_locally(groups: &Groups, owner: GroupId, ids: &[LeaseId]) -> Op
             .copied()
             .collect(),
     )
-}
-
-/// Answers a peer that has remote leases of a group led here.
-///
-/// # Errors
-///
-/// When the request cannot be decoded.
-pub async fn answer(groups: &Groups, body: &Bytes) -> Result<Bytes, Rejected> {
-    let request = codec::decode::<(GroupId, Vec<LeaseId>)>("request about remote leases", body);
-    let (owner, ids) = request.map_err(|error| Rejected::new(error.to_string()))?;
-    Ok(codec::encode(&expired_locally(groups, owner, &ids).await))
 }

@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::history_retention::history_bytes;
 use crate::maintenance::limits::USAGE_CALL_MAX;
-use crate::raft::codec;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::NAMESPACE_USAGE;
+use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_peer::{Priority, Rejected};
+use tetrarch_peer::Encoding;
 
 /// Bytes of history by namespace.
 pub type HistoryUsage = Vec<(NamespaceId, u64)>;
@@ -65,42 +65,34 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
 
 /// Requests from a node the usage in the groups that it leads; `None` when it does not answer.
 pub async fn ask(groups: &Groups, node: NodeId, wanted: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
-    let request = codec::encode(&wanted);
-    let call =
-        groups.transport().call(node, NAMESPACE_USAGE, Priority::Data, request, USAGE_CALL_MAX);
-    match decode_reports(&call.await.ok()?) {
-        Ok(usages) => Some(usages),
-        Err(error) => {
-            tracing::warn!(%node, %error, "cannot decode the usage of namespaces");
-            None
-        }
-    }
+    NAMESPACE_USAGE
+        .call(groups.transport().as_ref(), node, &wanted.to_vec(), USAGE_CALL_MAX)
+        .await
+        .ok()
 }
 
 /// Answers a node that has no replica of these groups.
-///
-/// # Errors
-///
-/// When the request cannot be decoded.
-pub fn answer(groups: &Groups, body: &Bytes) -> Result<Bytes, Rejected> {
-    let wanted: Vec<NamespaceId> =
-        codec::decode("usage request", body).map_err(|error| Rejected::new(error.to_string()))?;
-    let mut usages = here(groups, &wanted);
+pub fn answer(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
+    let mut usages = here(groups, wanted);
     usages.retain(|f| groups.group(f.group).is_some_and(|group| group.is_leader()));
-    Ok(encode_reports(&usages))
+    usages
 }
+
+/// All reports, and then their histories.
+pub(crate) const ENCODING: Encoding<Vec<GroupUsage>> =
+    Encoding::new(|reports| encode_reports(reports), decode_reports);
 
 fn encode_reports(reports: &[GroupUsage]) -> Bytes {
     let histories: Vec<&HistoryUsage> = reports.iter().map(|report| &report.history).collect();
-    codec::encode(&(reports, histories))
+    codec::seal(&(reports, histories), &[])
 }
 
-fn decode_reports(bytes: &[u8]) -> Result<Vec<GroupUsage>, codec::CodecError> {
+fn decode_reports(bytes: &Bytes) -> Result<Vec<GroupUsage>, CodecError> {
     let what = "usage of namespaces";
-    let Ok((reports, histories)) =
-        codec::decode::<(Vec<GroupUsage>, Vec<HistoryUsage>)>(what, bytes)
+    let Ok(((reports, histories), _)) =
+        codec::open::<(Vec<GroupUsage>, Vec<HistoryUsage>)>(what, bytes)
     else {
-        return codec::decode(what, bytes);
+        return Ok(codec::open(what, bytes)?.0);
     };
     Ok(reports
         .into_iter()
@@ -120,7 +112,7 @@ mod tests {
         let newer = vec![GroupUsage { history: vec![(NamespaceId(2), 70)], ..older.clone() }];
         let older = vec![older];
         assert_eq!(decode_reports(&encode_reports(&newer)).unwrap(), newer);
-        assert_eq!(decode_reports(&codec::encode(&older)).unwrap(), older);
-        assert_eq!(codec::decode::<Vec<GroupUsage>>("", &encode_reports(&newer)).unwrap(), older);
+        assert_eq!(decode_reports(&codec::seal(&older, &[])).unwrap(), older);
+        assert_eq!(codec::open::<Vec<GroupUsage>>("", &encode_reports(&newer)).unwrap().0, older);
     }
 }

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -23,10 +22,9 @@ use super::identity::{BootstrapRecord, FoundingMember, Identity};
 use super::member_list;
 use super::peer_verifier::{FinalRejection, PeerVerifier};
 use crate::limits::{FOUND_CALL_TIMEOUT, FOUND_RETRY, MEMBER_LIST_PAUSE, PEER_ABSENT_AFTER};
-use crate::raft::codec;
 use crate::rpc_channels::BOOTSTRAP;
 use tetrarch_model::{ClusterId, NodeId};
-use tetrarch_peer::{HandshakeRejection, PeerPool, Priority, Rejected, Transport};
+use tetrarch_peer::{HandshakeRejection, PeerPool, Rejected, Transport};
 use tetrarch_runtime::Env;
 use tetrarch_storage::{Disk, StorageError};
 
@@ -95,15 +93,13 @@ impl Bootstrap {
     ///
     /// When the record does not name this node and this data directory, or differs from the stored
     /// one.
-    pub fn receive(&self, body: &Bytes) -> Result<Bytes, Rejected> {
+    pub fn receive(&self, record: BootstrapRecord) -> Result<(), Rejected> {
         // Two concurrent records must not both find that none is stored.
         let _one_at_a_time = self.receiving.lock();
-        let record: BootstrapRecord = codec::decode("bootstrap record", body)
-            .map_err(|error| Rejected::new(error.to_string()))?;
         let identity = self.verifier.identity();
         if let Some(ours) = &identity.bootstrap_record {
             return if ours.cluster == record.cluster {
-                Ok(Bytes::new())
+                Ok(())
             } else {
                 Err(Rejected::new(format!("this node belongs to cluster {}", ours.cluster)))
             };
@@ -115,8 +111,7 @@ impl Bootstrap {
                 "the bootstrap record does not name this node's data directory",
             ));
         }
-        self.store(record).map_err(|error| Rejected::new(error.to_string()))?;
-        Ok(Bytes::new())
+        self.store(record).map_err(|error| Rejected::new(error.to_string()))
     }
 
     /// Stores a bootstrap record durably and publishes it.
@@ -275,18 +270,11 @@ impl Bootstrap {
         let node = self.verifier.identity().node;
         let mut missing: Vec<NodeId> =
             record.members.iter().map(|m| m.node).filter(|other| *other != node).collect();
-        let body = codec::encode(record);
         let rejected = self.verifier.final_rejections();
         loop {
             let mut remaining = Vec::new();
             for other in missing {
-                let call = transport.call(
-                    other,
-                    BOOTSTRAP,
-                    Priority::Control,
-                    body.clone(),
-                    FOUND_CALL_TIMEOUT,
-                );
+                let call = BOOTSTRAP.call(transport, other, record, FOUND_CALL_TIMEOUT);
                 if let Err(error) = call.await {
                     let text = format!(
                         "it waits until node {other} has stored the bootstrap record: {error}"

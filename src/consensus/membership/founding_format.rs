@@ -10,15 +10,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{checked_file, node_report};
 use crate::limits::NODE_REPORT_MAX;
-use crate::raft::codec;
 use crate::rpc_channels::FOUNDING_FORMAT;
 use tetrarch_model::{ClusterId, NodeId};
-use tetrarch_peer::{PeerError, Priority, Rejected, Transport};
+use tetrarch_peer::{PeerError, Rejected, Transport};
 use tetrarch_placement::CATALOG_FORMAT;
 use tetrarch_storage::{Disk, StorageError};
 
@@ -60,11 +58,8 @@ impl FoundingFormatFile {
     }
 
     /// Answers the request of another node for the format.
-    pub(crate) fn answer(&self, body: &Bytes) -> Result<Bytes, Rejected> {
-        let cluster = codec::decode("request for the founding format", body)
-            .map_err(|error| Rejected::new(error.to_string()))?;
-        let format = self.read(cluster).map_err(|error| Rejected::new(error.to_string()))?;
-        Ok(codec::encode(&format))
+    pub(crate) fn answer(&self, cluster: ClusterId) -> Result<Option<u64>, Rejected> {
+        self.read(cluster).map_err(|error| Rejected::new(error.to_string()))
     }
 }
 
@@ -75,11 +70,8 @@ pub(super) async fn request(
     node: NodeId,
     cluster: ClusterId,
 ) -> Result<Option<u64>, PeerError> {
-    let body = codec::encode(&cluster);
-    match transport.call(node, FOUNDING_FORMAT, Priority::Data, body, NODE_REPORT_MAX).await {
-        Ok(bytes) => codec::decode("founding format", &bytes)
-            .map_err(|error| PeerError::Refused { reason: error.to_string() }),
+    match FOUNDING_FORMAT.call(transport, node, &cluster, NODE_REPORT_MAX).await {
         Err(error) if node_report::is_from_older_release(&error) => Ok(None),
-        Err(error) => Err(error),
+        result => result,
     }
 }

@@ -6,14 +6,12 @@
 //! Promises: a list replaces what this node knows only if it belongs to a newer catalog. Relies on
 //! the handshake, which has shown that both nodes belong to the same cluster.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::MEMBER_LIST_MAX;
-use crate::raft::codec;
 use crate::rpc_channels::MEMBER_LIST;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
-use tetrarch_peer::{Priority, Transport};
+use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
 
 /// The members at one epoch of the catalog.
@@ -50,12 +48,5 @@ impl MemberList {
 /// Asks another node for the members that it knows; `None` if it does not answer, knows none or runs
 /// a release that has no such list.
 pub(super) async fn ask(transport: &dyn Transport, node: NodeId) -> Option<MemberList> {
-    let request = codec::encode(&());
-    let call = transport.call(node, MEMBER_LIST, Priority::Control, request, MEMBER_LIST_MAX);
-    codec::decode("member list", &call.await.ok()?).ok().flatten()
-}
-
-/// Answers such a request by the catalog of this node.
-pub fn answer(catalog: Option<&Catalog>) -> Bytes {
-    codec::encode(&catalog.map(MemberList::of))
+    MEMBER_LIST.call(transport, node, &(), MEMBER_LIST_MAX).await.ok()?
 }

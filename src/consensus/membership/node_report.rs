@@ -8,16 +8,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::NODE_REPORT_MAX;
-use crate::raft::codec;
 use crate::raft::groups::Groups;
-use crate::rpc_channels::{NODE_REPORT, REPLICA_READY, UNKNOWN_CHANNEL};
+use crate::rpc_channels::{NODE_REPORT, REPLICA_READY};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{PeerError, Priority, Rejected};
+use tetrarch_peer::{PeerError, UNKNOWN_CHANNEL};
 use tetrarch_placement::{CATALOG_FORMAT, NodeAttributes, NodeState};
 
 /// What only the layers above know of this node.
@@ -144,11 +142,7 @@ pub fn is_from_older_release(error: &PeerError) -> bool {
 
 /// Requests the report of another node.
 pub async fn ask(groups: &Groups, node: NodeId) -> Result<NodeReport, PeerError> {
-    let request = codec::encode(&());
-    let call = groups.transport().call(node, NODE_REPORT, Priority::Data, request, NODE_REPORT_MAX);
-    let answer = call.await?;
-    codec::decode("node report", &answer)
-        .map_err(|error| PeerError::Refused { reason: error.to_string() })
+    NODE_REPORT.call(groups.transport().as_ref(), node, &(), NODE_REPORT_MAX).await
 }
 
 /// Returns the reports of these nodes, of which this one may be one.
@@ -166,11 +160,6 @@ pub async fn ask_all(
     join_all(reports).await
 }
 
-/// Answers the request for this node's report.
-pub fn answer(groups: &Groups) -> Bytes {
-    codec::encode(&here(groups))
-}
-
 /// Asks a node for the index after the last entry of its replica of a group; `None` unless it runs
 /// that replica because of the catalog at `epoch` or a later one. Only then it surely does not delete
 /// the replica because of an older catalog.
@@ -180,20 +169,14 @@ pub async fn prepared_replica(
     group: GroupId,
     epoch: u64,
 ) -> Option<u64> {
-    let request = codec::encode(&(group, epoch));
-    let call =
-        groups.transport().call(node, REPLICA_READY, Priority::Data, request, NODE_REPORT_MAX);
-    call.await.ok().and_then(|bytes| codec::decode("prepared replica", &bytes).ok()).flatten()
+    REPLICA_READY
+        .call(groups.transport().as_ref(), node, &(group, epoch), NODE_REPORT_MAX)
+        .await
+        .ok()?
 }
 
 /// Answers [`prepared_replica`].
-///
-/// # Errors
-///
-/// When the request cannot be decoded.
-pub fn answer_prepared(groups: &Groups, body: &Bytes) -> Result<Bytes, Rejected> {
-    let (group, epoch): (GroupId, u64) = codec::decode("request for a prepared replica", body)
-        .map_err(|error| Rejected::new(error.to_string()))?;
+pub fn answer_prepared(groups: &Groups, group: GroupId, epoch: u64) -> Option<u64> {
     let is_prepared = groups.reconciled_epoch() >= epoch && groups.group(group).is_some();
-    Ok(codec::encode(&is_prepared.then(|| groups.next_index(group))))
+    is_prepared.then(|| groups.next_index(group))
 }

@@ -214,8 +214,8 @@ mod tests {
 
     use super::*;
     use crate::membership::node_report::ReplicaReport;
-    use crate::rpc_channels::UNKNOWN_CHANNEL;
     use tetrarch_model::{ClusterId, Incarnation};
+    use tetrarch_peer::UNKNOWN_CHANNEL;
     use tetrarch_placement::{CatalogCommand, NodeAttributes};
 
     fn at(seconds: u64) -> Moment {

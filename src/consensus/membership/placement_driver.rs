@@ -29,11 +29,10 @@ use crate::limits::{
     MOVE_REST, MOVE_STEP_MAX, MOVE_TICK, NODE_REPORT_REST, NODE_REPORT_TICK, OLDER_NODE_REST,
     PREFER_PAUSE,
 };
-use crate::raft::codec;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::REPLICA_CHANGE;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{PeerError, Priority};
+use tetrarch_peer::PeerError;
 use tetrarch_placement::{
     Action, CATALOG_FORMAT, Catalog, CatalogCommand, Feature, NodeAttributes, NodeState,
     PlacementCommand, ReplicaChange, plan,
@@ -356,11 +355,9 @@ async fn request_step(
             |_elapsed| MoveReply::Pending { what: "the group did not answer in time".to_owned() };
         return tokio::time::timeout(MOVE_STEP_MAX, step).await.unwrap_or_else(stuck);
     }
-    let body = codec::encode(&(group, change));
-    let transport = groups.transport();
-    match transport.call(leader, REPLICA_CHANGE, Priority::Data, body, MOVE_STEP_MAX).await {
-        Ok(bytes) => codec::decode("step of a replica change", &bytes)
-            .unwrap_or_else(|error| MoveReply::Pending { what: error.to_string() }),
+    let transport = groups.transport().as_ref();
+    match REPLICA_CHANGE.call(transport, leader, &(group, change), MOVE_STEP_MAX).await {
+        Ok(reply) => reply,
         Err(error) => {
             tracing::info!(%group, node = %leader, %error, "cannot request a step, trying another node");
             MoveReply::NotLeader { leader: None }

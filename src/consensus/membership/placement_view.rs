@@ -5,17 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::finalization::PendingUpgrade;
 use crate::limits::NODE_REPORT_MAX;
-use crate::raft::codec;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::PLACEMENT_VIEW;
 use tetrarch_model::GroupId;
-use tetrarch_peer::{Priority, Rejected};
+use tetrarch_peer::Rejected;
 use tetrarch_placement::ClusterFacts;
 
 /// What the driver knows.
@@ -54,27 +52,16 @@ impl PlacementView {
 /// # Errors
 ///
 /// When the driver does not run here.
-pub fn answer(groups: &Groups) -> Result<Bytes, Rejected> {
+pub fn answer(groups: &Groups) -> Result<PlacementReport, Rejected> {
     let report = groups.placement_view().report.lock().clone();
-    let report = report.ok_or_else(|| Rejected::new("this node does not lead the system group"))?;
-    Ok(codec::encode(&report))
+    report.ok_or_else(|| Rejected::new("this node does not lead the system group"))
 }
 
 /// Asks the driver, wherever it runs; `None` if it does not answer.
 pub async fn ask(groups: &Groups) -> Option<PlacementReport> {
     let leader = groups.leader(GroupId::SYSTEM)?;
-    let body = codec::encode(&());
-    let answer = if leader == groups.node() {
-        answer(groups).ok()?
-    } else {
-        let transport = groups.transport();
-        transport.call(leader, PLACEMENT_VIEW, Priority::Data, body, NODE_REPORT_MAX).await.ok()?
-    };
-    match codec::decode("placement report", &answer) {
-        Ok(report) => Some(report),
-        Err(error) => {
-            tracing::warn!(%leader, %error, "cannot decode a placement report");
-            None
-        }
+    if leader == groups.node() {
+        return answer(groups).ok();
     }
+    PLACEMENT_VIEW.call(groups.transport().as_ref(), leader, &(), NODE_REPORT_MAX).await.ok()
 }

@@ -11,16 +11,13 @@
 //! catalog for the plan, which every node knows before the first step.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{ChangeMembers, EmptyNode};
 
 use super::node_report;
 use super::replica_moves::{MoveReply, is_settled};
 use crate::limits::{CATALOG_PROPOSE_MAX, MOVE_LAG_MAX};
-use crate::raft::codec;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
@@ -28,17 +25,8 @@ use tetrarch_placement::waits::BLOCKED_STEP;
 use tetrarch_placement::{Catalog, Feature, ReplicaChange};
 use tetrarch_runtime::planted::{self, Bug};
 
-/// Answers the driver's request for the next step.
-pub async fn answer(groups: &Arc<Groups>, body: &Bytes) -> Bytes {
-    let reply = match codec::decode::<(GroupId, ReplicaChange)>("replica change", body) {
-        Ok((group, change)) => step(groups, group, change).await,
-        Err(error) => MoveReply::Pending { what: error.to_string() },
-    };
-    codec::encode(&reply)
-}
-
 /// Takes the next step of a change, if this node leads the group.
-pub(super) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) -> MoveReply {
+pub(crate) async fn step(groups: &Groups, id: GroupId, change: ReplicaChange) -> MoveReply {
     let Some(group) = groups.group(id).filter(|group| group.is_leader()) else {
         return MoveReply::NotLeader { leader: groups.leader(id) };
     };
@@ -273,6 +261,7 @@ pub(super) async fn remove_learners(group: &Group, learners: &BTreeSet<NodeId>) 
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;

@@ -18,12 +18,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{CATALOG_PROPOSE_MAX, MOVE_LAG_MAX, MOVE_STEP_MAX};
-use crate::raft::codec;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::REPLICA_MOVE;
 use tetrarch_model::{Command, GroupId, NodeId, Reply};
-use tetrarch_peer::Priority;
 use tetrarch_placement::{
     Catalog, CatalogCommand, CatalogReply, MoveFacts, MoveStep, NodeState, ReplicaMove, move_step,
     next_move,
@@ -57,16 +55,8 @@ pub enum MoveReply {
     Completed,
 }
 
-/// Answers the driver's request.
-pub async fn answer(groups: &Arc<Groups>, body: &Bytes) -> Bytes {
-    let step = match codec::decode::<(GroupId, NodeId, NodeId)>("move", body) {
-        Ok((group, from, to)) => step(groups, &ReplicaMove { group, from, to }).await,
-        Err(error) => MoveReply::Pending { what: error.to_string() },
-    };
-    codec::encode(&step)
-}
-
-async fn step(groups: &Groups, asked: &ReplicaMove) -> MoveReply {
+/// Takes the next step of a move, if this node leads the group.
+pub(crate) async fn step(groups: &Groups, asked: &ReplicaMove) -> MoveReply {
     let Some(group) = groups.group(asked.group).filter(|group| group.is_leader()) else {
         return MoveReply::NotLeader { leader: groups.leader(asked.group) };
     };
@@ -138,12 +128,9 @@ async fn ask_leader(groups: &Arc<Groups>, next: &ReplicaMove, leader: NodeId) ->
             |_elapsed| MoveReply::Pending { what: "the group did not answer in time".to_owned() };
         return tokio::time::timeout(MOVE_STEP_MAX, step(groups, next)).await.unwrap_or_else(stuck);
     }
-    let body = codec::encode(&(next.group, next.from, next.to));
-    let answer =
-        groups.transport().call(leader, REPLICA_MOVE, Priority::Data, body, MOVE_STEP_MAX).await;
-    match answer {
-        Ok(bytes) => codec::decode("move step", &bytes)
-            .unwrap_or_else(|error| MoveReply::Pending { what: error.to_string() }),
+    let request = (next.group, next.from, next.to);
+    match REPLICA_MOVE.call(groups.transport().as_ref(), leader, &request, MOVE_STEP_MAX).await {
+        Ok(reply) => reply,
         Err(error) => {
             tracing::info!(
                 group = %next.group,

@@ -8,32 +8,33 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, FuturesUnordered};
 
-use super::messages::{self, QuiesceHeartbeat, QuiescedGroup};
+use super::messages::{QuiesceHeartbeat, QuiescedGroup};
 use super::service::QuiesceService;
 use super::{QuiesceAction, QuiesceView, Replicas};
 use crate::limits::{QUIESCE_ANSWER_BEATS, QUIESCE_RENEWALS_MAX};
 use crate::raft::groups::Groups;
 use crate::rpc_channels::QUIESCE;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{PeerError, Priority, Rejected};
+use tetrarch_peer::{PeerError, Rejected};
 use tetrarch_runtime::{Clock, Moment};
 
 /// Answers the quiesce heartbeat of a node for the groups that it leads.
 ///
 /// # Errors
 ///
-/// When the message cannot be decoded, or quiescing is off on this node.
-pub fn answer(groups: &Groups, from: NodeId, body: &Bytes) -> Result<Bytes, Rejected> {
+/// When quiescing is off on this node.
+pub fn answer(
+    groups: &Groups,
+    from: NodeId,
+    heartbeat: &QuiesceHeartbeat,
+) -> Result<Vec<GroupId>, Rejected> {
     let Some(quiesce) = groups.quiesce() else {
         return Err(Rejected::new("quiescing is disabled on this node"));
     };
-    let heartbeat =
-        QuiesceHeartbeat::decode(body).map_err(|error| Rejected::new(error.to_string()))?;
     let now = groups.env().clock.now();
     let refused = {
         let mut rules = quiesce.rules.lock();
@@ -43,7 +44,7 @@ pub fn answer(groups: &Groups, from: NodeId, body: &Bytes) -> Result<Bytes, Reje
         refused
     };
     quiesce.recheck.notify_one();
-    Ok(messages::encode_refused(&refused))
+    Ok(refused)
 }
 
 /// Returns whether a quiesced follower refuses the pre-vote of a candidate, because it still hears
@@ -86,7 +87,7 @@ struct HeartbeatReply {
     peer: NodeId,
     sent: Moment,
     quiesced: Vec<QuiescedGroup>,
-    answer: Result<Bytes, PeerError>,
+    answer: Result<Vec<GroupId>, PeerError>,
 }
 
 struct QuiesceDriver {
@@ -145,14 +146,13 @@ impl QuiesceDriver {
             self.notified.insert(peer);
         }
         self.unanswered.insert(peer);
-        let body = QuiesceHeartbeat { run: self.quiesce.run, groups: quiesced.clone() }.encode();
+        let heartbeat = QuiesceHeartbeat { run: self.quiesce.run, groups: quiesced };
         let (groups, timeout) =
             (Arc::clone(&self.groups), self.quiesce.timing.heartbeat * QUIESCE_ANSWER_BEATS);
         self.calls.push(Box::pin(async move {
             let sent = groups.env().clock.now();
-            let answer =
-                groups.transport().call(peer, QUIESCE, Priority::Control, body, timeout).await;
-            HeartbeatReply { peer, sent, quiesced, answer }
+            let answer = QUIESCE.call(groups.transport().as_ref(), peer, &heartbeat, timeout).await;
+            HeartbeatReply { peer, sent, quiesced: heartbeat.groups, answer }
         }));
     }
 
@@ -160,14 +160,11 @@ impl QuiesceDriver {
         let HeartbeatReply { peer, sent, quiesced, answer } = reply;
         self.unanswered.remove(&peer);
         let now = self.groups.env().clock.now();
-        let answer = answer.map_err(|error| error.to_string());
-        let refused = answer
-            .and_then(|bytes| messages::decode_refused(&bytes).map_err(|error| error.to_string()));
         let mut rules = self.quiesce.rules.lock();
-        let actions = match refused {
+        let actions = match answer {
             Ok(refused) => rules.on_heartbeat_reply(now, peer, sent, &quiesced, &refused),
             Err(error) => {
-                tracing::debug!(%peer, error, "quiesce heartbeat failed");
+                tracing::debug!(%peer, %error, "quiesce heartbeat failed");
                 rules.on_heartbeat_failed(now, peer)
             }
         };

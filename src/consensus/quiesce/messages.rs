@@ -4,10 +4,8 @@
 //! the follower relies on the leader: the leader with its vote, and the last entry, which both have
 //! applied.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::raft::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NodeId};
 
 /// A leader with its term, or a vote for one; ordered as openraft orders them.
@@ -47,34 +45,4 @@ pub struct QuiesceHeartbeat {
     pub run: u64,
     /// The groups, in order.
     pub groups: Vec<QuiescedGroup>,
-}
-
-impl QuiesceHeartbeat {
-    /// Encodes the message.
-    pub fn encode(&self) -> Bytes {
-        codec::encode(self)
-    }
-
-    /// Decodes the message.
-    ///
-    /// # Errors
-    ///
-    /// When the bytes are malformed.
-    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        codec::decode("quiesce heartbeat", bytes)
-    }
-}
-
-/// Encodes the reply: the groups on which the answering node does not agree.
-pub fn encode_refused(refused: &[GroupId]) -> Bytes {
-    codec::encode(&refused)
-}
-
-/// Decodes the reply.
-///
-/// # Errors
-///
-/// When the bytes are malformed.
-pub fn decode_refused(bytes: &[u8]) -> Result<Vec<GroupId>, CodecError> {
-    codec::decode("reply to a quiesce heartbeat", bytes)
 }

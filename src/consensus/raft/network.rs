@@ -18,7 +18,6 @@ use futures_util::{Stream, StreamExt};
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::{AnyError, EmptyNode, OptionalSend};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::append_stream::AppendStream;
@@ -34,11 +33,13 @@ use super::{catch_up, codec};
 use crate::limits::{RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
 use crate::maintenance::log_gc::behind::Behind;
 use crate::membership::rollback_detector::RollbackDetector;
-use crate::rpc_channels::{self, RAFT_CALL, RAFT_STREAM, RaftCall, SNAPSHOT};
+use crate::rpc_channels::{
+    Flushed, RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, RaftCall, SNAPSHOT,
+};
 use crate::sent_commit::SentCommit;
 use crate::wanted_commit::WantedCommit;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{PeerError, Priority, Transport};
+use tetrarch_peer::{PeerError, Transport};
 use tetrarch_runtime::Tasks;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::Checkpoint;
@@ -138,8 +139,8 @@ impl Network {
         request: &AppendRequest,
         timeout: Duration,
     ) -> Result<AppendResponse, RpcError> {
-        let request = self.factory.encode(request);
-        match self.call_bytes(RaftCall::Append, &request, timeout).await {
+        self.factory.sent_commit.note(request.leader_commit);
+        match self.call(&RAFT_APPEND, request.clone(), timeout).await {
             Ok(AppendResponse::Conflict) if planted::active(Bug::AckBeforeCommit) => {
                 Err(network("a planted bug hides a conflict"))
             }
@@ -147,38 +148,26 @@ impl Network {
         }
     }
 
-    async fn call<Q: Serialize, A: DeserializeOwned>(
+    async fn call<Q, R>(
         &self,
-        call: RaftCall,
-        request: &Q,
-        option: &RPCOption,
-    ) -> Result<A, RpcError> {
-        self.call_bytes(call, &codec::encode(request), option.hard_ttl()).await
-    }
-
-    async fn call_bytes<A: DeserializeOwned>(
-        &self,
-        call: RaftCall,
-        request: &[u8],
+        call: &RaftCall<Q, R>,
+        request: Q,
         timeout: Duration,
-    ) -> Result<A, RpcError> {
-        let body = rpc_channels::encode_call(call, self.factory.group, request);
-        let timeout = timeout.max(RAFT_CALL_TIMEOUT_MIN);
-        let answer = self
-            .factory
-            .transport
-            .call(self.target, RAFT_CALL, Priority::Control, body, timeout)
-            .await
-            .map_err(rpc_error)?;
-        self.read_answer(&answer)
+    ) -> Result<R, RpcError> {
+        let (transport, timeout) = (&*self.factory.transport, timeout.max(RAFT_CALL_TIMEOUT_MIN));
+        let call = call.call(transport, self.target, &(self.factory.group, request), timeout);
+        Ok(self.record_flushed(call.await.map_err(rpc_error)?))
     }
 
-    pub(super) fn read_answer<A: DeserializeOwned>(&self, answer: &Bytes) -> Result<A, RpcError> {
-        let (lsn, payload) =
-            rpc_channels::decode_reply(answer).ok_or_else(|| network("the reply is too short"))?;
+    /// Decodes a result on the stream of append requests.
+    pub(super) fn read_answer(&self, answer: &Bytes) -> Result<StreamAppendResult, RpcError> {
+        let answer = Flushed::decode(answer).map_err(|error| NetworkError::new(&error))?;
+        Ok(self.record_flushed(answer))
+    }
+
+    fn record_flushed<R>(&self, Flushed { lsn, reply }: Flushed<R>) -> R {
         self.factory.rollback_detector.record_flushed(self.target, lsn);
-        codec::decode("raft reply", &payload)
-            .map_err(|error| RpcError::Network(NetworkError::new(&error)))
+        reply
     }
 }
 
@@ -229,13 +218,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
             }
             let input = stream::iter(known.is_none().then_some(first)).chain(input);
             let input = catch_up::paced_entries(&self.factory, self.target, input);
-            let header = codec::encode(&self.factory.group);
-            let opened = self.factory.transport.open_stream(
-                self.target,
-                RAFT_STREAM,
-                Priority::Data,
-                header,
-            );
+            let opened =
+                RAFT_STREAM.open(&*self.factory.transport, self.target, &self.factory.group);
             let stream = opened.await.map_err(rpc_error)?;
             let flow = AppendStream::new(self, stream, input);
             let results = stream::unfold(Some(flow), AppendStream::next);
@@ -248,7 +232,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(RaftCall::Vote, &rpc, &option).await
+        self.call(&RAFT_VOTE, rpc, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -256,7 +240,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(RaftCall::PreVote, &rpc, &option).await
+        self.call(&RAFT_PRE_VOTE, rpc, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -277,17 +261,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
             tracing::warn!(%group, to = %self.target, reason, "a follower does not catch up");
         }
         self.factory.sent_commit.note(snapshot.meta.last_log_id);
-        let header = codec::encode(&SnapshotHeader {
+        let header = SnapshotHeader {
             group,
             vote,
             last_log_id: snapshot.meta.last_log_id,
             membership: snapshot.meta.last_membership,
-        });
+        };
         let last = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let _sending = self.factory.behind.sending(last);
         let body = chunks(&snapshot.snapshot, &self.factory.tasks);
         let body = catch_up::paced_chunks(&self.factory, self.target, body);
-        let sent = self.factory.transport.send_bulk(self.target, SNAPSHOT, header, body);
+        let sent = SNAPSHOT.send(&*self.factory.transport, self.target, &header, body);
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answer = sent => answer,
@@ -298,8 +282,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let answer =
             answer.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         self.progress.record_checkpoint();
-        let answer: Result<SnapshotResponse, RpcError> = self.read_answer(&answer);
-        answer.map_err(|error| StreamingError::Network(NetworkError::new(&error)))
+        Ok(self.record_flushed(answer))
     }
 
     async fn transfer_leader(
@@ -307,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         req: TransferRequest,
         option: RPCOption,
     ) -> Result<TransferResponse, RpcError> {
-        self.call(RaftCall::Transfer, &req, &option).await
+        self.call(&RAFT_TRANSFER, req, option.hard_ttl()).await
     }
 }
 

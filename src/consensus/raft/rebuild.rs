@@ -24,7 +24,7 @@ use super::types::Vote;
 use crate::limits::{REBUILD_RETRY, REBUILD_WAIT_MAX};
 use crate::rpc_channels::{REBUILD_CHECKPOINT, REBUILD_REQUEST};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{Priority, Rejected};
+use tetrarch_peer::Rejected;
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_storage::Checkpoint;
 use tetrarch_storage::log::EncodedLogId;
@@ -75,13 +75,10 @@ pub async fn run(groups: Arc<Groups>) {
 async fn request(groups: &Groups, catalog: &Catalog, id: GroupId, warns: bool) {
     let replicas = catalog.hosted_group(id).into_iter().flat_map(|entry| &entry.replicas);
     for &node in replicas.filter(|node| **node != groups.node()) {
-        let body = codec::encode(&(id, purged(groups, id).unwrap_or(0)));
-        match groups
-            .transport()
-            .call(node, REBUILD_REQUEST, Priority::Data, body, REBUILD_WAIT_MAX)
-            .await
-        {
-            Ok(_) => return,
+        let (transport, request) =
+            (groups.transport().as_ref(), (id, purged(groups, id).unwrap_or(0)));
+        match REBUILD_REQUEST.call(transport, node, &request, REBUILD_WAIT_MAX).await {
+            Ok(()) => return,
             Err(error) if warns => {
                 tracing::warn!(group = %id, %node, %error, "cannot rebuild the replica from this node: trying again");
             }
@@ -90,10 +87,13 @@ async fn request(groups: &Groups, catalog: &Catalog, id: GroupId, warns: bool) {
     }
 }
 
-/// Sends the checkpoint that another replica requests.
-pub(crate) async fn answer(groups: &Groups, from: NodeId, body: &Bytes) -> Result<Bytes, Rejected> {
-    let (id, least): (GroupId, u64) =
-        codec::decode("request for a checkpoint", body).map_err(rejected)?;
+/// Sends the checkpoint that another replica requests, if it reaches the index `least`.
+pub(crate) async fn answer(
+    groups: &Groups,
+    from: NodeId,
+    id: GroupId,
+    least: u64,
+) -> Result<(), Rejected> {
     let group = groups.group(id);
     let group = group.ok_or_else(|| Rejected::new(format!("group {id} is not open here")))?;
     let state = groups.state().clone();
@@ -122,13 +122,8 @@ pub(crate) async fn answer(groups: &Groups, from: NodeId, body: &Bytes) -> Resul
         last_log_id: meta.last_log_id,
         membership: meta.last_membership,
     };
-    let sent = groups.transport().send_bulk(
-        from,
-        REBUILD_CHECKPOINT,
-        codec::encode(&header),
-        paced.boxed(),
-    );
-    let sent = sent.await;
+    let sent =
+        REBUILD_CHECKPOINT.send(groups.transport().as_ref(), from, &header, paced.boxed()).await;
     if let Err(error) = &sent {
         verify_if_refused(&checkpoint, tasks, error.to_string()).await;
     }

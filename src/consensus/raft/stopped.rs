@@ -26,9 +26,8 @@ mod tests {
 
     use super::*;
     use crate::Groups;
-    use crate::raft::codec;
     use crate::raft::types::{Vote, VoteRequest};
-    use crate::rpc_channels::{RAFT_CALL, RaftCall, encode_call};
+    use crate::rpc_channels::RAFT_VOTE;
     use crate::testing::{WAIT_MAX, test_env, test_node};
     use tetrarch_model::NodeId;
     use tetrarch_peer::{MemoryNetwork, PeerRequestHandler};
@@ -58,9 +57,9 @@ mod tests {
         let group = groups.group(id).unwrap();
         group.raft().initialize(BTreeSet::from([1])).await.unwrap();
         group.raft().wait(Some(WAIT_MAX)).current_leader(1, "it leads").await.unwrap();
-        let request = codec::encode(&VoteRequest::new(Vote::new(0, 2), None));
-        let call =
-            || rpc_server.call(NodeId(2), RAFT_CALL, encode_call(RaftCall::Vote, id, &request));
+        let request = (id, VoteRequest::new(Vote::new(0, 2), None));
+        let request = RAFT_VOTE.encode_request(&request).into_bytes();
+        let call = || rpc_server.call(NodeId(2), RAFT_VOTE.number(), request.clone());
         call().await.unwrap();
 
         groups.stop().await;

@@ -10,14 +10,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use super::codec;
 use super::groups::Groups;
 use crate::limits::{WRITE_HOLD_CALL_MAX, WRITE_HOLD_MAX, WRITE_HOLD_ROUND_TRIPS};
 use crate::rpc_channels::WRITE_HOLD;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{PeerError, Priority, Rejected};
+use tetrarch_peer::PeerError;
 
 impl Groups {
     /// Returns `base` plus some round trips to the most distant member of the cluster.
@@ -39,13 +36,12 @@ impl Groups {
             self.hold_own_writes(is_held);
             return Ok(());
         }
-        let request = codec::encode(&is_held);
         let limit = self.transport().time_limit(&[node], WRITE_HOLD_CALL_MAX, 2);
-        let call = self.transport().call(node, WRITE_HOLD, Priority::Control, request, limit);
-        call.await.map(drop)
+        WRITE_HOLD.call(self.transport().as_ref(), node, &is_held, limit).await
     }
 
-    fn hold_own_writes(&self, is_held: bool) {
+    /// Holds back the proposals of this node, or releases them.
+    pub(crate) fn hold_own_writes(&self, is_held: bool) {
         let until = is_held.then(|| {
             self.env().clock.now() + self.time_limit(WRITE_HOLD_MAX, WRITE_HOLD_ROUND_TRIPS)
         });
@@ -53,16 +49,4 @@ impl Groups {
             group.proposals().pause_until(until);
         }
     }
-}
-
-/// Answers the request of another node to hold back proposals.
-///
-/// # Errors
-///
-/// When the request cannot be decoded.
-pub fn answer(groups: &Groups, body: &Bytes) -> Result<Bytes, Rejected> {
-    let is_held: bool =
-        codec::decode("write hold", body).map_err(|error| Rejected::new(error.to_string()))?;
-    groups.hold_own_writes(is_held);
-    Ok(codec::encode(&()))
 }

@@ -33,11 +33,10 @@ use crate::limits::{
 };
 use crate::membership::rollback_detector::RollbackDetector;
 use crate::metrics::ConsensusMetrics;
-use crate::raft::codec;
 use crate::raft::types::{LeaderId, StoredMembership};
-use crate::rpc_channels::{self, CHECK_LEADER};
+use crate::rpc_channels::{CHECK_LEADER, Flushed};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{Priority, Transport};
+use tetrarch_peer::Transport;
 use tetrarch_runtime::Tasks;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -268,15 +267,11 @@ impl CheckTask {
         let transport = Arc::clone(&self.transport);
         let rollback_detector = Arc::clone(&self.rollback_detector);
         Box::pin(async move {
-            let body = codec::encode(&keys);
             let timeout = CHECK_LEADER_WAIT_MAX + transport.round_trip(peer).unwrap_or_default();
             let timeout = if planted::active(Bug::NoStepDown) { timeout / 10 } else { timeout };
-            let call = transport.call(peer, CHECK_LEADER, Priority::Control, body, timeout);
-            let votes = call.await.ok().and_then(|answer| {
-                let (lsn, payload) = rpc_channels::decode_reply(&answer)?;
+            let call = CHECK_LEADER.call(&*transport, peer, &keys, timeout);
+            let votes = call.await.ok().and_then(|Flushed { lsn, reply: votes }| {
                 rollback_detector.record_flushed(peer, lsn);
-                let votes: Vec<bool> =
-                    codec::decode("reply to a leadership check", &payload).ok()?;
                 (votes.len() == keys.len()).then_some(votes)
             });
             CheckReply { round, peer, keys, votes }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
@@ -16,13 +15,11 @@ use serde::{Deserialize, Serialize};
 use super::confirmations;
 use crate::limits::{COMMIT_REPORTS_INTERVAL, CONFIRMATION_WAIT_MAX, RAFT_CALL_TIMEOUT_MIN};
 use crate::raft::check_quorum::has_lost_quorum;
-use crate::raft::codec;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::reads::newest_commits::ConfirmedCommit;
 use crate::rpc_channels::COMMIT_REPORTS;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::Priority;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -64,11 +61,6 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Answers a peer that requests the reports of this node.
-pub async fn answer(groups: &Groups) -> Bytes {
-    codec::encode(&local_commit_reports(groups).await)
-}
-
 /// Requests the reports of one node and records them. A peer that does not answer is asked again
 /// later.
 async fn fetch(groups: &Groups, peer: NodeId) {
@@ -76,18 +68,12 @@ async fn fetch(groups: &Groups, peer: NodeId) {
     if peer == groups.node() {
         return record(groups, &local_commit_reports(groups).await, requested_at);
     }
-    let call = groups.transport().call(
-        peer,
-        COMMIT_REPORTS,
-        Priority::Control,
-        groups.fitness().request(),
-        // Watches need the reports on every link that is fast enough for the heartbeats.
-        (RAFT_CALL_TIMEOUT_MIN * 4).max(groups.heartbeat()) + CONFIRMATION_WAIT_MAX,
-    );
-    let Ok(answer) = call.await else { return };
-    match codec::decode::<Vec<CommitReport>>("commit reports", &answer) {
-        Ok(reports) => record(groups, &reports, requested_at),
-        Err(error) => tracing::warn!(%peer, %error, "cannot decode the commit reports"),
+    // Watches need the reports on every link that is fast enough for the heartbeats.
+    let timeout = (RAFT_CALL_TIMEOUT_MIN * 4).max(groups.heartbeat()) + CONFIRMATION_WAIT_MAX;
+    let (transport, is_in_trouble) =
+        (groups.transport().as_ref(), groups.fitness().reports_trouble());
+    if let Ok(reports) = COMMIT_REPORTS.call(transport, peer, &is_in_trouble, timeout).await {
+        record(groups, &reports, requested_at);
     }
 }
 

@@ -31,7 +31,7 @@ use tetrarch_storage::state::Page;
 
 /// Starts a copier unless it runs, and asks for its status.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct CopyOrder {
+pub(crate) struct CopyOrder {
     pub(super) operation: u64,
     pub(super) parent: GroupId,
     /// The index of the parent's seal, once there is one. The answer then waits for the end of the copy.
@@ -40,7 +40,7 @@ pub(super) struct CopyOrder {
 
 /// The status of a copier.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct CopyStatus {
+pub(crate) struct CopyStatus {
     /// Whether it has begun.
     pub(super) has_begun: bool,
     /// The bytes of the rows that it has walked through.
@@ -68,7 +68,7 @@ pub(super) struct CopierHandle {
 }
 
 /// Executes an order. A node that does not know the operation yet reports no progress.
-pub(super) async fn order(groups: &Arc<Groups>, order: CopyOrder) -> CopyStatus {
+pub(crate) async fn order(groups: &Arc<Groups>, order: CopyOrder) -> CopyStatus {
     let mut status = {
         let mut copiers = groups.reshard_tasks.copiers.lock();
         let key = (order.operation, order.parent);

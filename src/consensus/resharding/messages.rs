@@ -5,18 +5,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::copier::{self, CopyOrder, CopyStatus};
 use super::limits::{CALL_MAX, RETRY_FIRST, RETRY_MAX};
 use crate::ProposeError;
-use crate::raft::codec;
 use crate::raft::groups::Groups;
-use crate::rpc_channels::RESHARD;
+use crate::rpc_channels::{RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE};
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{Command, GroupId, NodeId, Reply};
-use tetrarch_peer::{Priority, Rejected};
+use tetrarch_peer::CallChannel;
 use tetrarch_runtime::{Backoff, Moment};
 
 /// What the driver does.
@@ -44,48 +42,32 @@ pub enum ReshardStage {
     Undoing,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-enum Call {
-    Propose(GroupId, Bytes),
-    Copy(CopyOrder),
-    Progress,
-}
-
 /// The index and the reply of a proposal, or the leader that is known and why it has failed.
-type Proposed = Result<(u64, Bytes), (Option<NodeId>, String)>;
+pub(crate) type ProposalResult = Result<(u64, Bytes), (Option<NodeId>, String)>;
 
-/// Answers a request of another node.
-pub(crate) async fn answer(groups: &Arc<Groups>, body: &Bytes) -> Result<Bytes, Rejected> {
-    let call = codec::decode("request of a resharding", body);
-    Ok(execute(groups, call.map_err(|error| Rejected::new(error.to_string()))?).await)
-}
-
-async fn execute(groups: &Arc<Groups>, call: Call) -> Bytes {
-    match call {
-        Call::Propose(group, command) => codec::encode(&propose_here(groups, group, command).await),
-        Call::Copy(order) => codec::encode(&copier::order(groups, order).await),
-        Call::Progress => codec::encode(&*groups.reshard_tasks.progress.lock()),
-    }
-}
-
-async fn ask<T: DeserializeOwned>(
-    groups: &Arc<Groups>,
+/// Calls another node.
+async fn ask<Q, R>(
+    groups: &Groups,
     node: NodeId,
-    call: Call,
-) -> Result<T, String> {
-    let transport = groups.transport();
-    let answer = if node == groups.node() {
-        execute(groups, call).await
-    } else {
-        let timeout = transport.time_limit(&[node], CALL_MAX * 2, 4);
-        let answer =
-            transport.call(node, RESHARD, Priority::Data, codec::encode(&call), timeout).await;
-        answer.map_err(|error| format!("node {node}: {error}"))?
-    };
-    codec::decode("reply of a resharding", &answer).map_err(|error| error.to_string())
+    call: &CallChannel<Q, R>,
+    request: &Q,
+) -> Result<R, String> {
+    let transport = groups.transport().as_ref();
+    let timeout = transport.time_limit(&[node], CALL_MAX * 2, 4);
+    call.call(transport, node, request, timeout)
+        .await
+        .map_err(|error| format!("node {node}: {error}"))
 }
 
-async fn propose_here(groups: &Groups, id: GroupId, command: Bytes) -> Proposed {
+async fn propose_at(groups: &Groups, node: NodeId, id: GroupId, command: Bytes) -> ProposalResult {
+    if node == groups.node() {
+        return propose_here(groups, id, command).await;
+    }
+    ask(groups, node, &RESHARD_PROPOSE, &(id, command)).await.map_err(|reason| (None, reason))?
+}
+
+/// Proposes a command to a group that this node leads.
+pub(crate) async fn propose_here(groups: &Groups, id: GroupId, command: Bytes) -> ProposalResult {
     let deadline = groups.env().clock.now() + CALL_MAX;
     match groups.propose(id, command, deadline).await {
         Ok(proposed) => {
@@ -110,12 +92,11 @@ pub(super) async fn propose(
         let (mut backoff, mut hint) = (Backoff::new(RETRY_FIRST, RETRY_MAX), groups.leader(group));
         for turn in 0.. {
             if let Some(node) = hint.or_else(|| replica_in_turn(groups, group, turn)) {
-                let asked = Box::pin(ask(groups, node, Call::Propose(group, command.clone())));
-                (hint, last) = match asked.await {
-                    Ok(Proposed::Ok(applied)) => return Some(applied),
-                    Ok(Err(failure)) => failure,
-                    Err(reason) => (None, reason),
-                };
+                (hint, last) =
+                    match Box::pin(propose_at(groups, node, group, command.clone())).await {
+                        Ok(applied) => return Some(applied),
+                        Err(failure) => failure,
+                    };
             }
             tokio::time::sleep(backoff.pause()).await;
             backoff.grow();
@@ -160,10 +141,22 @@ pub(super) async fn copy(
     node: NodeId,
     order: CopyOrder,
 ) -> Result<CopyStatus, String> {
-    ask(groups, node, Call::Copy(order)).await
+    if node == groups.node() {
+        return Ok(copier::order(groups, order).await);
+    }
+    ask(groups, node, &RESHARD_COPY, &order).await
 }
 
 /// Asks the driver what it does, wherever it runs; `None` if it does not answer.
 pub async fn progress(groups: &Arc<Groups>) -> Option<ReshardProgress> {
-    ask(groups, groups.leader(GroupId::SYSTEM)?, Call::Progress).await.ok()?
+    let leader = groups.leader(GroupId::SYSTEM)?;
+    if leader == groups.node() {
+        return progress_here(groups);
+    }
+    ask(groups, leader, &RESHARD_PROGRESS, &()).await.ok()?
+}
+
+/// Returns what the driver does, if it runs at this node.
+pub(crate) fn progress_here(groups: &Groups) -> Option<ReshardProgress> {
+    groups.reshard_tasks.progress.lock().clone()
 }

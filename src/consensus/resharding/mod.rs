@@ -28,8 +28,9 @@ use crate::raft::offline;
 use tetrarch_model::GroupId;
 use tetrarch_placement::Catalog;
 
+pub(crate) use copier::{CopyOrder, CopyStatus, order};
 pub use driver::run;
-pub(crate) use messages::answer;
+pub(crate) use messages::{ProposalResult, progress_here, propose_here};
 pub use messages::{ReshardProgress, ReshardStage, progress};
 
 /// What this node does for reshardings.

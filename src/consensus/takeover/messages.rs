@@ -8,7 +8,7 @@ use tetrarch_model::GroupId;
 
 /// A request to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(crate) enum Request {
     /// Asks for the states of the replicas of these groups.
     Poll(Vec<GroupId>),
     /// Says that a poll has chosen the receiver's replicas. The receiver then makes its own poll.
@@ -43,7 +43,7 @@ pub(super) enum Eligibility {
 
 /// The state of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ReplicaState {
+pub(crate) struct ReplicaState {
     /// The leader or candidate of its newest vote.
     pub(super) vote: LeaderId,
     /// Whether its node suspects the node of that vote.

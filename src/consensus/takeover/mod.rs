@@ -33,6 +33,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use driver::run;
+pub(crate) use messages::{ReplicaState, Request};
 pub(crate) use poll::answer;
 
 use campaign::Campaigns;

@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::ServerState;
@@ -20,36 +19,28 @@ use super::choice::{Answers, is_quorum};
 use super::limits::{POLL_LINGER_MAX, POLL_WAIT_MAX, TAKEOVER_ROUND_TRIPS};
 use super::messages::{Activity, Eligibility, ReplicaState, Request};
 use crate::membership::node_report::is_from_older_release;
-use crate::raft::codec;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::types::{StoredMembership, Vote};
 use crate::rpc_channels::TAKEOVER;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{PeerError, Priority, Rejected, Suspicion};
+use tetrarch_peer::{PeerError, Suspicion};
 use tetrarch_runtime::Moment;
 
 /// Answers the request of another node.
-///
-/// # Errors
-///
-/// When the request cannot be decoded.
-pub(crate) fn answer(groups: &Groups, body: &[u8]) -> Result<Bytes, Rejected> {
-    let request = codec::decode("takeover request", body);
-    let states: Vec<Option<ReplicaState>> =
-        match request.map_err(|error| Rejected::new(error.to_string()))? {
-            Request::Poll(ids) => {
-                let state = |id| Some(LocalReplica::of(groups.group(id)?).state(groups));
-                ids.into_iter().map(state).collect()
-            }
-            Request::Prompt(ids) => {
-                let here = ids.into_iter().filter(|id| groups.group(*id).is_some());
-                groups.takeovers.prompted.lock().extend(here);
-                groups.takeovers.has_prompts.notify_one();
-                Vec::new()
-            }
-        };
-    Ok(codec::encode(&states))
+pub(crate) fn answer(groups: &Groups, request: Request) -> Vec<Option<ReplicaState>> {
+    match request {
+        Request::Poll(ids) => {
+            let state = |id| Some(LocalReplica::of(groups.group(id)?).state(groups));
+            ids.into_iter().map(state).collect()
+        }
+        Request::Prompt(ids) => {
+            let here = ids.into_iter().filter(|id| groups.group(*id).is_some());
+            groups.takeovers.prompted.lock().extend(here);
+            groups.takeovers.has_prompts.notify_one();
+            Vec::new()
+        }
+    }
 }
 
 /// A replica on this node, as openraft has last reported it.
@@ -186,13 +177,10 @@ impl Poller {
         &mut self,
         groups: &Groups,
         node: NodeId,
-        reply: Result<Bytes, PeerError>,
+        reply: Result<Vec<Option<ReplicaState>>, PeerError>,
     ) -> Vec<Option<ReplicaState>> {
         match reply {
-            Ok(bytes) => codec::decode("reply to a poll", &bytes).unwrap_or_else(|error| {
-                tracing::warn!(%node, %error, "cannot decode the reply to a poll");
-                Vec::new()
-            }),
+            Ok(states) => states,
             Err(error) => {
                 tracing::debug!(%node, %error, "a node has not answered a poll");
                 if is_from_older_release(&error) {
@@ -220,7 +208,6 @@ pub(super) async fn call(
     node: NodeId,
     request: &Request,
     round_trips: Duration,
-) -> Result<Bytes, PeerError> {
-    let (body, timeout) = (codec::encode(request), POLL_WAIT_MAX + round_trips);
-    groups.transport().call(node, TAKEOVER, Priority::Control, body, timeout).await
+) -> Result<Vec<Option<ReplicaState>>, PeerError> {
+    TAKEOVER.call(groups.transport().as_ref(), node, request, POLL_WAIT_MAX + round_trips).await
 }

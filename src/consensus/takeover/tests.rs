@@ -34,7 +34,7 @@ impl Cluster {
         cluster.network.set_delay(Duration::from_millis(1), Duration::from_millis(1));
         for id in 1..=count {
             if older == Some(id) {
-                cluster.start(id, &[TAKEOVER]).await;
+                cluster.start(id, const { &[TAKEOVER.number()] }).await;
             } else {
                 let node = cluster.start(id, &[]).await;
                 node.env().tasks.spawn("takeover", run(Arc::clone(&node)));

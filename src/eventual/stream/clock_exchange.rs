@@ -9,15 +9,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::convergence_check::ConvergenceQuery;
-use super::rpc_channels::CONVERGE_CALL;
+use super::rpc_channels::WALL_CLOCK;
 use super::supervisor::Streams;
 use crate::stream::limits::{CLOCKS_EVERY, CONVERGENCE_CALL_MAX};
-use tetrarch_model::{NodeId, codec};
-use tetrarch_peer::Priority;
+use tetrarch_model::NodeId;
 
 /// Compares the clocks periodically. Never returns.
 pub(super) async fn run(streams: Arc<Streams>) {
@@ -32,18 +29,9 @@ pub(super) async fn run(streams: Arc<Streams>) {
 
 async fn compare(streams: &Streams, node: NodeId) {
     let wall_ms = streams.env().clock.wall_ms();
-    let body = codec::seal(&ConvergenceQuery::Clock, &[]);
-    let transport = streams.transport();
-    let asked = transport.call(node, CONVERGE_CALL, Priority::Data, body, CONVERGENCE_CALL_MAX);
+    let asked = WALL_CLOCK.call(streams.transport().as_ref(), node, &(), CONVERGENCE_CALL_MAX);
     // A node that does not answer is left out.
-    if let Ok(answer) = asked.await
-        && let Ok((theirs, _)) = codec::open::<u64>("a clock", &answer)
-    {
+    if let Ok(theirs) = asked.await {
         streams.shards().clock_heard(node, theirs, wall_ms);
     }
-}
-
-/// Returns this node's wall clock.
-pub(super) fn answer(streams: &Streams) -> Bytes {
-    codec::seal(&streams.env().clock.wall_ms(), &[])
 }

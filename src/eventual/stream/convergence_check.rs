@@ -9,47 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::message::ReplicaDigest;
 use super::namespace_sync::NamespaceSync;
-use super::rpc_channels::CONVERGE_CALL;
+use super::rpc_channels::{BUCKET_DIGESTS, OLDEST_MISSING, REPLICA_STATE};
 use super::supervisor::Streams;
 use crate::decode_op;
 use crate::stream::limits::{CONVERGENCE_CALL_MAX, OLDEST_LOOK_BYTES, STREAM_BATCH_BYTES};
 use tetrarch_model::eventual::Vector;
-use tetrarch_model::{NamespaceId, NodeId, codec};
-use tetrarch_peer::{Priority, Rejected};
+use tetrarch_model::{NamespaceId, NodeId};
+use tetrarch_peer::{CallChannel, Rejected};
 use tetrarch_runtime::Moment;
 
-/// A request from one node to another. New variants go to the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum ConvergenceQuery {
-    /// The node's wall clock.
-    Clock,
-    /// The node's vector and digests.
-    State {
-        /// The namespace.
-        namespace: NamespaceId,
-    },
-    /// The node's digests of all buckets.
-    Buckets {
-        /// The namespace.
-        namespace: NamespaceId,
-    },
-    /// The age of the oldest operation that the node has and other members lack.
-    Oldest {
-        /// The namespace.
-        namespace: NamespaceId,
-        /// The vectors of those members.
-        vectors: Vec<Vector>,
-    },
-}
-
-/// What follows the digest in the answer to [`ConvergenceQuery::State`].
+/// What a node reports of its replica besides the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ReplicaStatus {
     /// Whether the node has received the namespace and originates operations.
@@ -118,11 +92,8 @@ impl Streams {
         let sync = self.namespace_sync(namespace)?;
         let others: Vec<NodeId> = self.others().into_iter().collect();
         let asked = others.iter().map(|&node| async move {
-            (
-                node,
-                self.ask::<ReplicaDigest>(node, &ConvergenceQuery::State { namespace }, deadline)
-                    .await,
-            )
+            let state = self.ask(node, &REPLICA_STATE, &namespace, deadline).await;
+            (node, state.map(|(digest, _)| digest))
         });
         let mut states: BTreeMap<NodeId, Option<ReplicaDigest>> =
             join_all(asked).await.into_iter().collect();
@@ -173,8 +144,7 @@ impl Streams {
             let ages = if *from == self.me() {
                 Some(oldest(sync, &vectors).await)
             } else {
-                let query = ConvergenceQuery::Oldest { namespace, vectors };
-                self.ask::<Vec<Option<u64>>>(*from, &query, deadline).await
+                self.ask(*from, &OLDEST_MISSING, &(namespace, vectors), deadline).await
             };
             let ages = ages.unwrap_or_default().into_iter().chain(std::iter::repeat(None));
             let lag =
@@ -199,30 +169,18 @@ impl Streams {
             return Some(buckets(sync));
         }
         let namespace = sync.shard.namespace();
-        self.ask(node, &ConvergenceQuery::Buckets { namespace }, deadline).await
+        self.ask(node, &BUCKET_DIGESTS, &namespace, deadline).await
     }
 
-    async fn ask<A: DeserializeOwned>(
+    async fn ask<Q, R>(
         &self,
         node: NodeId,
-        query: &ConvergenceQuery,
+        call: &CallChannel<Q, R>,
+        request: &Q,
         deadline: Moment,
-    ) -> Option<A> {
-        self.ask_all(node, query, deadline).await.map(|(answer, _)| answer)
-    }
-
-    /// Returns the answer of a node, and what a newer release has added to it.
-    async fn ask_all<A: DeserializeOwned>(
-        &self,
-        node: NodeId,
-        query: &ConvergenceQuery,
-        deadline: Moment,
-    ) -> Option<(A, Bytes)> {
+    ) -> Option<R> {
         let remaining = deadline.since(self.env().clock.now()).min(CONVERGENCE_CALL_MAX);
-        let body = codec::seal(query, &[]);
-        let asked = self.transport().call(node, CONVERGE_CALL, Priority::Data, body, remaining);
-        let answer = asked.await.ok()?;
-        codec::open("answer to a convergence query", &answer).ok()
+        call.call(self.transport().as_ref(), node, request, remaining).await.ok()
     }
 
     /// Returns what a node has of a namespace; `None` if it does not answer.
@@ -232,13 +190,7 @@ impl Streams {
         namespace: NamespaceId,
     ) -> Option<(Vector, ReplicaStatus)> {
         let deadline = self.env().clock.now() + CONVERGENCE_CALL_MAX;
-        let query = ConvergenceQuery::State { namespace };
-        let (digest, rest) = self.ask_all::<ReplicaDigest>(node, &query, deadline).await?;
-        let status = match rest.is_empty() {
-            // Release 0.1.0 does not know incomplete replicas.
-            true => ReplicaStatus { is_complete: true, epoch: Some(u64::MAX), cells: 0 },
-            false => codec::open("status of a replica", &rest).ok()?.0,
-        };
+        let (digest, status) = self.ask(node, &REPLICA_STATE, &namespace, deadline).await?;
         Some((digest.vector, status))
     }
 }
@@ -259,15 +211,18 @@ fn differing(
     found
 }
 
-fn here(streams: &Streams, namespace: NamespaceId) -> Result<Arc<NamespaceSync>, Rejected> {
+/// Returns the namespace that a request of another node names.
+pub(super) fn here(
+    streams: &Streams,
+    namespace: NamespaceId,
+) -> Result<Arc<NamespaceSync>, Rejected> {
     streams
         .namespace_sync(namespace)
         .ok_or_else(|| Rejected::new(format!("namespace {namespace} is not open here")))
 }
 
-/// Answers [`ConvergenceQuery::State`].
-pub(super) fn answer_state(streams: &Streams, namespace: NamespaceId) -> Result<Bytes, Rejected> {
-    let sync = here(streams, namespace)?;
+/// Returns the digest and the status of the replica here.
+pub(super) fn state(sync: &NamespaceSync) -> (ReplicaDigest, ReplicaStatus) {
     // The epoch is taken first: the vector has what acks under an older list of members cover.
     let epoch = sync.shard.confirmed_epoch();
     let settings = sync.shard.settings();
@@ -276,32 +231,18 @@ pub(super) fn answer_state(streams: &Streams, namespace: NamespaceId) -> Result<
         epoch,
         cells: sync.shard.stats().cells,
     };
-    Ok(codec::seal(&sync.state(), &[&codec::seal(&status, &[])]))
+    (sync.state(), status)
 }
 
-/// Answers [`ConvergenceQuery::Buckets`].
-pub(super) fn answer_buckets(streams: &Streams, namespace: NamespaceId) -> Result<Bytes, Rejected> {
-    let sync = here(streams, namespace)?;
-    Ok(codec::seal(&buckets(&sync), &[]))
-}
-
-/// Answers [`ConvergenceQuery::Oldest`].
-pub(super) async fn answer_oldest(
-    streams: &Streams,
-    namespace: NamespaceId,
-    vectors: &[Vector],
-) -> Result<Bytes, Rejected> {
-    let sync = here(streams, namespace)?;
-    Ok(codec::seal(&oldest(&sync, vectors).await, &[]))
-}
-
-fn buckets(sync: &NamespaceSync) -> Vec<u128> {
+/// Returns the digests of all buckets.
+pub(super) fn buckets(sync: &NamespaceSync) -> Vec<u128> {
     let digest = sync.shard.digest();
     let both = digest.buckets.iter().zip(digest.losses.iter());
     both.map(|(rows, losses)| rows.rotate_left(1) ^ losses).collect()
 }
 
-async fn oldest(sync: &NamespaceSync, vectors: &[Vector]) -> Vec<Option<u64>> {
+/// Returns for each vector the age of the oldest operation here that it lacks.
+pub(super) async fn oldest(sync: &NamespaceSync, vectors: &[Vector]) -> Vec<Option<u64>> {
     let wall_ms = sync.env.clock.wall_ms();
     let mut ages = Vec::with_capacity(vectors.len());
     for vector in vectors {

@@ -121,18 +121,6 @@ enum SourceMessageBytes {
     Part(u32),
 }
 
-impl Subscribe {
-    /// Encodes the request.
-    pub(super) fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
-    }
-
-    /// Decodes a request.
-    pub(super) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        plain("request of a stream", bytes)
-    }
-}
-
 impl SubscriberMessage {
     /// Encodes the message.
     pub(super) fn encode(&self) -> Bytes {
@@ -213,6 +201,7 @@ fn plain<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &Bytes) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stream::rpc_channels::CONVERGE_STREAM;
 
     fn vector() -> Vector {
         Vector([(Actor { node: 3, short_incarnation: 9, run: 1 }, 12)].into())
@@ -228,7 +217,10 @@ mod tests {
             ..StreamOptions::default()
         };
         let subscribe = Subscribe { namespace: NamespaceId(4), vector: vector(), options };
-        assert_eq!(Subscribe::decode(&subscribe.encode()), Ok(subscribe));
+        assert_eq!(
+            CONVERGE_STREAM.decode_header(&CONVERGE_STREAM.encode_header(&subscribe)),
+            Ok(subscribe)
+        );
         let actor = Actor::default();
         let state = ReplicaDigest { vector: vector(), root: Some((3, 4)) };
         for asked in [

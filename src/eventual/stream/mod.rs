@@ -56,6 +56,5 @@ pub use clock_skew::SkewedActor;
 pub use convergence_check::{ConvergenceReport, ConvergenceState, MemberState, ReplicationLag};
 pub use metrics::StreamMetrics;
 pub use namespace_sync::NamespaceSync;
-pub use rpc_channels::{CONVERGE_CALL, CONVERGE_STREAM};
 pub use rpc_server::EventualRpcServer;
 pub use supervisor::Streams;

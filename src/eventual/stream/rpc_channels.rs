@@ -1,12 +1,61 @@
-//! The channels between nodes that belong to the eventual module.
+//! The channels of the eventual module, each with the types of its messages.
 
-use tetrarch_peer::Channel;
+use bytes::Bytes;
 
-/// The channel for operations of one namespace, from one node to another.
-pub const CONVERGE_STREAM: Channel = Channel(32);
-/// The channel for queries about what a node has, or about its clock.
-pub const CONVERGE_CALL: Channel = Channel(33);
-/// The first channel of the eventual module.
-pub(super) const FIRST: u8 = 32;
-/// The last channel of the eventual module.
-pub(super) const LAST: u8 = 39;
+use super::convergence_check::ReplicaStatus;
+use super::message::{ReplicaDigest, Subscribe};
+use tetrarch_model::NamespaceId;
+use tetrarch_model::codec::{self, CodecError};
+use tetrarch_model::eventual::Vector;
+use tetrarch_peer::Priority::Data;
+use tetrarch_peer::{CallChannel, Channel, Encoding, StreamChannel};
+
+/// Returns whether a number is one of those that the eventual module may use.
+pub(super) const fn is_own(channel: Channel) -> bool {
+    matches!(channel.0, 32..=39)
+}
+
+/// The operations of one namespace, from one node to another.
+pub(super) const CONVERGE_STREAM: StreamChannel<Subscribe> =
+    StreamChannel::new(32, Encoding::POSTCARD_EXACT);
+/// A node's wall clock in milliseconds.
+pub(super) const WALL_CLOCK: CallChannel<(), u64> =
+    CallChannel::new(33, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);
+/// The vector and the digests of a node's replica, and its status.
+pub(super) const REPLICA_STATE: CallChannel<NamespaceId, (ReplicaDigest, ReplicaStatus)> =
+    CallChannel::new(33, Data, Encoding::tagged::<1>(), Encoding::new(encode_state, decode_state));
+/// The digests of all buckets of a node's replica.
+pub(super) const BUCKET_DIGESTS: CallChannel<NamespaceId, Vec<u128>> =
+    CallChannel::new(33, Data, Encoding::tagged::<2>(), Encoding::POSTCARD);
+/// For each of these vectors, the age of the oldest operation that a node has and the vector lacks.
+pub(super) const OLDEST_MISSING: CallChannel<(NamespaceId, Vec<Vector>), Vec<Option<u64>>> =
+    CallChannel::new(33, Data, Encoding::tagged::<3>(), Encoding::POSTCARD);
+
+fn encode_state((digest, status): &(ReplicaDigest, ReplicaStatus)) -> Bytes {
+    codec::seal(digest, &[&codec::seal(status, &[])])
+}
+
+fn decode_state(bytes: &Bytes) -> Result<(ReplicaDigest, ReplicaStatus), CodecError> {
+    let (digest, rest) = codec::open("digest of a replica", bytes)?;
+    let status = match rest.is_empty() {
+        // Release 0.1.0 does not know incomplete replicas.
+        true => ReplicaStatus { is_complete: true, epoch: Some(u64::MAX), cells: 0 },
+        false => codec::open("status of a replica", &rest)?.0,
+    };
+    Ok((digest, status))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_have_the_bytes_that_released_nodes_send() {
+        let namespace = NamespaceId(5);
+        assert_eq!(WALL_CLOCK.encode_request(&()).into_bytes(), [1, 0][..]);
+        assert_eq!(REPLICA_STATE.encode_request(&namespace).into_bytes(), [1, 1, 5][..]);
+        assert_eq!(BUCKET_DIGESTS.encode_request(&namespace).into_bytes(), [1, 2, 5][..]);
+        let oldest = OLDEST_MISSING.encode_request(&(namespace, Vec::new()));
+        assert_eq!(oldest.into_bytes(), [1, 3, 5, 0][..]);
+    }
+}

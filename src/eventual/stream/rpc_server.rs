@@ -11,14 +11,14 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use super::clock_exchange;
-use super::convergence_check::{self, ConvergenceQuery};
-use super::message::Subscribe;
-use super::rpc_channels::{CONVERGE_CALL, CONVERGE_STREAM, FIRST, LAST};
+use super::convergence_check::{buckets, here, oldest, state};
+use super::rpc_channels::{
+    self, BUCKET_DIGESTS, CONVERGE_STREAM, OLDEST_MISSING, REPLICA_STATE, WALL_CLOCK,
+};
 use super::source::{SourceEnd, StreamSource};
 use super::supervisor::Streams;
-use tetrarch_model::{NodeId, codec};
-use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected};
+use tetrarch_model::NodeId;
+use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
 
 /// Handles the eventual module's requests from other nodes.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ impl EventualRpcServer {
 
     /// Returns whether a channel belongs to the eventual module.
     pub const fn takes(channel: Channel) -> bool {
-        channel.0 >= FIRST && channel.0 <= LAST
+        rpc_channels::is_own(channel)
     }
 
     async fn serve(
@@ -43,7 +43,7 @@ impl EventualRpcServer {
         header: &Bytes,
         stream: PeerStream,
     ) -> Result<(), SourceEnd> {
-        let subscribe = Subscribe::decode(header)?;
+        let subscribe = CONVERGE_STREAM.decode_header(header)?;
         let sync = self.streams.namespace_sync(subscribe.namespace).ok_or(SourceEnd::Gone)?;
         StreamSource::serve(sync, from, subscribe, stream).await
     }
@@ -51,30 +51,18 @@ impl EventualRpcServer {
 
 #[async_trait]
 impl PeerRequestHandler for EventualRpcServer {
-    async fn call(&self, _: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
-        if channel != CONVERGE_CALL {
-            return Err(Rejected::new("unknown channel"));
-        }
-        let (query, tail) = codec::open::<ConvergenceQuery>("convergence query", &body)
-            .map_err(|error| Rejected::new(error.to_string()))?;
-        codec::no_tail("convergence query", &tail)
-            .map_err(|error| Rejected::new(error.to_string()))?;
-        match query {
-            ConvergenceQuery::Clock => Ok(clock_exchange::answer(&self.streams)),
-            ConvergenceQuery::State { namespace } => {
-                convergence_check::answer_state(&self.streams, namespace)
-            }
-            ConvergenceQuery::Buckets { namespace } => {
-                convergence_check::answer_buckets(&self.streams, namespace)
-            }
-            ConvergenceQuery::Oldest { namespace, vectors } => {
-                convergence_check::answer_oldest(&self.streams, namespace, &vectors).await
-            }
-        }
+    async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
+        let replica = |namespace| here(&self.streams, namespace);
+        serve_calls!(from, channel, &body, {
+            WALL_CLOCK(()) => self.streams.env().clock.wall_ms(),
+            REPLICA_STATE(namespace) => state(&*replica(namespace)?),
+            BUCKET_DIGESTS(namespace) => buckets(&*replica(namespace)?),
+            OLDEST_MISSING((namespace, vectors)) => oldest(&*replica(namespace)?, &vectors).await,
+        })
     }
 
     async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
-        if channel != CONVERGE_STREAM {
+        if channel != CONVERGE_STREAM.number() {
             tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
             return;
         }
@@ -86,11 +74,11 @@ impl PeerRequestHandler for EventualRpcServer {
 
     async fn bulk(
         &self,
-        _from: NodeId,
-        _channel: Channel,
+        from: NodeId,
+        channel: Channel,
         _header: Bytes,
         _body: mpsc::Receiver<io::Result<Bytes>>,
     ) -> Result<Bytes, Rejected> {
-        Err(Rejected::new("unknown channel"))
+        Err(Rejected::unknown_channel(from, channel))
     }
 }

@@ -28,7 +28,7 @@ use crate::stream::limits::{
 };
 use tetrarch_model::codec::CodecError;
 use tetrarch_model::eventual::{Actor, Op};
-use tetrarch_peer::{PeerError, PeerStream, Priority, Transport};
+use tetrarch_peer::{PeerError, PeerStream, Transport};
 use tetrarch_placement::LinkMode;
 use tetrarch_placement::links::{Link, LinkScope};
 
@@ -171,10 +171,9 @@ impl Subscriber {
         let mut vectors = shard.vectors();
         let vector = (**vectors.borrow_and_update()).clone();
         let options = StreamOptions { all, ..self.options.clone() };
-        let subscribe = Subscribe { namespace: shard.namespace(), vector, options }.encode();
-        self.sync.metrics.sent(Kind::Vectors, subscribe.len());
-        let opened =
-            self.transport.open_stream(self.link.from, CONVERGE_STREAM, Priority::Data, subscribe);
+        let subscribe = Subscribe { namespace: shard.namespace(), vector, options };
+        self.sync.metrics.sent(Kind::Vectors, CONVERGE_STREAM.encode_header(&subscribe).len());
+        let opened = CONVERGE_STREAM.open(&*self.transport, self.link.from, &subscribe);
         let mut stream = opened.await?;
         let clock = Arc::clone(&self.sync.env.clock);
         let mut timers = StreamTimers::new(clock.now(), self.silence_max());

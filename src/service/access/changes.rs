@@ -17,19 +17,18 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use tetrarch_consensus::rpc_channels::HEALTH_REPORT;
 use tetrarch_model::GroupId;
 use tetrarch_placement::{AccessCommand, CatalogCommand, RejectionCode};
 
 use super::limits::{ACCESS_FENCE_ATTEMPT_MAX, ACCESS_FENCE_PAUSE};
 use crate::error::{ErrorKind, ServiceError};
-use crate::health::HealthReport;
 use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
 use crate::replica_read::{read_index, scan_error};
 use crate::request::Context;
 use crate::resharding::across_resharding;
 use crate::routing::epoch_fence::groups_with_keys;
 use crate::routing::retry::wait_until;
+use crate::rpc_channels::HEALTH_REPORT;
 use crate::{Service, internal};
 
 /// The label of a token that `--admin-token-file` has added.
@@ -212,8 +211,8 @@ impl Service {
             if node == self.coordinator.node {
                 return (node, Some(Ok(self.coordinator.access_changes.has_token_file())));
             }
-            let report = self.call_node(node, HEALTH_REPORT).await;
-            (node, report.map(|bytes| HealthReport::decode(&bytes).map(|r| r.has_token_file)))
+            let report = self.call_node(node, &HEALTH_REPORT).await;
+            (node, report.map(|report| report.decode().map(|r| r.has_token_file)))
         };
         let nodes: Vec<_> = catalog.present_nodes().map(|(node, _)| node).collect();
         let was_used = catalog.access.tokens.values().any(|token| token.label == TOKEN_FILE_LABEL);

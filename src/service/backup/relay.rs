@@ -17,10 +17,9 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_consensus::BACKUP_READ;
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{GroupId, NodeId, codec};
-use tetrarch_peer::{PeerStream, Priority};
+use tetrarch_peer::PeerStream;
 use tetrarch_placement::{Feature, NodeState};
 
 use super::limits::{RELAY_BYTES, RELAY_STALL_MAX};
@@ -31,11 +30,12 @@ use crate::eventual::EventualNamespace;
 use crate::limits::GROUP_CHANGES_BYTES;
 use crate::memory::Purpose;
 use crate::routing::forward::ceil_ms;
+use crate::rpc_channels::BACKUP_READ;
 use crate::{Context, Coordinator, Service, no_catalog};
 
 /// The header of a stream.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RelayRequest {
+pub(crate) struct RelayRequest {
     /// The time for the head of the response.
     pub(super) timeout_ms: u64,
     pub(super) read: Read,
@@ -255,10 +255,10 @@ impl Service {
     ) -> Result<(Vector, PeerStream), ServiceError> {
         self.check_relay_to(node)?;
         let remaining = context.deadline.since(self.env().clock.now());
-        let request = codec::seal(&RelayRequest { timeout_ms: ceil_ms(remaining), read }, &[]);
+        let request = RelayRequest { timeout_ms: ceil_ms(remaining), read };
         let opened = async {
-            let transport = &self.coordinator.transport;
-            let stream = transport.open_stream(node, BACKUP_READ, Priority::Data, request).await;
+            let transport = &*self.coordinator.transport;
+            let stream = BACKUP_READ.open(transport, node, &request).await;
             let mut stream = stream.map_err(|error| silent(node, &error.to_string()))?;
             match receive(node, &mut stream).await? {
                 (RelayMessage::Head { vector }, _) => Ok((vector, stream)),

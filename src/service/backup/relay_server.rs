@@ -21,6 +21,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::eventual::EventualNamespace;
 use crate::limits::GROUP_CHANGES_BYTES;
 use crate::memory::Purpose;
+use crate::rpc_channels::BACKUP_READ;
 use crate::{Context, Service};
 
 impl Service {
@@ -31,8 +32,8 @@ impl Service {
         stream: PeerStream,
         row_permits: &Arc<Semaphore>,
     ) {
-        let last = match codec::open::<RelayRequest>("request of a relay", header) {
-            Ok((request, _)) => tokio::select! {
+        let last = match BACKUP_READ.decode_header(header) {
+            Ok(request) => tokio::select! {
                 last = self.answer(request, &stream.send, row_permits) => last,
                 () = stream.send.closed() => None,
             },

@@ -24,14 +24,14 @@ fn group(view: &ClusterView, id: u64) -> &GroupInfo {
 fn a_report_reads_back_as_written() {
     let changing = GroupStatus { voter_sets: joint(), ..status(2, None, Role::Follower) };
     let report = report(vec![status(1, None, Role::Learner), changing]);
-    assert_eq!(NodeReport::decode(&report.encode(&WITH_VOTER_SETS)).unwrap(), report);
+    assert_eq!(NodeReport::decode(&report.encode()).unwrap(), report);
     assert!(NodeReport::decode(&Bytes::from_static(&[9])).is_err());
 }
 
 #[test]
 fn a_released_node_gets_a_report_without_appended_fields() {
     let changing = GroupStatus { voter_sets: joint(), ..status(2, None, Role::Follower) };
-    let bytes = report(vec![changing]).encode(&[]);
+    let bytes = crate::rpc_channels::PLAIN_STATUS.encode_reply(&report(vec![changing]));
     assert!(codec::open::<NodeReport>(WHAT, &bytes).unwrap().1.is_empty());
     assert_eq!(NodeReport::decode(&bytes).unwrap().groups[0].voter_sets, VoterSets::Unknown);
 }

@@ -18,12 +18,11 @@ use futures_util::future::join_all;
 use crate::limits::{SWITCH_CALL_MAX, SWITCH_STEP_MAX};
 use crate::routing::epoch_fence::holders_of;
 use crate::routing::retry::wait_until;
+use crate::rpc_channels::SWITCH_FREEZE;
 use crate::{Context, Coordinator};
-use tetrarch_consensus::rpc_channels::MODE_SWITCH;
 use tetrarch_eventual::{AccessMode, Shard};
 use tetrarch_model::eventual::{Vector, WriteFence};
 use tetrarch_model::{NamespaceId, NodeId};
-use tetrarch_peer::Priority;
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
 
 use super::JobError;
@@ -120,18 +119,16 @@ pub(super) async fn call_node(
     request: &FreezeRequest,
 ) -> FreezeReply {
     let timeout = SWITCH_CALL_MAX;
-    let call =
-        coordinator.transport.call(node, MODE_SWITCH, Priority::Data, request.encode(), timeout);
+    let call = SWITCH_FREEZE.call(&*coordinator.transport, node, request, timeout);
     match tokio::time::timeout(timeout, call).await {
-        Ok(Ok(bytes)) => FreezeReply::decode(&bytes)
-            .unwrap_or_else(|error| FreezeReply::Failed(error.to_string())),
+        Ok(Ok(reply)) => reply,
         Ok(Err(error)) => FreezeReply::Failed(error.to_string()),
         Err(_elapsed) => FreezeReply::Failed("no response".to_owned()),
     }
 }
 
 /// Executes a request from the driver of a mode switch.
-pub(super) async fn handle_request(
+pub(crate) async fn handle_request(
     coordinator: &Coordinator,
     request: FreezeRequest,
 ) -> FreezeReply {

@@ -26,14 +26,12 @@ mod shard_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::SWITCH_CALL_MAX;
-use tetrarch_consensus::rpc_channels::MODE_SWITCH;
+use crate::rpc_channels::SWITCH_PROGRESS;
 use tetrarch_model::GroupId;
-use tetrarch_peer::{Priority, Rejected};
 use tetrarch_placement::{
     CatalogCommand, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, NamespaceEntry,
 };
@@ -45,8 +43,9 @@ use super::{Context, Service};
 pub use inherited::InheritedLines;
 pub use precheck::{BlockedKey, Precheck};
 
-use inherited::collect::RecordPage;
-use messages::SwitchCall;
+pub(crate) use freeze::handle_request as handle_freeze;
+pub(crate) use inherited::collect::RecordPage;
+pub(crate) use messages::{FreezeReply, FreezeRequest};
 
 /// The reason why a job does not continue.
 #[derive(Debug)]
@@ -98,7 +97,7 @@ impl JobProgress {
         self.0.lock().retain(|job, _| jobs.contains(job));
     }
 
-    fn progress(&self, job: u64) -> Progress {
+    pub(crate) fn progress(&self, job: u64) -> Progress {
         self.0.lock().get(&job).cloned().unwrap_or_default()
     }
 }
@@ -199,30 +198,8 @@ impl Service {
         if leader == coordinator.node {
             return Some(coordinator.switch_progress.progress(job));
         }
-        let body = SwitchCall::Progress(job).encode();
-        let call =
-            coordinator.transport.call(leader, MODE_SWITCH, Priority::Data, body, SWITCH_CALL_MAX);
-        let response = tokio::time::timeout(SWITCH_CALL_MAX, call).await.ok()?.ok()?;
-        Progress::decode(&response).ok()
-    }
-
-    /// Executes a request of another node.
-    ///
-    /// # Errors
-    ///
-    /// When the request cannot be decoded.
-    pub(super) async fn handle_mode_switch(&self, body: &Bytes) -> Result<Bytes, Rejected> {
-        match SwitchCall::decode(body).map_err(|error| Rejected::new(error.to_string()))? {
-            SwitchCall::Freeze(request) => {
-                Ok(freeze::handle_request(&self.coordinator, request).await.encode())
-            }
-            SwitchCall::Records { namespace, after } => {
-                Ok(RecordPage::read(&self.coordinator, namespace, after).await.encode())
-            }
-            SwitchCall::Progress(job) => {
-                Ok(self.coordinator.switch_progress.progress(job).encode())
-            }
-        }
+        let call = SWITCH_PROGRESS.call(&*coordinator.transport, leader, &job, SWITCH_CALL_MAX);
+        tokio::time::timeout(SWITCH_CALL_MAX, call).await.ok()?.ok()
     }
 }
 

@@ -7,7 +7,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_storage::state::Change;
 
@@ -178,37 +177,6 @@ impl PageItem {
     }
 }
 
-const WHAT_REQUEST: &str = "replica query";
-const WHAT_RESPONSE: &str = "response to a replica query";
-
-impl ReplicaRequest {
-    /// Encodes the request.
-    pub(crate) fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
-    }
-
-    /// Decodes a request.
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (request, tail) = codec::open(WHAT_REQUEST, bytes)?;
-        codec::no_tail(WHAT_REQUEST, &tail)?;
-        Ok(request)
-    }
-}
-
-impl ReplicaResponse {
-    /// Encodes the response.
-    pub(crate) fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
-    }
-
-    /// Decodes a response.
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (response, tail) = codec::open(WHAT_RESPONSE, bytes)?;
-        codec::no_tail(WHAT_RESPONSE, &tail)?;
-        Ok(response)
-    }
-}
-
 /// Encodes changes as tuples: `storage` does not define their encoding.
 mod changes {
     use bytes::Bytes;
@@ -242,6 +210,7 @@ mod changes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::rpc_channels::REPLICA_READ;
 
     #[test]
     fn decoding_returns_what_was_encoded() {
@@ -272,7 +241,7 @@ mod tests {
             ReplicaQuery::Changes(changes),
         ] {
             let request = ReplicaRequest { group: GroupId(4), timeout_ms: 12, query };
-            assert_eq!(ReplicaRequest::decode(&request.encode()), Ok(request));
+            assert_eq!(REPLICA_READ.encode_request(&request).decode(), Ok(request));
         }
         let change = Change {
             index: 5,
@@ -301,8 +270,11 @@ mod tests {
             }),
             ReplicaResponse::Rejected(ReplicaRejection::Gone { floor: 3 }),
         ] {
-            assert_eq!(ReplicaResponse::decode(&response.encode()), Ok(response));
+            assert_eq!(
+                REPLICA_READ.decode_reply(&REPLICA_READ.encode_reply(&response)),
+                Ok(response)
+            );
         }
-        assert!(ReplicaResponse::decode(&Bytes::from_static(&[1, 0xff])).is_err());
+        assert!(REPLICA_READ.decode_reply(&Bytes::from_static(&[1, 0xff])).is_err());
     }
 }

@@ -68,6 +68,7 @@ mod tests {
 
     use super::super::ChangesQuery;
     use super::*;
+    use crate::rpc_channels::REPLICA_READ;
 
     #[test]
     fn changes_of_one_entry_beyond_a_frame_arrive_whole() {
@@ -84,9 +85,10 @@ mod tests {
         let all = ChangesResponse { changes, floor: 1, upto: 5, applied: 6 };
         let replica = |query| {
             let skip = if let ReplicaQuery::ChangesAfter(_, skip) = query { skip } else { 0 };
-            let frame = first_part(without_first(all.clone(), skip).unwrap()).encode();
+            let frame =
+                REPLICA_READ.encode_reply(&first_part(without_first(all.clone(), skip).unwrap()));
             assert!(frame.len() <= PEER_FRAME_BYTES_MAX);
-            std::future::ready(ReplicaResponse::decode(&frame).unwrap())
+            std::future::ready(REPLICA_READ.decode_reply(&frame).unwrap())
         };
         let (from, to) = (Bytes::new(), Bytes::new());
         let query = ChangesQuery { after: 4, from, to, bytes_max: 1, at_least: 0, wait_ms: 0 };

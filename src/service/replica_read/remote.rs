@@ -15,7 +15,7 @@ use crate::limits::{
 };
 use crate::local_groups::LocalGroups;
 use crate::routing::leaders::{Leaders, RemoteAttempt};
-use tetrarch_consensus::rpc_channels::REPLICA_READ;
+use crate::rpc_channels::REPLICA_READ;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_runtime::{Env, Moment};
@@ -109,8 +109,9 @@ impl RoutedReplicaReader {
         let request = ReplicaRequest { group, timeout_ms, query };
         let leader = self.leaders.known(group);
         let attempt = RemoteAttempt { node, group, leader, is_repeatable: true, timeout };
-        match self.leaders.call(attempt, REPLICA_READ, request.encode()).await {
-            Ok(bytes) => ReplicaResponse::decode(&bytes).unwrap_or_else(|error| {
+        match self.leaders.call(attempt, &REPLICA_READ, REPLICA_READ.encode_request(&request)).await
+        {
+            Ok(reply) => reply.decode().unwrap_or_else(|error| {
                 ReplicaResponse::Rejected(ReplicaRejection::Failed(error.to_string()))
             }),
             Err(error) => {

@@ -77,7 +77,7 @@ impl Attempt {
             request_id: context.request_id.to_string(),
             request: routed.request.clone(),
         }
-        .encode();
+        .encoded();
         let is_repeatable = routed.repeatable || !routed.request.is_write();
         let attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
         classify(routed, coordinator.forward(attempt, forwarded).await)

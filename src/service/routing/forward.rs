@@ -11,17 +11,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use tetrarch_consensus::FollowerVote;
-use tetrarch_consensus::rpc_channels::FORWARD;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::transaction::TxnId;
 use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
-use tetrarch_peer::PeerError;
+use tetrarch_peer::{Encoded, PeerError};
 
 use super::leaders::RemoteAttempt;
 use crate::Coordinator;
 use crate::etcd::replica::{EtcdAnswer, EtcdRead};
 use crate::limits::{FORWARD_MARGIN, READ_INDEX_WAIT_MAX};
 use crate::metrics::ForwardOutcome;
+use crate::rpc_channels::FORWARD;
 
 /// A request that a replica executes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,6 +250,11 @@ impl Forwarded {
         }
     }
 
+    /// Encodes the request, so that only its bytes are kept while it is under way.
+    pub(crate) fn encoded(self) -> Encoded<Self> {
+        FORWARD.encode_request(&self)
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let (request, tail) = self.request.split();
         let header = RequestHeader {
@@ -384,14 +389,14 @@ pub(crate) fn decode_response(
 }
 
 impl Coordinator {
-    /// Forwards an encoded [`Forwarded`] to another node, once.
+    /// Forwards a request to another node, once.
     pub(crate) async fn forward(
         &self,
         attempt: RemoteAttempt,
-        body: Bytes,
+        request: Encoded<Forwarded>,
     ) -> Result<GroupResponse, ForwardError> {
         let node = attempt.node;
-        let call = self.leaders.call(attempt, FORWARD, body).await;
+        let call = self.leaders.call(attempt, &FORWARD, request).await;
         let outcome = match &call {
             Ok(_) => ForwardOutcome::Answered,
             Err(PeerError::NotSent { .. } | PeerError::Refused { .. }) => ForwardOutcome::NotSent,
@@ -399,7 +404,8 @@ impl Coordinator {
         };
         self.metrics.count_forward(outcome);
         match call {
-            Ok(response) => decode_response(&response)
+            Ok(response) => response
+                .decode()
                 .unwrap_or_else(|error| Err(ForwardError::Unknown { reason: error.to_string() })),
             Err(error @ (PeerError::NotSent { .. } | PeerError::Refused { .. })) => {
                 Err(ForwardError::Stopped { reason: format!("node {node}: {error}") })

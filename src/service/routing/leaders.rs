@@ -12,26 +12,25 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use tetrarch_consensus::rpc_channels::FORWARD;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{Channel, PeerError, Priority, Suspicion, Transport};
+use tetrarch_peer::{CallChannel, Encoded, PeerError, Suspicion, Transport};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
-use super::forward::{Forwarded, decode_response};
+use super::forward::Forwarded;
 use super::retry::wait_until;
 use crate::limits::{
     DEPOSED_WAIT_MAX, DEPOSED_WRITE_WAIT_MAX, FORWARD_WATCH_AFTER, LEADER_SEARCH_EVERY,
     READ_INDEX_WAIT_MAX,
 };
 use crate::local_groups::LocalGroups;
+use crate::rpc_channels::FORWARD;
 
 /// One call to another node on behalf of a group.
 #[derive(Clone, Copy, Debug)]
@@ -119,12 +118,12 @@ impl Leaders {
     }
 
     /// Calls another node, and waits as long as its answer can be expected. Cancel-safe.
-    pub(crate) async fn call(
+    pub(crate) async fn call<Q, R>(
         &self,
         attempt: RemoteAttempt,
-        channel: Channel,
-        body: Bytes,
-    ) -> Result<Bytes, PeerError> {
+        call: &CallChannel<Q, R>,
+        request: Encoded<Q>,
+    ) -> Result<Encoded<R>, PeerError> {
         // A write to this node would only become uncertain. Its first byte ends the suspicion.
         if self.transport.suspicion(attempt.node) == Some(Suspicion::Silent) {
             return Err(PeerError::not_sent("the node does not answer"));
@@ -137,7 +136,7 @@ impl Leaders {
         let RemoteAttempt { node, timeout, .. } = attempt;
         tokio::select! {
             biased;
-            result = self.transport.call(node, channel, Priority::Data, body, timeout) => result,
+            result = call.call_encoded(&*self.transport, node, request, timeout) => result,
             reason = released => Err(PeerError::Unknown { reason: reason.to_owned() }),
         }
     }
@@ -204,9 +203,9 @@ impl Leaders {
     }
 
     async fn ask(&self, group: GroupId, node: NodeId) {
-        let body = Forwarded::read_index(group).encode();
-        let call = self.transport.call(node, FORWARD, Priority::Data, body, READ_INDEX_WAIT_MAX);
-        if call.await.is_ok_and(|answer| matches!(decode_response(&answer), Ok(Ok(_)))) {
+        let request = Forwarded::read_index(group);
+        if let Ok(Ok(_)) = FORWARD.call(&*self.transport, node, &request, READ_INDEX_WAIT_MAX).await
+        {
             self.remember(group, node);
         }
     }

@@ -171,7 +171,7 @@ async fn run_round(coordinator: &Coordinator, group: GroupId) -> Option<u64> {
     let vote = coordinator.groups.vote(group).filter(|_| is_known);
     let request = vote.map_or(GroupRequest::ReadIndex, GroupRequest::ReadIndexByVote);
     match coordinator
-        .forward(attempt, Forwarded { request, ..Forwarded::read_index(group) }.encode())
+        .forward(attempt, Forwarded { request, ..Forwarded::read_index(group) }.encoded())
         .await
     {
         Ok(GroupResponse::ReadIndex { index }) => Some(index),

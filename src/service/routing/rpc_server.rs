@@ -12,26 +12,28 @@ use tracing::Instrument;
 
 use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
 use tetrarch_model::NodeId;
-use tetrarch_peer::{PeerStream, Rejected};
+use tetrarch_peer::{Channel, PeerStream, Rejected, serve_calls};
 use tetrarch_placement::Feature;
 
-use super::forward::{
-    ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound, encode_response,
-};
+use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound};
 use super::local::{LocalExecution, execute_local};
 use super::peer_memory::{PeerMemory, query_bytes, write_bytes};
 use super::read_index::read_as_follower;
 use crate::backup::limits::RELAYED_ROW_STREAMS_MAX;
+use crate::mode_switch::{RecordPage, handle_freeze};
 use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
+use crate::rpc_channels::{
+    self, BACKUP_READ, FORWARD, HEALTH_REPORT, PLAIN_STATUS, REPLICA_READ, STATUS, SWITCH_FREEZE,
+    SWITCH_PROGRESS, SWITCH_RECORDS,
+};
 use crate::{Context, Service};
 
 /// The most hops that a request may have when it arrives.
 const HOPS_MAX: u8 = 1;
 
-/// Serves the channels `FORWARD` and `STATUS`, among others. The RPC dispatcher of the node calls
-/// it.
+/// Serves the channels of the service. The RPC dispatcher of the node calls it.
 #[derive(Clone, Debug)]
 pub struct ServiceRpcServer {
     service: Service,
@@ -45,10 +47,51 @@ impl ServiceRpcServer {
         Self { service, row_permits: Arc::new(Semaphore::new(RELAYED_ROW_STREAMS_MAX)) }
     }
 
+    /// Returns whether a channel belongs to the service.
+    pub const fn takes(channel: Channel) -> bool {
+        rpc_channels::is_own(channel)
+    }
+
+    /// Serves a call of another node. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// When the request is unknown, or cannot be decoded.
+    pub async fn call(
+        &self,
+        from: NodeId,
+        channel: Channel,
+        body: Bytes,
+    ) -> Result<Bytes, Rejected> {
+        // The bytes of these two replies hold a reservation of memory.
+        if FORWARD.accepts(channel, &body) {
+            return Ok(self.handle(from, FORWARD.decode_request(&body)?).await);
+        }
+        if REPLICA_READ.accepts(channel, &body) {
+            return Ok(self.replica_read(REPLICA_READ.decode_request(&body)?).await);
+        }
+        let coordinator = &self.service.coordinator;
+        serve_calls!(from, channel, &body, {
+            STATUS(()) => self.service.report(),
+            PLAIN_STATUS(()) => self.service.report(),
+            HEALTH_REPORT(()) => coordinator.health_report(),
+            SWITCH_FREEZE(request) => handle_freeze(coordinator, request).await,
+            SWITCH_PROGRESS(job) => coordinator.switch_progress.progress(job),
+            SWITCH_RECORDS((namespace, after)) => RecordPage::read(coordinator, namespace, after).await,
+        })
+    }
+
+    /// Serves a stream of another node. Cancel-safe.
+    pub async fn stream(&self, from: NodeId, channel: Channel, header: &Bytes, stream: PeerStream) {
+        if channel != BACKUP_READ.number() {
+            tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
+            return;
+        }
+        self.service.serve_relay(header, stream, &self.row_permits).await;
+    }
+
     /// Executes a forwarded request. Cancel-safe: a dropped proposal continues by itself.
-    pub async fn handle(&self, from: NodeId, body: Bytes) -> Result<Bytes, Rejected> {
-        let forwarded =
-            Forwarded::decode(&body).map_err(|error| Rejected::new(error.to_string()))?;
+    async fn handle(&self, from: NodeId, forwarded: Forwarded) -> Bytes {
         let span = tracing::debug_span!(
             "forwarded",
             node = %self.service.coordinator.node,
@@ -61,7 +104,7 @@ impl ServiceRpcServer {
         }
         let mut memory = PeerMemory::new(self.service.memory());
         let response = self.execute_within(forwarded, &mut memory).instrument(span).await;
-        Ok(memory.hold(encode_response(&response)))
+        memory.hold(FORWARD.encode_reply(&response))
     }
 
     /// Executes a request within the memory budget: a write after it has reserved its longest reply,
@@ -132,20 +175,14 @@ impl ServiceRpcServer {
     }
 
     /// Serves a read of a scan or a watch from the local replica. Cancel-safe.
-    ///
-    /// # Errors
-    ///
-    /// When the request cannot be decoded.
-    pub async fn replica_read(&self, body: Bytes) -> Result<Bytes, Rejected> {
-        let request =
-            ReplicaRequest::decode(&body).map_err(|error| Rejected::new(error.to_string()))?;
+    async fn replica_read(&self, request: ReplicaRequest) -> Bytes {
         let coordinator = &self.service.coordinator;
         let timeout = Duration::from_millis(request.timeout_ms);
         let deadline = coordinator.env.clock.now() + timeout;
         let mut memory = PeerMemory::new(self.service.memory());
         if let Err(exhausted) = memory.reserve(query_bytes(&request.query), timeout).await {
             let rejection = ReplicaRejection::Failed(exhausted.to_string());
-            return Ok(ReplicaResponse::Rejected(rejection).encode());
+            return REPLICA_READ.encode_reply(&ReplicaResponse::Rejected(rejection));
         }
         let response = serve_query(
             &coordinator.groups,
@@ -165,30 +202,6 @@ impl ServiceRpcServer {
             }
             response => response,
         };
-        Ok(memory.hold(response.encode()))
-    }
-
-    /// Serves a request about a mode switch. Cancel-safe.
-    ///
-    /// # Errors
-    ///
-    /// When the request cannot be decoded.
-    pub async fn mode_switch(&self, body: Bytes) -> Result<Bytes, Rejected> {
-        self.service.handle_mode_switch(&body).await
-    }
-
-    /// Serves a read that another node relays to a backup. Cancel-safe.
-    pub async fn backup_read(&self, header: &Bytes, stream: PeerStream) {
-        self.service.serve_relay(header, stream, &self.row_permits).await;
-    }
-
-    /// Returns the encoded report of this node about its health.
-    pub fn health(&self) -> Bytes {
-        self.service.coordinator.health_report().encode()
-    }
-
-    /// Returns the encoded status of this node and its groups.
-    pub fn status(&self, request: &[u8]) -> Bytes {
-        self.service.report().encode(request)
+        memory.hold(REPLICA_READ.encode_reply(&response))
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::{LinkState, World};
 use crate::ServiceRpcServer;
-use tetrarch_consensus::{FORWARD, HEALTH_REPORT, MODE_SWITCH, REPLICA_READ};
+use crate::rpc_channels::{FORWARD, REPLICA_READ};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerError, PeerStream, Priority, Suspects, Suspicion, Transport};
 use tetrarch_runtime::Moment;
@@ -60,10 +60,10 @@ impl Transport for FakeTransport {
         }
         let (service, link) = {
             let mut state = self.world.state.lock();
-            if channel == FORWARD {
+            if channel == FORWARD.number() {
                 state.forwards.push(to);
             }
-            state.replica_reads += u64::from(channel == REPLICA_READ);
+            state.replica_reads += u64::from(channel == REPLICA_READ.number());
             let link = state.links.get(&to).copied().unwrap_or(LinkState::Open);
             (state.services.get(&to).cloned(), link)
         };
@@ -73,18 +73,7 @@ impl Transport for FakeTransport {
         }
         let closed = || PeerError::NotSent { reason: "no connection".into() };
         let service = service.filter(|_| link != LinkState::Closed).ok_or_else(closed)?;
-        let rpc_server = ServiceRpcServer::new(service);
-        let answer = if channel == FORWARD {
-            rpc_server.handle(self.node, body).await.unwrap()
-        } else if channel == REPLICA_READ {
-            rpc_server.replica_read(body).await.unwrap()
-        } else if channel == MODE_SWITCH {
-            rpc_server.mode_switch(body).await.unwrap()
-        } else if channel == HEALTH_REPORT {
-            rpc_server.health()
-        } else {
-            rpc_server.status(&body)
-        };
+        let answer = ServiceRpcServer::new(service).call(self.node, channel, body).await.unwrap();
         match link {
             LinkState::NoResponse => {
                 Err(PeerError::Unknown { reason: "the connection broke".into() })

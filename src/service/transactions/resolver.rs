@@ -163,7 +163,7 @@ impl Coordinator {
         }
         let timeout = self.transport.time_limit(&[node], TXN_ASK_MAX, 2);
         let request = GroupRequest::IsCoordinated(id);
-        let question = Forwarded { request, ..Forwarded::read_index(group) }.encode();
+        let question = Forwarded { request, ..Forwarded::read_index(group) }.encoded();
         let attempt = RemoteAttempt { node, group, leader: None, is_repeatable: false, timeout };
         self.forward(attempt, question).await == Ok(GroupResponse::IsCoordinated(true))
     }

@@ -12,7 +12,6 @@ use super::*;
 use crate::limits::{NODE_REPORT_REST, OLDER_NODE_REST};
 use crate::membership::identity::{FoundingMember, Identity};
 use crate::membership::{local_replicas, placement_driver};
-use crate::raft::codec;
 use crate::rpc_channels::{BOOTSTRAP, FOUNDING_FORMAT, NODE_REPORT};
 use crate::testing::{Cluster, WAIT_MAX, test_env, test_node_on};
 use tetrarch_model::{ClusterId, GroupId, Incarnation};
@@ -34,8 +33,8 @@ enum Release {
 impl Release {
     fn unknown_channels(self) -> &'static [Channel] {
         match self {
-            Self::First => &[NODE_REPORT, FOUNDING_FORMAT],
-            Self::WithoutFile => &[FOUNDING_FORMAT],
+            Self::First => const { &[NODE_REPORT.number(), FOUNDING_FORMAT.number()] },
+            Self::WithoutFile => const { &[FOUNDING_FORMAT.number()] },
             Self::Current => &[],
         }
     }
@@ -66,7 +65,10 @@ async fn store_record(disk: &SimDisk, node: NodeId, release: Release) -> bool {
     let env = test_env();
     let (_, server) = test_node_on(disk.clone(), &MemoryNetwork::new(1), node, env.clone());
     env.tasks.stop();
-    server.call(NodeId(1), BOOTSTRAP, codec::encode(&record())).await.is_ok()
+    server
+        .call(NodeId(1), BOOTSTRAP.number(), BOOTSTRAP.encode_request(&record()).into_bytes())
+        .await
+        .is_ok()
 }
 
 impl Cluster {
@@ -277,7 +279,9 @@ async fn stored_record_implies_file_after_power_cut() {
             test_node_on(disk.clone(), &MemoryNetwork::new(1), NodeId(2), env.clone());
         env.tasks.stop();
         disk.die_at_operation(disk.operations() + operation);
-        let stored = server.call(NodeId(1), BOOTSTRAP, codec::encode(&record())).await;
+        let stored = server
+            .call(NodeId(1), BOOTSTRAP.number(), BOOTSTRAP.encode_request(&record()).into_bytes())
+            .await;
         disk.power_cut(operation);
         if Identity::read(&disk).unwrap().is_some() {
             let format = FoundingFormatFile::new(Arc::new(disk)).read(CLUSTER).unwrap();

@@ -6,19 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::limits::{DISK_REPORT_MAX, DISK_WELL_AFTER};
-use crate::raft::codec;
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Moment;
-
-/// The byte after the version in a request for commit reports from a node whose disk is in trouble.
-const IN_TROUBLE: u8 = 1;
-
-const REQUEST: &[u8] = &[codec::VERSION];
-const REQUEST_IN_TROUBLE: &[u8] = &[codec::VERSION, IN_TROUBLE];
 
 /// The state of this node's disk, and of the other nodes' disks.
 #[derive(Debug, Default)]
@@ -59,16 +51,15 @@ impl Fitness {
         reported_at.is_none_or(|reported_at| now.since(reported_at) >= DISK_REPORT_MAX)
     }
 
-    /// Returns this node's request for commit reports, which carries the state of its disk.
-    pub fn request(&self) -> Bytes {
-        let is_healthy = self.own.lock().is_none();
-        Bytes::from_static(if is_healthy { REQUEST } else { REQUEST_IN_TROUBLE })
+    /// Returns whether this node's requests for commit reports say that its disk is in trouble.
+    pub fn reports_trouble(&self) -> bool {
+        self.own.lock().is_some()
     }
 
     /// Records the state of another node's disk from its request.
-    pub fn record_request(&self, now: Moment, from: NodeId, request: &[u8]) {
+    pub fn record_request(&self, now: Moment, from: NodeId, is_in_trouble: bool) {
         let mut others = self.others.lock();
-        if request.get(1) == Some(&IN_TROUBLE) {
+        if is_in_trouble {
             if others.insert(from, now).is_none() {
                 tracing::warn!(
                     node = %from,
@@ -110,7 +101,7 @@ mod tests {
     #[test]
     fn node_is_unfit_while_it_reports_disk_trouble() {
         let (reporter, receiver) = (Fitness::default(), Fitness::default());
-        let report = |now| receiver.record_request(now, NodeId(1), &reporter.request());
+        let report = |now| receiver.record_request(now, NodeId(1), reporter.reports_trouble());
         report(at(1));
         assert!(receiver.is_fit(at(1), NodeId(1)) && receiver.is_fit(at(1), OTHER));
         reporter.record_check(at(2), true);
@@ -121,17 +112,5 @@ mod tests {
         reporter.record_check(at(2) + DISK_WELL_AFTER, false);
         report(at(7));
         assert!(receiver.is_fit(at(7), NodeId(1)));
-    }
-
-    #[test]
-    fn node_of_older_release_counts_as_fit() {
-        let fitness = Fitness::default();
-        assert_eq!(
-            &fitness.request()[..],
-            &[codec::VERSION],
-            "a healthy node sends the old request"
-        );
-        fitness.record_request(at(1), OTHER, &[codec::VERSION]);
-        assert!(fitness.is_fit(at(1), OTHER));
     }
 }

@@ -12,7 +12,7 @@ use super::super::copy_pace::CopyPace;
 use super::super::network::NetworkFactory;
 use super::super::types::{Entry, EntryPayload, LeaderId, Vote};
 use super::*;
-use crate::rpc_channels;
+use crate::rpc_channels::Flushed;
 use crate::testing::test_node;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Backlog, MemoryNetwork};
@@ -91,7 +91,7 @@ impl Open {
 
     fn answer(&self, last: u64) {
         let result: StreamAppendResult = Ok(id(last));
-        self.answers.try_send(rpc_channels::encode_reply(0, &codec::encode(&result))).unwrap();
+        self.answers.try_send(Flushed { lsn: 0, reply: result }.encode()).unwrap();
     }
 
     /// Writes twice, so that the second commit index waits for more entries.

@@ -18,7 +18,7 @@ use crate::raft::state_machine::StateMachine;
 use crate::raft::types::{LogId, Membership, Vote, VoteRequest};
 use crate::rpc_server::check_leader;
 use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
-use tetrarch_peer::{Channel, MemoryNetwork, PeerError, PeerStream};
+use tetrarch_peer::{Channel, MemoryNetwork, PeerError, PeerStream, Priority};
 use tetrarch_runtime::Moment;
 
 fn pending_check(configs: &[&[u64]]) -> PendingCheck {
@@ -223,9 +223,7 @@ async fn lead(group: &Group) {
 
 /// Returns whether node 1 confirms this leader.
 fn confirms(groups: &Groups, leader: LeaderId) -> bool {
-    let answer = check_leader(groups, &codec::encode(&vec![(ID, leader)])).unwrap();
-    let (_, payload) = rpc_channels::decode_reply(&answer).unwrap();
-    codec::decode::<Vec<bool>>("reply to a leadership check", &payload).unwrap() == [true]
+    check_leader(groups, vec![(ID, leader)]).reply == [true]
 }
 
 #[tokio::test(start_paused = true)]

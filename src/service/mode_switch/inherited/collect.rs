@@ -13,23 +13,21 @@ use crate::limits::{SWITCH_CALL_MAX, SWITCH_PAGE_BYTES, SWITCH_PAGE_RECORDS};
 use crate::mode_switch::JobError;
 use crate::mode_switch::copy::CopyJob;
 use crate::mode_switch::freeze::context;
-use crate::mode_switch::messages::SwitchCall;
 use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_index, read_page, scan_error};
 use crate::routing::epoch_fence::holders_of;
 use crate::routing::forward::GroupRequest;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
+use crate::rpc_channels::SWITCH_RECORDS;
 use crate::{Coordinator, ServiceError, internal};
-use tetrarch_consensus::rpc_channels::MODE_SWITCH;
 use tetrarch_model::inherited::{InheritedChange, InheritedRecord};
 use tetrarch_model::rows::{IDEMPOTENCY, RECORD, namespace_rows};
 use tetrarch_model::{Command, GroupId, NamespaceId, NodeId};
-use tetrarch_peer::Priority;
 use tetrarch_placement::{Feature, Mode};
 
 /// Records of a replica of an eventual namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::mode_switch) enum RecordPage {
+pub(crate) enum RecordPage {
     /// The records, and the hash after which more may follow.
     Found(Vec<InheritedRecord>, Option<u64>),
     /// The node cannot read them; the reason.
@@ -38,7 +36,7 @@ pub(in crate::mode_switch) enum RecordPage {
 
 impl RecordPage {
     /// Reads the page after a hash from the replica of this node.
-    pub(in crate::mode_switch) async fn read(
+    pub(crate) async fn read(
         coordinator: &Coordinator,
         namespace: NamespaceId,
         after: Option<u64>,
@@ -123,12 +121,10 @@ impl CopyJob<'_> {
         if node == coordinator.node {
             return RecordPage::read(coordinator, namespace, after).await;
         }
-        let body = SwitchCall::Records { namespace, after }.encode();
-        let call =
-            coordinator.transport.call(node, MODE_SWITCH, Priority::Data, body, SWITCH_CALL_MAX);
+        let transport = &*coordinator.transport;
+        let call = SWITCH_RECORDS.call(transport, node, &(namespace, after), SWITCH_CALL_MAX);
         match tokio::time::timeout(SWITCH_CALL_MAX, call).await {
-            Ok(Ok(bytes)) => RecordPage::decode(&bytes)
-                .unwrap_or_else(|error| RecordPage::Failed(error.to_string())),
+            Ok(Ok(page)) => page,
             Ok(Err(error)) => RecordPage::Failed(error.to_string()),
             Err(_elapsed) => RecordPage::Failed("no response".to_owned()),
         }
