@@ -234,6 +234,7 @@ fn apply_request(
         Action::Prepare(space, asked) => transaction::prepare(&mut batch, command, (space, asked))?,
         Action::Commit(space, asked) => transaction::commit(&mut batch, space, asked)?,
         Action::Etcd(asked) => Reply::Etcd(etcd::run(&mut batch, asked)?),
+        Action::Note(_, bytes) => Reply::Note(bytes.clone()),
         Action::Catalog(_) => return Err(ApplyError::NotHere),
     };
     if is_limited {
@@ -293,6 +294,7 @@ fn owns_all(owned: &Ownership, action: &Action) -> bool {
         Action::Lease(op) => owns(op.id().slot()),
         Action::Lock(_, op) => owns(op.slot()),
         Action::Etcd(asked) => owns(asked.partition.slot),
+        Action::Note(slot, _) => owns(*slot),
         Action::Catalog(_) => false,
     }
 }

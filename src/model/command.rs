@@ -129,6 +129,9 @@ pub enum Action<B = Bytes> {
     Commit(NamespaceSpec, Box<Commit<B>>),
     /// Writes to a partition with the semantics of etcd. Only in version 2.
     Etcd(Box<EtcdRequest>),
+    /// Changes nothing, and returns its bytes. With an idempotency key every repetition so gets the bytes of the
+    /// first one, by which a request of many entries remembers a decision. Needs catalog format 4.
+    Note(Slot, B),
 }
 
 impl Action {
@@ -143,7 +146,8 @@ impl Action {
             | Self::Catalog(_)
             | Self::Lease(_)
             | Self::Lock(..)
-            | Self::Etcd(_) => None,
+            | Self::Etcd(_)
+            | Self::Note(..) => None,
         }
     }
 }
@@ -193,7 +197,9 @@ impl Command {
                 Action::Key(_, op) => deletes(op),
                 Action::Many(_, ops) => ops.iter().all(deletes),
                 Action::Etcd(asked) => asked.frees_space(),
-                Action::Catalog(_) | Action::Lease(LeaseOp::Revoke { .. }) => true,
+                Action::Catalog(_) | Action::Note(..) | Action::Lease(LeaseOp::Revoke { .. }) => {
+                    true
+                }
                 _ => false,
             }),
         }
@@ -255,7 +261,7 @@ impl Request {
             Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => {
                 self.action.txn().map_or(0, |(_, txn)| txn_bytes(txn))
             }
-            Action::Catalog(bytes) => bytes.len(),
+            Action::Catalog(bytes) | Action::Note(_, bytes) => bytes.len(),
             Action::Etcd(asked) => asked.bytes(),
             Action::Lease(_) | Action::Lock(..) => OP_BYTES_GUESS,
         };
@@ -293,6 +299,7 @@ impl IntoShared for Request<&[u8]> {
             Action::Catalog(bytes) => Action::Catalog(bytes.share(whole)),
             Action::Lease(op) => Action::Lease(op),
             Action::Etcd(asked) => Action::Etcd(asked),
+            Action::Note(slot, bytes) => Action::Note(slot, bytes.share(whole)),
             Action::Lock(space, op) => Action::Lock(space, op.share(whole)),
             Action::Prepare(space, asked) => Action::Prepare(space, asked.share(whole)),
             Action::Commit(space, asked) => Action::Commit(space, asked.share(whole)),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::command::{Action, Command};
 use super::op::{LeaseOp, RowTest, Txn};
+use super::reshard::{MovedRow, Reshard};
 
 impl Command {
     /// Returns the first format of the catalog in which every node can apply the command. A change of the
@@ -16,11 +17,8 @@ impl Command {
             Self::SetOwnership { .. } | Self::Catalog(_) | Self::Maintenance(_) => 1,
             Self::Request(request) => request.action.min_format(),
             Self::RequestV2(asked) => asked.request.action.min_format().max(3),
-            Self::LeaseClock(_)
-            | Self::Inherited(_)
-            | Self::LastBackup(_)
-            | Self::Settle(_)
-            | Self::Reshard(_) => 3,
+            Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
+            Self::Reshard(step) => step.min_format(),
         }
     }
 
@@ -48,6 +46,20 @@ impl Action {
             | Self::Prepare(..)
             | Self::Commit(..)
             | Self::Etcd(_) => 3,
+            Self::Note(..) => 4,
+        }
+    }
+}
+
+impl Reshard {
+    fn min_format(&self) -> u64 {
+        let of_row = |row: &MovedRow| match row {
+            MovedRow::Named { .. } | MovedRow::Lease(..) | MovedRow::Record(..) => 3,
+            MovedRow::RecordV3(..) => 4,
+        };
+        match self {
+            Self::Probe | Self::Drain { .. } | Self::Seal { .. } | Self::Unseal { .. } => 3,
+            Self::Import(import) => import.rows.iter().map(of_row).max().unwrap_or(3),
         }
     }
 }

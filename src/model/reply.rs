@@ -15,6 +15,7 @@ use super::rejection::WriteRejection;
 use super::reshard::ReshardReply;
 use super::row::Row;
 use super::transaction::TxnStatus;
+use super::txn_outcome::Evidence;
 
 /// The deterministic result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,6 +84,15 @@ pub enum Reply {
     TxnParts(Vec<(crate::Slot, TxnReply)>),
     /// Result of a write to a partition with the semantics of etcd.
     Etcd(EtcdReply),
+    /// The request was done before, and a resharding has dropped its result. Needs catalog format 4.
+    ResultDropped {
+        /// The log index at which it was done.
+        index: u64,
+        /// What is known of its effect.
+        evidence: Evidence,
+    },
+    /// The bytes of [`Action::Note`](crate::Action::Note).
+    Note(Bytes),
 }
 
 /// The result of a write of one key. In a namespace with a [floor](super::floor), its log indexes include
@@ -257,6 +267,8 @@ enum Wire<B> {
     Reshard(ReshardReply),
     TxnParts(Vec<(crate::Slot, TxnReply<B>)>),
     Etcd(EtcdReply),
+    ResultDropped { index: u64, evidence: Evidence },
+    Note(B),
 }
 
 const WHAT: &str = "reply";
@@ -290,6 +302,8 @@ impl Reply {
             Self::Reshard(reply) => Wire::Reshard(reply.clone()),
             Self::TxnParts(parts) => Wire::TxnParts(parts.clone()),
             Self::Etcd(reply) => Wire::Etcd(reply.clone()),
+            &Self::ResultDropped { index, evidence } => Wire::ResultDropped { index, evidence },
+            Self::Note(bytes) => Wire::Note(bytes.clone()),
         };
         codec::seal_whole(&wire, wire.bytes())
     }
@@ -363,6 +377,8 @@ impl Reply {
             Wire::TxnStatus(status) => Self::TxnStatus(status),
             Wire::Reshard(reply) => Self::Reshard(reply),
             Wire::Etcd(reply) => Self::Etcd(reply),
+            Wire::ResultDropped { index, evidence } => Self::ResultDropped { index, evidence },
+            Wire::Note(note) => Self::Note(note.share(bytes)),
             Wire::Replayed { .. } => {
                 let reason = "a replayed reply within another".to_owned();
                 return Err(CodecError::Malformed { what: WHAT, reason });
@@ -379,7 +395,9 @@ impl Wire<Bytes> {
     fn bytes(&self) -> usize {
         let all = |replies: &[KeyReply]| replies.iter().map(KeyReply::bytes).sum();
         match self {
-            Self::Catalog(bytes) | Self::Replayed { reply: bytes, .. } => bytes.len(),
+            Self::Catalog(bytes) | Self::Note(bytes) | Self::Replayed { reply: bytes, .. } => {
+                bytes.len()
+            }
             Self::Key(reply) => reply.bytes(),
             Self::Many(replies) => all(replies),
             Self::Txn(reply) => all(&reply.results),
@@ -392,6 +410,7 @@ impl Wire<Bytes> {
             | Self::Maintenance(_)
             | Self::IdempotencyMismatch
             | Self::ResultNotKept { .. }
+            | Self::ResultDropped { .. }
             | Self::RecordsFull { .. }
             | Self::RecordsExpired
             | Self::SeveralRecords

@@ -79,6 +79,8 @@ pub enum MovedRow {
     Lease(LeaseId, Option<MovedLease>),
     /// An idempotency record of version 2, with its row key.
     Record(Bytes, Bytes),
+    /// An idempotency record of version 3, with its row key. Needs catalog format 4.
+    RecordV3(Bytes, Bytes),
 }
 
 /// A lease, without the indexes and the clock of its parent.
@@ -183,7 +185,7 @@ impl MovedRow {
         match self {
             Self::Named { key, row, .. } => key.len() + row.as_ref().map_or(0, Bytes::len) + 12,
             Self::Lease(..) => 56,
-            Self::Record(key, row) => key.len() + row.len() + 8,
+            Self::Record(key, row) | Self::RecordV3(key, row) => key.len() + row.len() + 8,
         }
     }
 }

@@ -52,6 +52,8 @@ pub enum Feature {
     LargeEntries,
     /// A follower's request for the read index that names its vote.
     ReadIndexByVote,
+    /// Idempotency records that keep their outcome in a resharding, and those of the deletion of a prefix.
+    RecordsV3,
     /// Forwarded proposals that expire by the clock of the leader.
     StrictDeadlines,
 }
@@ -76,7 +78,7 @@ impl Feature {
             | Self::Manifests
             | Self::LargeEntries
             | Self::ReadIndexByVote => 3,
-            Self::StrictDeadlines => 4,
+            Self::RecordsV3 | Self::StrictDeadlines => 4,
         }
     }
 }

@@ -127,7 +127,8 @@ pub(super) fn refill(
     let locate = |id, key: &[u8]| {
         layouts.get(&id).map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
     };
-    let exporter = Exporter { view: &parent, locate: &locate };
+    let allows_records_v3 = catalog.allows(tetrarch_placement::Feature::RecordsV3);
+    let exporter = Exporter { view: &parent, locate: &locate, allows_records_v3 };
     let mut sequence = 0;
     let mut import = |rows: Vec<MovedRow>, summary: Option<Summary>| {
         let import = Import { parent: parent.group, copier: 0, sequence, rows, summary };

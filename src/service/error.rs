@@ -177,6 +177,12 @@ pub enum ErrorKind {
         /// The required number of nodes.
         nodes: usize,
     },
+    /// The request took effect, and a group has not confirmed its part, or not sent its result, in time.
+    #[error("{reason}")]
+    Unfinished {
+        /// What is done, and what is missing.
+        reason: String,
+    },
     /// No replica can guarantee the staleness bound at this moment.
     #[error("no replica can guarantee a staleness of at most {} ms now", bound.as_millis())]
     TooStale {
@@ -326,9 +332,9 @@ impl ServiceError {
     /// Returns what the client may conclude about the effect of its request.
     pub fn outcome(&self) -> Outcome {
         match &self.kind {
-            ErrorKind::Unacknowledged { .. } | ErrorKind::ResultNotKept { changed: true } => {
-                Outcome::Applied
-            }
+            ErrorKind::Unacknowledged { .. }
+            | ErrorKind::Unfinished { .. }
+            | ErrorKind::ResultNotKept { changed: true } => Outcome::Applied,
             ErrorKind::OutcomeUnknown { .. }
             | ErrorKind::Internal { .. }
             | ErrorKind::NamespaceDeleted { .. } => Outcome::Unknown,
@@ -422,7 +428,9 @@ impl ServiceError {
             ErrorKind::SessionBehind { .. } | ErrorKind::VectorBehind { .. } => {
                 ErrorCode::SessionBehind
             }
-            ErrorKind::Unacknowledged { .. } => ErrorCode::Unacknowledged,
+            ErrorKind::Unacknowledged { .. } | ErrorKind::Unfinished { .. } => {
+                ErrorCode::Unacknowledged
+            }
             ErrorKind::TooStale { .. } => ErrorCode::TooStale,
             ErrorKind::IdempotencyMismatch => ErrorCode::IdempotencyMismatch,
             ErrorKind::ResultNotKept { .. } => ErrorCode::ResultNotKept,
@@ -445,6 +453,16 @@ impl ServiceError {
     pub(super) const fn with_replayed(mut self, replayed: bool) -> Self {
         self.replayed = replayed;
         self
+    }
+
+    /// Returns the error for a request that only reads, and so has no effect whatever became of its proposal.
+    pub(super) fn of_read(self) -> Self {
+        match self.kind {
+            ErrorKind::OutcomeUnknown { reason } => {
+                Self { kind: ErrorKind::Unavailable { reason }, ..self }
+            }
+            _ => self,
+        }
     }
 
     pub(super) fn with_group(mut self, group: GroupId, leader: Option<NodeId>) -> Self {

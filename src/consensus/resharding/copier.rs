@@ -305,7 +305,9 @@ impl Copier {
                     .get(&id)
                     .map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
             };
-            work(Exporter { view: &StoredRows { state: groups.state(), group }, locate: &locate })
+            let view = &StoredRows { state: groups.state(), group };
+            let allows_records_v3 = catalog.allows(tetrarch_placement::Feature::RecordsV3);
+            work(Exporter { view, locate: &locate, allows_records_v3 })
         };
         self.groups.env().tasks.blocking(run).await.map_err(|error| error.to_string())
     }

@@ -6,7 +6,9 @@
 //! ```
 //!
 //! The rows are in group 0, so every node has them before its catalog shows the end of the switch.
-//! A hash has 16 bytes if the record is from a group, and 8 if it is from an eventual namespace.
+//! A hash has 16 bytes if the record is from a group, and 8 if it is from an eventual namespace. A part of a
+//! transaction that has changed nothing has a second record, whose hash has a further byte with its [`Evidence`].
+//! Release 0.3.0 stores and removes that one like any other, and never reads it.
 //!
 //! Promises: a change that is repeated has no further effect. Relies on the service to add the
 //! records, to consult them and to remove them.
@@ -21,8 +23,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 use super::{ApplyError, Outcome, View, idempotency, records};
 use crate::codec::{self, CodecError};
 use crate::id::NamespaceId;
-use crate::reply::{KeyReply, Reply};
+use crate::reply::Reply;
 use crate::rows::{IDEMPOTENCY, INHERITED, RECORD, numbered, split_numbered};
+use crate::txn_outcome::{Evidence, StoredPart};
 use tetrarch_runtime::Effect;
 
 const WHAT: &str = "inherited idempotency record";
@@ -86,35 +89,60 @@ impl InheritedRecord {
         Self { hash: hash.to_be_bytes().to_vec(), request }
     }
 
-    /// Converts the row of a group's record, of either version. Returns `None` for other rows, and
-    /// for the records of locks and leases, which end with their namespace.
+    /// Converts the row of a group's record, of any version. Returns nothing for other rows, and for the records
+    /// of locks and leases, which end with their namespace.
     ///
     /// # Errors
     ///
     /// When the row is damaged.
-    pub fn of_group(row_key: &[u8], row: &Bytes) -> Result<Option<Self>, ApplyError> {
+    pub fn of_group(
+        row_key: &[u8],
+        row: &Bytes,
+        origins: &records::Origins,
+    ) -> Result<Vec<Self>, ApplyError> {
         let version_2 = split_numbered(RECORD, row_key).and_then(|(_, id)| id.split_first_chunk());
-        let (hash, user, (fingerprint, reply)) = if let Some((hash, user)) = version_2 {
-            (*hash, user.first_chunk().copied(), records::contents(row)?)
+        let (hash, user, (fingerprint, part)) = if let Some((hash, user)) = version_2 {
+            (*hash, user.first_chunk().copied(), origins.part(row)?)
         } else if let Some((_, key)) = split_numbered(IDEMPOTENCY, row_key) {
-            (group_hash(key), None, idempotency::contents(row)?)
+            let (fingerprint, reply) = idempotency::contents(row)?;
+            (group_hash(key), None, (fingerprint, StoredPart { reply, is_own: true }))
         } else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
-        let changed = match &reply {
-            Reply::ResultNotKept { changed, .. } => *changed,
-            Reply::Key(_) | Reply::Many(_) | Reply::Txn(_) => {
-                reply.key_replies().iter().any(KeyReply::is_change)
-            }
-            _ => return Ok(None),
-        };
+        let Some(evidence) = Evidence::of(&part.reply, part.is_own) else { return Ok(Vec::new()) };
+        let changed = evidence.changed;
         let request = ExecutedRequest { user, fingerprint: shorten(&fingerprint), changed };
-        Ok(Some(Self { hash: hash.to_vec(), request }))
+        let mut all = vec![Self { hash: hash.to_vec(), request }];
+        if !changed && !matches!(part.reply, Reply::Key(_) | Reply::Many(_)) {
+            all.push(Self { hash: evidence_hash(&hash, evidence), request });
+        }
+        Ok(all)
     }
 }
 
+fn evidence_hash(hash: &[u8], evidence: Evidence) -> Vec<u8> {
+    let branch = evidence.branch.map_or(0, |succeeded| 1 + u8::from(succeeded));
+    [hash, &[branch << 1 | u8::from(evidence.is_complete)]].concat()
+}
+
+/// Returns the hashes under which the parts of a transaction that have changed nothing may have left their
+/// evidence, each with that evidence. `hash` is one of [`group_hashes`].
+pub fn evidence_hashes(hash: &[u8]) -> impl Iterator<Item = (Vec<u8>, Evidence)> {
+    let of_branch =
+        |branch| [false, true].map(|is_complete| Evidence { changed: false, branch, is_complete });
+    let all = [None, Some(false), Some(true)].into_iter().flat_map(of_branch);
+    all.map(move |evidence| (evidence_hash(hash, evidence), evidence))
+}
+
+/// Returns the hashes under which a group may have had the record of a request: that of its idempotency key,
+/// and the one that a merge gives it if another request has the same key.
+pub fn group_hashes(key: &[u8], fingerprint: [u8; 16]) -> [[u8; 16]; 2] {
+    let hash = group_hash(key);
+    [hash, records::displaced_hash(hash, fingerprint)]
+}
+
 /// Returns the hash of an idempotency key in a record from a group.
-pub fn group_hash(key: &[u8]) -> [u8; 16] {
+fn group_hash(key: &[u8]) -> [u8; 16] {
     xxh3_128(key).to_be_bytes()
 }
 

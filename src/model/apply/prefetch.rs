@@ -47,6 +47,6 @@ fn data_rows(action: &Action) -> Vec<Bytes> {
                 EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim => Vec::new(),
             }
         }
-        Action::Catalog(_) | Action::Lease(_) | Action::Lock(..) => Vec::new(),
+        Action::Catalog(_) | Action::Lease(_) | Action::Lock(..) | Action::Note(..) => Vec::new(),
     }
 }

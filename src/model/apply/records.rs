@@ -36,8 +36,10 @@ use crate::limits::{
 use crate::rejection::WriteRejection;
 use crate::reply::{KeyReply, Reply};
 use crate::rows::end_of_prefix;
+use crate::txn_outcome::StoredPart;
 
-pub(super) use format::CountsCache;
+pub use format::GROUP_COUNTS_KEY;
+pub(super) use format::{CountsCache, displaced_hash};
 pub(super) use moved::{convert, expired, export, import, raise_expired};
 pub(super) use removal::{expire, oldest, purge};
 
@@ -92,13 +94,27 @@ fn find(
 ) -> Result<Option<Reply>, ApplyError> {
     let id = RecordId::of(key, asked.user.as_deref());
     let own = view.get(&id.row_key())?;
-    if let Some(row) = &own
-        && fingerprint(row)? == key.fingerprint
-    {
-        return replay(view, key, row).map(Some);
+    let displaced = |id: RecordId| match counts.newest_imported > counts.expired {
+        true => view.get(&id.displaced(key.fingerprint).row_key()),
+        false => Ok(None),
+    };
+    let same = match &own {
+        Some(row) if fingerprint(row)? == key.fingerprint => Some(row),
+        _ => None,
+    };
+    match (same, displaced(id)?) {
+        // An earlier merge has displaced only some parts of a transaction.
+        (Some(one), Some(other)) => {
+            return replay(view, key, &moved::joined(one, &other)?).map(Some);
+        }
+        (Some(row), None) => return replay(view, key, row).map(Some),
+        (None, Some(row)) => return replay(view, key, &row).map(Some),
+        (None, None) => {}
     }
-    if counts.newest_imported > counts.expired
-        && let Some(row) = view.get(&id.displaced(key.fingerprint).row_key())?
+    // A record of version 1 has no user. Release 0.3.0 does not look here, and has no such row.
+    if id.user.is_some()
+        && let Some(row) = displaced(RecordId { user: None, ..id })?
+        && matches!(Record::decode(&row)?.0.reply, StoredReply::Everywhere)
     {
         return replay(view, key, &row).map(Some);
     }
@@ -146,15 +162,16 @@ fn find_version_1(
 
 /// Returns the reply to a repetition of the request in a record.
 fn replay(view: &dyn View, key: &ScopedIdempotencyKey, row: &Bytes) -> Result<Reply, ApplyError> {
-    let (Record { index, reply, .. }, tail) = Record::decode(row)?;
-    let bytes = match reply {
-        StoredReply::Here => tail,
-        StoredReply::Large { changed } => match view.get(&large_reply_key(key.space, index))? {
-            Some(bytes) => bytes,
-            None => return Ok(Reply::ResultNotKept { index, changed }),
+    let (record, reply) = contents(row)?;
+    let reply = match reply {
+        Reply::ResultNotKept { .. } => match view.get(&large_reply_key(key.space, record.index))? {
+            Some(bytes) => Reply::decode(&bytes)?,
+            None => return Ok(reply),
         },
+        Reply::ResultDropped { .. } => return Ok(reply),
+        kept => kept,
     };
-    Ok(Reply::Replayed { index, reply: Box::new(Reply::decode(&bytes)?) })
+    Ok(Reply::Replayed { index: record.index, reply: Box::new(reply) })
 }
 
 /// Returns the row key of the record of a user's idempotency key.
@@ -171,13 +188,41 @@ pub fn fingerprint(row: &Bytes) -> Result<[u8; 16], ApplyError> {
     Ok(Record::decode(row)?.0.fingerprint)
 }
 
-/// Returns the fingerprint in a record, and its reply as far as the record has it.
-pub(super) fn contents(row: &Bytes) -> Result<([u8; 16], Reply), ApplyError> {
-    let (Record { index, fingerprint, reply, .. }, tail) = Record::decode(row)?;
-    Ok(match reply {
-        StoredReply::Here => (fingerprint, Reply::decode(&tail)?),
-        StoredReply::Large { changed } => (fingerprint, Reply::ResultNotKept { index, changed }),
-    })
+/// Returns the header of a record, and its reply as far as the record has it.
+fn contents(row: &Bytes) -> Result<(Record, Reply), ApplyError> {
+    let (record @ Record { index, .. }, tail) = Record::decode(row)?;
+    let reply = match record.reply {
+        StoredReply::Here | StoredReply::Everywhere => Reply::decode(&tail)?,
+        StoredReply::Large { changed } => Reply::ResultNotKept { index, changed },
+        StoredReply::Dropped(evidence) => Reply::ResultDropped { index, evidence },
+    };
+    Ok((record, reply))
+}
+
+/// Tells the records that a group has made from those that it has imported.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Origins(GroupCounts);
+
+impl Origins {
+    /// Decodes the group's row at [`GROUP_COUNTS_KEY`].
+    ///
+    /// # Errors
+    ///
+    /// When the row is damaged.
+    pub fn decode(row: Option<&Bytes>) -> Result<Self, ApplyError> {
+        Ok(Self(GroupCounts::of_row(row)?))
+    }
+
+    /// Returns whether the group has made the record with this log index.
+    pub const fn is_own(&self, index: u64) -> bool {
+        self.0.is_own(index)
+    }
+
+    /// Returns the fingerprint in a record of the group, and the record as a part.
+    pub(super) fn part(&self, row: &Bytes) -> Result<([u8; 16], StoredPart), ApplyError> {
+        let (Record { index, fingerprint, .. }, reply) = contents(row)?;
+        Ok((fingerprint, StoredPart { reply, is_own: self.is_own(index) }))
+    }
 }
 
 /// Stores the result of a request that `placement` applied. The caller must have called [`check`]

@@ -134,7 +134,9 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
                 import_named(batch, key, row.as_ref(), *is_ordered)?;
             }
             MovedRow::Lease(id, lease) => import_lease(batch, *id, lease.as_ref())?,
-            MovedRow::Record(key, row) => moved_records.push((key, row)),
+            MovedRow::Record(key, row) | MovedRow::RecordV3(key, row) => {
+                moved_records.push((key, row));
+            }
         }
     }
     records::import(batch, &moved_records)?;

@@ -185,7 +185,7 @@ impl<'a> Replay<'a> {
                 targets.insert(key, certainty);
             }
             Action::Etcd(asked) => targets = self.etcd_targets(asked)?,
-            Action::Catalog(_) => {}
+            Action::Catalog(_) | Action::Note(..) => {}
         }
         targets.values_mut().for_each(|certainty| *certainty = least.max(*certainty));
         Ok(targets)

@@ -2,20 +2,21 @@
 //!
 //! Promises: a transaction that writes a key twice, or is too large, is rejected before anything is proposed.
 //! So is one across groups until an upgrade is finalized, or if its request forbids that; the error names the
-//! groups. A transaction that cannot write stores no result. Relies on the groups to compare, to execute all
+//! groups. A repetition gets the outcome of the first execution, even if the groups or the mode no longer permit
+//! the transaction. One that cannot write stores no result, and has no unknown outcome. Relies on the groups to compare, to execute all
 //! steps or none, and to limit the size of the result.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
-use crate::resharding::{TagGroups, across_resharding};
-use crate::transactions::replay::in_order;
-use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp};
+use crate::resharding::across_resharding;
+use tetrarch_model::txn_outcome::{StepKind, TxnShape};
+use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp, WriteOp};
 use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
 
-use super::rejection::rejection_kind;
 use super::write::{ProposalResult, op_bytes};
 use crate::error::{ErrorKind, ServiceError};
 use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest};
@@ -24,7 +25,8 @@ use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::transactions::coordinate::Transaction;
 use crate::transactions::plan;
-use crate::{Coordinator, Service, check_key};
+use crate::transactions::replay::{Answer, TxnCall};
+use crate::{Coordinator, Service, check_key, internal};
 
 impl Service {
     /// Compares, and executes one list of operations or the other, atomically. The transaction may take effect
@@ -53,8 +55,10 @@ impl Service {
         context: &Context,
     ) -> Result<TxnResult, ServiceError> {
         let coordinator = &self.coordinator;
-        let routes = coordinator.linearizable_routing_table(namespace, context).await?;
+        let routes = self.routes_for_txn(namespace, request, context).await?;
         let entry = routes.writable(namespace)?;
+        let call =
+            TxnCall { coordinator, routes: &routes, name: namespace, entry, request, context };
         let parts = plan::parts(&routes, entry, request)?;
         let (home, others) = match parts.split_first() {
             Some((home, others))
@@ -62,12 +66,9 @@ impl Service {
             {
                 (home, others)
             }
-            _ => return self.txn_in_one_entry(&routes, namespace, request, context).await,
+            _ => return self.txn_in_one_entry(call).await,
         };
         let key = context.key_of_user().filter(|_| !request.only_reads());
-        if !request.only_reads() {
-            coordinator.check_inherited(entry, context)?;
-        }
         // The error names the step of the whole transaction.
         coordinator.txn_of(&routes, namespace, request)?;
         if let Err(error) = self.check_remote_leases(&routes, namespace, request, context).await {
@@ -81,17 +82,27 @@ impl Service {
                 return Err(error);
             }
         }
-        let transaction = Transaction {
-            coordinator,
-            name: namespace,
-            namespace: entry.id,
-            home,
-            others,
-            key: key.as_ref(),
-            only_reads: request.only_reads(),
-            context,
-        };
-        Box::pin(transaction.run()).await
+        Box::pin(Transaction { call, home, others, key: key.as_ref() }.run()).await
+    }
+
+    /// Returns the routes for a transaction, unless it was executed before a mode switch.
+    async fn routes_for_txn(
+        &self,
+        namespace: &str,
+        request: &TxnRequest,
+        context: &Context,
+    ) -> Result<Arc<RoutingTable>, ServiceError> {
+        let coordinator = &self.coordinator;
+        let found = coordinator.linearizable_routing_table(namespace, context).await;
+        // An eventual namespace refuses only new transactions.
+        let routes = found.as_ref().ok().cloned().or_else(|| coordinator.routing_table());
+        if let Some(routes) = routes.filter(|_| !request.only_reads())
+            && let Some(entry) = routes.catalog.namespace(namespace)
+        {
+            let shape = || request.shape(entry);
+            coordinator.check_inherited_txn(&routes.catalog, entry, shape, context)?;
+        }
+        found
     }
 
     async fn check_remote_leases(
@@ -122,29 +133,31 @@ impl Service {
     ) -> Result<TxnResult, ServiceError> {
         check_bounds(&request)?;
         let attempt = async || {
-            let routes = self.coordinator.linearizable_routing_table(namespace, &context).await?;
-            self.txn_in_one_entry(&routes, namespace, &request, &context).await
+            let routes = self.routes_for_txn(namespace, &request, &context).await?;
+            let (coordinator, entry) = (&self.coordinator, routes.writable(namespace)?);
+            let (routes, request, context) = (&*routes, &request, &context);
+            let call = TxnCall { coordinator, routes, name: namespace, entry, request, context };
+            match Box::pin(replay_after_split(call)).await? {
+                Some(result) => Ok(result),
+                None => self.txn_in_one_entry(call).await,
+            }
         };
         across_resharding!(self.coordinator, &context, attempt().await)
     }
 
-    async fn txn_in_one_entry(
-        &self,
-        checked: &RoutingTable,
-        namespace: &str,
-        request: &TxnRequest,
-        context: &Context,
-    ) -> Result<TxnResult, ServiceError> {
+    async fn txn_in_one_entry(&self, call: TxnCall<'_>) -> Result<TxnResult, ServiceError> {
+        let TxnCall { routes: checked, name: namespace, request, context, .. } = call;
         self.check_remote_leases(checked, namespace, request, context).await?;
         let only_reads = request.only_reads();
         let key = context.key_of_user().filter(|_| !only_reads);
+        let slot = lowest_slot(checked, call.entry, request)?;
         let router = |routes: &RoutingTable| {
             routes.check_same_groups(checked)?;
             let entry = routes.writable(namespace)?;
-            if !only_reads {
-                self.coordinator.check_inherited(entry, context)?;
+            if entry.id != call.entry.id {
+                // The keys have other slots, and the request may be among the inherited records.
+                return Err(ErrorKind::Resharded.into());
             }
-            let slot = lowest_slot(routes, entry, request)?;
             let txn = self.coordinator.txn_of(routes, namespace, request)?;
             let action = Action::Txn(self.coordinator.namespace_spec(routes, entry), txn);
             let target = Target::Slot(slot);
@@ -152,35 +165,54 @@ impl Service {
                 self.coordinator.proposal(routes, target, entry.id, action, key.as_ref())?;
             Ok(RoutedRequest { repeatable: routed.repeatable || only_reads, ..routed })
         };
-        let result =
-            execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()?;
-        let ProposalResult { group, by, index, replayed, .. } = result;
-        let Reply::Txn(mut reply) = result.reply else { return Err(result.unexpected()) };
-        let tags = TagGroups::of(&checked.catalog, checked.namespace(namespace)?);
-        let steps = if reply.succeeded { &request.then } else { &request.or_else };
-        let groups: Vec<GroupId> = steps.iter().map(|step| tags.of_key(&step.key, group)).collect();
-        if let Some((op, rejection)) = reply.failed.take() {
-            let tag_group = groups.get(op).copied().unwrap_or(group);
-            let error = ServiceError::from(rejection_kind(namespace, tag_group, rejection))
-                .with_group(group, Some(by));
-            let error = self.coordinator.add_quota_usage(error).with_replayed(replayed);
-            return Err(ServiceError { op: Some(op), ..error });
+        let result = execute_with_retry(&self.coordinator, context, &router).await;
+        let result = result.map_err(|error| if only_reads { error.of_read() } else { error })?;
+        let group = result.group;
+        let result = match result.answer(slot)? {
+            Answer::New(result) => result,
+            Answer::Stored(record) => return Box::pin(call.replay(vec![Some(record)])).await,
+            Answer::NoRecord => return Err(internal(group, "a transaction got no result")),
+        };
+        let ProposalResult { by, index, .. } = result;
+        let Reply::Txn(reply) = result.reply else { return Err(result.unexpected()) };
+        call.check_steps(&reply).map_err(|error| error.with_group(group, Some(by)))?;
+        let (groups, leader) = (call.tag_groups(reply.succeeded), Some(by));
+        Ok(TxnResult { reply, groups, seen: None, group, index, leader, replayed: false })
+    }
+}
+
+/// Returns the first result of a transaction that may use only one group, if that group was split since.
+async fn replay_after_split(call: TxnCall<'_>) -> Result<Option<TxnResult>, ServiceError> {
+    let TxnCall { routes, entry, request, context, .. } = call;
+    let may_be_split = routes.catalog.resharding.founding_groups > 0 && !request.only_reads();
+    let Some(key) = context.key_of_user().filter(|_| may_be_split) else { return Ok(None) };
+    match plan::parts(routes, entry, request)?.split_first() {
+        Some((home, others)) if !others.is_empty() => {
+            Transaction { call, home, others, key: Some(&key) }.replay_at_home().await
         }
-        if replayed {
-            let slots: Vec<Slot> = steps.iter().map(|step| tags.slot(&step.key)).collect();
-            let changed = request.writes_if(reply.succeeded);
-            let lengths = result.part_lengths.unwrap_or_else(|| [reply.results.len()].into());
-            reply.results = in_order(&slots, &lengths, reply.results).ok_or_else(|| {
-                let error = ServiceError::from(ErrorKind::ResultNotKept { changed });
-                error.with_group(group, Some(by)).with_replayed(true)
-            })?;
-        }
-        Ok(TxnResult { reply, groups, seen: None, group, index, leader: Some(by), replayed })
+        _ => Ok(None),
     }
 }
 
 impl TxnRequest {
-    fn only_reads(&self) -> bool {
+    /// Returns the steps as far as they bear on the outcome.
+    pub(crate) fn shape(&self, entry: &NamespaceEntry) -> TxnShape {
+        let of_step = |KeyStep { key, step }: &KeyStep| {
+            let kind = match step {
+                Step::Get => StepKind::Get,
+                Step::Write(write) if write.op == WriteOp::Delete => StepKind::Delete,
+                Step::Write(_) => StepKind::Set,
+            };
+            (slot_of(entry.id, entry.layout, key), kind)
+        };
+        TxnShape {
+            has_tests: !self.compare.is_empty(),
+            then: self.then.iter().map(of_step).collect(),
+            or_else: self.or_else.iter().map(of_step).collect(),
+        }
+    }
+
+    pub(crate) fn only_reads(&self) -> bool {
         !self.writes_if(true) && !self.writes_if(false)
     }
 

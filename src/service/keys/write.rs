@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 
+use tetrarch_model::txn_outcome::Evidence;
 use tetrarch_model::{
     Action, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceSpec, NodeId, Patch, Reply, WriteOp,
 };
@@ -23,6 +24,7 @@ use crate::response::WriteResult;
 use crate::routing::forward::GroupResponse;
 use crate::routing::retry::{GroupResult, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
+use crate::transactions::replay::not_kept;
 use crate::{Coordinator, Service, check_key, internal};
 
 /// The result of a proposal.
@@ -33,8 +35,6 @@ pub(crate) struct ProposalResult {
     pub(crate) index: u64,
     pub(crate) reply: Reply,
     pub(crate) replayed: bool,
-    /// The number of results of each part, if the reply joins those of a transaction from before a merge.
-    pub(crate) part_lengths: Option<Box<[usize]>>,
 }
 
 impl GroupResult {
@@ -48,17 +48,14 @@ impl GroupResult {
             Reply::IdempotencyMismatch => {
                 Err(ServiceError::from(ErrorKind::IdempotencyMismatch).with_group(group, Some(by)))
             }
-            Reply::ResultNotKept { changed, .. } => {
-                let error = ServiceError::from(ErrorKind::ResultNotKept { changed });
-                Err(error.with_group(group, Some(by)).with_replayed(true))
+            Reply::ResultNotKept { changed, .. }
+            | Reply::ResultDropped { evidence: Evidence { changed, .. }, .. } => {
+                Err(not_kept(Some(changed)).with_group(group, Some(by)))
             }
             Reply::Replayed { index, reply } => {
-                let (reply, part_lengths) = crate::transactions::replay::flattened(*reply);
-                Ok(ProposalResult { group, by, index, reply, replayed: true, part_lengths })
+                Ok(ProposalResult { group, by, index, reply: *reply, replayed: true })
             }
-            reply => {
-                Ok(ProposalResult { group, by, index, reply, replayed: false, part_lengths: None })
-            }
+            reply => Ok(ProposalResult { group, by, index, reply, replayed: false }),
         }
     }
 }

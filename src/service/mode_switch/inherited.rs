@@ -20,10 +20,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::batch::content_of;
 use crate::request::{IdempotencyKey, KeyRequest};
+use crate::transactions::replay::not_kept;
 use crate::{Context, Coordinator, Service, internal, no_catalog};
 use tetrarch_model::inherited::{self, ExecutedRequest};
+use tetrarch_model::txn_outcome::{Evidence, TxnShape};
 use tetrarch_model::{CodecError, GroupId, NamespaceId, WriteOp};
-use tetrarch_placement::{Mode, NamespaceEntry};
+use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
 
 /// What the inherited records say of a request. Of several findings the greatest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,9 +50,7 @@ impl Finding {
                 Err(ErrorKind::OutcomeUnknown { reason: reason.to_owned() }.into())
             }
             Self::Mismatch => Err(ErrorKind::IdempotencyMismatch.into()),
-            Self::Executed { changed } => {
-                Err(ServiceError::from(ErrorKind::ResultNotKept { changed }).with_replayed(true))
-            }
+            Self::Executed { changed } => Err(not_kept(Some(changed))),
         }
     }
 }
@@ -114,26 +114,61 @@ impl Coordinator {
         mode: Mode,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        context.key_of_user().map_or(Ok(()), |key| self.find(namespace, mode, &key)?.check())
+        context.key_of_user().map_or(Ok(()), |key| self.find(namespace, mode, &key)?.0.check())
     }
 
+    /// Refuses a transaction whose idempotency key was used before the namespace, of either mode, was switched.
+    pub(crate) fn check_inherited_txn(
+        &self,
+        catalog: &Catalog,
+        entry: &NamespaceEntry,
+        shape: impl FnOnce() -> TxnShape,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let Some(key) = entry.switch.as_ref().and_then(|_| context.key_of_user()) else {
+            return Ok(());
+        };
+        match self.find(entry.id, Mode::Linearizable, &key)? {
+            (Finding::Executed { changed: false }, Some(evidence)) => {
+                Err(not_kept(evidence.took_effect(&shape())))
+            }
+            // Release 0.3.0 has made the switch, and a merge before it may have lost a part.
+            (Finding::Executed { changed: false }, None)
+                if catalog.resharding.founding_groups > 0 =>
+            {
+                Err(not_kept(None))
+            }
+            (finding, _) => finding.check(),
+        }
+    }
+
+    /// Returns what the records say of a request, with the evidence of its parts that have changed nothing.
     fn find(
         &self,
         mut namespace: NamespaceId,
         mode: Mode,
         key: &IdempotencyKey,
-    ) -> Result<Finding, ServiceError> {
-        let (mut finding, mut candidates) = (Finding::New, None);
+    ) -> Result<(Finding, Option<Evidence>), ServiceError> {
+        let (mut finding, mut candidates, mut parts) = (Finding::New, None, Vec::new());
         while let Some(replaced) = self.replaced_by(namespace)? {
             for candidate in candidates.get_or_insert_with(|| self.candidates(key)) {
-                for record in self.inherited_requests(namespace, &candidate.hash)? {
-                    finding = finding.max(candidate.compare(&record, key, mode));
+                let finding_at = |hash: &[u8]| -> Result<Finding, ServiceError> {
+                    let records = self.inherited_requests(namespace, hash)?;
+                    let all = records.iter().map(|record| candidate.compare(record, key, mode));
+                    Ok(all.max().unwrap_or(Finding::New))
+                };
+                let found = finding_at(&candidate.hash)?;
+                finding = finding.max(found);
+                if found == (Finding::Executed { changed: false }) {
+                    for (hash, evidence) in inherited::evidence_hashes(&candidate.hash) {
+                        parts.extend((finding_at(&hash)? == found).then_some(evidence));
+                    }
                 }
             }
             assert!(replaced < namespace, "a switch creates a namespace with a higher id");
             namespace = replaced;
         }
-        Ok(finding)
+        Ok((finding, parts.into_iter().reduce(Evidence::join)))
     }
 
     /// Returns the hashes by which a group or an eventual namespace would have found the record.
@@ -141,8 +176,9 @@ impl Coordinator {
         let user = key.user.as_deref().map(inherited::user_hash);
         let mut all = Vec::new();
         for form in key.quoted.iter().chain([&key.key]) {
-            let hash = inherited::group_hash(form).to_vec();
-            all.push(Candidate { mode: Mode::Linearizable, hash, user, is_own: true });
+            for hash in inherited::group_hashes(form, key.fingerprint).map(Vec::from) {
+                all.push(Candidate { mode: Mode::Linearizable, hash, user, is_own: true });
+            }
             all.push(Candidate::of_shard(xxh3_64(form), user.is_none()));
         }
         if user.is_some() {
@@ -247,7 +283,7 @@ impl InheritedLines {
 
     fn check(&self, number: u64, mode: Mode, content: &[u8]) -> Result<(), ServiceError> {
         let key = self.key.part("op", number).of_content(content);
-        match self.service.coordinator.find(self.namespace, mode, &key)? {
+        match self.service.coordinator.find(self.namespace, mode, &key)?.0 {
             // The record is from the present mode, and the write itself is compared with it.
             Finding::Incomparable => Ok(()),
             finding => finding.check(),

@@ -2,42 +2,35 @@
 //!
 //! Promises: each attempt has a new id, and proposes its `Commit` once. Another attempt follows only if this one
 //! surely had no effect, or if a second effect is impossible: the request has an idempotency key, or only reads.
-//! An attempt that fails, or whose client disconnects, ends its intents in the background.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! Once the home has decided, the outcome of every error follows from that decision.
 
 use futures_util::future::join_all;
 
 use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus, Vote};
-use tetrarch_model::{Action, NamespaceId, NamespaceSpec, Reply, Slot, TxnReply};
+use tetrarch_model::{Action, NamespaceSpec, Reply, Slot, TxnReply};
 use tetrarch_runtime::Backoff;
 use tetrarch_runtime::planted::{self, Bug};
 
+use super::attempt::Attempt;
 use super::plan::{Part, joined};
-use super::replay::in_order;
+use super::replay::{Answer, Record, TxnCall};
 use crate::error::{ErrorKind, Outcome, ServiceError};
-use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
-use crate::limits::{RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX, TXN_SETTLE_MAX};
+use crate::limits::{RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
 use crate::request::IdempotencyKey;
 use crate::response::TxnResult;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
-use crate::{Context, Coordinator, Session, internal};
+use crate::{Coordinator, Session, internal};
 
 /// A transaction whose keys belong to several groups.
 #[derive(Debug)]
 pub(crate) struct Transaction<'a> {
-    pub(crate) coordinator: &'a Arc<Coordinator>,
-    pub(crate) name: &'a str,
-    pub(crate) namespace: NamespaceId,
+    pub(crate) call: TxnCall<'a>,
     pub(crate) home: &'a Part,
     /// The participants, in the order of their slots.
     pub(crate) others: &'a [Part],
     pub(crate) key: Option<&'a IdempotencyKey>,
-    pub(crate) only_reads: bool,
-    pub(crate) context: &'a Context,
 }
 
 /// Why an attempt has ended without a result.
@@ -48,6 +41,8 @@ enum Failure {
     Refused(ErrorKind),
     /// It may have committed.
     Uncertain(String),
+    /// It has committed with this branch, and the result of a part is missing for this reason.
+    Unfinished(bool, String),
     Final(ServiceError),
 }
 
@@ -61,29 +56,56 @@ impl From<ServiceError> for Failure {
 enum Prepared {
     Intent(u64, Vote),
     /// It has finished an earlier execution of the request.
-    Replayed(ProposalResult),
+    Replayed(Record),
+    /// It has a record of another request with this idempotency key. The home may still have one of this request.
+    Mismatch(ServiceError),
 }
 
-/// What one attempt may have left in the groups. Dropping it removes that.
-struct Attempt {
-    coordinator: Arc<Coordinator>,
-    id: TxnId,
-    home: Slot,
-    /// A slot of each participant that may have an intent.
-    participants: Vec<Slot>,
-    may_commit: bool,
+impl Prepared {
+    const fn has_intent(&self) -> bool {
+        matches!(self, Self::Intent(..))
+    }
+
+    fn into_record(self) -> Option<Record> {
+        if let Self::Replayed(record) = self { Some(record) } else { None }
+    }
+}
+
+/// What the attempts so far have shown of the outcome.
+#[derive(Default)]
+struct Earlier {
+    /// Why one of them may have committed.
+    uncertain: Option<String>,
+    /// The error for one that has committed, and has no result.
+    decided: Option<ErrorKind>,
+}
+
+impl Earlier {
+    /// Returns the error of the request, whose last attempt has ended with this one.
+    fn conclude(self, error: ServiceError) -> ServiceError {
+        // Only the home's record, or a decision that it stores, tells what an earlier attempt has done.
+        let is_stored = error.replayed || (error.op.is_some() && error.code() != "quota_exceeded");
+        let kind = match (self.decided, self.uncertain) {
+            _ if is_stored || error.outcome() == Outcome::Applied => return error,
+            (Some(kind), _) => kind,
+            (None, Some(reason)) => ErrorKind::OutcomeUnknown { reason },
+            (None, None) => return error,
+        };
+        ServiceError { kind, op: None, ..error }
+    }
 }
 
 impl Transaction<'_> {
     /// Executes the transaction within the deadline.
     pub(crate) async fn run(&self) -> Result<TxnResult, ServiceError> {
-        let Coordinator { env, metrics, .. } = &**self.coordinator;
+        let TxnCall { coordinator, request, context, .. } = self.call;
+        let Coordinator { env, metrics, .. } = &**coordinator;
         // All attempts name one index: see `keys::idempotency::repeats`.
         let mut record_index = None;
         let mut backoff = Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX);
-        let (mut waits, mut uncertain) = (self.others.len() == 1, None);
+        let (mut waits, mut earlier) = (self.others.len() == 1, Earlier::default());
         let error = loop {
-            let known_index = self.coordinator.known_index(self.home.group);
+            let known_index = coordinator.known_index(self.home.group);
             let last = match self.attempt(waits, known_index, record_index).await {
                 Ok(result) => {
                     metrics.transactions.committed.inc_by(u64::from(!result.replayed));
@@ -95,40 +117,59 @@ impl Transaction<'_> {
                 }
                 Err(Failure::Final(error)) => break error,
                 Err(Failure::Refused(kind)) => kind,
-                Err(Failure::Uncertain(reason)) if self.only_reads => {
+                Err(Failure::Uncertain(reason)) if request.only_reads() => {
                     ErrorKind::Unavailable { reason }
                 }
                 Err(Failure::Uncertain(reason)) if self.key.is_some() => {
                     record_index.get_or_insert(known_index);
-                    ErrorKind::OutcomeUnknown { reason: uncertain.insert(reason).clone() }
+                    ErrorKind::OutcomeUnknown { reason: earlier.uncertain.insert(reason).clone() }
                 }
                 Err(Failure::Uncertain(reason)) => {
                     break ErrorKind::OutcomeUnknown { reason }.into();
                 }
+                Err(Failure::Unfinished(succeeded, reason)) => {
+                    let writes = request.writes_if(succeeded);
+                    let kind = unfinished(writes, &reason);
+                    if self.key.is_some() {
+                        // The next attempt finds the records, and with them the result.
+                        record_index.get_or_insert(known_index);
+                        earlier.decided = Some(kind.clone());
+                    } else if writes {
+                        break kind.into();
+                    }
+                    kind
+                }
             };
-            if env.clock.now() + backoff.pause() >= self.context.deadline
-                || env.tasks.are_waits_ended()
+            if env.clock.now() + backoff.pause() >= context.deadline || env.tasks.are_waits_ended()
             {
                 break last.into();
             }
             tokio::time::sleep(backoff.pause()).await;
             backoff.grow();
         };
-        let error = match error.kind {
-            // The home knows only its own part.
-            ErrorKind::ResultNotKept { .. } => {
-                ServiceError { kind: ErrorKind::ResultNotKept { changed: true }, ..error }
-            }
-            _ => error,
+        Err(earlier.conclude(error))
+    }
+
+    /// Returns the answer to a repetition of the transaction if it was executed in one group, whose record the
+    /// home has inherited. Executes nothing.
+    pub(crate) async fn replay_at_home(&self) -> Result<Option<TxnResult>, ServiceError> {
+        let attempt = Attempt::begin(self.call.coordinator, self.home.slot);
+        let commit = |space, part| {
+            let (intents, forget) = (Vec::new(), Vec::new());
+            Action::Commit(
+                space,
+                Box::new(Commit { part, known_index: 0, vote: None, intents, forget }),
+            )
         };
-        // Only the home's record, or a decision that it stores, tells what an earlier attempt has done.
-        let is_stored = error.replayed || (error.op.is_some() && error.code() != "quota_exceeded");
-        Err(match uncertain.filter(|_| !is_stored && error.outcome() != Outcome::Applied) {
-            Some(reason) => {
-                ServiceError { kind: ErrorKind::OutcomeUnknown { reason }, op: None, ..error }
+        match self.propose(self.home, attempt.id, &commit, None).await {
+            Ok(Answer::Stored(record)) => self.call.replay(vec![Some(record)]).await.map(Some),
+            Ok(Answer::New(_) | Answer::NoRecord) | Err(Failure::Conflict) => Ok(None),
+            Err(Failure::Final(error)) => Err(error),
+            Err(Failure::Refused(kind)) => Err(kind.into()),
+            Err(Failure::Uncertain(reason) | Failure::Unfinished(_, reason)) => {
+                Err(ErrorKind::Unavailable { reason }.into())
             }
-            None => error,
-        })
+        }
     }
 
     async fn attempt(
@@ -137,11 +178,11 @@ impl Transaction<'_> {
         known_index: u64,
         record_index: Option<u64>,
     ) -> Result<TxnResult, Failure> {
-        let mut attempt = Attempt::begin(self.coordinator, self.home.slot);
+        let mut attempt = Attempt::begin(self.call.coordinator, self.home.slot);
         let prepared = match self.prepare_all(&mut attempt, waits).await {
             Err(Failure::Conflict) => {
                 // The next attempt would wait for these intents.
-                attempt.end(self.context).await?;
+                attempt.end(self.call.context).await?;
                 return Err(Failure::Conflict);
             }
             prepared => prepared?,
@@ -156,32 +197,34 @@ impl Transaction<'_> {
                 _ => vote = None,
             }
         }
-        let forget = self.coordinator.transactions.take_finished(self.home.group);
+        let forget = self.call.coordinator.transactions.take_finished(self.home.group);
         let commit = |space, part| {
             let (vote, intents, forget) = (vote.clone(), intents.clone(), forget.clone());
             Action::Commit(space, Box::new(Commit { part, known_index, vote, intents, forget }))
         };
-        attempt.may_commit = true;
-        let decided = self.propose(self.home, attempt.id, &commit, Some(record_index)).await;
-        let decided = decided.and_then(|decided| self.decision(decided));
-        attempt.may_commit = match &decided {
-            Ok((result, reply)) => !result.replayed && reply.failed.is_none(),
-            Err(failure) => matches!(failure, Failure::Uncertain(_)),
+        // Without a vote the home only returns its record.
+        attempt.may_commit = vote.is_some();
+        let commits = vote.is_some().then_some(record_index);
+        let answer = match self.propose(self.home, attempt.id, &commit, commits).await {
+            Err(Failure::Uncertain(reason)) if commits.is_none() => {
+                Err(Failure::Refused(ErrorKind::Unavailable { reason }))
+            }
+            answer => answer,
         };
-        let (home, mut reply) = decided?;
-        if let Some((op, rejection)) = reply.failed.take() {
-            let step = |part: &Part| {
-                Some((part.group, part.tag_groups(reply.succeeded).find(|(at, _)| *at == op)?.1))
-            };
-            let found = self.others.iter().chain([self.home]).find_map(step);
-            let (group, tag_group) = found.unwrap_or((self.home.group, self.home.group));
-            let error = ServiceError::from(rejection_kind(self.name, tag_group, rejection));
-            let error = self.coordinator.add_quota_usage(error.with_group(group, None));
-            return Err(ServiceError { op: Some(op), ..error.with_replayed(home.replayed) }.into());
-        }
-        if home.replayed {
-            return self.replayed(&home, reply, prepared);
-        }
+        let decided = match answer {
+            Ok(Answer::New(result)) => self.decision(result),
+            Ok(stored) => {
+                attempt.may_commit = false;
+                return Ok(self.replayed(stored, prepared).await?);
+            }
+            Err(failure) => Err(failure),
+        };
+        attempt.may_commit = match &decided {
+            Ok((_, reply)) => reply.failed.is_none(),
+            Err(failure) => matches!(failure, Failure::Uncertain(_) | Failure::Unfinished(..)),
+        };
+        let (home, reply) = decided?;
+        self.call.check_steps(&reply).map_err(|error| error.with_group(home.group, None))?;
         let others = self.finish(&mut attempt, &intents, reply.succeeded).await?;
         self.result(&home, reply, others)
     }
@@ -197,8 +240,9 @@ impl Transaction<'_> {
             attempt.participants = self.others.iter().map(|part| part.slot).collect();
             let all = join_all(self.others.iter().map(|part| self.prepare(part, id, false))).await;
             let mut answers = all.iter();
-            attempt.participants.retain(|_| {
-                !matches!(answers.next(), Some(Ok(Prepared::Replayed(_)) | Err(Failure::Conflict)))
+            attempt.participants.retain(|_| match answers.next() {
+                Some(Ok(prepared)) => prepared.has_intent(),
+                other => !matches!(other, Some(Err(Failure::Conflict))),
             });
             return all.into_iter().collect();
         }
@@ -206,7 +250,7 @@ impl Transaction<'_> {
         for part in self.others.iter().rev() {
             attempt.participants.push(part.slot);
             let prepared = self.prepare(part, id, true).await?;
-            attempt.participants.pop_if(|_| matches!(prepared, Prepared::Replayed(_)));
+            attempt.participants.pop_if(|_| !prepared.has_intent());
             all.push(prepared);
         }
         all.reverse();
@@ -219,22 +263,29 @@ impl Transaction<'_> {
         let result = match self.propose(part, id, &prepare, None).await {
             // Without a commit, an intent has no effect.
             Err(Failure::Uncertain(reason)) => {
-                Err(Failure::Refused(ErrorKind::Unavailable { reason }))
+                return Err(Failure::Refused(ErrorKind::Unavailable { reason }));
             }
-            result => result,
-        }?;
+            Err(Failure::Final(error)) if error.kind == ErrorKind::IdempotencyMismatch => {
+                return Ok(Prepared::Mismatch(error));
+            }
+            Err(failure) => return Err(failure),
+            Ok(Answer::Stored(record)) => return Ok(Prepared::Replayed(record)),
+            Ok(Answer::NoRecord) => {
+                return Err(internal(part.group, "a Prepare got the reply to a Commit").into());
+            }
+            Ok(Answer::New(result)) => result,
+        };
         match result.reply {
             Reply::TxnStatus(TxnStatus::Prepared { intent, vote }) => {
                 Ok(Prepared::Intent(intent, vote))
             }
-            Reply::Txn(_) if result.replayed => Ok(Prepared::Replayed(result)),
             Reply::TxnStatus(TxnStatus::Full) => Err(full()),
             Reply::Locked => Err(Failure::Conflict),
             _ => Err(result.unexpected().into()),
         }
     }
 
-    /// Proposes the action of a part. `commits` is set for a `Commit`, and has the known index of the first
+    /// Proposes the action of a part. `commits` is set for a `Commit` with a vote, and has the known index of the first
     /// attempt that may have committed.
     async fn propose(
         &self,
@@ -242,11 +293,11 @@ impl Transaction<'_> {
         id: TxnId,
         action: &(dyn Fn(NamespaceSpec, TxnPart) -> Action + Sync),
         commits: Option<Option<u64>>,
-    ) -> Result<ProposalResult, Failure> {
-        let coordinator = &**self.coordinator;
+    ) -> Result<Answer, Failure> {
+        let TxnCall { coordinator, name, context, .. } = self.call;
         let router = |routes: &RoutingTable| {
-            let entry = routes.writable(self.name)?;
-            if entry.id != self.namespace {
+            let entry = routes.writable(name)?;
+            if entry.id != self.call.entry.id {
                 let reason = "the namespace was replaced during the transaction".to_owned();
                 return Err(ErrorKind::Unavailable { reason }.into());
             }
@@ -254,7 +305,7 @@ impl Transaction<'_> {
             if routes.group(part.slot) != Some(part.group) {
                 return Err(ErrorKind::Resharded.into());
             }
-            let txn = coordinator.txn_of(routes, self.name, &part.request)?;
+            let txn = coordinator.txn_of(routes, name, &part.request)?;
             let own = TxnPart {
                 id,
                 coordinator: coordinator.node,
@@ -274,10 +325,10 @@ impl Transaction<'_> {
             }
             Ok(RoutedRequest { repeatable: commits.is_none(), ..routed })
         };
-        match execute_with_retry(coordinator, self.context, &router).await {
-            Ok(result) if commits.is_none() => Ok(result.proposal_result()?),
+        match execute_with_retry(coordinator, context, &router).await {
+            Ok(result) if commits.is_none() => Ok(result.answer(part.slot)?),
             Ok(result) => match coordinator.settle(result, matches!(commits, Some(Some(_))))? {
-                Some(result) => Ok(result.proposal_result()?),
+                Some(result) => Ok(result.answer(part.slot)?),
                 None => Err(aborted()),
             },
             Err(error) if error.outcome() == Outcome::Unknown => {
@@ -287,10 +338,13 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns the home's reply to a `Commit` that it has decided, now or for an earlier request.
+    /// Returns the home's reply to a `Commit` that it has decided.
     fn decision(&self, mut result: ProposalResult) -> Result<(ProposalResult, TxnReply), Failure> {
         match std::mem::replace(&mut result.reply, Reply::None) {
             Reply::Txn(reply) => Ok((result, reply)),
+            Reply::TxnStatus(TxnStatus::Committed(decision)) => {
+                Err(Failure::Unfinished(decision.succeeded, LOST.to_owned()))
+            }
             Reply::TxnStatus(TxnStatus::Aborted) => Err(aborted()),
             Reply::TxnStatus(TxnStatus::Full) => Err(full()),
             other => {
@@ -306,72 +360,43 @@ impl Transaction<'_> {
         intents: &[(Slot, u64)],
         succeeded: bool,
     ) -> Result<Vec<ProposalResult>, Failure> {
-        let (id, coordinator) = (attempt.id, self.coordinator);
+        let (id, TxnCall { coordinator, context, .. }) = (attempt.id, self.call);
         if planted::active(Bug::ForgetTooEarly) {
-            coordinator.settle_at(attempt.home, Settle::Forget(vec![id]), self.context).await?;
+            coordinator.settle_at(attempt.home, Settle::Forget(vec![id]), context).await?;
         }
         let finish = |&(slot, intent): &(Slot, u64)| {
-            coordinator.settle_at(slot, Settle::Finish { id, intent, succeeded }, self.context)
+            coordinator.settle_at(slot, Settle::Finish { id, intent, succeeded }, context)
         };
         let results: Result<Vec<_>, _> =
             join_all(intents.iter().map(finish)).await.into_iter().collect();
         let results = results.map_err(|error| {
-            Failure::Uncertain(format!(
-                "the transaction is committed, and will be finished later: {error}"
-            ))
+            Failure::Unfinished(succeeded, format!("a group will apply its part later: {error}"))
         })?;
         attempt.participants.clear();
         coordinator.transactions.forget_later((self.home.group, self.home.slot), [id]);
         match results.iter().all(|result| matches!(result.reply, Reply::Txn(_))) {
             true => Ok(results),
-            false => Err(Failure::Uncertain(
-                "the transaction is committed, but a result was lost".into(),
-            )),
+            false => Err(Failure::Unfinished(succeeded, LOST.to_owned())),
         }
     }
 
-    /// Returns the stored result. A participant without a record has keys of another part of that time.
-    fn replayed(
+    /// Returns the answer to a repetition, from the records of the home and the participants.
+    async fn replayed(
         &self,
-        home: &ProposalResult,
-        mut reply: TxnReply,
+        home: Answer,
         prepared: Vec<Prepared>,
-    ) -> Result<TxnResult, Failure> {
-        let lengths_of = |result: &ProposalResult, all: usize| {
-            result.part_lengths.as_deref().unwrap_or(&[all]).to_vec()
-        };
-        let (mut lengths, mut seen) = (lengths_of(home, reply.results.len()), Session::default());
-        for prepared in prepared {
-            if let Prepared::Replayed(result) = prepared
-                && let Reply::Txn(own) = &result.reply
-            {
-                seen.note(result.group, result.index);
-                lengths.extend(lengths_of(&result, own.results.len()));
-                reply.results.extend_from_slice(&own.results);
-            }
+    ) -> Result<TxnResult, ServiceError> {
+        let mismatch = prepared.iter().find_map(|prepared| match prepared {
+            Prepared::Mismatch(error) => Some(error.clone()),
+            _ => None,
+        });
+        let home = if let Answer::Stored(record) = home { Some(record) } else { None };
+        let records: Vec<_> =
+            [home].into_iter().chain(prepared.into_iter().map(Prepared::into_record)).collect();
+        match mismatch {
+            Some(error) if records.iter().all(Option::is_none) => Err(error),
+            _ => self.call.replay(records).await,
         }
-        let (parts, succeeded) = (|| self.others.iter().chain([self.home]), reply.succeeded);
-        let slots: BTreeMap<_, _> = parts().flat_map(|part| part.slots(succeeded)).collect();
-        let groups: BTreeMap<_, _> = parts().flat_map(|part| part.tag_groups(succeeded)).collect();
-        reply.results = in_order(&Vec::from_iter(slots.into_values()), &lengths, reply.results)
-            .ok_or_else(|| self.not_kept(succeeded).with_replayed(true))?;
-        let (ProposalResult { group, by, index, replayed, .. }, groups) =
-            (home, groups.into_values().collect());
-        Ok(TxnResult {
-            reply,
-            groups,
-            seen: Some(seen),
-            group: *group,
-            index: *index,
-            leader: Some(*by),
-            replayed: *replayed,
-        })
-    }
-
-    fn not_kept(&self, succeeded: bool) -> ServiceError {
-        let changed =
-            self.others.iter().chain([self.home]).any(|part| part.request.writes_if(succeeded));
-        ServiceError::from(ErrorKind::ResultNotKept { changed }).with_group(self.home.group, None)
     }
 
     fn result(
@@ -405,6 +430,20 @@ impl Transaction<'_> {
     }
 }
 
+const LOST: &str = "the result of a group was lost";
+
+/// Returns the error for a committed transaction without a result. `writes` tells whether its branch has a write.
+fn unfinished(writes: bool, reason: &str) -> ErrorKind {
+    match writes {
+        true => {
+            ErrorKind::Unfinished { reason: format!("the transaction is committed, but {reason}") }
+        }
+        false => ErrorKind::Unavailable {
+            reason: format!("the transaction has only read, and {reason}"),
+        },
+    }
+}
+
 fn full() -> Failure {
     let reason =
         "a group has too many open transactions across groups, or is being split or merged"
@@ -416,52 +455,4 @@ fn aborted() -> Failure {
     let reason =
         "the transaction was aborted, since a participant could not reach this node".to_owned();
     Failure::Refused(ErrorKind::Unavailable { reason })
-}
-
-impl Attempt {
-    fn begin(coordinator: &Arc<Coordinator>, home: Slot) -> Self {
-        let id = coordinator.transactions.begin(&coordinator.env.rng);
-        Self {
-            coordinator: Arc::clone(coordinator),
-            id,
-            home,
-            participants: Vec::new(),
-            may_commit: false,
-        }
-    }
-
-    /// Ends the intents: by the decision of the home, if there may be one.
-    async fn end(&mut self, context: &Context) -> Result<(), ServiceError> {
-        let Self { coordinator, id, home, participants, may_commit } = self;
-        let ended = match may_commit {
-            true => coordinator.resolve(*id, *home, participants, context).await.map(drop),
-            false => coordinator.release(*id, participants, context).await,
-        };
-        // The leaders of the participants end what is left.
-        participants.clear();
-        ended.map_err(|error| ServiceError {
-            kind: ErrorKind::Unavailable { reason: error.to_string() },
-            ..error
-        })
-    }
-}
-
-impl Drop for Attempt {
-    fn drop(&mut self) {
-        self.coordinator.transactions.running.lock().remove(&self.id);
-        // A runtime that shuts down drops the futures of its tasks outside of any.
-        if self.participants.is_empty() || tokio::runtime::Handle::try_current().is_err() {
-            return;
-        }
-        let (coordinator, id, home) = (Arc::clone(&self.coordinator), self.id, self.home);
-        let (participants, may_commit) = (std::mem::take(&mut self.participants), self.may_commit);
-        let context = Context::new(coordinator.env.clock.now() + TXN_SETTLE_MAX, "transaction");
-        self.coordinator.env.tasks.spawn("end of a transaction", async move {
-            if let Err(error) =
-                (Self { coordinator, id, home, participants, may_commit }).end(&context).await
-            {
-                tracing::debug!(%id, %error, "cannot end a transaction: its participants will");
-            }
-        });
-    }
 }

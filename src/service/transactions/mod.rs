@@ -9,6 +9,7 @@
 //! Promises: transactions are strictly serializable with all linearizable reads and writes of single keys.
 //! Timers affect only how soon keys become free.
 
+mod attempt;
 pub(crate) mod coordinate;
 pub(crate) mod key_queues;
 mod open;

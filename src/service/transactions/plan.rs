@@ -30,12 +30,6 @@ impl Part {
         if succeeded { then } else { or_else }.iter().copied().map(usize::from)
     }
 
-    /// Returns the position and the slot of each step of a branch.
-    pub(super) fn slots(&self, succeeded: bool) -> impl Iterator<Item = (usize, Slot)> {
-        let steps = if succeeded { &self.request.then } else { &self.request.or_else };
-        self.positions(succeeded).zip(steps.iter().map(|step| self.tags.slot(&step.key)))
-    }
-
     /// Returns the position of each step of a branch, with the group that its ETag names.
     pub(super) fn tag_groups(&self, succeeded: bool) -> impl Iterator<Item = (usize, GroupId)> {
         let steps = if succeeded { &self.request.then } else { &self.request.or_else };

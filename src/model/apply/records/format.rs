@@ -17,6 +17,7 @@ use crate::command::ScopedIdempotencyKey;
 use crate::id::{NamespaceId, Slot};
 use crate::limits::RECORD_LIST_INDEXES;
 use crate::rows::{LARGE_REPLY, RECORD, RECORD_COUNTS, RECORD_LIST, numbered, split_numbered};
+use crate::txn_outcome::Evidence;
 use tetrarch_runtime::Effect;
 
 const WHAT_RECORD: &str = "idempotency record";
@@ -47,13 +48,18 @@ impl RecordId {
 
     /// Returns the id of an imported record whose key another request has taken.
     pub(super) fn displaced(self, fingerprint: [u8; 16]) -> Self {
-        Self { key: xxh3_128(&[self.key, fingerprint].concat()).to_be_bytes(), ..self }
+        Self { key: displaced_hash(self.key, fingerprint), ..self }
     }
 
     pub(super) fn row_key(&self) -> Bytes {
         let user = self.user.as_ref().map_or(&[][..], |user| user);
         [&[RECORD][..], &self.namespace.0.to_be_bytes(), &self.key, user].concat().into()
     }
+}
+
+/// Returns the hash that stands for that of the idempotency key in a displaced record.
+pub(in crate::apply) fn displaced_hash(key: [u8; 16], fingerprint: [u8; 16]) -> [u8; 16] {
+    xxh3_128(&[key, fingerprint].concat()).to_be_bytes()
 }
 
 /// The header of a record's row.
@@ -74,6 +80,18 @@ pub(super) enum StoredReply {
     Here,
     /// In a row of its own, unless that was removed. `changed` tells whether a key was changed.
     Large { changed: bool },
+    /// Nowhere: a resharding has dropped it. Needs catalog format 4.
+    Dropped(Evidence),
+    /// After the header, in a record that was of version 1. Its slot is unknown, so every child gets the record.
+    /// Needs catalog format 4.
+    Everywhere,
+}
+
+impl StoredReply {
+    /// Returns whether a record needs catalog format 4.
+    pub(super) const fn is_version_3(self) -> bool {
+        matches!(self, Self::Dropped(_) | Self::Everywhere)
+    }
 }
 
 impl Record {
@@ -133,8 +151,18 @@ pub(super) struct GroupCounts {
 }
 
 impl GroupCounts {
+    pub(super) fn of_row(row: Option<&Bytes>) -> Result<Self, CodecError> {
+        row.map_or_else(|| Ok(Self::default()), |row| codec::open_whole(WHAT_COUNTS, row))
+    }
+
     pub(super) const fn has_records(&self) -> bool {
         self.records > 0
+    }
+
+    /// Returns whether the group itself has made the record with this index. The indexes of its parents are
+    /// below those of its imports.
+    pub(super) const fn is_own(&self, index: u64) -> bool {
+        index > self.newest_imported
     }
 
     pub(super) fn newest(&self) -> u64 {
@@ -181,7 +209,8 @@ impl<T: Copy + Default + PartialEq + Serialize + DeserializeOwned> Cached<T> {
     }
 }
 
-const GROUP_COUNTS_KEY: &[u8] = &[RECORD_COUNTS];
+/// The row key of the counts of all records of a group.
+pub const GROUP_COUNTS_KEY: &[u8] = &[RECORD_COUNTS];
 
 fn namespace_counts_key(namespace: NamespaceId) -> Bytes {
     numbered(RECORD_COUNTS, namespace.0, &[])

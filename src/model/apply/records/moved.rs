@@ -3,11 +3,15 @@
 //! Promises: a child keeps an imported record as long as one that it has made at the import. The parts of a
 //! transaction share one key: those that meet in a child become one record. Different
 //! requests with one key all keep their records.
+//!
+//! Records of version 3 keep the [`Evidence`] of a reply that is dropped, and mark those that were of version 1.
+//! Records of version 2 are joined exactly as release 0.3.0 does it, since its replicas may apply the same log.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::contents;
 use super::format::{
     CountsCache, ListEntry, Record, RecordId, StoredReply, large_reply_key, list_key,
 };
@@ -18,47 +22,69 @@ use crate::command::ScopedIdempotencyKey;
 use crate::id::{NamespaceId, Slot};
 use crate::limits::MOVED_REPLY_BYTES_MAX;
 use crate::reply::Reply;
+use crate::reshard::MovedRow;
+use crate::txn_outcome::Evidence;
 
-/// Returns the slot of a record, and its row with the reply in it, as far as that is kept.
+/// Returns a record with the reply in it, as far as that is kept, and its slot; `None` if every child needs it.
 pub(in crate::apply) fn export(
     view: &dyn View,
-    namespace: NamespaceId,
+    (namespace, key): (NamespaceId, &Bytes),
     row: &Bytes,
-) -> Result<(Slot, Bytes), ApplyError> {
-    let (record, _) = Record::decode(row)?;
-    if let StoredReply::Large { .. } = record.reply
-        && let Some(reply) = view.get(&large_reply_key(namespace, record.index))?
-        && reply.len() <= MOVED_REPLY_BYTES_MAX
-    {
-        return Ok((record.slot, Record { reply: StoredReply::Here, ..record }.encode(&reply)));
+    allows_version_3: bool,
+) -> Result<(Option<Slot>, MovedRow), ApplyError> {
+    let (mut record, mut tail) = Record::decode(row)?;
+    if let StoredReply::Large { changed } = record.reply {
+        match view.get(&large_reply_key(namespace, record.index))? {
+            Some(reply) if reply.len() <= MOVED_REPLY_BYTES_MAX => {
+                (record.reply, tail) = (StoredReply::Here, reply);
+            }
+            large if allows_version_3 => {
+                let is_complete = CountsCache::default().group(view)?.is_own(record.index);
+                let large = large.as_ref().map(Reply::decode).transpose()?;
+                let evidence = large.and_then(|reply| Evidence::of(&reply, is_complete));
+                let unread = Evidence { changed, branch: None, is_complete };
+                record.reply = StoredReply::Dropped(evidence.unwrap_or(unread));
+            }
+            _ => {}
+        }
     }
-    Ok((record.slot, row.clone()))
+    let slot = (!matches!(record.reply, StoredReply::Everywhere)).then_some(record.slot);
+    Ok((slot, moved(key.clone(), record, &tail)))
 }
 
-/// Returns a record of version 1 as rows of version 2. Release 0.1.0 stored a key with its quotes.
+fn moved(key: Bytes, record: Record, tail: &[u8]) -> MovedRow {
+    match record.reply.is_version_3() {
+        true => MovedRow::RecordV3(key, record.encode(tail)),
+        false => MovedRow::Record(key, record.encode(tail)),
+    }
+}
+
+/// Returns a record of version 1 as the rows of a child with this slot. Release 0.1.0 stored a key with its quotes.
 pub(in crate::apply) fn convert(
-    space: NamespaceId,
-    key: &[u8],
+    (space, key): (NamespaceId, &[u8]),
     row: &Bytes,
     slot: Slot,
-) -> Result<Vec<(Bytes, Bytes)>, ApplyError> {
+    allows_version_3: bool,
+) -> Result<Vec<MovedRow>, ApplyError> {
     let (fingerprint, _) = idempotency::contents(row)?;
     let Reply::Replayed { index, reply } = idempotency::stored_reply(row, &fingerprint)? else {
         return Ok(Vec::new());
     };
-    let (record, bytes) =
-        (Record { index, slot, fingerprint, reply: StoredReply::Here }, reply.encode());
-    let row = match bytes.len() <= MOVED_REPLY_BYTES_MAX {
-        true => record.encode(&bytes),
-        false => {
-            let changed = reply.key_replies().iter().any(crate::KeyReply::is_change);
-            Record { reply: StoredReply::Large { changed }, ..record }.encode(&[])
+    let bytes = reply.encode();
+    let dropped = Evidence::of(&reply, true).filter(|_| bytes.len() > MOVED_REPLY_BYTES_MAX);
+    let (reply, tail) = match (dropped, allows_version_3) {
+        (None, true) => (StoredReply::Everywhere, bytes),
+        (Some(evidence), true) => {
+            (StoredReply::Everywhere, Reply::ResultDropped { index, evidence }.encode())
         }
+        (None, false) => (StoredReply::Here, bytes),
+        (Some(Evidence { changed, .. }), false) => (StoredReply::Large { changed }, Bytes::new()),
     };
+    let record = Record { index, slot, fingerprint, reply };
     let unquoted = key.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
     let of = |key: &[u8]| {
         let scoped = ScopedIdempotencyKey { space, key: Bytes::copy_from_slice(key), fingerprint };
-        (RecordId::of(&scoped, None).row_key(), row.clone())
+        moved(RecordId::of(&scoped, None).row_key(), record, &tail)
     };
     Ok(std::iter::once(key).chain(unquoted).map(of).collect())
 }
@@ -104,9 +130,12 @@ pub(in crate::apply) fn import(
 }
 
 /// Returns one record for two of the same request, with the header of the lower slot.
-fn joined(one: &Bytes, other: &Bytes) -> Result<Bytes, ApplyError> {
+pub(super) fn joined(one: &Bytes, other: &Bytes) -> Result<Bytes, ApplyError> {
     let mut both = [Record::decode(one)?, Record::decode(other)?];
     both.sort_by_key(|(record, _)| record.slot);
+    if both.iter().any(|(record, _)| record.reply.is_version_3()) {
+        return joined_in_version_3([one, other]);
+    }
     let mut parts = BTreeMap::new();
     for (record, bytes) in both.iter().filter(|(it, _)| matches!(it.reply, StoredReply::Here)) {
         match Reply::decode(bytes)? {
@@ -123,6 +152,23 @@ fn joined(one: &Bytes, other: &Bytes) -> Result<Bytes, ApplyError> {
     } else {
         &alone
     }))
+}
+
+/// Does the same if a record is of version 3.
+fn joined_in_version_3(rows: [&Bytes; 2]) -> Result<Bytes, ApplyError> {
+    let [one, other] = rows;
+    let mut both = [(contents(one)?, one), (contents(other)?, other)];
+    both.sort_by_key(|((record, _), _)| record.slot);
+    let is_whole = |record: &Record| matches!(record.reply, StoredReply::Everywhere);
+    if let Some((_, row)) = both.iter().find(|((record, _), _)| is_whole(record)) {
+        return Ok((*row).clone());
+    }
+    let evidence = both.iter().filter_map(|((_, reply), _)| Evidence::of(reply, false));
+    let [((first, _), row), _] = &both;
+    Ok(match evidence.reduce(Evidence::join) {
+        Some(evidence) => Record { reply: StoredReply::Dropped(evidence), ..*first }.encode(&[]),
+        None => (*row).clone(),
+    })
 }
 
 /// Returns the index of the newest record that has expired.

@@ -42,6 +42,8 @@ pub struct Exporter<'a> {
     pub view: &'a dyn View,
     /// The namespaces.
     pub locate: Locate<'a>,
+    /// Whether every node can read idempotency records of version 3.
+    pub allows_records_v3: bool,
 }
 
 impl std::fmt::Debug for Exporter<'_> {
@@ -97,17 +99,22 @@ impl Exporter<'_> {
                 })
             }
             (Some(&RECORD), _, Some(row)) if keeps_record => {
-                let (slot, row) = records::export(self.view, namespace, row)?;
-                send(slot, MovedRow::Record(key.clone(), row))
+                match records::export(self.view, (namespace, key), row, self.allows_records_v3)? {
+                    (Some(slot), moved) => send(slot, moved),
+                    (None, moved) => {
+                        children.iter_mut().for_each(|(_, rows)| rows.push(moved.clone()));
+                        moved.bytes()
+                    }
+                }
             }
             // A record of version 1 has no slot.
             (Some(&IDEMPOTENCY), _, Some(row)) if keeps_record => {
                 let mut most = 0;
                 for (range, rows) in children {
-                    let converted = records::convert(namespace, name, row, range.first)?;
-                    let before = rows.len();
-                    rows.extend(converted.into_iter().map(|(key, row)| MovedRow::Record(key, row)));
-                    most = most.max(rows.iter().skip(before).map(MovedRow::bytes).sum());
+                    let allows = self.allows_records_v3;
+                    let converted = records::convert((namespace, name), row, range.first, allows)?;
+                    most = most.max(converted.iter().map(MovedRow::bytes).sum());
+                    rows.extend(converted);
                 }
                 most
             }

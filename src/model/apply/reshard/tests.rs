@@ -176,7 +176,7 @@ impl Copy {
     fn send(&mut self, parent: usize, keys: &[Bytes], is_last: bool) {
         let locate = |_, key: &[u8]| Some((slot(key.first().copied().unwrap_or(0).into()), false));
         let view = &self.parents[parent].1;
-        let exporter = Exporter { view, locate: &locate };
+        let exporter = Exporter { view, locate: &locate, allows_records_v3: true };
         let mut lists: Vec<_> =
             self.children.iter().map(|(range, _)| (*range, Vec::new())).collect();
         for key in keys {

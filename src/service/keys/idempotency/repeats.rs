@@ -173,7 +173,7 @@ impl Coordinator {
     }
 
     /// Reads the row of a record at the leader. Boxed, because the future is recursive.
-    pub(super) fn read_record<'a>(
+    pub(crate) fn read_record<'a>(
         &'a self,
         target: Target,
         key: &'a Bytes,

@@ -19,10 +19,12 @@ use crate::routing::forward::GroupRequest;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::rpc_channels::SWITCH_RECORDS;
+use crate::scan::range::after;
 use crate::{Coordinator, ServiceError, internal};
 use tetrarch_model::inherited::{InheritedChange, InheritedRecord};
+use tetrarch_model::records::{GROUP_COUNTS_KEY, Origins};
 use tetrarch_model::rows::{IDEMPOTENCY, RECORD, namespace_rows};
-use tetrarch_model::{Command, GroupId, NamespaceId, NodeId};
+use tetrarch_model::{ApplyError, Command, GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Feature, Mode};
 
 /// Records of a replica of an eventual namespace.
@@ -78,6 +80,12 @@ impl CopyJob<'_> {
         let reader = &*self.service.query_context.reader;
         let deadline = || context(&self.service.coordinator).deadline;
         let at_least = read_index(reader, group, deadline()).await.map_err(scan_error)?;
+        let damaged = |error: ApplyError| internal(group, &error.to_string());
+        let counts = Bytes::from_static(GROUP_COUNTS_KEY);
+        let query = ReplicaQuery::Page(page_query(counts.clone(), after(&counts), at_least));
+        let page = read_page(reader, group, query, deadline()).await.map_err(scan_error)?;
+        let origins = Origins::decode(page.items.first().and_then(|item| item.row.as_ref()));
+        let origins = origins.map_err(damaged)?;
         for kind in [IDEMPOTENCY, RECORD] {
             let (first, to) = namespace_rows(kind, self.from.id);
             let mut next = Some(first);
@@ -86,10 +94,9 @@ impl CopyJob<'_> {
                 let page = read_page(reader, group, query, deadline()).await.map_err(scan_error)?;
                 let rows = page.items.iter().filter_map(|item| Some((item, item.row.as_ref()?)));
                 let records: Result<Vec<_>, _> = rows
-                    .filter_map(|(item, row)| InheritedRecord::of_group(&item.key, row).transpose())
+                    .map(|(item, row)| InheritedRecord::of_group(&item.key, row, &origins))
                     .collect();
-                self.add_missing(records.map_err(|error| internal(group, &error.to_string()))?)
-                    .await?;
+                self.add_missing(records.map_err(damaged)?.concat()).await?;
                 next = page.next;
             }
         }

@@ -1,0 +1,70 @@
+//! One attempt of a transaction across groups, as long as it may have intents.
+//!
+//! Promises: an attempt that fails, or whose client disconnects, ends its intents in the background.
+
+use std::sync::Arc;
+
+use tetrarch_model::Slot;
+use tetrarch_model::transaction::TxnId;
+
+use crate::error::{ErrorKind, ServiceError};
+use crate::limits::TXN_SETTLE_MAX;
+use crate::{Context, Coordinator};
+
+/// What one attempt may have left in the groups. Dropping it removes that.
+pub(super) struct Attempt {
+    coordinator: Arc<Coordinator>,
+    pub(super) id: TxnId,
+    pub(super) home: Slot,
+    /// A slot of each participant that may have an intent.
+    pub(super) participants: Vec<Slot>,
+    pub(super) may_commit: bool,
+}
+
+impl Attempt {
+    pub(super) fn begin(coordinator: &Arc<Coordinator>, home: Slot) -> Self {
+        let id = coordinator.transactions.begin(&coordinator.env.rng);
+        Self {
+            coordinator: Arc::clone(coordinator),
+            id,
+            home,
+            participants: Vec::new(),
+            may_commit: false,
+        }
+    }
+
+    /// Ends the intents: by the decision of the home, if there may be one.
+    pub(super) async fn end(&mut self, context: &Context) -> Result<(), ServiceError> {
+        let Self { coordinator, id, home, participants, may_commit } = self;
+        let ended = match may_commit {
+            true => coordinator.resolve(*id, *home, participants, context).await.map(drop),
+            false => coordinator.release(*id, participants, context).await,
+        };
+        // The leaders of the participants end what is left.
+        participants.clear();
+        ended.map_err(|error| ServiceError {
+            kind: ErrorKind::Unavailable { reason: error.to_string() },
+            ..error
+        })
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.coordinator.transactions.running.lock().remove(&self.id);
+        // A runtime that shuts down drops the futures of its tasks outside of any.
+        if self.participants.is_empty() || tokio::runtime::Handle::try_current().is_err() {
+            return;
+        }
+        let (coordinator, id, home) = (Arc::clone(&self.coordinator), self.id, self.home);
+        let (participants, may_commit) = (std::mem::take(&mut self.participants), self.may_commit);
+        let context = Context::new(coordinator.env.clock.now() + TXN_SETTLE_MAX, "transaction");
+        self.coordinator.env.tasks.spawn("end of a transaction", async move {
+            if let Err(error) =
+                (Self { coordinator, id, home, participants, may_commit }).end(&context).await
+            {
+                tracing::debug!(%id, %error, "cannot end a transaction: its participants will");
+            }
+        });
+    }
+}
