@@ -379,6 +379,9 @@ mod tests {
         assert_eq!(reply(503, refused).error.as_deref(), Some("unavailable"));
         assert_eq!(reply(503, "").outcome, Outcome::Unknown);
         assert_eq!(reply(500, r#"{"outcome":"unknown"}"#).outcome, Outcome::Unknown);
+        // The checkers need the result of a write, and treat one without it as possibly applied.
+        let committed = r#"{"outcome":"applied","code":"unacknowledged"}"#;
+        assert_eq!(reply(504, committed).outcome, Outcome::Unknown);
         assert_eq!(reply(204, "").outcome, Outcome::Applied);
     }
 }

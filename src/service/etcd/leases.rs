@@ -138,7 +138,7 @@ impl EtcdNamespace {
         revoked.ok_or(Refusal::LeaseNotFound)?;
         self.revision(context).await.map_err(|error| {
             let reason = format!("the lease is revoked, but the revision cannot be read: {error}");
-            ErrorKind::OutcomeUnknown { reason }.into()
+            ErrorKind::Unfinished { reason }.into()
         })
     }
 

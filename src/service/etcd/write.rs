@@ -107,10 +107,12 @@ impl EtcdNamespace {
     ) -> Result<(u64, Done), EtcdError> {
         let coordinator = &self.service.coordinator;
         // A late attempt of a grant would create the lease again after its end, but without keys.
-        let repeatable = matches!(
+        let is_harmless = matches!(
             op,
             EtcdOp::Grant(_) | EtcdOp::Trim | EtcdOp::Compact { is_checked: false, .. }
         );
+        let reads = |step: &Step| matches!(step, Step::Range(_) | Step::Txn(_));
+        let only_reads = matches!(&op, EtcdOp::Txn(txn) if txn.all_steps().into_iter().all(reads));
         let router = |routes: &RoutingTable| {
             let action = Action::Etcd(Box::new(EtcdRequest {
                 partition: self.partition(slot),
@@ -121,9 +123,11 @@ impl EtcdNamespace {
             }));
             let proposal =
                 coordinator.proposal(routes, Target::Slot(slot), self.id, action, None)?;
-            Ok(RoutedRequest { repeatable, ..proposal })
+            Ok(RoutedRequest { repeatable: is_harmless || only_reads, ..proposal })
         };
-        let result = execute_with_retry(coordinator, context, &router).await?.proposal_result()?;
+        let result = execute_with_retry(coordinator, context, &router).await;
+        let result = result.map_err(|error| if only_reads { error.of_read() } else { error });
+        let result = result?.proposal_result()?;
         let Reply::Etcd(EtcdReply { revision, result: done }) = result.reply else {
             return Err(result.unexpected().into());
         };
