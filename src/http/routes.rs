@@ -188,7 +188,7 @@ table! {
         get scan::list => Need::Range(Right::Read),
             [GROUP, NAMESPACE, EVENTUAL_READ; InvalidCursor, NotAcceptable, ViewGone];
         delete scan::delete_prefix => Need::Range(Right::Delete),
-            [GROUP, NAMESPACE, EVENTUAL_WRITE; ViewGone, ConfirmationMissing];
+            [GROUP, NAMESPACE, IDEMPOTENCY, EVENTUAL_WRITE; ViewGone, ConfirmationMissing];
     }
     "/v1/ns/{ns}/watch" => Own {
         get watch::watch => Need::Range(Right::Watch), [GROUP, NAMESPACE, WATCH];

@@ -264,8 +264,9 @@ fn lines(
 
 /// Deletes all keys with a prefix.
 ///
-/// This is not atomic: keys that are written meanwhile may remain. An `Idempotency-Key` is ignored:
-/// a repetition also deletes the keys that were written in between.
+/// This is not atomic: keys that are written meanwhile may remain. With an `Idempotency-Key`, neither
+/// the request nor a repetition deletes a key that was written after the first try began. Eventual
+/// namespaces ignore the key, and so does a cluster whose upgrade is not finalized.
 #[utoipa::path(
     delete,
     path = "/v1/ns/{ns}/keys",
@@ -285,9 +286,11 @@ pub(super) async fn delete_prefix(
     }
     let namespace = namespace_path(parts.uri.path())?;
     let range = prefix_to_delete(&parts)?;
-    let deleted = state.service.delete_range(&namespace, range, request_ctx.context()).await?;
+    let context = request_ctx.context_with_idempotency(super::idempotency::key_of(&parts, b"")?);
+    let deleted = state.service.delete_range(&namespace, range, context).await?;
     let mut response = json(StatusCode::OK, &PrefixDeleted { deleted: deleted.keys });
-    let kv_headers = KvHeaders { seen: Some(deleted.seen), ..KvHeaders::default() };
+    let kv_headers =
+        KvHeaders { seen: Some(deleted.seen), replayed: deleted.replayed, ..KvHeaders::default() };
     kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }

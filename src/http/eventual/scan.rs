@@ -186,7 +186,8 @@ pub(in super::super) async fn delete(
     parts: &Parts,
 ) -> Result<Response, HttpError> {
     let range = prefix_to_delete(parts)?;
-    let context = eventual.request_ctx.context();
+    let key = crate::idempotency::key_of(parts, b"")?;
+    let context = eventual.request_ctx.context_with_idempotency(key);
     let (deleted, vector) = eventual.namespace.delete_range(range, &context).await?;
     let response = json(StatusCode::OK, &PrefixDeleted { deleted });
     Ok(eventual.with_vector_headers(response, &vector, &vector, false))

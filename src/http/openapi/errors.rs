@@ -33,7 +33,8 @@ pub(crate) const LEASE: &[Code] = &[Code::LeaseNotFound];
 /// Errors of requests that create leases.
 pub(crate) const NEW_LEASE: &[Code] = &[Code::LeaseExists, Code::LeasesExceeded];
 /// Errors of transactions.
-pub(crate) const TXN: &[Code] = &[Code::CrossGroup, Code::DuplicateKey, Code::ResultTooLarge];
+pub(crate) const TXN: &[Code] =
+    &[Code::CrossGroup, Code::DuplicateKey, Code::ResultTooLarge, Code::Unacknowledged];
 /// Errors of watches.
 pub(crate) const WATCH: &[Code] = &[
     Code::InvalidCursor,

@@ -78,6 +78,7 @@ sets! {
         query::PREFIX.describe("All keys with this prefix; it may be empty."),
         query::PREFIX64,
         headers::CONFIRM,
+        headers::IDEMPOTENCY_KEY,
     ];
     WATCH for "watch" => [
         query::KEY.describe("Only this key; not together with `prefix`, `start` and `end`."),

@@ -215,6 +215,11 @@ impl EventualNamespace {
         range: KeyRange,
         context: &Context,
     ) -> Result<(u64, Arc<Vector>), ServiceError> {
+        if self.was_switched {
+            self.coordinator.check_deletion_before_switch(self.id, context)?;
+        }
+        // No record of this mode could tell a repetition which keys are newer than the first try.
+        let context = &Context { idempotency_key: None, ..context.clone() };
         self.wait_for_vector(None, context).await?;
         let scan = EventualScanRequest { range, keys_only: true, ..EventualScanRequest::default() };
         let mut remaining = self.remaining_range(&scan, None)?;

@@ -1,13 +1,17 @@
 //! Deletes a range of keys: scans it, and deletes each key.
 //!
 //! Promises: every key of the scan's view is deleted, or an error says that some are not; keys that
-//! are written after the view may remain or be deleted. Not atomic; a repetition has a new view.
-//! Each delete is conditional, so that one with an unknown outcome cannot remove a key that
-//! the client writes after a successful repetition. Relies on batches for the deletes.
+//! are written after the view may remain or be deleted. Not atomic. Each delete is conditional, so that one with
+//! an unknown outcome cannot remove a key that the client writes after a successful repetition. None is proposed
+//! after the deadline. With an idempotency key, no try deletes a key that was written after the [`Cutoff`] of the
+//! first one; without one, a repetition has a new view. Relies on batches for the deletes.
+
+mod cutoff;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
+use self::cutoff::Cutoff;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::limits::{BATCH_PORTION, CHANGED_DELETES_PARALLEL_MAX, SCAN_PAGE_BYTES_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
@@ -45,6 +49,8 @@ pub struct RangeDeleted {
     pub keys: u64,
     /// The session that a read must carry to not see the deleted keys.
     pub seen: Session,
+    /// Whether an earlier request with the idempotency key has completed the deletion, and has counted the keys.
+    pub replayed: bool,
 }
 
 impl RangeDeleted {
@@ -87,21 +93,34 @@ impl Service {
         range: KeyRange,
         context: Context,
     ) -> Result<RangeDeleted, ServiceError> {
-        let mut deleted = RangeDeleted { keys: 0, seen: Session::default() };
-        match across_resharding!(
+        let mut deleted = RangeDeleted { keys: 0, seen: Session::default(), replayed: false };
+        let cutoff = across_resharding!(
             self.coordinator,
             &context,
-            self.delete_all(name, range.clone(), context.clone(), &mut deleted).await
-        ) {
-            Ok(()) => Ok(deleted),
-            Err(error) => Err(partial_failure(deleted.keys, error)),
+            self.first_cutoff(name, &range, &context).await
+        )?;
+        // The conditions make the single deletes safe to repeat.
+        let context = Context { idempotency_key: None, ..context };
+        across_resharding!(
+            self.coordinator,
+            &context,
+            self.delete_all(name, (range.clone(), cutoff.as_ref()), context.clone(), &mut deleted)
+                .await
+        )
+        .map_err(|error| partial_failure(deleted.keys, error))?;
+        // All keys are deleted, whether or not their number can be stored.
+        if let Some(cutoff) = cutoff
+            && let Ok(Some(keys)) = self.earlier_count(name, &cutoff, deleted.keys, &context).await
+        {
+            (deleted.keys, deleted.replayed) = (keys, true);
         }
+        Ok(deleted)
     }
 
     async fn delete_all(
         &self,
         name: &str,
-        range: KeyRange,
+        (range, cutoff): (KeyRange, Option<&Cutoff>),
         context: Context,
         deleted: &mut RangeDeleted,
     ) -> Result<(), ServiceError> {
@@ -138,6 +157,11 @@ impl Service {
                 merge = begin(&namespace).await?;
                 continue;
             }
+            if let Some(cutoff) = cutoff {
+                cutoff.check_namespace(namespace.id)?;
+                // The view has the deletes of earlier tries.
+                merge.view().into_iter().for_each(|(group, index)| deleted.seen.note(group, index));
+            }
             if taken.is_empty() {
                 return Ok(());
             }
@@ -147,18 +171,22 @@ impl Service {
                     let reason = "a scan found a key without its row".to_owned();
                     return Err(ErrorKind::Internal { reason }.into());
                 };
-                let tag = EntityTag { group, at: row.write_index };
-                keys.push(FoundKey { key, tag, created: row.created });
+                if cutoff.is_none_or(|it| it.covers(namespace.tags.slot(&key), row.write_index)) {
+                    let tag = EntityTag { group, at: row.write_index };
+                    keys.push(FoundKey { key, tag, created: row.created });
+                }
             }
-            self.delete_keys(name, &keys, &context, deleted).await?;
+            self.delete_keys(name, &keys, cutoff.is_some(), &context, deleted).await?;
         }
     }
 
-    /// Deletes keys in a batch, on the condition of their ETags. A key that has changed needs a transaction.
+    /// Deletes keys in a batch, on the condition of their ETags. A key that has changed stays if there is a
+    /// cutoff, and otherwise needs a transaction.
     async fn delete_keys(
         &self,
         name: &str,
         keys: &[FoundKey],
+        has_cutoff: bool,
         context: &Context,
         deleted: &mut RangeDeleted,
     ) -> Result<(), ServiceError> {
@@ -170,7 +198,7 @@ impl Service {
             match result {
                 Ok(result) => deleted.record(result.group, result.index, Some(&result.reply)),
                 Err(ServiceError { kind: ErrorKind::PreconditionFailed { .. }, .. }) => {
-                    changed.push(key.delete_unless_recreated());
+                    changed.extend((!has_cutoff).then(|| key.delete_unless_recreated()));
                 }
                 Err(error) => errors.push(error),
             }

@@ -348,7 +348,7 @@ impl Scan<'_> {
     }
 
     /// Returns for each group the index that its first page must reflect.
-    async fn min_indexes(&self, context: &Context) -> Result<Vector, ServiceError> {
+    pub(super) async fn min_indexes(&self, context: &Context) -> Result<Vector, ServiceError> {
         let restored = |group| self.namespace.restored.get(&group).copied().unwrap_or(0);
         let seen = |group: GroupId| context.session.of(group).max(restored(group));
         let groups = self.namespace.groups.iter().copied();

@@ -106,3 +106,94 @@ async fn deletion_outlasts_the_history_of_its_view() {
     }
     assert_eq!(delete_all(&leader).await.unwrap(), 0);
 }
+
+fn keyed(service: &Service, ms: u64) -> Context {
+    let idempotency_key = Some(IdempotencyKey::new("purge".into(), [1; 16]));
+    Context { idempotency_key, ..within(service, ms) }
+}
+
+async fn put_all(service: &Service, keys: std::ops::Range<u64>) {
+    for n in keys {
+        let context = within(service, 1_000);
+        service.write("default", n.to_string().into(), value("v").into(), context).await.unwrap();
+    }
+}
+
+async fn count(service: &Service) -> u64 {
+    let request = ScanRequest { read: ReadMode::Linearizable, ..ScanRequest::default() };
+    service.count("default", request, within(service, 1_000)).await.unwrap().count
+}
+
+#[tokio::test(start_paused = true)]
+async fn repetition_with_its_key_deletes_only_what_the_first_try_has_found() {
+    // A restored namespace numbers its writes above a floor.
+    for (floor, is_first_complete) in [(0, true), (0, false), (1 << 50, false)] {
+        let world = World::new();
+        let (service, other) = (world.service(1, true), world.service(2, true));
+        world.edit_catalog(|catalog| {
+            let id = catalog.namespace("default").unwrap().id;
+            catalog.floors.insert(id, tetrarch_placement::Floor { number: floor, epoch: 0 });
+        });
+        put_all(&service, 0..40).await;
+        let delete = async |service: &Service| {
+            service.delete_range("default", KeyRange::default(), keyed(service, 2_000)).await
+        };
+        let catalog = world.catalog.borrow().clone().unwrap();
+        let entry = catalog.namespace("default").unwrap();
+        let first = tetrarch_model::data_key(entry.id, b"");
+        let of_notes = catalog.group_of(slot_of(entry.id, entry.layout, &first));
+        let silent = (1..=8).map(GroupId).find(|group| Some(*group) != of_notes);
+        world.silence(silent.filter(|_| !is_first_complete));
+        assert_eq!(delete(&service).await.is_ok(), is_first_complete);
+        assert_eq!(count(&service).await == 0, is_first_complete);
+        world.silence(None);
+        // Keys that are created again, overwritten or new.
+        put_all(&service, 20..60).await;
+        let second = delete(&other).await.unwrap();
+        assert_eq!((second.replayed, second.keys == 40), (is_first_complete, is_first_complete));
+        let third = delete(&service).await.unwrap();
+        assert_eq!((third.replayed, third.keys, count(&service).await), (true, second.keys, 40));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_try_with_its_key_removes_no_write_that_follows_the_repetition() {
+    for seed in 0..100 {
+        let world = World::new();
+        let service = world.service(1, true);
+        put(&service, 1_000).await.unwrap();
+        let delete =
+            || service.delete_range("default", KeyRange::default(), keyed(&service, 5_000));
+        world.disturb(Some(seed));
+        let repeat_and_write = async {
+            tokio::time::sleep(Duration::from_millis(seed % 40)).await;
+            world.disturb(None);
+            delete().await.unwrap();
+            assert!(is_put(&put(&service, 1_000).await.unwrap(), true), "seed {seed}");
+        };
+        drop(tokio::join!(delete(), repeat_and_write));
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        assert!(exists(&service).await, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_proposed_after_the_deadline() {
+    let world = World::new();
+    let (leader, far) = (world.service(1, true), world.service(2, true));
+    world.set_round_trip(Duration::from_millis(10));
+    for (ms, is_keyed) in (0..60).flat_map(|ms| [(ms, false), (ms, true)]) {
+        put_all(&leader, 0..4).await;
+        let key = is_keyed.then(|| IdempotencyKey::new(ms.to_string().into(), [1; 16]));
+        let context = Context { idempotency_key: key, ..within(&far, ms) };
+        let at_deadline = async {
+            // A message that was sent in time is on its way for half a round trip.
+            tokio::time::sleep(Duration::from_millis(ms + 11)).await;
+            world.proposals()
+        };
+        let deleting = far.delete_range("default", KeyRange::default(), context);
+        let (_, proposals) = tokio::join!(deleting, at_deadline);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(world.proposals(), proposals, "{ms} ms");
+    }
+}

@@ -118,9 +118,11 @@ async fn transactions_and_failures_keep_their_outcome_in_a_switch() {
     };
     txn().await.unwrap();
     assert_eq!(failing().await.unwrap_err().outcome(), Outcome::NotApplied);
-    switch_over(&world, &services).await;
-    switch_over(&world, &services).await;
-    assert_eq!(Err(refusal(&txn().await.unwrap_err())), EXECUTED);
+    // An eventual namespace refuses only new transactions.
+    for _ in 0..2 {
+        switch_over(&world, &services).await;
+        assert_eq!(Err(refusal(&txn().await.unwrap_err())), EXECUTED);
+    }
     assert_eq!(refusal(&failing().await.unwrap_err()), ("result_not_kept", Outcome::NotApplied));
 }
 
@@ -176,4 +178,19 @@ async fn switch_copies_no_records_until_the_upgrade_is_finalized() {
     assert_eq!(write(&services[0], keyed(&services[0], "key", 1)).await, Ok(()));
     switch_over(&world, &services).await;
     assert_eq!(write(&services[0], keyed(&services[0], "key", 1)).await, Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_of_a_range_is_not_executed_again_after_a_switch() {
+    let (world, services) = cluster(None).await;
+    let [service, ..] = &services;
+    let delete = || service.delete_range(NAME, KeyRange::default(), keyed(service, "purge", 1));
+    delete().await.unwrap();
+    switch_over(&world, &services).await;
+    let context = keyed(service, "purge", 1);
+    let eventual = service.eventual(NAME, &context).await.unwrap().unwrap();
+    let refused = eventual.delete_range(KeyRange::default(), &context).await.unwrap_err();
+    assert_eq!(Err(refusal(&refused)), EXECUTED);
+    switch_over(&world, &services).await;
+    assert_eq!(Err(refusal(&delete().await.unwrap_err())), EXECUTED);
 }
