@@ -15,7 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::actors::next_actor;
+use super::actors::{latest_actor, next_actor};
 use super::idempotency::VectorHistory;
 use super::log_positions::LogPositions;
 use super::rows::{LocalHead, OWN_KEY};
@@ -25,7 +25,7 @@ use super::write_batch::{ShardRows, WriteBatch};
 use super::{Shard, ShardCounters, ShardInner, ShardSettings, VisibleState, audit};
 use crate::clock_offsets::ClockOffsets;
 use crate::limits::{EVENTUAL_QUEUE_MAX, EVENTUAL_TRIM_STEP_BYTES};
-use tetrarch_model::eventual::{Actor, DataType, Head, Member, Record, Vector, is_piece, rows};
+use tetrarch_model::eventual::{Actor, DataType, Head, Member, Record, is_piece, rows};
 use tetrarch_model::{NamespaceId, codec};
 use tetrarch_runtime::Env;
 use tetrarch_storage::checkpoint::Applied;
@@ -79,7 +79,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
     let (head, local_head) = load_heads(&shard_rows)?;
     let (digests, _rows) = audit::compute_digests(&shard_rows)?;
     let log_start = log_start(&log, &shard_rows, &local_head)?;
-    let actor = actor(&shard_rows, &head, &local_head, env.clock.wall_ms());
+    let actor = actor(&shard_rows, &head, &local_head, &env);
     let vector = Arc::new(head.vector.clone());
     let mut accepted = head.vector.clone();
     accepted.0.retain(|actor, _| Member::from(*actor) == shard_rows.member);
@@ -276,19 +276,17 @@ fn log_start(
     Ok(log_start)
 }
 
-fn actor(shard_rows: &ShardRows, head: &Head, local_head: &LocalHead, wall_ms: u64) -> Actor {
+fn actor(shard_rows: &ShardRows, head: &Head, local_head: &LocalHead, env: &Env) -> Actor {
     let Member { node, short_incarnation: home } = shard_rows.member;
     let last = latest_actor(&head.vector, shard_rows.member);
+    let is_closed = local_head.closed && shard_rows.state.rebuilt().is_none();
     match last {
-        Some(last) if local_head.closed && shard_rows.state.rebuilt().is_none() => last,
+        // Other namespaces may have the same actor if it was not drawn at random.
+        Some(last) if is_closed && last.is_random() => last,
         _ => next_actor(
             &head.vector,
             last.unwrap_or(Actor { node, short_incarnation: home, run: 0 }),
-            wall_ms,
+            env,
         ),
     }
-}
-
-fn latest_actor(vector: &Vector, member: Member) -> Option<Actor> {
-    vector.0.keys().filter(|actor| Member::from(**actor) == member).max().copied()
 }

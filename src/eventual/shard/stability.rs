@@ -50,7 +50,10 @@ impl ShardWorker {
         let head = &batch.writes.head;
         let ack = head.stability_acks.get(&self.inner.shard_rows.member);
         let is_news = self.inner.live.read().needs_ack || batch.writes.is_news;
-        let is_due = is_news || ack.is_none_or(|ack| ack.members != members);
+        // The stored ack may be one that this directory wrote before it went back to an old copy.
+        let actor = *self.inner.actor.lock();
+        let is_due =
+            is_news || ack.is_none_or(|ack| ack.members != members || ack.dot.actor != actor);
         if !may_ack || is_early || !is_due || head.vector.0.is_empty() {
             return Ok(());
         }

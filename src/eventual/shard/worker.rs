@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-use super::actors::{is_applicable, next_actor};
+use super::actors::{is_applicable, latest_actor, next_actor};
 use super::commit_batch::{CommitBatch, CommitCallback};
 use super::key_view::view_of_write;
 use super::rows::IdempotencyRow;
@@ -148,7 +148,10 @@ impl ShardWorker {
             }
         }
         self.queue.close();
-        if self.inner.is_clean_stop.load(Ordering::Acquire) {
+        // The next start continues the highest run, which may be that of a copy or another namespace.
+        let latest = latest_actor(&self.vector(), self.inner.shard_rows.member);
+        let is_latest = latest == Some(*self.inner.actor.lock());
+        if is_latest && self.inner.is_clean_stop.load(Ordering::Acquire) {
             let mut batch = self.batch();
             let closed = batch.record(&Record::Closed);
             if closed.is_ok() {
@@ -280,7 +283,7 @@ impl ShardWorker {
         let mut actor = self.inner.actor.lock();
         let is_forked = self.inner.actor_forked.swap(false, Ordering::AcqRel);
         if is_forked || vector.of(*actor) > self.last_counter {
-            let next = next_actor(vector, *actor, self.inner.env.clock.wall_ms());
+            let next = next_actor(vector, *actor, &self.inner.env);
             tracing::warn!(
                 namespace = %self.inner.namespace, was = %*actor, now = %next,
                 "other nodes know writes of this data directory that it lacks: it is an old copy, \

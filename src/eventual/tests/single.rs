@@ -194,6 +194,18 @@ async fn directory_lacking_own_writes_gets_new_actor() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn actor_of_another_copy_is_not_continued() {
+    let original = TestNode::new(1, DataType::Lww, 1).open();
+    let theirs = original.put("k", "1").await.actor;
+    let host = TestNode::new(1, DataType::Lww, 1);
+    host.clock.advance(Duration::from_secs(1));
+    let copy = host.open();
+    original.send_to(&copy).await;
+    copy.close().await;
+    assert_ne!(host.open().shard.actor(), theirs);
+}
+
+#[tokio::test(start_paused = true)]
 async fn old_operations_are_trimmed_behind_other_entries() {
     let host = TestNode::new(1, DataType::Lww, 1);
     let replica = host.open();

@@ -22,8 +22,20 @@ pub struct Actor {
     /// A random number of its data directory, which distinguishes node 1 of this cluster from node
     /// 1 of another.
     pub short_incarnation: u32,
-    /// The number of unclean stops before this run.
+    /// A number that is higher than those of the earlier runs, by a random step from
+    /// [`Actor::FIRST_RANDOM_RUN`] on.
     pub run: u32,
+}
+
+impl Actor {
+    /// The lowest run that is drawn at random. Releases up to 0.3.0 take the second of the start,
+    /// which is lower.
+    pub const FIRST_RANDOM_RUN: u32 = 1 << 31;
+
+    /// Returns whether this actor was drawn at random, so that only one namespace has written under it.
+    pub const fn is_random(self) -> bool {
+        self.run >= Self::FIRST_RANDOM_RUN
+    }
 }
 
 /// The id of one operation: its actor and its number among the actor's operations, from 1, without

@@ -90,10 +90,11 @@ pub struct LostRecord {
     pub content: Option<Content>,
 }
 
-/// Stores a stability ack, unless a newer one is known.
+/// Stores a stability ack, unless a newer one is known. The newer of two is the one that covers the
+/// other: an old copy of a directory may continue with a lower run than the original had reached.
 pub fn record_ack(stability_acks: &mut BTreeMap<Member, StabilityAck>, ack: StabilityAck) {
     let known = stability_acks.entry(ack.dot.actor.into()).or_insert_with(|| ack.clone());
-    if known.dot < ack.dot {
+    if ack.vector.covers(known.dot) || (known.dot < ack.dot && !known.vector.covers(ack.dot)) {
         *known = ack;
     }
 }

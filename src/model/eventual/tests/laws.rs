@@ -176,3 +176,20 @@ fn stability_needs_the_ack_of_every_member() {
     record_ack(&mut stability_acks, ack(2, 3, &[], 3));
     assert_eq!(stable(&own, &stability_acks, &members), Some(least), "older acks are ignored");
 }
+
+#[test]
+fn ack_of_a_lower_run_replaces_one_that_it_covers() {
+    let dot = |run| Dot { actor: Actor { node: 1, short_incarnation: 1, run }, counter: 1 };
+    let ack = |dot, known: &[Dot]| StabilityAck {
+        dot,
+        hlc: Hlc(1),
+        vector: Vector(known.iter().map(|dot| (dot.actor, dot.counter)).collect()),
+        members: 3,
+    };
+    let (original, copy) = (ack(dot(9), &[]), ack(dot(4), &[dot(9)]));
+    for acks in [[original.clone(), copy.clone()], [copy.clone(), original]] {
+        let mut stability_acks = BTreeMap::new();
+        acks.into_iter().for_each(|ack| record_ack(&mut stability_acks, ack));
+        assert_eq!(stability_acks[&member(1)], copy);
+    }
+}
