@@ -24,7 +24,9 @@ pub mod stream;
 #[cfg(test)]
 mod tests;
 
+use tetrarch_model::eventual::Member;
 use tetrarch_model::{Incarnation, NamespaceId};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 
 pub use first_sync::not_received;
@@ -55,4 +57,9 @@ pub const fn storage_group_id(namespace: NamespaceId) -> tetrarch_storage::Group
 /// Returns the part of a data directory's incarnation that is part of its actors' names.
 pub fn short_incarnation(incarnation: Incarnation) -> u32 {
     u32::try_from(incarnation.0 & u64::from(u32::MAX)).expect("it is masked to 32 bits")
+}
+
+/// Returns the name under which a data directory writes to a namespace.
+pub fn member_in(catalog: &Catalog, namespace: NamespaceId, directory: Member) -> Member {
+    if catalog.has_own_members(namespace) { directory.in_namespace(namespace) } else { directory }
 }

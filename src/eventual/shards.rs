@@ -21,14 +21,14 @@ use super::shard::replica_state::ReplicaState;
 use super::shard::types::ReadError;
 use super::shard::write_fence::AccessMode;
 use super::shard::{Shard, ShardSettings};
-use super::{short_incarnation, storage_group_id};
+use super::{member_in, short_incarnation, storage_group_id};
 use crate::limits::{
     AUDIT_EVERY, EVENTUAL_LOG_BYTES_MIN, EVENTUAL_LOGS_BYTES, SHARD_TICK, SHARD_UPKEEP_TICK,
 };
 use tetrarch_model::eventual::{DataType, Member, Members};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
-use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeState};
+use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeEntry, NodeState};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_storage::{GroupId, State, log::Log};
@@ -81,19 +81,17 @@ fn shard_settings(
     let lasting: BTreeSet<NodeId> = lasting.map(|(node, _)| node).collect();
     let topology = catalog.topology_of(entry);
     let readers = readers(&topology, &holders(&catalog.nodes));
+    let member = |node, known: &NodeEntry| {
+        let directory = Member { node, short_incarnation: short_incarnation(known.incarnation) };
+        member_in(catalog, entry.id, directory)
+    };
     let all: BTreeSet<Member> = present
         .filter(|(node, _)| !readers.contains(node))
-        .map(|(node, known)| Member {
-            node: node.0,
-            short_incarnation: short_incarnation(known.incarnation),
-        })
+        .map(|(node, known)| member(node.0, known))
         .collect();
     let gone = catalog.nodes.iter().filter(|(_, known)| known.state == NodeState::Removed);
     let removed = gone
-        .map(|(node, known)| Member {
-            node: node.0,
-            short_incarnation: short_incarnation(known.incarnation),
-        })
+        .map(|(node, known)| member(node.0, known))
         .filter(|member| !all.contains(member))
         .collect();
     let mut hash = Xxh3::new();
@@ -250,7 +248,7 @@ impl Shards {
         for (namespace, (data_type, settings)) in wanted {
             if let Some(shard) = self.get(namespace) {
                 shard.set_settings(settings);
-            } else if let Err(error) = self.open(namespace, data_type, settings).await {
+            } else if let Err(error) = self.open(catalog, namespace, data_type, settings).await {
                 self.fail(&error);
                 return;
             }
@@ -286,17 +284,16 @@ impl Shards {
 
     async fn open(
         &self,
+        catalog: &Catalog,
         namespace: NamespaceId,
         data_type: DataType,
         settings: ShardSettings,
     ) -> Result<(), ReadError> {
+        let ShardsConfig { node: NodeId(node), short_incarnation, .. } = self.config;
         let shard_config = ShardConfig {
             namespace,
             data_type,
-            member: Member {
-                node: self.config.node.0,
-                short_incarnation: self.config.short_incarnation,
-            },
+            member: member_in(catalog, namespace, Member { node, short_incarnation }),
             log: self.config.log.clone(),
             state: self.config.state.clone(),
             env: self.config.env.clone(),

@@ -65,6 +65,9 @@ pub struct Catalog {
     /// The name of the cluster; empty if it has none, and before format 3.
     #[serde(skip)]
     pub name: String,
+    /// The first namespace for which [`Catalog::has_own_members`] holds. `None` before format 4.
+    #[serde(skip)]
+    pub own_members_from: Option<NamespaceId>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -271,6 +274,7 @@ impl Catalog {
             resharding: Resharding::default(),
             etcd_listeners: BTreeMap::new(),
             name: String::new(),
+            own_members_from: None,
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }
@@ -283,6 +287,12 @@ impl Catalog {
     /// Returns the format of the catalog, see [`CATALOG_FORMAT`](crate::CATALOG_FORMAT).
     pub fn format(&self) -> u64 {
         if self.placement.is_some() { u64::from(self.finalized_format) } else { 1 }
+    }
+
+    /// Returns whether the data directories write to an eventual namespace under names that they have in no
+    /// other one. That holds for namespaces that were created in format 4 or later, and never changes.
+    pub fn has_own_members(&self, namespace: NamespaceId) -> bool {
+        self.own_members_from.is_some_and(|first| namespace >= first)
     }
 
     /// Returns the group that owns a slot. This is a linear search: routing uses a

@@ -35,7 +35,6 @@ struct Format2 {
     access: AccessState,
 }
 
-/// Format 4 has the same fields.
 #[derive(Serialize, Deserialize)]
 struct Format3 {
     format_2: Format2,
@@ -46,6 +45,12 @@ struct Format3 {
     resharding: Resharding,
     etcd_listeners: EtcdListeners,
     name: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Format4 {
+    format_3: Format3,
+    own_members_from: Option<NamespaceId>,
 }
 
 impl Format2 {
@@ -84,6 +89,16 @@ impl Format3 {
     }
 }
 
+impl Format4 {
+    fn of(catalog: Catalog) -> Self {
+        Self { own_members_from: catalog.own_members_from, format_3: Format3::of(catalog) }
+    }
+
+    fn into_catalog(self) -> Catalog {
+        Catalog { own_members_from: self.own_members_from, ..self.format_3.into_catalog() }
+    }
+}
+
 fn open<T: DeserializeOwned>(version: u8, bytes: &Bytes) -> Result<T, CodecError> {
     let (fields, tail) = codec::open_as(version, WHAT, bytes)?;
     codec::no_tail(WHAT, &tail)?;
@@ -96,7 +111,8 @@ impl Catalog {
         match self.format() {
             1 => codec::seal(self, &[]),
             2 => codec::seal_as(self.finalized_format, &Format2::of(self.clone())),
-            _ => codec::seal_as(self.finalized_format, &Format3::of(self.clone())),
+            3 => codec::seal_as(self.finalized_format, &Format3::of(self.clone())),
+            _ => codec::seal_as(self.finalized_format, &Format4::of(self.clone())),
         }
     }
 
@@ -106,7 +122,8 @@ impl Catalog {
         let catalog = match u64::from(version) {
             0 | 1 => open(1, bytes)?,
             2 => open::<Format2>(version, bytes)?.into_catalog(),
-            3..=CATALOG_FORMAT => open::<Format3>(version, bytes)?.into_catalog(),
+            3 => open::<Format3>(version, bytes)?.into_catalog(),
+            CATALOG_FORMAT => open::<Format4>(version, bytes)?.into_catalog(),
             found => return Err(CodecError::Newer { what: WHAT, found, known: CATALOG_FORMAT }),
         };
         Ok(Self { finalized_format: version.max(VERSION_WITH_PLACEMENT), ..catalog })

@@ -54,6 +54,8 @@ pub enum Feature {
     ReadIndexByVote,
     /// Idempotency records that keep their outcome in a resharding, and those of the deletion of a prefix.
     RecordsV3,
+    /// Names of data directories that are unique to an eventual namespace.
+    OwnMembers,
     /// Forwarded proposals that expire by the clock of the leader.
     StrictDeadlines,
 }
@@ -62,6 +64,7 @@ impl Feature {
     /// Returns the first format of the catalog that allows the feature.
     pub const fn min_format(self) -> u64 {
         match self {
+            Self::OwnMembers => 4,
             Self::RequestsV2
             | Self::Transactions
             | Self::LeaseClock

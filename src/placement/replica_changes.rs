@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use super::catalog::{Catalog, NodeState};
 use super::change::{CatalogRejection, Change, refuse, removed_node};
 use super::command::{PlacementCommand, RejectionCode};
+use super::feature::Feature;
 use super::placement_state::{NodeAttributes, PlacementSettings, PlacementState, ReplicaChange};
 use crate::limits::{COPY_BYTES_PER_S_MIN, REPLACE_AFTER_MS_MIN};
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
@@ -74,6 +75,9 @@ impl Catalog {
         }
         // A command with an unknown format does not decode.
         self.finalized_format = u8::try_from(format).unwrap_or(u8::MAX);
+        if format >= Feature::OwnMembers.min_format() {
+            self.own_members_from.get_or_insert(self.next_namespace);
+        }
         if self.placement.is_some() {
             return Change::Made;
         }

@@ -16,7 +16,7 @@ use super::readable::{Readable, readable};
 use super::salvage::ranges::KeyRange;
 use super::salvage::{Context, GroupRows};
 use tetrarch_consensus::membership::identity::Identity;
-use tetrarch_eventual::{OfflineShard, short_incarnation, storage_group_id};
+use tetrarch_eventual::{OfflineShard, member_in, short_incarnation, storage_group_id};
 use tetrarch_model::eventual::Member;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
@@ -186,16 +186,18 @@ impl NodeDirectory {
     pub(super) fn shard(
         &self,
         state: &State,
+        catalog: &Catalog,
         name: &str,
         entry: &NamespaceEntry,
     ) -> Result<OfflineShard, RecoveryError> {
-        self.shard_with_lost(state, name, entry).map(|(shard, _lost)| shard)
+        self.shard_with_lost(state, catalog, name, entry).map(|(shard, _lost)| shard)
     }
 
     /// Returns the shard like [`NodeDirectory::shard`], and the ranges of cells that it lacks.
     pub(super) fn shard_with_lost(
         &self,
         state: &State,
+        catalog: &Catalog,
         name: &str,
         entry: &NamespaceEntry,
     ) -> Result<(OfflineShard, Vec<KeyRange>), RecoveryError> {
@@ -209,6 +211,7 @@ impl NodeDirectory {
                     short_incarnation: short_incarnation(identity.incarnation),
                 }
             });
+        let member = member_in(catalog, entry.id, member);
         let opened = match self.lost(storage_group_id(entry.id)) {
             [] => OfflineShard::open(state, &self.log, entry.id, data_type, member)
                 .map(|shard| (shard, Vec::new())),

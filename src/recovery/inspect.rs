@@ -222,14 +222,16 @@ impl NodeDirectory {
         damage: &mut Vec<Damage>,
     ) -> Vec<NamespaceReport> {
         let mut namespaces = Vec::new();
-        for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.namespaces) {
+        let entries =
+            catalog.into_iter().flat_map(|it| it.namespaces.iter().zip(std::iter::repeat(it)));
+        for ((name, entry), catalog) in entries {
             let (mode, keys) = match entry.mode {
                 Mode::Linearizable => {
                     ("linearizable", keys.get(&entry.id).copied().unwrap_or_default())
                 }
                 Mode::Eventual => {
                     let mut count = 0;
-                    let counted = self.shard(state, name, entry).and_then(|shard| {
+                    let counted = self.shard(state, catalog, name, entry).and_then(|shard| {
                         let counted = shard.for_each_key(b"", &mut |_key, _view| count += 1);
                         counted.map_err(|source| RecoveryError::Shard {
                             namespace: name.clone(),

@@ -65,8 +65,10 @@ impl NodeDirectory {
             }
         };
         let state = self.state(None)?;
-        if let Some((name, entry)) = named.filter(|(_, entry)| entry.mode == Mode::Eventual) {
-            let shard = self.shard(&state, name, entry)?;
+        if let Some((name, entry)) = named.filter(|(_, entry)| entry.mode == Mode::Eventual)
+            && let Some(catalog) = &catalog
+        {
+            let shard = self.shard(&state, catalog, name, entry)?;
             let read = shard.for_each_key(&selection.prefix, &mut |key, view| {
                 f(stored_key(name, key, view));
             });

@@ -10,7 +10,7 @@ use super::salvage::{Doubts, OlderRange};
 use tetrarch_eventual::{OfflineShard, ReadError, storage_group_id};
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::rows;
-use tetrarch_placement::NamespaceEntry;
+use tetrarch_placement::{Catalog, NamespaceEntry};
 use tetrarch_storage::State;
 
 /// A shard, which may be merged from several.
@@ -25,6 +25,7 @@ pub(super) struct Merged<'a> {
 /// state that has its checkpoints.
 pub(super) fn merge<'a>(
     opened: &[(&NodeDirectory, &'a State)],
+    catalog: &Catalog,
     name: &str,
     entry: &NamespaceEntry,
 ) -> Result<Option<Merged<'a>>, RecoveryError> {
@@ -34,7 +35,9 @@ pub(super) fn merge<'a>(
     let mut merged: Option<Merged<'_>> = None;
     for (directory, state) in whole_first {
         // The report names the directory in which it cannot be read.
-        let Ok((shard, lost)) = directory.shard_with_lost(state, name, entry) else { continue };
+        let Ok((shard, lost)) = directory.shard_with_lost(state, catalog, name, entry) else {
+            continue;
+        };
         let node = directory.node().unwrap_or(NodeId(0));
         let Some(merged) = &mut merged else {
             // The idempotency records are those of the first shard. They go with its head.

@@ -220,10 +220,11 @@ pub(super) fn eventual_loss(
     let (mut known, mut complete, mut is_readable) = (Vector::default(), BTreeSet::new(), false);
     for (survivor, damage) in survivors.iter().zip(damage) {
         let awaits = not_received(&survivor.directory.log).unwrap_or_default();
-        let vector = survivor.directory.shard(&survivor.state, name, entry).and_then(|shard| {
-            let namespace = name.to_owned();
-            shard.vector().map_err(|source| RecoveryError::Shard { namespace, source })
-        });
+        let vector =
+            survivor.directory.shard(&survivor.state, old, name, entry).and_then(|shard| {
+                let namespace = name.to_owned();
+                shard.vector().map_err(|source| RecoveryError::Shard { namespace, source })
+            });
         match vector {
             Ok(vector) => {
                 is_readable |= !awaits.contains(&entry.id) || !vector.0.is_empty();
@@ -254,11 +255,12 @@ pub(super) fn eventual_loss(
         complete: complete.into_iter().map(|node| node.0).collect(),
         lost: None,
     };
-    Ok(loss.with_lost(lost_cells(survivors, name, entry)?))
+    Ok(loss.with_lost(lost_cells(old, survivors, name, entry)?))
 }
 
 /// Returns what damaged checkpoints have cost an eventual namespace.
 fn lost_cells(
+    old: &Catalog,
     survivors: &[Survivor<'_>],
     name: &str,
     entry: &NamespaceEntry,
@@ -269,7 +271,7 @@ fn lost_cells(
     }
     let states = directories.clone().map(|directory| directory.state(None));
     let states = states.collect::<Result<Vec<_>, _>>()?;
-    let merged = shards::merge(&directories.zip(&states).collect::<Vec<_>>(), name, entry)?;
+    let merged = shards::merge(&directories.zip(&states).collect::<Vec<_>>(), old, name, entry)?;
     Ok(merged.and_then(|merged| LostKeys::of_shard(name, &merged.doubts)))
 }
 

@@ -212,7 +212,9 @@ impl RecoveryPlan {
         for (name, entry) in namespaces {
             let group = storage_group_id(entry.id);
             let broken = |source| RecoveryError::Shard { namespace: name.clone(), source };
-            let Some(Merged { state, shard, .. }) = merge(&opened, name, entry)? else { continue };
+            let Some(Merged { state, shard, .. }) = merge(&opened, &self.old, name, entry)? else {
+                continue;
+            };
             let start = shard.start_over(self.first_entry().index).map_err(broken)?;
             state.checkpoint(group).map_err(failed)?;
             written.push((entry.id, start));

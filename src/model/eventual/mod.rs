@@ -24,6 +24,7 @@ pub mod digest;
 mod document;
 pub mod dot;
 pub mod fate;
+pub mod identity;
 pub mod limits;
 pub mod make_op;
 pub mod merge;

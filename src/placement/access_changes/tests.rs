@@ -94,6 +94,7 @@ fn an_expired_token_can_be_added_again() {
 fn access_control_needs_a_finalized_upgrade() {
     let mut catalog = founded();
     (catalog.placement, catalog.finalized_format) = (None, 2);
+    catalog.own_members_from = None;
     refused(&mut catalog, require(1), "release 0.1.0");
 }
 

@@ -223,6 +223,7 @@ fn new_or_unfinalized_cluster_has_no_moves() {
     let mut cluster = Cluster::new(3, 12, 3);
     assert_eq!(plan(&cluster.catalog, &cluster.facts), []);
     (cluster.catalog.placement, cluster.catalog.finalized_format) = (None, 2);
+    cluster.catalog.own_members_from = None;
     cluster.join(4);
     assert_eq!(plan(&cluster.catalog, &cluster.facts), []);
 }

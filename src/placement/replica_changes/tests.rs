@@ -1,9 +1,8 @@
 //! Tests of the commands that move replicas: what they refuse, and what a change leaves behind.
 
 use super::*;
-use crate::Feature;
 use crate::{CATALOG_FORMAT, CatalogCommand, CatalogReply};
-use tetrarch_model::{ClusterId, Incarnation};
+use tetrarch_model::{ClusterId, Incarnation, NamespaceId};
 
 fn founded(nodes: u64) -> Catalog {
     let mut catalog = Catalog::unfounded();
@@ -33,6 +32,18 @@ fn refused(catalog: &mut Catalog, command: &PlacementCommand, part: &str) {
     let CatalogReply::Refused { reason, .. } = reply else { panic!("{command:?} was not refused") };
     assert!(reason.contains(part), "{command:?}: {reason}");
     assert_eq!(*catalog, before, "{command:?}");
+}
+
+#[test]
+fn only_namespaces_after_format_4_have_members_of_their_own() {
+    let mut catalog = founded(3);
+    drop(catalog.apply(&CatalogCommand::Finalize { format: 3 }));
+    let (older, newer) = (NamespaceId(6), NamespaceId(7));
+    catalog.next_namespace = newer;
+    assert!(!catalog.has_own_members(newer));
+    drop(catalog.apply(&CatalogCommand::Finalize { format: 4 }));
+    let catalog = Catalog::decode(&catalog.encode()).unwrap();
+    assert!(!catalog.has_own_members(older) && catalog.has_own_members(newer));
 }
 
 const GROUP: GroupId = GroupId(1);
