@@ -96,8 +96,7 @@ async fn sum_of_accounts(cluster: &Cluster) -> i64 {
     .await
 }
 
-/// Release 0.3.0 has the formats of this build. So no upgrade is ever pending, a mixed cluster can
-/// do everything, and a node can go back even after `cluster finalize`.
+/// A mixed cluster can do everything that release 0.3.0 can.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "builds release 0.3.0; .ci/run runs it"]
 async fn rolling_upgrade_from_0_3_0_fails_no_request() {
@@ -117,14 +116,19 @@ async fn rolling_upgrade_from_0_3_0_fails_no_request() {
             Bank::resume(&cluster).goes_on().await;
             additions.add_and_repeat(&cluster).await;
             println!("  node {node} is {direction}");
-            let status = cluster.api.cluster_status(&cluster.url(node)).await.unwrap();
-            assert_eq!(status.upgrade, None);
+            if to.is_none() && node < 3 {
+                refused(&cluster, &["finalize"], "an older release").await;
+                accepted(&cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
+            }
             if to.is_some() && node == 1 {
                 crate::resharding::reshard(&cluster, 4).await;
             }
         }
-        accepted(&cluster, &["finalize"]).await;
     }
+    accepted(&cluster, &["finalize"]).await;
+    wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
+    crate::resharding::reshard(&cluster, 3).await;
+    additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;
     assert_eq!(sum_of_accounts(&cluster).await, total, "a transfer is incomplete");
     clients.stop_and_check(&cluster).await;
