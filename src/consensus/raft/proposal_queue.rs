@@ -55,6 +55,7 @@ const WITHDRAWN: u8 = 2;
 
 struct QueuedProposal {
     command: Bytes,
+    deadline: Moment,
     stage: Arc<AtomicU8>,
     reply_to: ProposalReply,
 }
@@ -177,7 +178,7 @@ impl ProposalQueue {
         let (reply_to, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(WAITING));
         let reply_to = ProposalReply { send: reply_to, _permit: permit };
-        let waiting = QueuedProposal { command, stage: Arc::clone(&stage), reply_to };
+        let waiting = QueuedProposal { command, deadline, stage: Arc::clone(&stage), reply_to };
         match self.queue.try_send(waiting) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => return Err(ProposeError::Overloaded),
@@ -304,7 +305,13 @@ impl ProposalBatcher {
     async fn submit(&self, batch: &mut Vec<QueuedProposal>, permit: OwnedSemaphorePermit) {
         let mut commands = Vec::with_capacity(batch.len());
         let mut answers = Vec::with_capacity(batch.len());
-        for QueuedProposal { command, stage, reply_to } in batch.drain(..) {
+        let now = self.env.clock.now();
+        for QueuedProposal { command, deadline, stage, reply_to } in batch.drain(..) {
+            // After a freeze of the process, the proposer may not have seen its deadline yet.
+            if now >= deadline {
+                drop(reply_to.send.send(Err(ProposeError::TimedOut)));
+                continue;
+            }
             let submitted =
                 stage.compare_exchange(WAITING, SUBMITTED, Ordering::AcqRel, Ordering::Acquire);
             if submitted.is_ok() {

@@ -144,7 +144,12 @@ fn batch_is_full_by_its_entries_or_its_bytes() {
         let proposal = |_| {
             let (send, _permit) = (oneshot::channel().0, slots().try_acquire_owned().unwrap());
             let reply_to = ProposalReply { send, _permit };
-            QueuedProposal { command: vec![0; bytes].into(), stage: Arc::default(), reply_to }
+            QueuedProposal {
+                command: vec![0; bytes].into(),
+                deadline: Moment::default(),
+                stage: Arc::default(),
+                reply_to,
+            }
         };
         is_full(&(0..count).map(proposal).collect::<Vec<_>>())
     };
