@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 
-use crate::limits::ADMIN_BODY_BYTES_MAX;
 use tetrarch_model::zone::check_node_zone;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::candidate::CandidateError;
@@ -12,13 +11,13 @@ use tetrarch_placement::NodeAttributes;
 use tetrarch_service::ErrorCode;
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{
-    ChangeReply, DigestView, GroupDigest, KnownNode, NewNode, ReplaceOrder, RouteReplica,
-    RouteView, StatusDocument,
+    ChangeReply, DigestView, GroupDigest, NewNode, ReplaceOrder, RouteReplica, RouteView,
+    StatusDocument,
 };
 
 use super::access::check_known;
+use super::cluster_change::{changed, read_change};
 use super::parse::{refuse_query, route_query};
-use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext, cluster_json, tolerance};
@@ -105,8 +104,8 @@ pub(super) async fn join(
     request: Request,
 ) -> Result<Response, HttpError> {
     let owner = request.extensions().get::<CertificateOwner>().cloned();
-    let NewNode { id, address, incarnation, zone, reader, requires_proof, .. } =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let (NewNode { id, address, incarnation, zone, reader, requires_proof, .. }, context) =
+        read_change(state, request_ctx, request).await?;
     if let Some(CertificateOwner::Nodes(nodes)) = &owner
         && !nodes.iter().any(|node| node.0 == id)
     {
@@ -129,8 +128,8 @@ pub(super) async fn join(
         check_candidate(state, node, &address).await?;
     }
     let attributes = NodeAttributes { zone, is_reader: reader };
-    let joined = state.service.join(node, address, incarnation, attributes, request_ctx.context());
-    Ok(changed(state, request_ctx, joined.await?))
+    let joined = state.service.join(node, address, incarnation, attributes, context);
+    Ok(changed(state, request_ctx, &joined.await?))
 }
 
 /// Refuses a node with which this one could not connect.
@@ -160,32 +159,14 @@ pub(super) async fn replace(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let ReplaceOrder { old, new, drop_writes } =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let (old, new, context) = (NodeId(old), NodeId(new), request_ctx.context());
-    let epoch = match drop_writes {
+    let (ReplaceOrder { old, new, drop_writes }, context) =
+        read_change(state, request_ctx, request).await?;
+    let (old, new) = (NodeId(old), NodeId(new));
+    let change = match drop_writes {
         true => state.service.drop_node(old, Some(new), context).await?,
         false => state.service.replace(old, new, context).await?,
     };
-    Ok(changed(state, request_ctx, epoch))
-}
-
-/// The response to a change of the catalog. It names all nodes, so that a new node can reach them.
-pub(super) fn changed(state: &ApiState, request_ctx: &RequestContext, epoch: u64) -> Response {
-    let catalog = state.service.catalog();
-    let nodes = catalog.iter().flat_map(|catalog| catalog.present_nodes());
-    let known = |(id, entry): (NodeId, &tetrarch_placement::NodeEntry)| KnownNode {
-        id: id.0,
-        address: entry.address.clone(),
-        incarnation: entry.incarnation.to_string(),
-    };
-    let reply = ChangeReply {
-        cluster: catalog.as_ref().map(|catalog| catalog.cluster.to_string()),
-        epoch,
-        nodes: nodes.map(known).collect(),
-        groups: catalog.as_ref().map_or(0, |c| c.groups.keys().filter(|g| g.0 != 0).count() as u64),
-    };
-    answer(state, request_ctx, reply)
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// The response with a JSON body.

@@ -5,26 +5,26 @@
 //! A change that is valid, and hardly what its sender means, is made with a warning.
 
 use axum::extract::Request;
-use axum::http::{HeaderValue, Uri};
+use axum::http::HeaderValue;
 use axum::response::Response;
 use bytes::Bytes;
 
 use tetrarch_placement::{AccessCommand, AccessState, Right, Rule, TokenEntry, TokenHash};
 use tetrarch_runtime::random_token;
-use tetrarch_service::{Access, ErrorCode, Outcome, ceil_ms, token_hash};
+use tetrarch_service::{Access, Context, ErrorCode, Outcome, ceil_ms, token_hash};
 use tetrarch_wire::{
     AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, ChangeReply,
     KV_WARNING, RoleChange, TokenCreated, TokenRequest, UserChange, ZERO_TTL_WARNING, name_warning,
 };
 
-use super::admin::{answer, changed};
+use super::admin::answer;
+use super::cluster_change::{answer_to_change, change_context, changed, read_change};
 use super::keys::envelope::text_or_64;
 use super::parse::time::{duration_of, rfc3339};
 use super::parse::{base64url, refuse_query, segment};
-use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
-use crate::limits::{ADMIN_BODY_BYTES_MAX, TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
+use crate::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
 
 /// Lists users, roles and tokens.
 #[utoipa::path(get, path = "/v1/auth", operation_id = "get_auth", tag = "auth",
@@ -69,14 +69,16 @@ pub(super) async fn require(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let requested: TokenRequest =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let (requested, context) = read_change::<TokenRequest>(state, request_ctx, request).await?;
     if requested.token.is_none() {
         // The response has the only copy of the token, and many clients discard the body of an error.
         state.service.check_groups_respond(&request_ctx.context()).await?;
     }
-    create(state, request_ctx, requested, |hash, token| AccessCommand::Require { hash, token })
-        .await
+    create(state, request_ctx, &context, requested, |hash, token| AccessCommand::Require {
+        hash,
+        token,
+    })
+    .await
 }
 
 /// Serves requests without a token again.
@@ -87,8 +89,7 @@ pub(super) async fn open(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    refuse_query(request.uri().query())?;
-    change(state, request_ctx, AccessCommand::Open).await
+    change(state, request_ctx, AccessCommand::Open, &change_context(request_ctx, request)?).await
 }
 
 /// Creates a user, or replaces the roles of one.
@@ -101,10 +102,11 @@ pub(super) async fn put_user(
     request: Request,
 ) -> Result<Response, HttpError> {
     let name = name_in(request.uri().path())?;
-    let UserChange { roles } = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let (UserChange { roles }, context) = read_change(state, request_ctx, request).await?;
     let roles = roles.into_iter().collect();
     let warning = name_warning(&name);
-    let response = change(state, request_ctx, AccessCommand::SetUser { name, roles }).await?;
+    let response =
+        change(state, request_ctx, AccessCommand::SetUser { name, roles }, &context).await?;
     Ok(with_warnings(response, request_ctx, warning))
 }
 
@@ -116,7 +118,7 @@ pub(super) async fn delete_user(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    remove(state, request_ctx, request.uri(), |name| AccessCommand::DeleteUser { name }).await
+    remove(state, request_ctx, request, |name| AccessCommand::DeleteUser { name }).await
 }
 
 /// Creates a role, or replaces the rules of one.
@@ -129,11 +131,12 @@ pub(super) async fn put_role(
     request: Request,
 ) -> Result<Response, HttpError> {
     let name = name_in(request.uri().path())?;
-    let role: RoleChange = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let (role, context) = read_change::<RoleChange>(state, request_ctx, request).await?;
     let warnings = role.warnings();
     let warnings = warnings.iter().map(String::as_str).chain(name_warning(&name));
     let rules = role.rules.into_iter().map(rule).collect::<Result<_, _>>()?;
-    let response = change(state, request_ctx, AccessCommand::SetRole { name, rules }).await?;
+    let response =
+        change(state, request_ctx, AccessCommand::SetRole { name, rules }, &context).await?;
     Ok(with_warnings(response, request_ctx, warnings))
 }
 
@@ -145,7 +148,7 @@ pub(super) async fn delete_role(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    remove(state, request_ctx, request.uri(), |name| AccessCommand::DeleteRole { name }).await
+    remove(state, request_ctx, request, |name| AccessCommand::DeleteRole { name }).await
 }
 
 /// Creates a token.
@@ -159,9 +162,12 @@ pub(super) async fn create_token(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let requested = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    create(state, request_ctx, requested, |hash, token| AccessCommand::AddToken { hash, token })
-        .await
+    let (requested, context) = read_change(state, request_ctx, request).await?;
+    create(state, request_ctx, &context, requested, |hash, token| AccessCommand::AddToken {
+        hash,
+        token,
+    })
+    .await
 }
 
 /// Revokes a token.
@@ -172,8 +178,8 @@ pub(super) async fn revoke_token(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    refuse_query(request.uri().query())?;
     let id = name_in(request.uri().path()).unwrap_or_default();
+    let context = change_context(request_ctx, request)?;
     if !TokenHash::is_id(&id) {
         // It may be the token itself, which must reach neither the response nor a log.
         let detail = "there is no token with this id, and none was revoked: an id has 12 hexadecimal \
@@ -185,7 +191,7 @@ pub(super) async fn revoke_token(
         request_ctx.audit.detail("user", &token.user);
     }
     let warning = before.revocation_warning(&id);
-    let response = change(state, request_ctx, AccessCommand::RevokeToken { id }).await?;
+    let response = change(state, request_ctx, AccessCommand::RevokeToken { id }, &context).await?;
     Ok(with_warnings(response, request_ctx, warning))
 }
 
@@ -208,25 +214,27 @@ fn with_warnings<'a>(
 async fn remove(
     state: &ApiState,
     request_ctx: &RequestContext,
-    uri: &Uri,
+    request: Request,
     command: impl FnOnce(String) -> AccessCommand,
 ) -> Result<Response, HttpError> {
-    refuse_query(uri.query())?;
-    change(state, request_ctx, command(name_in(uri.path())?)).await
+    let name = name_in(request.uri().path());
+    let context = change_context(request_ctx, request)?;
+    change(state, request_ctx, command(name?), &context).await
 }
 
 async fn change(
     state: &ApiState,
     request_ctx: &RequestContext,
     command: AccessCommand,
+    context: &Context,
 ) -> Result<Response, HttpError> {
-    let epoch = state.service.change_access(command, &request_ctx.context()).await?;
-    Ok(changed(state, request_ctx, epoch))
+    Ok(changed(state, request_ctx, &state.service.change_access(command, context).await?))
 }
 
 async fn create(
     state: &ApiState,
     request_ctx: &RequestContext,
+    context: &Context,
     requested: TokenRequest,
     command: impl FnOnce(TokenHash, TokenEntry) -> AccessCommand,
 ) -> Result<Response, HttpError> {
@@ -246,18 +254,29 @@ async fn create(
     };
     let hash = token_hash(token.as_bytes());
     request_ctx.audit.detail("token_id", &hash.id());
-    let changed = state.service.change_access(command(hash, entry), &request_ctx.context()).await;
-    if let Err(error) = changed {
-        let mut error = HttpError::from(error);
-        if is_generated && error.outcome != Outcome::NotApplied {
-            error.detail.push_str("; keep the member `token`, and send it with the repetition");
-            error.extras.token = Some(token);
+    let change = match state.service.change_access(command(hash, entry), context).await {
+        Ok(change) if change.replayed && is_generated => return Err(token_not_kept()),
+        Ok(change) => change,
+        // The first request has made another token.
+        Err(error) if error.replayed || !is_generated => return Err(error.into()),
+        Err(error) => {
+            let mut error = HttpError::from(error);
+            if error.outcome != Outcome::NotApplied {
+                error.detail.push_str("; keep the member `token`, and send it with the repetition");
+                error.extras.token = Some(token);
+            }
+            return Err(error);
         }
-        return Err(error);
-    }
+    };
     let warning = ttl.filter(|ttl| ttl.is_zero()).map(|_| ZERO_TTL_WARNING);
-    let response = answer(state, request_ctx, TokenCreated { id: hash.id(), user, token });
-    Ok(with_warnings(response, request_ctx, warning))
+    let created = TokenCreated { id: hash.id(), user, token };
+    Ok(with_warnings(answer_to_change(state, request_ctx, &change, created), request_ctx, warning))
+}
+
+fn token_not_kept() -> HttpError {
+    let detail = "the first request with this Idempotency-Key has created a token, and the cluster keeps \
+        only its hash: revoke it, and send a `token` of your own if you need to retry";
+    HttpError { outcome: Outcome::Applied, ..HttpError::refused(ErrorCode::ResultNotKept, detail) }
 }
 
 /// Returns whether a text can be a token: long enough not to be guessed, and fit for a header.

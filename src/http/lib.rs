@@ -20,6 +20,7 @@ mod admin;
 mod audit;
 mod auth;
 mod batch;
+mod cluster_change;
 mod cluster_json;
 mod cors;
 mod eventual;

@@ -4,16 +4,20 @@
 //! regularly.
 
 use axum::extract::Request;
+use axum::http::HeaderValue;
 use axum::response::Response;
 
 use super::admin::answer;
 use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
-use tetrarch_placement::{Catalog, NodeState};
-use tetrarch_wire::MembersView;
+use tetrarch_placement::{Catalog, Feature, NodeState};
+use tetrarch_wire::{KV_SAFE_RETRIES, MembersView};
 
 /// Returns the addresses of the members.
+///
+/// The header `KV-Safe-Retries` says that every node recognises the `Idempotency-Key` of a change of the
+/// cluster, and of the deletion of a prefix.
 #[utoipa::path(get, path = "/v1/cluster/members", operation_id = "get_members", tag = "cluster",
     responses((status = 200, description = "The members", body = MembersView)))]
 pub(super) async fn members(
@@ -22,8 +26,13 @@ pub(super) async fn members(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let view = state.service.catalog().as_deref().map(view_of).unwrap_or_default();
-    Ok(answer(state, request_ctx, view))
+    let catalog = state.service.catalog();
+    let mut response =
+        answer(state, request_ctx, catalog.as_deref().map(view_of).unwrap_or_default());
+    if catalog.is_some_and(|catalog| catalog.allows(Feature::StrictDeadlines)) {
+        response.headers_mut().insert(KV_SAFE_RETRIES, HeaderValue::from_static("?1"));
+    }
+    Ok(response)
 }
 
 fn view_of(catalog: &Catalog) -> MembersView {

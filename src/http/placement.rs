@@ -13,12 +13,11 @@ use tetrarch_wire::{
     RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
 };
 
-use super::admin::{answer, changed};
+use super::admin::answer;
+use super::cluster_change::{changed, read_change};
 use super::parse::refuse_query;
-use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
-use crate::limits::ADMIN_BODY_BYTES_MAX;
 
 /// Removes a node: its replicas move to the other nodes.
 #[utoipa::path(post, path = "/v1/cluster/remove", operation_id = "remove_node", tag = "cluster",
@@ -29,14 +28,14 @@ pub(super) async fn remove(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let RemoveOrder { node, drop_writes } =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let (node, context) = (NodeId(node), request_ctx.context());
-    let epoch = match drop_writes {
+    let (RemoveOrder { node, drop_writes }, context) =
+        read_change(state, request_ctx, request).await?;
+    let node = NodeId(node);
+    let change = match drop_writes {
         true => state.service.drop_node(node, None, context).await?,
         false => state.service.remove_node(node, context).await?,
     };
-    Ok(changed(state, request_ctx, epoch))
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// Cancels the removal or replacement of a node: it stays, and gets its share of the replicas again.
@@ -48,10 +47,9 @@ pub(super) async fn cancel_removal(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let CancelRemovalRequest { node } =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let epoch = state.service.cancel_removal(NodeId(node), request_ctx.context()).await?;
-    Ok(changed(state, request_ctx, epoch))
+    let (CancelRemovalRequest { node }, context) = read_change(state, request_ctx, request).await?;
+    let change = state.service.cancel_removal(NodeId(node), context).await?;
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// Moves one replica of a group to another node.
@@ -63,12 +61,11 @@ pub(super) async fn move_replica(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let MoveRequest { group, from, to } =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let (MoveRequest { group, from, to }, context) =
+        read_change(state, request_ctx, request).await?;
     let (from, to) = (NodeId(from), NodeId(to));
-    let context = request_ctx.context();
-    let epoch = state.service.move_replica(GroupId(group), from, to, context).await?;
-    Ok(changed(state, request_ctx, epoch))
+    let change = state.service.move_replica(GroupId(group), from, to, context).await?;
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// Finalizes an upgrade: from then on no node can go back to the older release.
@@ -80,11 +77,10 @@ pub(super) async fn finalize(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let FinalizeRequest { without } =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let (FinalizeRequest { without }, context) = read_change(state, request_ctx, request).await?;
     let without = without.map(NodeId);
-    let epoch = state.service.finalize_upgrade(without, request_ctx.context()).await?;
-    Ok(changed(state, request_ctx, epoch))
+    let change = state.service.finalize_upgrade(without, context).await?;
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// Returns the settings that decide about replicas and leaders.
@@ -109,16 +105,15 @@ pub(super) async fn change_settings(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let asked: SettingsChange =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
+    let (asked, context) = read_change::<SettingsChange>(state, request_ctx, request).await?;
     let change = Change {
         replicas: asked.replicas,
         replace_after: asked.replace_after_s.map(|after| after.map(Duration::from_secs)),
         leader_zone: asked.leader_zone,
         copy_bytes_per_s: asked.copy_bytes_per_s,
     };
-    let epoch = state.service.change_settings(change, request_ctx.context()).await?;
-    Ok(changed(state, request_ctx, epoch))
+    let change = state.service.change_settings(change, context).await?;
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// Returns the name of the cluster.
@@ -143,10 +138,9 @@ pub(super) async fn set_name(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let ClusterName { name } = read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let epoch =
-        state.service.set_cluster_name(name.unwrap_or_default(), &request_ctx.context()).await?;
-    Ok(changed(state, request_ctx, epoch))
+    let (ClusterName { name }, context) = read_change(state, request_ctx, request).await?;
+    let change = state.service.set_cluster_name(name.unwrap_or_default(), &context).await?;
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// Returns the group in `/v1/cluster/groups/{group}` and the paths below it.

@@ -8,12 +8,11 @@ use tetrarch_model::GroupId;
 use tetrarch_service::ReshardingInfo;
 use tetrarch_wire::{ChangeReply, ReshardOrder, ReshardingView};
 
-use super::admin::{answer, changed};
+use super::admin::answer;
+use super::cluster_change::{changed, read_change};
 use super::parse::refuse_query;
-use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
-use crate::limits::ADMIN_BODY_BYTES_MAX;
 
 /// Returns the number of groups, and how far its change has come.
 #[utoipa::path(get, path = "/v1/cluster/resharding", operation_id = "get_resharding", tag = "cluster",
@@ -37,10 +36,9 @@ pub(super) async fn set(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let ReshardOrder { groups } =
-        read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
-    let epoch = state.service.set_groups(groups, &request_ctx.context()).await?;
-    Ok(changed(state, request_ctx, epoch))
+    let (ReshardOrder { groups }, context) = read_change(state, request_ctx, request).await?;
+    let change = state.service.set_groups(groups, &context).await?;
+    Ok(changed(state, request_ctx, &change))
 }
 
 /// Converts the state into its JSON type.

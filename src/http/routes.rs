@@ -300,32 +300,32 @@ table! {
     OVERVIEW_PATH => Own { get overview::overview => Need::Status, []; }
     DIGEST_PATH => Request { get admin::digest => Need::Cluster, [; Internal]; }
     NODES_PATH => Request {
-        post admin::join => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        post admin::join => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     REPLACE_PATH => Request {
-        post admin::replace => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        post admin::replace => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     REMOVE_PATH => Request {
-        post placement::remove => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        post placement::remove => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     CANCEL_REMOVAL_PATH => Request {
-        post placement::cancel_removal => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        post placement::cancel_removal => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
-    FINALIZE_PATH => Request { post placement::finalize => Need::Cluster, [GROUP, BODY, CATALOG]; }
+    FINALIZE_PATH => Request { post placement::finalize => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG]; }
     MOVE_PATH => Request {
-        post placement::move_replica => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        post placement::move_replica => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     tetrarch_wire::RESHARDING_PATH => Request {
         get resharding::read => Need::User, [GROUP];
-        put resharding::set => Need::Cluster, [GROUP, BODY, CATALOG];
+        put resharding::set => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG];
     }
     tetrarch_wire::NAME_PATH => Request {
         get placement::name => Need::User, [GROUP];
-        put placement::set_name => Need::Cluster, [GROUP, BODY, CATALOG];
+        put placement::set_name => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG];
     }
     SETTINGS_PATH => Request {
         get placement::settings => Need::User, [GROUP];
-        patch placement::change_settings => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        patch placement::change_settings => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     "/v1/cluster/groups/{group}" => Request {
         get placement::explain => Need::User, [GROUP; RefusedNotFound];
@@ -344,22 +344,22 @@ table! {
     AUTH_PATH => Request { get auth::show => Need::Cluster, [GROUP]; }
     "/v1/auth/self" => Request { get auth::own => Need::User, []; }
     "/v1/auth/require" => Request {
-        post auth::require => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        post auth::require => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
-    "/v1/auth/open" => Request { post auth::open => Need::Cluster, [GROUP, CATALOG]; }
+    "/v1/auth/open" => Request { post auth::open => Need::Cluster, [GROUP, IDEMPOTENCY, CATALOG]; }
     "/v1/auth/users/{user}" => Request {
-        put auth::put_user => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
-        delete auth::delete_user => Need::Cluster, [GROUP, CATALOG; RefusedNotFound];
+        put auth::put_user => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
+        delete auth::delete_user => Need::Cluster, [GROUP, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     "/v1/auth/roles/{role}" => Request {
-        put auth::put_role => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
-        delete auth::delete_role => Need::Cluster, [GROUP, CATALOG; RefusedNotFound];
+        put auth::put_role => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
+        delete auth::delete_role => Need::Cluster, [GROUP, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     "/v1/auth/tokens" => Request {
-        post auth::create_token => Need::Cluster, [GROUP, BODY, CATALOG; RefusedNotFound];
+        post auth::create_token => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     "/v1/auth/tokens/{token}" => Request {
-        delete auth::revoke_token => Need::Cluster, [GROUP, CATALOG; RefusedNotFound];
+        delete auth::revoke_token => Need::Cluster, [GROUP, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
     "/" => Request { get ui::root => Need::Nothing, []; }
     ui::PAGE_PATH => Request { get ui::page => Need::Nothing, []; }

@@ -15,6 +15,7 @@ use tetrarch_wire::{KV_GROUP, KV_INDEX, KV_LEADER, KV_READ, KV_SERVED_BY, Proble
 mod access;
 mod access_changes;
 mod clients;
+mod cluster_changes;
 mod cors;
 mod departures;
 mod keys;

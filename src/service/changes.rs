@@ -15,16 +15,16 @@ use tetrarch_placement::{
     Catalog, CatalogCommand, ClusterFacts, Feature, NodeFacts, PlacementCommand, RejectionCode,
 };
 
-use super::Service;
 use super::error::{ErrorKind, ServiceError};
 use super::limits::{ORDER_CHECK_MAX, ORDER_CHECK_PAUSE};
 use super::request::Context;
+use super::{CatalogChange, Service};
 use crate::rpc_channels::PLAIN_STATUS;
 
 impl Service {
     /// Begins to remove a node, or to replace it by `successor`, and gives up the writes of eventual
     /// namespaces that only it has if it stays silent. For a node that leaves already, only the
-    /// latter is done. Returns the epoch at which the catalog has the decision.
+    /// latter is done.
     ///
     /// # Errors
     ///
@@ -34,28 +34,28 @@ impl Service {
         node: NodeId,
         successor: Option<NodeId>,
         context: Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         let catalog = Arc::clone(&self.newest_routes(&context).await?.catalog);
         if catalog.allows(Feature::Departures) {
             let command = PlacementCommand::DropNode { node, successor };
             return self.change_placement(command, &context).await;
         }
         // An older catalog cannot keep the order, which therefore counts only for this moment.
-        let epoch = match successor {
+        let begun = match successor {
             Some(new) => self.replace(node, new, context.clone()).await?,
-            None if catalog.is_leaving(node) => catalog.epoch,
+            None if catalog.is_leaving(node) => CatalogChange::needless(catalog.epoch),
             None => self.remove_node(node, context.clone()).await?,
         };
         let finish = CatalogCommand::Placement(PlacementCommand::FinishRemoval { node });
         let is_empty = Catalog::clone(&catalog).apply(&finish).epoch().is_some();
         if is_empty && self.call_node(node, &PLAIN_STATUS).await.is_none() {
-            return self.change(&finish, &context).await;
+            return self.change(&finish, &context.for_second_change()).await;
         }
-        Ok(epoch)
+        Ok(begun)
     }
 
-    /// Lets a node stay that is being removed or replaced; returns the epoch at which the catalog has
-    /// the decision. The node accepts eventual writes again, and gets its share of the replicas.
+    /// Lets a node stay that is being removed or replaced. The node accepts eventual writes again, and gets
+    /// its share of the replicas.
     ///
     /// # Errors
     ///
@@ -64,7 +64,7 @@ impl Service {
         &self,
         node: NodeId,
         context: Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         let command = CatalogCommand::Placement(PlacementCommand::CancelRemoval { node });
         self.change(&command, &context).await
     }
@@ -90,6 +90,9 @@ impl Service {
             let limit = context.deadline.since(env.clock.now()) / 2;
             let checked = tokio::time::timeout(limit, check).await;
             let Some(reason) = checked.unwrap_or(known) else { return Ok(()) };
+            if self.is_retried_change(context).await? {
+                return Ok(());
+            }
             // A node that has just started answers in a moment.
             if env.clock.now().since(began) >= patience {
                 return Err(ErrorKind::Refused { code: RejectionCode::TooFewNodes, reason }.into());

@@ -19,6 +19,7 @@
 
 pub mod access;
 mod backup;
+mod catalog_change;
 mod changes;
 pub mod cluster;
 mod current_routes;
@@ -54,6 +55,7 @@ mod routing;
 mod rpc_channels;
 mod scan;
 mod session;
+mod strict_deadline;
 pub mod transactions;
 mod upgrade;
 pub mod usage;
@@ -77,6 +79,7 @@ use access::changes::AccessChanges;
 use access::confirmation::AccessConfirmation;
 pub use access::{Access, Admission, Credentials, Unauthenticated, token_hash};
 pub use backup::GroupRows;
+pub use catalog_change::CatalogChange;
 pub use cluster::ClusterView;
 pub use cut::Cut;
 pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
@@ -91,8 +94,8 @@ pub use readiness::Readiness;
 pub use replica_read::{LocalReader, RowFields};
 pub use request::{
     BatchOp, Comparison, Condition, Context, EntityTag, IdempotencyKey, KeyRequest, KeyStep,
-    KeyTest, LockLifetime, LockRequest, NamespaceChange, NamespaceRequest, ReadMode, RequestId,
-    Step, TxnRequest,
+    KeyTest, Lateness, LockLifetime, LockRequest, NamespaceChange, NamespaceRequest, ReadMode,
+    RequestId, Step, TxnRequest,
 };
 pub use resharding::ReshardingInfo;
 pub use response::{
@@ -188,6 +191,7 @@ struct Coordinator {
     request_counts: RequestCounts,
     overview: OverviewCache,
     started: Moment,
+    process_clock: strict_deadline::ProcessClock,
     routing_table: CurrentTable,
     usage: Usage,
     ownership: OwnershipCache,
@@ -251,6 +255,7 @@ impl Service {
             request_counts: RequestCounts::default(),
             overview: OverviewCache::default(),
             started,
+            process_clock: strict_deadline::ProcessClock::default(),
             routing_table,
             usage: Usage::default(),
             ownership: OwnershipCache::default(),

@@ -10,32 +10,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::limits::{CATALOG_APPLY_WAIT_MAX, USAGE_FIRST_MAX};
-use tetrarch_model::{Action, NamespaceId, Reply};
-use tetrarch_placement::{
-    CatalogCommand, CatalogReply, Layout, Mode, NamespaceEntry, RejectionCode,
-};
+use crate::limits::USAGE_FIRST_MAX;
+use tetrarch_model::NamespaceId;
+use tetrarch_placement::{CatalogCommand, Layout, Mode, NamespaceEntry, RejectionCode};
 
+use super::catalog_change::CatalogChange;
 use super::error::{ErrorKind, ServiceError};
-use super::keys::write::ProposalResult;
 use super::request::{Context, NamespaceChange, NamespaceRequest};
 use super::response::{NamespaceChangeResult, NamespaceRemoved, NamespaceView};
 use super::restore::{missing_namespace, restoring};
 use super::routing::epoch_fence::{groups_with_keys, holders_of};
-use super::routing::retry::{execute_with_retry, wait_until};
-use super::routing::route::{RoutingTable, Target};
-use super::{Service, ceil_ms, internal};
-
-/// The result of a change of the catalog.
-struct CatalogChange {
-    /// The epoch at which the catalog has it.
-    epoch: u64,
-    /// Whether this request made the change.
-    made: bool,
-    /// The namespace; `None` when it is deleted.
-    entry: Option<NamespaceEntry>,
-    replayed: bool,
-}
+use super::routing::route::RoutingTable;
+use super::{Service, ceil_ms};
 
 impl Service {
     /// Returns all namespaces, by name, except those that are being restored: no backup of any release
@@ -213,59 +199,27 @@ impl Service {
         Ok(epoch)
     }
 
-    /// Changes the catalog through the system group.
+    /// Changes the catalog, and gives the rejections that concern the namespace their own errors.
     async fn apply_namespace_command(
         &self,
         name: &str,
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<CatalogChange, ServiceError> {
-        self.require_format(command.min_format(), context).await?;
-        let idempotency_key = self.coordinator.idempotency_key(context);
-        let router = |routes: &RoutingTable| {
-            let action = Action::Catalog(context.authorized(routes, command).encode());
-            self.coordinator.proposal(
-                routes,
-                Target::System,
-                NamespaceId(0),
-                action,
-                Some(&idempotency_key),
-            )
-        };
-        let result =
-            execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()?;
-        let ProposalResult { group, by, replayed, .. } = result;
-        let Reply::Catalog(bytes) = &result.reply else { return Err(result.unexpected()) };
-        let kind = match CatalogReply::decode(bytes) {
-            Ok(CatalogReply::Done { epoch }) => {
-                return Ok(CatalogChange { epoch, made: true, entry: None, replayed });
-            }
-            Ok(CatalogReply::Namespace { epoch, made, entry }) => {
-                return Ok(CatalogChange { epoch, made, entry: Some(entry), replayed });
-            }
-            Ok(CatalogReply::Refused { code: RejectionCode::NamespaceExists, .. }) => {
-                ErrorKind::NamespaceExists { name: name.to_owned() }
-            }
-            Ok(CatalogReply::Refused { code: RejectionCode::UnknownNamespace, .. }) => {
-                ErrorKind::NamespaceNotFound { name: name.to_owned() }
-            }
-            Ok(CatalogReply::Refused { code: RejectionCode::Restoring, .. }) => restoring(name),
-            Ok(CatalogReply::Refused { code, reason }) => ErrorKind::Refused { code, reason },
-            Err(error) => return Err(internal(group, &error.to_string())),
-        };
-        Err(ServiceError::from(kind).with_group(group, Some(by)).with_replayed(replayed))
-    }
-
-    /// Waits until the catalog of this node has reached the epoch: the next request to this node
-    /// then sees the change.
-    pub(super) async fn wait_for_epoch(&self, epoch: u64, context: &Context) {
-        let remaining =
-            context.deadline.since(self.coordinator.env.clock.now()).min(CATALOG_APPLY_WAIT_MAX);
-        let known = wait_until(self.coordinator.groups.catalog(), |catalog| {
-            catalog.as_ref().is_some_and(|catalog| catalog.epoch >= epoch)
-        });
-        // The change is made even if this node does not learn of it in time.
-        drop(tokio::time::timeout(remaining, known).await);
+        self.change_catalog(command, context).await.map_err(|error| {
+            let ErrorKind::Refused { code, .. } = &error.kind else { return error };
+            let kind = match code {
+                RejectionCode::NamespaceExists => {
+                    ErrorKind::NamespaceExists { name: name.to_owned() }
+                }
+                RejectionCode::UnknownNamespace => {
+                    ErrorKind::NamespaceNotFound { name: name.to_owned() }
+                }
+                RejectionCode::Restoring => restoring(name),
+                _ => return error,
+            };
+            ServiceError { kind, ..error }
+        })
     }
 
     /// Waits a moment for the usage of these namespaces, if it was not requested lately.

@@ -26,6 +26,7 @@ use super::resharding::ReshardingInfo;
 use super::upgrade::UpgradeInfo;
 use super::waits::ChangeWait;
 use super::{Service, no_catalog};
+use crate::CatalogChange;
 
 /// The moves of replicas, as the driver sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,15 +70,18 @@ pub struct SettingsChange {
 }
 
 impl Service {
-    /// Begins to remove a node; returns the epoch at which the catalog has the decision. Its
-    /// replicas move to other nodes, and [`Service::cluster`] shows how many are left. Repeating it
-    /// is harmless.
+    /// Begins to remove a node. Its replicas move to other nodes, and [`Service::cluster`] shows how many
+    /// are left. Repeating it is harmless.
     ///
     /// # Errors
     ///
     /// `Refused` when too few answering nodes would be left, or the upgrade from release 0.1.0 is not
     /// finalized.
-    pub async fn remove_node(&self, node: NodeId, context: Context) -> Result<u64, ServiceError> {
+    pub async fn remove_node(
+        &self,
+        node: NodeId,
+        context: Context,
+    ) -> Result<CatalogChange, ServiceError> {
         self.change_placement(PlacementCommand::RemoveNode { node }, &context).await
     }
 
@@ -92,7 +96,7 @@ impl Service {
         from: NodeId,
         to: NodeId,
         context: Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         let change = ReplicaChange::new(Some(to), Some(from));
         self.change_placement(PlacementCommand::PlanChange { group, change }, &context).await
     }
@@ -106,7 +110,7 @@ impl Service {
         &self,
         change: SettingsChange,
         context: Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let command = PlacementCommand::Configure {
             replicas: change.replicas,
@@ -121,7 +125,7 @@ impl Service {
         &self,
         command: PlacementCommand,
         context: &Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         let is_checked = !matches!(command, PlacementCommand::Configure { replicas: None, .. });
         let command = CatalogCommand::Placement(command);
         if is_checked {

@@ -62,6 +62,20 @@ pub struct Context {
     pub access: Access,
     /// Why the request was admitted. It is checked again before each attempt.
     pub admission: Admission,
+    /// Whether the request may take effect after its deadline.
+    pub lateness: Lateness,
+}
+
+/// Whether a request may take effect after its deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lateness {
+    /// It may, and its outcome is then unknown.
+    Tolerated {
+        /// For how long it may have waited unread while this process was frozen.
+        frozen_for: Duration,
+    },
+    /// It enters no log after its deadline.
+    Refused,
 }
 
 impl Context {
@@ -74,6 +88,7 @@ impl Context {
             session: Session::default(),
             access: Access::Open,
             admission: Admission::default(),
+            lateness: Lateness::Tolerated { frozen_for: Duration::ZERO },
         }
     }
 }

@@ -18,6 +18,7 @@ use tetrarch_placement::{
 };
 use tetrarch_runtime::planted::{self, Bug};
 
+use crate::CatalogChange;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::RESHARDED_PAUSE;
 use crate::local_groups::LocalGroups;
@@ -160,7 +161,7 @@ impl Service {
         &self,
         groups: Option<u64>,
         context: &Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         self.change(&CatalogCommand::Reshard(ReshardCommand::SetGroups(groups)), context).await
     }
 

@@ -86,6 +86,8 @@ struct State {
     links: BTreeMap<NodeId, LinkState>,
     /// The time that a call to another node takes.
     round_trip: Duration,
+    /// The time after which a forwarded proposal arrives, also if its caller has given up.
+    proposal_delay: Option<Duration>,
     services: BTreeMap<NodeId, Service>,
     forwards: Vec<NodeId>,
     age: Option<Duration>,
@@ -150,6 +152,7 @@ impl World {
                 replica_reads: 0,
                 links: BTreeMap::new(),
                 round_trip: Duration::ZERO,
+                proposal_delay: None,
                 services: BTreeMap::new(),
                 forwards: Vec::new(),
                 age: Some(Duration::from_millis(20)),

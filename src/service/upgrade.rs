@@ -9,10 +9,10 @@ use tetrarch_consensus::{PendingUpgrade, PlacementReport};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, RejectionCode, not_finalized};
 
-use super::Service;
 use super::error::{ErrorKind, ServiceError};
 use super::limits::STATUS_TIMEOUT;
 use super::request::Context;
+use super::{CatalogChange, Service};
 
 /// An upgrade that is not finalized.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,9 +30,8 @@ pub struct UpgradeInfo {
 }
 
 impl Service {
-    /// Finalizes an upgrade; returns the epoch at which the catalog has the new format. From then on
-    /// no node can go back to the older release. Repeating it is harmless. `without` is a node that
-    /// is gone for good, and need not answer.
+    /// Finalizes an upgrade. From then on no node can go back to the older release. Repeating it is
+    /// harmless. `without` is a node that is gone for good, and need not answer.
     ///
     /// # Errors
     ///
@@ -41,10 +40,10 @@ impl Service {
         &self,
         without: Option<NodeId>,
         context: Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         let catalog = &self.newest_routes(&context).await?.catalog;
         if catalog.format() >= CATALOG_FORMAT {
-            return Ok(catalog.epoch);
+            return Ok(CatalogChange::needless(catalog.epoch));
         }
         let pending = self.coordinator.groups.pending_upgrade(catalog).await;
         if let Some(reason) = pending.obstacle(without) {

@@ -65,7 +65,7 @@ pub use leases::{
 };
 pub use limits::{LimitView, LimitsView};
 pub use lists::{LeaseList, ListedLease, LockList};
-pub use members::{MEMBERS_PATH, MembersView};
+pub use members::{KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
     LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDocument,

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 /// Path of the addresses of the members.
 pub const MEMBERS_PATH: &str = "/v1/cluster/members";
 
+/// Header of the response with the members: every node recognises the `Idempotency-Key` of a change of the
+/// cluster, and of the deletion of a prefix. Release 0.3.0 ignores that key.
+pub const KV_SAFE_RETRIES: &str = "kv-safe-retries";
+
 /// The members of the cluster, as one node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -9,13 +9,10 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
-
 use super::identity::Identity;
 use crate::limits::APPLY_READ_BYTES_MAX;
 use crate::raft::codec;
 use crate::raft::types::EntryPayload;
-use tetrarch_model::command::{Action, Request, RequestV2};
 use tetrarch_model::{CATALOG_KEY, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, CatalogCommand, PlacementCommand};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
@@ -86,7 +83,7 @@ fn newest_catalog(log: &Log, state: &State) -> Result<Catalog, StorageError> {
     let mut catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok()).unwrap_or_default();
     let from = state.applied(system).map_or(0, |applied| applied.index + 1);
     let _: Option<()> = find_in_log(log, system, from, |command| {
-        if let Some(change) = command.and_then(catalog_bytes)
+        if let Some(change) = command.and_then(Command::catalog_change)
             && let Ok(change) = CatalogCommand::decode(change)
         {
             catalog.apply(&change);
@@ -123,7 +120,7 @@ fn evidence_of_use(
 /// Returns which use a command shows; `None` if the node writes it by itself.
 fn use_by(node: NodeId, command: Option<&Command>) -> Option<&'static str> {
     let Some(command) = command else { return Some("its log has entries of a newer release") };
-    if let Some(bytes) = catalog_bytes(command) {
+    if let Some(bytes) = command.catalog_change() {
         let is_own = CatalogCommand::decode(bytes).is_ok_and(|change| is_own_change(node, &change));
         return (!is_own).then_some("namespaces, users or settings were changed in it");
     }
@@ -147,18 +144,6 @@ fn is_own_change(own: NodeId, change: &CatalogCommand) -> bool {
         | CatalogCommand::Placement(PlacementCommand::DescribeNode { node, .. }) => *node == own,
         CatalogCommand::Authorized { command, .. } => is_own_change(own, command),
         _ => false,
-    }
-}
-
-fn catalog_bytes(command: &Command) -> Option<&Bytes> {
-    match command {
-        Command::Catalog(bytes)
-        | Command::Request(Request { action: Action::Catalog(bytes), .. })
-        | Command::RequestV2(RequestV2 {
-            request: Request { action: Action::Catalog(bytes), .. },
-            ..
-        }) => Some(bytes),
-        _ => None,
     }
 }
 

@@ -287,6 +287,7 @@ async fn unread_results_limit_stops_execution() {
     let (id, deadline) = ("a test".into(), env.clock.now() + timeout);
     let session = tetrarch_service::Session::default();
     let request_ctx = RequestContext {
+        frozen_for: Duration::ZERO,
         id,
         deadline,
         timeout,

@@ -186,6 +186,7 @@ pub(in super::super) async fn delete(
     parts: &Parts,
 ) -> Result<Response, HttpError> {
     let range = prefix_to_delete(parts)?;
+    crate::idempotency::refuse_tried_elsewhere(&parts.headers)?;
     let key = crate::idempotency::key_of(parts, b"")?;
     let context = eventual.request_ctx.context_with_idempotency(key);
     let (deleted, vector) = eventual.namespace.delete_range(range, &context).await?;

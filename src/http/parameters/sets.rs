@@ -79,6 +79,7 @@ sets! {
         query::PREFIX64,
         headers::CONFIRM,
         headers::IDEMPOTENCY_KEY,
+        headers::TRIED_ELSEWHERE,
     ];
     WATCH for "watch" => [
         query::KEY.describe("Only this key; not together with `prefix`, `start` and `end`."),
@@ -140,6 +141,8 @@ sets! {
     IDEMPOTENT for
         "batch", "acquire_lock", "grant_lease", "end_lease", "create_namespace",
         "change_namespace", "delete_namespace", "begin_switch", "cancel_switch", "finish_restore",
-        "abort_restore"
+        "abort_restore", "add_node", "replace_node", "remove_node", "cancel_removal", "move_replica",
+        "finalize_upgrade", "change_settings", "set_name", "set_groups", "require_auth", "open_auth",
+        "put_user", "delete_user", "put_role", "delete_role", "create_token", "revoke_token"
         => [headers::IDEMPOTENCY_KEY];
 }

@@ -18,7 +18,7 @@ use tetrarch_model::GroupId;
 use tetrarch_runtime::Moment;
 use tetrarch_service::request_counts::{CountedNamespace, RequestKind};
 use tetrarch_service::{
-    Access, Admission, Context, ErrorCode, IdempotencyKey, Outcome, RequestId, Session,
+    Access, Admission, Context, ErrorCode, IdempotencyKey, Lateness, Outcome, RequestId, Session,
 };
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire as wire;
@@ -47,6 +47,8 @@ pub(crate) struct RequestContext {
     pub(crate) deadline: Moment,
     /// The client's timeout, from which the deadline is computed.
     pub(crate) timeout: Duration,
+    /// For how long the request may have waited unread while the process was frozen.
+    pub(crate) frozen_for: Duration,
     pub(crate) session: Session,
     /// Whether `If-Match` has a weak ETag, which never matches.
     pub(crate) demands_weak: bool,
@@ -69,7 +71,8 @@ impl RequestContext {
         let (deadline, request_id) = (self.deadline, self.id.clone());
         let (session, access) = (self.session.clone(), self.access.clone());
         let admission = self.admission.clone();
-        Context { deadline, request_id, idempotency_key: key, session, access, admission }
+        let lateness = Lateness::Tolerated { frozen_for: self.frozen_for };
+        Context { deadline, request_id, idempotency_key: key, session, access, admission, lateness }
     }
 }
 
@@ -233,6 +236,7 @@ impl<'a> RequestInProgress<'a> {
             id,
             deadline: began + timeout,
             timeout,
+            frozen_for: state.service.frozen_for(began),
             session,
             demands_weak,
             access: Access::Open,

@@ -29,7 +29,7 @@ use crate::resharding::across_resharding;
 use crate::routing::epoch_fence::groups_with_keys;
 use crate::routing::retry::wait_until;
 use crate::rpc_channels::HEALTH_REPORT;
-use crate::{Service, internal};
+use crate::{CatalogChange, Service, internal};
 
 /// The label of a token that `--admin-token-file` has added.
 pub const TOKEN_FILE_LABEL: &str = "admin-token-file";
@@ -61,7 +61,7 @@ impl Service {
         self.coordinator.access_changes.has_token_file.store(true, Ordering::Relaxed);
     }
 
-    /// Changes users, tokens or roles; returns the epoch at which the catalog has the change.
+    /// Changes users, tokens or roles.
     /// Repeating it is harmless. Dropping the future does not cancel the change.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Service {
         &self,
         command: AccessCommand,
         context: &Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         if command == AccessCommand::Open {
             self.refuse_beside_token_file(context).await?;
         }
@@ -100,7 +100,7 @@ impl Service {
         &self,
         command: AccessCommand,
         context: &Context,
-    ) -> (Result<u64, ServiceError>, Option<u64>) {
+    ) -> (Result<CatalogChange, ServiceError>, Option<u64>) {
         let before = self.catalog().filter(|catalog| command.only_adds_to(&catalog.access));
         let can_take_rights = command.can_take_rights();
         let is_removal =
@@ -109,10 +109,10 @@ impl Service {
         let epoch = match &result {
             Ok(_) if !can_take_rights => return (result, None),
             // No other change came between, so the command was applied to that state.
-            Ok(epoch) if before.is_some_and(|before| before.epoch + 1 == *epoch) => {
+            Ok(change) if before.is_some_and(|before| before.epoch + 1 == change.epoch) => {
                 return (result, None);
             }
-            Ok(epoch) => *epoch,
+            Ok(change) => change.epoch,
             // This may be the repetition of a removal that the groups do not enforce yet.
             Err(ServiceError {
                 kind: ErrorKind::Refused { code: RejectionCode::UnknownName, .. },

@@ -14,6 +14,7 @@ use tetrarch_placement::{
     RejectionCode,
 };
 
+use crate::CatalogChange;
 use crate::limits::READY_AGE_MAX;
 use crate::{Context, ErrorKind, Service, ServiceError, no_catalog};
 
@@ -56,9 +57,11 @@ impl Service {
         incarnation: Incarnation,
         attributes: NodeAttributes,
         context: Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         if attributes == NodeAttributes::default() {
-            return self.add_node(node, address, incarnation, context).await;
+            return self
+                .change(&CatalogCommand::AddNode { node, address, incarnation }, &context)
+                .await;
         }
         let catalog = Arc::clone(&self.newest_routes(&context).await?.catalog);
         if catalog.allows(Feature::JoinWithRole) {
@@ -71,13 +74,13 @@ impl Service {
             return Err(ErrorKind::Refused { code, reason }.into());
         }
         let add = CatalogCommand::AddNode { node, address, incarnation };
-        let epoch = self.change(&add, &context).await?;
+        let added = self.change(&add, &context).await?;
         // The driver of replica changes also describes a node, before it plans anything for it.
         if !is_new || catalog.placement.is_none() {
-            return Ok(epoch);
+            return Ok(added);
         }
         let describe = PlacementCommand::DescribeNode { node, attributes };
-        self.change(&CatalogCommand::Placement(describe), &context).await
+        self.change(&CatalogCommand::Placement(describe), &context.for_second_change()).await
     }
 
     /// Records that this node has joined, if no vote in a group will make it active. Returns when the

@@ -2,6 +2,7 @@
 
 use tetrarch_placement::{CatalogCommand, check_cluster_name};
 
+use crate::CatalogChange;
 use crate::error::{ErrorKind, ServiceError};
 use crate::{Context, Service};
 
@@ -33,7 +34,7 @@ impl Service {
         &self,
         name: String,
         context: &Context,
-    ) -> Result<u64, ServiceError> {
+    ) -> Result<CatalogChange, ServiceError> {
         check_cluster_name(&name).map_err(|reason| ErrorKind::Invalid { reason })?;
         self.change(&CatalogCommand::SetName(name), context).await
     }

@@ -219,7 +219,8 @@ impl EventualNamespace {
             self.coordinator.check_deletion_before_switch(self.id, context)?;
         }
         // No record of this mode could tell a repetition which keys are newer than the first try.
-        let context = &Context { idempotency_key: None, ..context.clone() };
+        let context =
+            &Context { idempotency_key: None, ..self.coordinator.with_strict_deadline(context)? };
         self.wait_for_vector(None, context).await?;
         let scan = EventualScanRequest { range, keys_only: true, ..EventualScanRequest::default() };
         let mut remaining = self.remaining_range(&scan, None)?;
@@ -229,6 +230,7 @@ impl EventualNamespace {
             let portion = self.items(&scan, &mut remaining, BATCH_PORTION, context).await;
             let Items { items, more, .. } =
                 portion.map_err(|error| partial_failure(deleted, error))?;
+            self.check_deadline(context).map_err(|error| partial_failure(deleted, error))?;
             let writes = items.into_iter().filter_map(|item| match item {
                 EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => Some(key),
                 EventualScanItem::Folded { .. } => None,
@@ -244,7 +246,6 @@ impl EventualNamespace {
             if !more {
                 return Ok((deleted, self.shard.vector()));
             }
-            self.check_deadline(context).map_err(|error| partial_failure(deleted, error))?;
         }
     }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use tetrarch_model::{GroupId, NodeId, Reply};
+use tetrarch_placement::Feature;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::leaders::RemoteAttempt;
@@ -14,7 +15,8 @@ use super::retry::RoutedRequest;
 use crate::error::ErrorKind;
 use crate::keys::idempotency::large_replies;
 use crate::limits::{FORWARD_MARGIN, IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
-use crate::{Context, Coordinator};
+use crate::strict_deadline::ProcessTime;
+use crate::{Context, Coordinator, Lateness};
 
 /// The result of one attempt.
 pub(super) enum AttemptResult {
@@ -62,17 +64,27 @@ impl Attempt {
             // The local node detects its own failures; but the wait for a proposal that may be
             // repeated is limited too.
             let deadline = match routed.repeatable {
-                true => coordinator.env.clock.now() + timeout,
+                true => context.deadline.min(coordinator.env.clock.now() + timeout),
                 false => context.deadline,
             };
             let execution = LocalExecution { coordinator, group, epoch, deadline };
             return classify(routed, execute_local(execution, &routed.request, None).await);
+        }
+        let mut expires = None;
+        if context.lateness == Lateness::Refused && routed.request.is_write() {
+            // Boxed, because every request would be larger by this future.
+            expires = match Box::pin(self.expiry(coordinator, context, timeout)).await {
+                Ok(expires) => expires,
+                Err(rejection) => return AttemptResult::Next(rejection),
+            };
+            timeout = timeout.min(context.deadline.since(coordinator.env.clock.now()));
         }
         let margin = coordinator.transport.time_limit(&[node], FORWARD_MARGIN, 1);
         let forwarded = Forwarded {
             group,
             epoch,
             remaining: timeout.saturating_sub(margin.min(timeout / 4)),
+            expires,
             hops: 1,
             request_id: context.request_id.to_string(),
             request: routed.request.clone(),
@@ -81,6 +93,35 @@ impl Attempt {
         let is_repeatable = routed.repeatable || !routed.request.is_write();
         let attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
         classify(routed, coordinator.forward(attempt, forwarded).await)
+    }
+
+    /// Returns a time of the other node's clock that is not after the deadline; `None` while that node may
+    /// run release 0.3.0.
+    async fn expiry(
+        self,
+        coordinator: &Coordinator,
+        context: &Context,
+        timeout: Duration,
+    ) -> Result<Option<ProcessTime>, ForwardError> {
+        let Self { node, group, leader, .. } = self;
+        if !coordinator
+            .routing_table()
+            .is_some_and(|it| it.catalog.allows(Feature::StrictDeadlines))
+        {
+            return Ok(None);
+        }
+        let question = Forwarded { request: GroupRequest::Clock, ..Forwarded::read_index(group) };
+        let attempt = RemoteAttempt { node, group, leader, is_repeatable: true, timeout };
+        match coordinator.forward(attempt, question.encoded()).await {
+            // That clock has gone on since it was read, so the sum is early rather than late.
+            Ok(GroupResponse::Clock(time)) => {
+                Ok(Some(time.plus(context.deadline.since(coordinator.env.clock.now()))))
+            }
+            Ok(_) => Err(ForwardError::Malformed { reason: "no time in the response".to_owned() }),
+            // Nothing was proposed yet.
+            Err(ForwardError::Unknown { reason }) => Err(ForwardError::Stopped { reason }),
+            Err(rejection) => Err(rejection),
+        }
     }
 }
 

@@ -22,6 +22,7 @@ use crate::etcd::replica::{EtcdAnswer, EtcdRead};
 use crate::limits::{FORWARD_MARGIN, READ_INDEX_WAIT_MAX};
 use crate::metrics::ForwardOutcome;
 use crate::rpc_channels::FORWARD;
+use crate::strict_deadline::ProcessTime;
 
 /// A request that a replica executes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +45,8 @@ pub(crate) enum GroupRequest {
     ReadIndexByVote(FollowerVote),
     /// Reads a partition with the semantics of etcd. Needs catalog format 3.
     Etcd(Box<EtcdRead>),
+    /// Reads the monotonic clock of the node. Needs catalog format 4.
+    Clock,
 }
 
 /// A request to read a row.
@@ -100,7 +103,8 @@ impl GroupRequest {
             | Self::ReadIndex
             | Self::ReadIndexByVote(_)
             | Self::Lease(_)
-            | Self::IsCoordinated(_) => false,
+            | Self::IsCoordinated(_)
+            | Self::Clock => false,
         }
     }
 }
@@ -113,6 +117,8 @@ pub(crate) struct Forwarded {
     pub(crate) epoch: u64,
     /// The time for which the client still waits.
     pub(crate) remaining: Duration,
+    /// When a proposal with a strict deadline expires, by the clock of the receiver. Needs catalog format 4.
+    pub(crate) expires: Option<ProcessTime>,
     /// The number of times that the request was forwarded, this one included. More than one is
     /// rejected.
     pub(crate) hops: u8,
@@ -135,6 +141,8 @@ pub(crate) enum GroupResponse {
     IsCoordinated(bool),
     /// What was read of a partition.
     Etcd(Box<EtcdAnswer>),
+    /// The time of the node.
+    Clock(ProcessTime),
 }
 
 /// The reason why a request was not executed. All but `Unknown` are certain.
@@ -214,6 +222,8 @@ enum GroupRequestHeader {
     IsCoordinated(TxnId),
     ReadIndexByVote(FollowerVote),
     Etcd(Box<EtcdRead>),
+    Clock,
+    ProposeBefore(ProcessTime),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -226,6 +236,7 @@ enum ResponseHeader {
     Lease { index: u64, found: bool, remaining_ms: Option<u64> },
     IsCoordinated(bool),
     Etcd(Box<EtcdAnswer>),
+    Clock(ProcessTime),
 }
 
 const WHAT_REQUEST: &str = "forwarded request";
@@ -244,6 +255,7 @@ impl Forwarded {
             group,
             epoch: 0,
             remaining: READ_INDEX_WAIT_MAX.saturating_sub(FORWARD_MARGIN),
+            expires: None,
             hops: 1,
             request_id: String::new(),
             request: GroupRequest::ReadIndex,
@@ -256,7 +268,7 @@ impl Forwarded {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let (request, tail) = self.request.split();
+        let (request, tail) = self.request.split(self.expires);
         let header = RequestHeader {
             group: self.group,
             epoch: self.epoch,
@@ -271,7 +283,12 @@ impl Forwarded {
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (header, tail) = codec::open::<RequestHeader>(WHAT_REQUEST, bytes)?;
+        let expires = match header.request {
+            GroupRequestHeader::ProposeBefore(time) => Some(time),
+            _ => None,
+        };
         Ok(Self {
+            expires,
             group: header.group,
             epoch: header.epoch,
             remaining: Duration::from_millis(header.remaining_ms),
@@ -284,9 +301,13 @@ impl Forwarded {
 
 impl GroupRequest {
     /// Returns the header that postcard encodes, and the raw bytes that follow it.
-    fn split(&self) -> (GroupRequestHeader, &[u8]) {
+    fn split(&self, expires: Option<ProcessTime>) -> (GroupRequestHeader, &[u8]) {
         match self {
-            Self::Propose(command) => (GroupRequestHeader::Propose, command),
+            Self::Propose(command) => (
+                expires.map_or(GroupRequestHeader::Propose, GroupRequestHeader::ProposeBefore),
+                command,
+            ),
+            Self::Clock => (GroupRequestHeader::Clock, &[]),
             Self::Read(RowRead { slot, key, staleness, min_index: at_least }) => {
                 let (slot, staleness, at_least) = (*slot, *staleness, *at_least);
                 (GroupRequestHeader::Read { slot, staleness, at_least }, key)
@@ -304,7 +325,9 @@ impl GroupRequest {
 
     fn join(header: GroupRequestHeader, tail: Bytes) -> Result<Self, CodecError> {
         let request = match header {
-            GroupRequestHeader::Propose => return Ok(Self::Propose(tail)),
+            GroupRequestHeader::Propose | GroupRequestHeader::ProposeBefore(_) => {
+                return Ok(Self::Propose(tail));
+            }
             GroupRequestHeader::Read { slot, staleness, at_least } => {
                 return Ok(Self::Read(RowRead { slot, key: tail, staleness, min_index: at_least }));
             }
@@ -317,6 +340,7 @@ impl GroupRequest {
                 }));
             }
             GroupRequestHeader::ReadIndex => Self::ReadIndex,
+            GroupRequestHeader::Clock => Self::Clock,
             GroupRequestHeader::ReadIndexByVote(vote) => Self::ReadIndexByVote(vote),
             GroupRequestHeader::Etcd(read) => Self::Etcd(read),
             GroupRequestHeader::Lease { id } => Self::Lease(LeaseId(id)),
@@ -351,6 +375,7 @@ pub(crate) fn encode_response(response: &Result<GroupResponse, ForwardError>) ->
         }
         Ok(GroupResponse::IsCoordinated(is)) => (ResponseHeader::IsCoordinated(*is), &[]),
         Ok(GroupResponse::Etcd(answer)) => (ResponseHeader::Etcd(answer.clone()), &[]),
+        Ok(GroupResponse::Clock(time)) => (ResponseHeader::Clock(*time), &[]),
         Err(rejection) => (ResponseHeader::Rejected(rejection.clone()), &[]),
     };
     codec::seal(&header, &[tail])
@@ -382,6 +407,7 @@ pub(crate) fn decode_response(
         ResponseHeader::ReadIndex { index } => Ok(GroupResponse::ReadIndex { index }),
         ResponseHeader::IsCoordinated(is) => Ok(GroupResponse::IsCoordinated(is)),
         ResponseHeader::Etcd(answer) => Ok(GroupResponse::Etcd(answer)),
+        ResponseHeader::Clock(time) => Ok(GroupResponse::Clock(time)),
         ResponseHeader::Rejected(rejection) => Err(rejection),
     };
     codec::no_tail(WHAT_RESPONSE, &tail)?;
@@ -444,6 +470,7 @@ mod tests {
             GroupRequest::IsCoordinated(TxnId([7; 16])),
         ] {
             let forwarded = Forwarded {
+                expires: None,
                 group: GroupId(7),
                 epoch: 3,
                 remaining: Duration::from_millis(1_234),

@@ -57,6 +57,10 @@ pub(crate) async fn execute_local(
         GroupRequest::LockWait(wait) => execution.lock_wait(wait).boxed().await,
         GroupRequest::Lease(id) => execution.lease(*id).boxed().await,
         GroupRequest::Etcd(read) => execution.etcd_read(read).boxed().await,
+        GroupRequest::Clock => {
+            let coordinator = execution.coordinator;
+            Ok(GroupResponse::Clock(coordinator.process_clock.now(&coordinator.env)))
+        }
         GroupRequest::IsCoordinated(id) => {
             Ok(GroupResponse::IsCoordinated(execution.coordinator.transactions.is_running(*id)))
         }

@@ -141,7 +141,13 @@ impl ServiceRpcServer {
             return Err(ForwardError::Malformed { reason });
         }
         let coordinator = &self.service.coordinator;
-        let deadline = coordinator.env.clock.now() + forwarded.remaining;
+        let now = coordinator.env.clock.now();
+        let mut deadline = now + forwarded.remaining;
+        if let Some(expires) = forwarded.expires {
+            let expires =
+                coordinator.process_clock.moment(expires).filter(|expires| *expires > now);
+            deadline = deadline.min(expires.ok_or(ForwardError::TimedOut)?);
+        }
         let execution = LocalExecution {
             coordinator,
             group: forwarded.group,

@@ -2,8 +2,8 @@
 //!
 //! Promises: every key of the scan's view is deleted, or an error says that some are not; keys that
 //! are written after the view may remain or be deleted. Not atomic. Each delete is conditional, so that one with
-//! an unknown outcome cannot remove a key that the client writes after a successful repetition. None is proposed
-//! after the deadline. With an idempotency key, no try deletes a key that was written after the [`Cutoff`] of the
+//! an unknown outcome cannot remove a key that the client writes after a successful repetition. The deadline is
+//! [strict](crate::strict_deadline). With an idempotency key, no try deletes a key that was written after the [`Cutoff`] of the
 //! first one; without one, a repetition has a new view. Relies on batches for the deletes.
 
 mod cutoff;
@@ -93,6 +93,7 @@ impl Service {
         range: KeyRange,
         context: Context,
     ) -> Result<RangeDeleted, ServiceError> {
+        let context = self.coordinator.with_strict_deadline(&context)?;
         let mut deleted = RangeDeleted { keys: 0, seen: Session::default(), replayed: false };
         let cutoff = across_resharding!(
             self.coordinator,

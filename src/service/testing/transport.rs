@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::{LinkState, World};
 use crate::ServiceRpcServer;
+use crate::routing::forward::Forwarded;
 use crate::rpc_channels::{FORWARD, REPLICA_READ};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerError, PeerStream, Priority, Suspects, Suspicion, Transport};
@@ -27,6 +28,11 @@ impl World {
     /// Delays each call to another node by this time.
     pub fn set_round_trip(&self, time: Duration) {
         self.state.lock().round_trip = time;
+    }
+
+    /// Delivers each forwarded proposal only after this time, as a link with a long queue does.
+    pub fn delay_proposals(&self, time: Duration) {
+        self.state.lock().proposal_delay = Some(time);
     }
 
     /// Sets the suspicion that all other nodes have of a node.
@@ -73,6 +79,17 @@ impl Transport for FakeTransport {
         }
         let closed = || PeerError::NotSent { reason: "no connection".into() };
         let service = service.filter(|_| link != LinkState::Closed).ok_or_else(closed)?;
+        let is_proposal = || Forwarded::decode(&body).is_ok_and(|it| it.request.is_write());
+        let delay = self.world.state.lock().proposal_delay;
+        if let Some(delay) = delay.filter(|_| channel == FORWARD.number() && is_proposal()) {
+            let (from, tasks) = (self.node, service.env().tasks.clone());
+            tasks.spawn("late call", async move {
+                tokio::time::sleep(delay).await;
+                drop(ServiceRpcServer::new(service).call(from, channel, body).await);
+            });
+            tokio::time::sleep(timeout).await;
+            return Err(PeerError::Unknown { reason: "no answer".into() });
+        }
         let answer = ServiceRpcServer::new(service).call(self.node, channel, body).await.unwrap();
         match link {
             LinkState::NoResponse => {

@@ -38,7 +38,7 @@ async fn finalize_is_idempotent_and_needs_no_older_node() {
         service.finalize_upgrade(without.map(NodeId), within(&service, 5_000)).await
     };
     let founded = finalize(None).await.unwrap();
-    assert_eq!(service.catalog().unwrap().epoch, founded, "a new cluster needs no change");
+    assert_eq!(service.catalog().unwrap().epoch, founded.epoch, "a new cluster needs no change");
 
     world.begin_upgrade(half_way());
     let refused = finalize(None).await.unwrap_err().to_string();
@@ -47,7 +47,7 @@ async fn finalize_is_idempotent_and_needs_no_older_node() {
     assert!(refused.contains("node 2 runs"), "a node that runs is not gone: {refused}");
     assert_eq!(service.catalog().unwrap().format(), 1);
     world.begin_upgrade(PendingUpgrade { older: Vec::new(), ..half_way() });
-    let epoch = finalize(Some(3)).await.unwrap();
+    let epoch = finalize(Some(3)).await.unwrap().epoch;
     assert_eq!(service.catalog().unwrap().format(), CATALOG_FORMAT);
-    assert_eq!(finalize(None).await.unwrap(), epoch, "the second time changes nothing");
+    assert_eq!(finalize(None).await.unwrap().epoch, epoch, "the second time changes nothing");
 }

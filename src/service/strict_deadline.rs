@@ -1,0 +1,163 @@
+//! Deadlines after which a request has no effect: for changes of the catalog and the deletion of a prefix.
+//!
+//! ```text
+//!   client --(1)--> this node --(2)--> leader --> queue --> log
+//! ```
+//!
+//! An ordinary timeout begins anew wherever the request is read, so a request that waited in the socket of a
+//! frozen node or on a slow link can be executed long after its client has given up, and undo what the client
+//! did next. Promises: a command with a strict deadline is in the leader's log before its timeout has passed,
+//! counted from its arrival at this machine, or never. (1) The time for which this node was frozen counts
+//! against the requests that it reads next. (2) A forwarded command expires at a time of the leader's monotonic
+//! clock, which this node asks for first. No wall clock is read. Relies on the leader's queue, which takes
+//! commands in their order and none after its deadline.
+
+mod limits;
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use tetrarch_runtime::{Env, Moment};
+
+use self::limits::{FREEZE_BACKLOG_CHECKS, FREEZE_CHECK_EVERY, FREEZE_MIN};
+use super::error::{ErrorKind, ServiceError};
+use super::request::{Context, Lateness};
+use super::{Coordinator, Service};
+
+/// A time of the monotonic clock of one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProcessTime {
+    /// A random number: the clock begins anew with each process.
+    process: u64,
+    nanos: u64,
+}
+
+impl ProcessTime {
+    pub(crate) fn plus(self, time: Duration) -> Self {
+        Self { nanos: (Moment(self.nanos) + time).0, ..self }
+    }
+}
+
+/// The clock of this process as other nodes see it, and when the process was frozen.
+#[derive(Debug, Default)]
+pub(crate) struct ProcessClock {
+    process: OnceLock<u64>,
+    /// The moment of the last check for a freeze; 0 before the first one.
+    checked_at: AtomicU64,
+    /// For how many nanoseconds the process was frozen before the last checks.
+    frozen: AtomicU64,
+}
+
+impl ProcessClock {
+    pub(crate) fn now(&self, env: &Env) -> ProcessTime {
+        let process = *self.process.get_or_init(|| env.rng.next());
+        ProcessTime { process, nanos: env.clock.now().0 }
+    }
+
+    /// Returns the moment that another node has named; `None` if it means another process.
+    pub(crate) fn moment(&self, time: ProcessTime) -> Option<Moment> {
+        (self.process.get() == Some(&time.process)).then_some(Moment(time.nanos))
+    }
+
+    /// Returns for how long a request that is read now may have waited while the process was frozen.
+    fn frozen_for(&self, now: Moment) -> Duration {
+        // After a freeze, a request may be read before the next check.
+        let unchecked = freeze_between(Moment(self.checked_at.load(Ordering::Acquire)), now);
+        unchecked + Duration::from_nanos(self.frozen.load(Ordering::Acquire))
+    }
+
+    /// Checks whether the process was frozen. `freezes` has the results of the last checks.
+    fn check(&self, now: Moment, freezes: &mut [Duration; FREEZE_BACKLOG_CHECKS]) {
+        freezes.rotate_left(1);
+        freezes[0] = freeze_between(Moment(self.checked_at.load(Ordering::Acquire)), now);
+        self.frozen.store((Moment::default() + freezes.iter().sum()).0, Ordering::Release);
+        self.checked_at.store(now.0.max(1), Ordering::Release);
+    }
+}
+
+/// Returns the time since a check, if the next one is so late that the process was frozen.
+fn freeze_between(checked_at: Moment, now: Moment) -> Duration {
+    let gap = now.since(checked_at);
+    if checked_at.0 > 0 && gap >= FREEZE_MIN { gap } else { Duration::ZERO }
+}
+
+impl Service {
+    /// Notices when this process was frozen: by SIGSTOP, a suspended machine, or swapping. Runs for ever.
+    pub async fn detect_freezes(self) {
+        let mut freezes = [Duration::ZERO; FREEZE_BACKLOG_CHECKS];
+        loop {
+            self.coordinator.process_clock.check(self.env().clock.now(), &mut freezes);
+            tokio::time::sleep(FREEZE_CHECK_EVERY).await;
+        }
+    }
+
+    /// Returns for how long a request that is read now may have waited while this process was frozen.
+    pub fn frozen_for(&self, now: Moment) -> Duration {
+        self.coordinator.process_clock.frozen_for(now)
+    }
+}
+
+impl Coordinator {
+    /// Returns the context with a strict deadline.
+    ///
+    /// # Errors
+    ///
+    /// `Unavailable` when the timeout may have passed while this process was frozen.
+    pub(crate) fn with_strict_deadline(&self, context: &Context) -> Result<Context, ServiceError> {
+        let Lateness::Tolerated { frozen_for } = context.lateness else {
+            return Ok(context.clone());
+        };
+        let now = self.env.clock.now();
+        let remaining = context.deadline.since(now).saturating_sub(frozen_for);
+        if remaining.is_zero() && !frozen_for.is_zero() {
+            let reason = format!(
+                "this node was frozen for {} ms, so the timeout of the request may have passed before it \
+                 was read: retry it",
+                frozen_for.as_millis()
+            );
+            return Err(ErrorKind::Unavailable { reason }.into());
+        }
+        Ok(Context { deadline: now + remaining, lateness: Lateness::Refused, ..context.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn freeze_counts_from_its_end_until_the_backlog_is_read() {
+        let (clock, mut freezes) = (ProcessClock::default(), Default::default());
+        let mut now = Moment(1);
+        assert_eq!(clock.frozen_for(now + FREEZE_MIN), Duration::ZERO, "nothing checks yet");
+        clock.check(now, &mut freezes);
+        assert_eq!(clock.frozen_for(now + FREEZE_CHECK_EVERY), Duration::ZERO);
+        let long = Duration::from_secs(10);
+        now = now + long;
+        assert_eq!(clock.frozen_for(now), long, "before the next check");
+        clock.check(now, &mut freezes);
+        now = now + FREEZE_MIN;
+        for _ in 1..FREEZE_BACKLOG_CHECKS {
+            clock.check(now, &mut freezes);
+            assert_eq!(clock.frozen_for(now), long + FREEZE_MIN, "a short one hides no long one");
+            now = now + FREEZE_CHECK_EVERY;
+        }
+        for expected in [FREEZE_MIN, Duration::ZERO] {
+            clock.check(now, &mut freezes);
+            assert_eq!(clock.frozen_for(now), expected);
+            now = now + FREEZE_CHECK_EVERY;
+        }
+    }
+
+    #[test]
+    fn time_of_another_process_means_nothing() {
+        let env = Env::tokio();
+        let (earlier, present) = (ProcessClock::default(), ProcessClock::default());
+        let (old, new) = (earlier.now(&env), present.now(&env));
+        assert_eq!(present.moment(old), None);
+        assert_eq!(present.moment(new.plus(FREEZE_MIN)), Some(Moment(new.nanos) + FREEZE_MIN));
+    }
+}
