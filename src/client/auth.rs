@@ -53,17 +53,17 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn require_auth(&self, request: &TokenRequest) -> Result<TokenCreated, ClientError> {
         self.create_with("require", request).await
     }
 
-    /// Creates a token. With a token of the caller's own in the request, a repetition has no further
-    /// effect.
+    /// Creates a token. A try with an unknown outcome is retried only if the request has a token of the
+    /// caller's own.
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn create_token(&self, request: &TokenRequest) -> Result<TokenCreated, ClientError> {
         self.create_with("tokens", request).await
     }
@@ -73,7 +73,11 @@ impl Client {
         path: &str,
         request: &TokenRequest,
     ) -> Result<TokenCreated, ClientError> {
-        let call = Call::administrative(Method::POST, format!("{AUTH_PATH}/{path}")).json(request);
+        let mut call =
+            Call::administrative(Method::POST, format!("{AUTH_PATH}/{path}"), &self.inner.env)
+                .json(request);
+        // Only the response to the first try has a token that the server generates.
+        call.optional_key.take_if(|_| request.token.is_none());
         self.call(call).await?.json()
     }
 
@@ -81,7 +85,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn open_auth(&self) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::POST, "open").await
     }
@@ -90,7 +94,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn put_user(
         &self,
         user: &str,
@@ -103,7 +107,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn delete_user(&self, user: &str) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::DELETE, &format!("users/{}", segment(user))).await
     }
@@ -112,7 +116,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn put_role(
         &self,
         role: &str,
@@ -125,7 +129,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn delete_role(&self, role: &str) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::DELETE, &format!("roles/{}", segment(role))).await
     }
@@ -134,7 +138,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn revoke_token(&self, id: &str) -> Result<ChangeReply, ClientError> {
         self.change_auth(Method::DELETE, &format!("tokens/{}", segment(id))).await
     }
@@ -144,11 +148,14 @@ impl Client {
         path: &str,
         change: &impl Serialize,
     ) -> Result<ChangeReply, ClientError> {
-        let call = Call::administrative(Method::PUT, format!("{AUTH_PATH}/{path}"));
+        let call =
+            Call::administrative(Method::PUT, format!("{AUTH_PATH}/{path}"), &self.inner.env);
         self.call(call.json(change)).await?.json()
     }
 
     async fn change_auth(&self, method: Method, path: &str) -> Result<ChangeReply, ClientError> {
-        self.call(Call::administrative(method, format!("{AUTH_PATH}/{path}"))).await?.json()
+        self.call(Call::administrative(method, format!("{AUTH_PATH}/{path}"), &self.inner.env))
+            .await?
+            .json()
     }
 }

@@ -109,6 +109,11 @@ pub(super) struct Call<'a> {
     /// Whether an endpoint must answer a probe before it gets the request.
     /// The request then does not wait at a node that hangs, where its outcome would stay unknown.
     pub(super) needs_probe: bool,
+    /// An idempotency key that release 0.3.0 ignores. `repeat` holds until the cluster says that it has no
+    /// such node.
+    pub(super) optional_key: Option<String>,
+    /// Whether a try under `optional_key` has had no response, so that a node may still execute it.
+    pub(super) has_open_try: bool,
     /// The first endpoint at which a try may have taken effect.
     pub(super) tried_at: Option<String>,
 }
@@ -118,10 +123,15 @@ impl<'a> Call<'a> {
         Self::new(Method::GET, path, Repeat::Free)
     }
 
-    /// Returns a change of members, settings or access. No node recognises its repetition, and a late
-    /// first try could undo the caller's next change.
-    pub(super) fn administrative(method: Method, path: String) -> Self {
-        Self { needs_body: true, needs_probe: true, ..Self::new(method, path, Repeat::IfSure) }
+    /// Returns a change of members, settings or access.
+    pub(super) fn administrative(method: Method, path: String, env: &Env) -> Self {
+        Self::new(method, path, Repeat::IfSure).with_optional_key(env)
+    }
+
+    /// Makes the call one that is retried under an idempotency key, where the cluster recognises it. Elsewhere
+    /// a late first try could undo the caller's next write, so it goes only to a node that answers.
+    pub(super) fn with_optional_key(self, env: &Env) -> Self {
+        Self { needs_body: true, needs_probe: true, optional_key: Some(random_key(env)), ..self }
     }
 
     pub(super) fn new(method: Method, path: String, repeat: Repeat) -> Self {
@@ -140,6 +150,8 @@ impl<'a> Call<'a> {
             session: false,
             has_patch: false,
             needs_probe: false,
+            optional_key: None,
+            has_open_try: false,
             tried_at: None,
         }
     }

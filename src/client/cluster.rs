@@ -151,7 +151,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn replace(&self, request: &ReplaceRequest) -> Result<ChangeReply, ClientError> {
         self.change(REPLACE_PATH, request).await
     }
@@ -160,7 +160,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn remove_node(&self, request: &RemoveRequest) -> Result<ChangeReply, ClientError> {
         self.change(REMOVE_PATH, request).await
     }
@@ -172,7 +172,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn drop_node(
         &self,
         node: u64,
@@ -191,7 +191,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn cancel_removal(&self, node: u64) -> Result<ChangeReply, ClientError> {
         self.change(CANCEL_REMOVAL_PATH, &CancelRemovalRequest { node }).await
     }
@@ -200,7 +200,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn move_replica(&self, request: &MoveRequest) -> Result<ChangeReply, ClientError> {
         self.change(MOVE_PATH, request).await
     }
@@ -230,12 +230,13 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn change_cluster_settings(
         &self,
         change: &SettingsChange,
     ) -> Result<ChangeReply, ClientError> {
-        let call = Call::administrative(Method::PATCH, SETTINGS_PATH.to_owned()).json(change);
+        let call = Call::administrative(Method::PATCH, SETTINGS_PATH.to_owned(), &self.inner.env)
+            .json(change);
         self.call(call).await?.json()
     }
 
@@ -252,9 +253,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn set_groups(&self, groups: Option<u64>) -> Result<ChangeReply, ClientError> {
-        let call = Call::administrative(Method::PUT, RESHARDING_PATH.to_owned());
+        let call = Call::administrative(Method::PUT, RESHARDING_PATH.to_owned(), &self.inner.env);
         self.call(call.json(&ReshardOrder { groups })).await?.json()
     }
 
@@ -274,9 +275,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// As [`Client::put`], but a try with an unknown outcome is not repeated.
+    /// As [`Client::put`].
     pub async fn set_cluster_name(&self, name: Option<String>) -> Result<ChangeReply, ClientError> {
-        let call = Call::administrative(Method::PUT, NAME_PATH.to_owned());
+        let call = Call::administrative(Method::PUT, NAME_PATH.to_owned(), &self.inner.env);
         self.call(call.json(&ClusterName { name })).await?.json()
     }
 
@@ -305,7 +306,8 @@ impl Client {
         path: &str,
         request: &T,
     ) -> Result<ChangeReply, ClientError> {
-        let call = Call::administrative(Method::POST, path.to_owned()).json(request);
+        let call =
+            Call::administrative(Method::POST, path.to_owned(), &self.inner.env).json(request);
         self.call(call).await?.json()
     }
 }

@@ -13,16 +13,18 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::auth::Authorization;
-use super::call::Call;
+use super::call::{Call, Repeat};
 use super::retry::classify;
 use super::{Answer, Client, ClientError, ExpectedCluster, HttpVersion, Inner, RetryPolicy};
 use crate::limits;
-use tetrarch_wire::{CLUSTER_PATH, ClusterView, MEMBERS_PATH, MembersView};
+use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 
 /// What the clones of a client share with the task that follows the members.
 #[derive(Debug, Default)]
 pub(super) struct MemberFollower {
     pub(super) is_running: AtomicBool,
+    /// Whether a node has sent `KV-Safe-Retries`.
+    has_safe_retries: AtomicBool,
     /// The credentials of the last call that succeeded; `None` once a node has refused them.
     credentials: Mutex<Option<Credentials>>,
 }
@@ -127,6 +129,12 @@ impl Client {
         if is_older { limits::CLIENT_MEMBERS_EVERY_OLDER } else { limits::CLIENT_MEMBERS_EVERY }
     }
 
+    /// Returns whether a call may be sent again, by what the last probe has shown of the cluster.
+    pub(super) fn repeat_of<'a>(&self, call: &'a Call<'_>) -> &'a Repeat {
+        let has_safe_retries = || self.inner.members.has_safe_retries.load(Ordering::Relaxed);
+        if call.optional_key.is_some() && has_safe_retries() { &Repeat::Free } else { &call.repeat }
+    }
+
     /// Checks that a node answers at an address, if the client may know another one. The probe has a path
     /// of the API, since a proxy may pass on no others.
     pub(super) async fn check_node_answers(
@@ -147,7 +155,11 @@ impl Client {
                 || matches!(ClientError::of(answer, false), ClientError::Refused { .. })
         };
         match answer {
-            Ok(answer) if is_of_a_node(&answer) => Ok(()),
+            Ok(answer) if is_of_a_node(&answer) => {
+                let has_safe_retries = answer.header(KV_SAFE_RETRIES).is_some();
+                self.inner.members.has_safe_retries.store(has_safe_retries, Ordering::Relaxed);
+                Ok(())
+            }
             Err(error @ ClientError::Unreachable { .. }) => Err(error),
             Ok(_) | Err(_) => Err(ClientError::not_answering(address)),
         }

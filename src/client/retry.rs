@@ -104,7 +104,8 @@ impl Answer {
 
 /// Whether a try tells its endpoint that another one may have made the write.
 fn is_tried_elsewhere(call: &Call<'_>, endpoint: &str) -> bool {
-    call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint)
+    call.has_open_try
+        || (call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint))
 }
 
 /// Whether an error is that of a node which leaves the write to the node of the first try.
@@ -152,9 +153,13 @@ impl Client {
             if error.is_transient() {
                 self.note_failure(&endpoint);
             }
-            if !call.repeat.allows_after(&error) {
+            // An eventual namespace does not recognise the retried deletion of a prefix, at any node.
+            let is_undetermined = call.has_open_try && is_left_to_first(&call, &endpoint, &error);
+            if is_undetermined || !self.repeat_of(&call).allows_after(&error) {
                 return Err(state.end(error));
             }
+            call.has_open_try |=
+                call.optional_key.is_some() && !Repeat::IfEnded.allows_after(&error);
             if error.is_slow_body() {
                 // A part of the remaining time would not suffice either.
                 call.try_timeout = Some(remaining);
@@ -239,6 +244,7 @@ impl Client {
         let leader = leader.filter(|_| first && !inner.options.pinned);
         state.hint = leader.or_else(|| state.hint.take());
         state.avoid = Some(endpoint.to_owned());
+        state.is_from_check = call.optional_key.is_some() && answer.header(KV_GROUP).is_none();
         ClientError::of(answer, call.method == Method::HEAD)
     }
 
@@ -319,16 +325,17 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         // A node that hangs must not use up the whole timeout: another one may answer.
         let share = call.try_timeout.unwrap_or_else(|| (remaining / 3).max(Duration::from_secs(1)));
-        let needs_answer = matches!(call.repeat, Repeat::IfEnded | Repeat::IfSure);
-        let timeout = if needs_answer { remaining } else { remaining.min(share) };
+        let share = remaining.min(share);
         let began = self.inner.env.clock.now();
         if self.expected.is_some() {
             // Boxed, because every call would be larger by this future.
-            Box::pin(self.check_cluster_at(endpoint, timeout.min(share))).await?;
+            Box::pin(self.check_cluster_at(endpoint, share)).await?;
         }
         if call.needs_probe {
-            Box::pin(self.check_node_answers(endpoint, timeout.min(share))).await?;
+            Box::pin(self.check_node_answers(endpoint, share)).await?;
         }
+        let needs_answer = matches!(self.repeat_of(call), Repeat::IfEnded | Repeat::IfSure);
+        let timeout = if needs_answer { remaining } else { share };
         let http = self.http_for(endpoint, call, timeout).await?;
         let timeout = timeout.saturating_sub(self.inner.env.clock.now().since(began));
         let request = self.request(http, endpoint, call, timeout);
@@ -411,7 +418,7 @@ impl Client {
         if let Some(cluster) = &self.expected {
             request = request.header(KV_CLUSTER, &cluster.id);
         }
-        if let Repeat::Keyed(key) = &call.repeat {
+        if let (Repeat::Keyed(key), _) | (_, Some(key)) = (&call.repeat, &call.optional_key) {
             request = request.header(IDEMPOTENCY_KEY, key);
         }
         if is_tried_elsewhere(call, endpoint) {

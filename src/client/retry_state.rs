@@ -26,6 +26,8 @@ pub(super) struct RetryState {
     pub(super) accepts_hint: bool,
     /// Whether a try may have taken effect and no node has reported that it did not.
     pub(super) unsure: bool,
+    /// Whether the last refusal came from a check before the log, so that it says nothing of an earlier try.
+    pub(super) is_from_check: bool,
     /// The leader that deserves an immediate try.
     pub(super) hint: Option<String>,
     /// The endpoint that failed last: another one may answer.
@@ -48,6 +50,7 @@ impl RetryState {
             backoff: BACKOFF,
             accepts_hint: true,
             unsure: false,
+            is_from_check: false,
             hint: None,
             avoid: None,
             error_response: None,
@@ -102,7 +105,7 @@ impl RetryState {
     pub(super) fn end(self, error: ClientError) -> ClientError {
         // A response that was not decided in the group's log order proves nothing about an earlier
         // try.
-        let proves = !error.is_transient() && error.is_group_decision();
+        let proves = !error.is_transient() && error.is_group_decision() && !self.is_from_check;
         if self.unsure && !proves {
             return ClientError::Unsure { last: Box::new(error) };
         }

@@ -234,9 +234,9 @@ impl Client {
     }
 
     /// Deletes all keys that begin with `prefix` and returns their number. Each group deletes its
-    /// own keys: after an error some keys may be deleted and others not. The request is repeated if a node
-    /// reports such an error, and the number is then that of the last try. It is not repeated if the
-    /// answer is missing, since the node may still execute it: the outcome is then unknown.
+    /// own keys: after an error some keys may be deleted and others not. The request is retried, and the number is
+    /// then that of the last try. In an eventual namespace it is not retried after a try without a response, since
+    /// that node may still execute it: the outcome is then unknown.
     ///
     /// # Errors
     ///
@@ -244,9 +244,9 @@ impl Client {
     pub async fn delete_prefix(&self, ns: &str, prefix: &[u8]) -> Result<u64, ClientError> {
         let mut query = Query::after(format!("{}/keys", space_path(ns)));
         query.add_bytes("prefix", prefix);
-        let mut call =
-            Call::new(Method::DELETE, query.path(), Repeat::IfEnded).header(KV_CONFIRM, "prefix");
-        (call.needs_body, call.needs_probe) = (true, true);
+        let call = Call::new(Method::DELETE, query.path(), Repeat::IfEnded)
+            .header(KV_CONFIRM, "prefix")
+            .with_optional_key(&self.inner.env);
         Ok(self.call(call).await?.json::<Deleted>()?.deleted)
     }
 }

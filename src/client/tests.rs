@@ -62,6 +62,8 @@ struct Script {
     with_token: Arc<Mutex<u64>>,
     /// Whether the server lacks the list of members, as release 0.2.0 does.
     is_older: Arc<Mutex<bool>>,
+    /// Whether the list of members has `KV-Safe-Retries`.
+    has_safe_retries: Arc<Mutex<bool>>,
 }
 
 fn members_of(script: &Script) -> Response {
@@ -70,7 +72,8 @@ fn members_of(script: &Script) -> Response {
     }
     let ClusterView { cluster, epoch, nodes, .. } = script.view.lock().clone().unwrap_or_default();
     let addresses = nodes.into_iter().map(|node| node.address).collect();
-    axum::Json(wire::MembersView { cluster, epoch, addresses }).into_response()
+    let header = script.has_safe_retries.lock().then_some([(wire::KV_SAFE_RETRIES, "?1")]);
+    (header, axum::Json(wire::MembersView { cluster, epoch, addresses })).into_response()
 }
 
 async fn answer(State(script): State<Script>, request: Request) -> Response {

@@ -46,6 +46,50 @@ async fn change_is_repeated_only_if_it_had_no_effect() {
 }
 
 #[tokio::test]
+async fn change_is_retried_under_one_key_only_where_the_cluster_recognises_it() {
+    for name in CHANGES.into_iter().chain(["prefix"]) {
+        for (has_safe_retries, expected) in [(true, Ok(())), (false, Err(Outcome::Unknown))] {
+            let (first, lost) = serve(vec![Step::Lose]).await;
+            let (second, done) = serve(vec![DONE]).await;
+            for script in [&lost, &done] {
+                *script.has_safe_retries.lock() = has_safe_retries;
+            }
+            assert_eq!(change(&client(&[&first, &second], 60_000), name).await, expected, "{name}");
+            let key = lost.keys.lock()[0].clone();
+            assert!(key.is_some(), "{name}");
+            assert_eq!(
+                *done.keys.lock(),
+                Vec::from_iter(has_safe_retries.then_some(key)),
+                "{name}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn refusal_from_before_the_log_does_not_settle_an_earlier_try() {
+    let (first, lost) = serve(vec![Step::Lose]).await;
+    let (second, refusing) = serve(vec![Step::Problem(409, "refused", "not_applied")]).await;
+    for script in [&lost, &refusing] {
+        *script.has_safe_retries.lock() = true;
+    }
+    assert_eq!(change(&client(&[&first, &second], 60_000), "remove").await, Err(Outcome::Unknown));
+    assert_eq!(refusing.seen.lock().len(), 1);
+}
+
+#[tokio::test]
+async fn eventual_namespace_can_refuse_the_retried_deletion_of_a_prefix() {
+    let (first, lost) = serve(vec![Step::Lose]).await;
+    let (second, refusing) = serve(vec![Step::Problem(504, "undetermined", "unknown")]).await;
+    for script in [&lost, &refusing] {
+        *script.has_safe_retries.lock() = true;
+    }
+    assert_eq!(change(&client(&[&first, &second], 60_000), "prefix").await, Err(Outcome::Unknown));
+    assert_eq!(*lost.tried_elsewhere.lock(), [false]);
+    assert_eq!(*refusing.tried_elsewhere.lock(), [true]);
+}
+
+#[tokio::test]
 async fn finalizing_is_repeated() {
     let (url, _) = serve(vec![Step::Lose, DONE]).await;
     let request = wire::FinalizeRequest { without: None };
