@@ -236,6 +236,19 @@ pub struct InheritedLines {
 }
 
 impl Service {
+    /// Refuses a write that was executed with its idempotency key before the namespace became eventual.
+    ///
+    /// # Errors
+    ///
+    /// `ResultNotKept` if it was, `IdempotencyMismatch` if another one was.
+    pub fn check_before_switch(
+        &self,
+        namespace: NamespaceId,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        self.coordinator.check_switched(namespace, Mode::Eventual, context)
+    }
+
     /// Returns the records for a batch; `None` if it has no idempotency key, or the namespace has no
     /// records from before a switch.
     ///

@@ -61,3 +61,29 @@ async fn additions_and_batch_lines_count_once_across_mode_switches() {
     assert_eq!(api.request("GET", "/v1/ns/n/keys/a", "").await.body, "2");
     assert_eq!(api.request("GET", "/v1/ns/n/keys/b", "").await.body, "222");
 }
+
+#[tokio::test(start_paused = true)]
+async fn conditional_write_keeps_its_outcome_where_the_new_mode_refuses_it() {
+    let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
+    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let api = TestApi::of(service, world, HttpOptions::default());
+    assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
+    let create = async |key| {
+        let headers = [("idempotency-key", key), ("if-none-match", "*")];
+        let answer = api.with("PUT", "/v1/ns/n/keys/a", &headers, "1").await;
+        let problem: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        json!([answer.status, problem["outcome"]])
+    };
+    let create_in_batch = async || {
+        let line = json!({"put": "b", "value": "1", "if_none_match": "*"}).to_string();
+        let answer = api.with("POST", "/v1/ns/n/batch", &[("idempotency-key", "z")], line).await;
+        let mut lines = serde_json::Deserializer::from_slice(&answer.body).into_iter::<Value>();
+        lines.next().unwrap().unwrap()["outcome"].clone()
+    };
+    assert_eq!(create("old").await[0], 201);
+    assert_eq!(create_in_batch().await, "applied");
+    switch(&api, TO_EVENTUAL).await;
+    assert_eq!(create("old").await, json!([409, "applied"]));
+    assert_eq!(create_in_batch().await, "applied");
+    assert_eq!(create("new").await, json!([422, "not_applied"]));
+}

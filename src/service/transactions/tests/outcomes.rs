@@ -74,7 +74,7 @@ async fn transaction_for_one_group_is_replayed_after_a_split() {
     merged.get_mut(&home).unwrap().ranges.extend(ranges);
     let set_groups = |groups| {
         world.edit_catalog(|it| {
-            (it.groups, it.epoch, it.resharding.founding_groups) = (groups, it.epoch + 1, 8)
+            (it.groups, it.epoch, it.resharding.founding_groups) = (groups, it.epoch + 1, 8);
         });
         world.own(1, 0, tetrarch_model::Slot::COUNT - 1);
     };
