@@ -1,69 +1,93 @@
-//! How far this node's clock is ahead of the clocks of the others.
+//! How far this node's clock is ahead of most clocks, and the time without that lead.
 //!
-//! Where the later write wins, a clock that runs ahead wins unfairly; a node with such a clock
-//! refuses to write there. This node compares a peer's time with its own time at the request.
-//! However long the request was on its way, the difference never exceeds the true lead, so the
-//! largest of several comparisons with a peer counts. The difference to its own time at the answer
-//! is never below the true lead: an older comparison that exceeds it is from before one of the two
-//! clocks was corrected, and is dropped. Old comparisons also expire: a node that is cut off
-//! continues to write. Promises: neither network delay nor one wrong clock among several peers
-//! stops a node's writes.
+//! A timestamp from the future would win against every concurrent write, also after the clock is
+//! corrected. So a node that is ahead of a majority dates its operations by the clocks of that
+//! majority. A peer's time is kept relative to this node's monotonic clock: a jump of this node's
+//! wall clock, and its correction, count at once. A comparison gives a range, because the peer has
+//! read its clock at any moment of the round trip. An older comparison that a newer one contradicts
+//! is from before a jump of the peer's clock, and is dropped. Old comparisons also expire.
+//!
+//! Promises: neither network delay nor the clocks of half of the nodes that answer, this one
+//! included, change this node's time. No clock of another node moves it forward.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
 
-use crate::limits::{CLOCK_SAMPLE_KEPT, CLOCK_SAMPLES_MAX};
+use crate::limits::{CLOCK_SAMPLE_KEPT, CLOCK_SAMPLES_MAX, MAX_DRIFT_MS};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Clock, Moment};
 
-/// The wall clocks of a request for a peer's time, in milliseconds.
+/// A request for a peer's time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockReading {
-    /// This node's time when it sent the request.
-    pub(crate) asked_ms: u64,
-    /// The peer's time.
+    /// When this node sent the request.
+    pub(crate) asked: Moment,
+    /// The peer's wall clock.
     pub(crate) theirs_ms: u64,
-    /// This node's time when the answer arrived.
-    pub(crate) answered_ms: u64,
+    /// When the answer arrived.
+    pub(crate) answered: Moment,
+}
+
+impl ClockReading {
+    /// Returns the earliest time that the peer's clock can show now.
+    fn earliest_ms(&self, now: Moment) -> u64 {
+        self.theirs_ms.saturating_add(now.since(self.answered).as_millis().try_into().unwrap_or(0))
+    }
+
+    /// Returns the latest time that the peer's clock can show now.
+    fn latest_ms(&self, now: Moment) -> u64 {
+        self.theirs_ms.saturating_add(now.since(self.asked).as_millis().try_into().unwrap_or(0))
+    }
 }
 
 /// Comparisons with the peers' clocks.
 #[derive(Debug, Default)]
 pub(crate) struct ClockOffsets {
-    samples: Mutex<BTreeMap<NodeId, VecDeque<(Moment, i64)>>>,
+    samples: Mutex<BTreeMap<NodeId, VecDeque<ClockReading>>>,
 }
 
 impl ClockOffsets {
-    /// Records a peer's time, and drops the comparisons that it contradicts.
-    pub(super) fn record(&self, node: NodeId, reading: ClockReading, now: Moment) {
-        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        let lead_at = |mine_ms: u64| signed(mine_ms).saturating_sub(signed(reading.theirs_ms));
-        let highest = lead_at(reading.answered_ms);
-        // This node's clock may have been set back during the request.
-        let lowest = lead_at(reading.asked_ms).min(highest);
+    /// Records a peer's time, and drops the comparisons by which it would be earlier.
+    pub(super) fn record(&self, node: NodeId, reading: ClockReading) {
+        let now = reading.answered;
         let mut samples = self.samples.lock();
         let of_node = samples.entry(node).or_default();
-        of_node.retain(|(_, lead)| *lead <= highest);
-        of_node.push_back((now, lowest));
+        of_node.retain(|older| older.latest_ms(now) >= reading.earliest_ms(now));
+        of_node.push_back(reading);
         while of_node.len() > CLOCK_SAMPLES_MAX {
             of_node.pop_front();
         }
     }
 
-    /// Returns this node's lead in milliseconds: the median over the peers that answered lately, or
-    /// the lower of the two middle values.
-    pub(super) fn lead_ms(&self, now: Moment) -> u64 {
+    /// Returns by how many milliseconds this node's clock is certainly ahead of more than half of the
+    /// clocks: its own, and those of the peers that answered lately.
+    pub(super) fn lead_ms(&self, clock: &dyn Clock) -> u64 {
+        self.lead_of(clock.wall_ms(), clock)
+    }
+
+    /// Returns the time by which this node dates operations and judges their dates: its wall clock,
+    /// without a lead that exceeds [`MAX_DRIFT_MS`].
+    pub(super) fn time_ms(&self, clock: &dyn Clock) -> u64 {
+        let wall_ms = clock.wall_ms();
+        let lead_ms = self.lead_of(wall_ms, clock);
+        if lead_ms > MAX_DRIFT_MS { wall_ms - lead_ms } else { wall_ms }
+    }
+
+    /// `wall_ms` must have been read before this call, so that a pause between the two adds no lead.
+    fn lead_of(&self, wall_ms: u64, clock: &dyn Clock) -> u64 {
         let mut samples = self.samples.lock();
-        for of_node in samples.values_mut() {
-            of_node.retain(|(at, _)| now.since(*at) <= CLOCK_SAMPLE_KEPT);
-        }
-        samples.retain(|_, of_node| !of_node.is_empty());
-        let max = |of_node: &VecDeque<(Moment, i64)>| of_node.iter().map(|(_, lead)| *lead).max();
-        let mut leads: Vec<i64> = samples.values().filter_map(max).collect();
-        leads.sort_unstable();
-        let median = leads.get(leads.len().saturating_sub(1) / 2).copied().unwrap_or(0);
-        u64::try_from(median).unwrap_or(0)
+        let now = clock.now();
+        samples.retain(|_, of_node| {
+            of_node.retain(|sample| now.since(sample.answered) <= CLOCK_SAMPLE_KEPT);
+            !of_node.is_empty()
+        });
+        let latest = |of_node: &VecDeque<ClockReading>| {
+            of_node.iter().map(|sample| sample.latest_ms(now)).min()
+        };
+        let mut times: Vec<u64> = samples.values().filter_map(latest).chain([wall_ms]).collect();
+        times.sort_unstable();
+        times.get(times.len() / 2).map_or(0, |median| wall_ms.saturating_sub(*median))
     }
 }
 
@@ -73,72 +97,84 @@ mod tests {
 
     use super::*;
 
-    const NOW: Moment = Moment(1_000_000_000_000);
+    /// A clock at a monotonic time and a wall time, both in milliseconds.
+    #[derive(Debug)]
+    struct At(u64, u64);
 
-    fn record(clocks: &ClockOffsets, node: u64, [asked_ms, theirs_ms, answered_ms]: [u64; 3]) {
-        clocks.record(NodeId(node), ClockReading { asked_ms, theirs_ms, answered_ms }, NOW);
+    impl Clock for At {
+        fn now(&self) -> Moment {
+            Moment(0) + Duration::from_millis(self.0)
+        }
+
+        fn wall_ms(&self) -> u64 {
+            self.1
+        }
+    }
+
+    fn record(clocks: &ClockOffsets, nodes: &[u64], [asked, theirs_ms, answered]: [u64; 3]) {
+        let (asked, answered) = (At(asked, 0).now(), At(answered, 0).now());
+        for node in nodes {
+            clocks.record(NodeId(*node), ClockReading { asked, theirs_ms, answered });
+        }
     }
 
     #[test]
     fn network_delay_does_not_count_as_a_clock_lead() {
         let clocks = ClockOffsets::default();
-        // An equal clock, 2,000 ms away.
-        record(&clocks, 2, [1_000, 3_000, 5_000]);
-        assert_eq!(clocks.lead_ms(NOW), 0);
-        // A clock that is 700 ms behind, first over a slow path and then over a fast one.
-        record(&clocks, 3, [1_000, 2_300, 5_000]);
-        record(&clocks, 3, [5_000, 4_310, 5_020]);
-        record(&clocks, 2, [5_000, 4_310, 5_020]);
-        assert_eq!(clocks.lead_ms(NOW), 690);
+        // Equal clocks, which are read at the very beginning of a round trip of 4 s.
+        record(&clocks, &[2, 3], [1_000, 1_000, 5_000]);
+        assert_eq!(clocks.lead_ms(&At(5_000, 5_000)), 0);
     }
 
     #[test]
     fn slow_comparison_does_not_hide_a_known_lead() {
         let clocks = ClockOffsets::default();
-        record(&clocks, 2, [1_000, 300, 1_000]);
-        record(&clocks, 2, [5_000, 6_300, 7_000]);
-        assert_eq!(clocks.lead_ms(NOW), 700);
+        record(&clocks, &[2, 3], [1_000, 300, 1_000]);
+        record(&clocks, &[2, 3], [5_000, 6_300, 7_000]);
+        assert_eq!(clocks.lead_ms(&At(7_000, 7_000)), 700);
     }
 
     #[test]
-    fn lead_ends_with_the_first_comparison_after_a_correction() {
-        for (correction, reading) in [
-            ("this clock was set back", [6_000, 6_010, 6_020]),
-            ("this clock was set back during the request", [11_000, 6_010, 6_020]),
-            ("the peer's clock was set forward", [11_000, 11_010, 11_020]),
-        ] {
-            let clocks = ClockOffsets::default();
-            record(&clocks, 2, [6_000, 1_010, 6_020]);
-            assert_eq!(clocks.lead_ms(NOW), 4_990);
-            record(&clocks, 2, reading);
-            assert!(clocks.lead_ms(NOW) <= 10, "{correction}: {}", clocks.lead_ms(NOW));
-        }
-    }
-
-    #[test]
-    fn one_wrong_clock_stops_no_other_node() {
+    fn jump_and_correction_of_this_clock_count_at_once() {
         let clocks = ClockOffsets::default();
-        record(&clocks, 2, [10_000_000, 10_000_000 - 3_600_000, 10_000_000]);
-        assert_eq!(clocks.lead_ms(NOW), 3_600_000, "either of the two may be wrong");
-        record(&clocks, 3, [10_000_000; 3]);
-        assert_eq!(clocks.lead_ms(NOW), 0);
+        record(&clocks, &[2, 3], [1_000, 1_000, 1_000]);
+        assert_eq!(clocks.time_ms(&At(2_000, 9_000_000)), 2_000);
+        assert_eq!(clocks.lead_ms(&At(3_000, 3_000)), 0);
+        assert_eq!(clocks.time_ms(&At(3_000, 3_000 + MAX_DRIFT_MS)), 3_000 + MAX_DRIFT_MS);
+    }
+
+    #[test]
+    fn lead_ends_with_the_first_comparison_after_the_correction_of_a_peer() {
+        let clocks = ClockOffsets::default();
+        record(&clocks, &[2, 3], [6_000, 1_010, 6_020]);
+        assert_eq!(clocks.lead_ms(&At(6_020, 6_020)), 4_990);
+        record(&clocks, &[2], [11_000, 11_010, 11_020]);
+        assert_eq!(clocks.lead_ms(&At(11_020, 11_020)), 0);
+    }
+
+    #[test]
+    fn only_a_majority_of_the_clocks_shows_a_lead() {
+        let (clocks, now) = (ClockOffsets::default(), At(9_000, 9_000));
+        let (slow, right) = ([9_000, 7_000, 9_000], [9_000; 3]);
+        for (node, reading, lead) in [(2, slow, 0), (3, right, 0), (4, slow, 0), (5, slow, 2_000)] {
+            record(&clocks, &[node], reading);
+            assert_eq!(clocks.lead_ms(&now), lead, "with node {node}");
+        }
     }
 
     #[test]
     fn clock_lead_is_detected_until_samples_expire() {
         let clocks = ClockOffsets::default();
-        for node in 2..=5 {
-            record(&clocks, node, [6_000, 1_000, 6_000]);
-        }
-        assert_eq!(clocks.lead_ms(NOW), 5_000);
-        assert_eq!(clocks.lead_ms(NOW + CLOCK_SAMPLE_KEPT + Duration::from_secs(1)), 0);
+        record(&clocks, &[2, 3], [6_000, 1_000, 6_000]);
+        let end = 6_000 + u64::try_from(CLOCK_SAMPLE_KEPT.as_millis()).unwrap();
+        assert_eq!(clocks.lead_ms(&At(end, end)), 5_000);
+        assert_eq!(clocks.lead_ms(&At(end + 1, end + 1)), 0);
     }
 
     #[test]
-    fn clock_that_lags_is_no_lead() {
+    fn clocks_that_are_ahead_do_not_move_this_one() {
         let clocks = ClockOffsets::default();
-        record(&clocks, 2, [1_000, 9_000, 1_000]);
-        assert_eq!(clocks.lead_ms(NOW), 0);
-        assert_eq!(ClockOffsets::default().lead_ms(NOW), 0);
+        record(&clocks, &[2, 3], [1_000, 9_000, 1_000]);
+        assert_eq!(clocks.time_ms(&At(1_000, 1_000)), 1_000);
     }
 }

@@ -15,6 +15,13 @@ pub const EVENTUAL_BATCH_BYTES: usize = 1024 * 1024;
 /// little from single operations.
 pub const EVENTUAL_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
+/// The precision of the ages of log entries: an entry counts as younger by up to this time.
+pub const EVENTUAL_LOG_AGE_STEP: Duration = Duration::from_secs(60 * 60);
+
+/// How long a shard must be open before timestamps tell the age of its older log entries. A machine
+/// may start with a wrong clock, which its time server corrects meanwhile.
+pub const EVENTUAL_LOG_DATES_AFTER: Duration = Duration::from_secs(15 * 60);
+
 /// How many times its usual length a log may have while a state sync runs whose reader will need the
 /// operations since its beginning. Beyond that the sync is repeated.
 pub const EVENTUAL_LOG_HELD_FACTOR: u64 = 4;
@@ -47,15 +54,15 @@ pub const STABILITY_MAX: usize = 256;
 pub const STABILITY_LOOK_ROWS: usize = 1_024;
 
 /// How far other nodes may advance this node's hybrid logical clock, and how far this node's clock
-/// may be ahead of the others before the node refuses writes that are ranked by time.
+/// may be ahead of most others before the node dates its operations by theirs.
 pub const MAX_DRIFT_MS: u64 = 500;
 
 /// Clock comparisons that are remembered for each peer. The largest lead among them contains the
 /// least network delay.
 pub const CLOCK_SAMPLES_MAX: usize = 16;
 
-/// How long a clock comparison counts. It expires so that a node that is cut off continues to
-/// write.
+/// How long a clock comparison counts. It expires because the peer's clock may have been
+/// corrected since.
 pub const CLOCK_SAMPLE_KEPT: Duration = Duration::from_secs(30);
 
 /// How long an idempotency key is remembered, in milliseconds.
@@ -70,6 +77,9 @@ pub const EVENTUAL_IDEMPOTENCY_MAX: u64 = 500_000;
 /// Expired idempotency keys that are deleted for each new one, so that no write pays for an hour of
 /// them.
 pub const EVENTUAL_IDEMPOTENCY_TRIM: usize = 4;
+
+/// Expired idempotency keys with a date in the future that are deleted with each stability ack.
+pub const EVENTUAL_IDEMPOTENCY_FUTURE_TRIM: usize = 1_024;
 
 /// The precision of the ages of idempotency keys: a key counts as younger by up to this time.
 pub const EVENTUAL_IDEMPOTENCY_AGE_STEP: Duration = Duration::from_secs(30);

@@ -29,8 +29,8 @@ use tetrarch_model::eventual::{DataType, Member, Members};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
 use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeEntry, NodeState};
-use tetrarch_runtime::Env;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
+use tetrarch_runtime::{Env, Moment};
 use tetrarch_storage::{GroupId, State, log::Log};
 
 /// The components that all shards use.
@@ -177,17 +177,15 @@ impl Shards {
         self.changed.subscribe()
     }
 
-    /// Records a node's wall clock, which has just arrived. `asked_ms` is this node's own time when
-    /// it sent the request.
-    pub fn clock_heard(&self, node: NodeId, theirs_ms: u64, asked_ms: u64) {
-        let clock = &self.config.env.clock;
-        let reading = ClockReading { asked_ms, theirs_ms, answered_ms: clock.wall_ms() };
-        self.clocks.record(node, reading, clock.now());
+    /// Records a node's wall clock, which has just arrived. `asked` is when this node sent the request.
+    pub fn clock_heard(&self, node: NodeId, theirs_ms: u64, asked: Moment) {
+        let answered = self.config.env.clock.now();
+        self.clocks.record(node, ClockReading { asked, theirs_ms, answered });
     }
 
-    /// Returns by how many milliseconds this node's clock is ahead of the others.
+    /// Returns by how many milliseconds this node's clock is ahead of most clocks.
     pub fn clock_lead_ms(&self) -> u64 {
-        self.clocks.lead_ms(self.config.env.clock.now())
+        self.clocks.lead_ms(&*self.config.env.clock)
     }
 
     /// Records that this node will never restart with a catalog that is older than this epoch.

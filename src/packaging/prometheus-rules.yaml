@@ -169,8 +169,8 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value }} ms ahead of the others"
           description: >-
-            The node refuses writes to eventual namespaces in which the later write wins. Look at its time
-            synchronization (NTP).
+            While the node is cut off, its writes to eventual namespaces can win against later ones. Look at its
+            time synchronization (NTP).
           runbook: docs/monitoring.md#slow-and-lagging-nodes
 
   - name: tetrarch-disks

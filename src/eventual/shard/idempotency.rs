@@ -1,17 +1,14 @@
 //! The idempotency records of a shard: lookup, storage and expiry.
 //!
 //! A record has the timestamp of its operation, which comes from a wall clock and may be wrong by
-//! any amount. So its age is measured by the monotonic clock: a record is as old as the oldest
-//! version vector of this replica that covers its operation.
+//! any amount. So its age is measured by the monotonic clock (see `ages`).
 //!
 //! Promises: the record of a write that this node made lives at least
 //! [`EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS`] of real time. A restart makes every record young again.
 //! Up to [`EVENTUAL_IDEMPOTENCY_MAX`] records, none is removed before every member has acknowledged
 //! its operation, so that a second execution at another node is found however late it arrives.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -20,43 +17,12 @@ use super::rows::{self as own_rows, IdempotencyRow};
 use super::types::{ReadError, WriteError};
 use super::write_batch::WriteBatch;
 use crate::limits::{
-    EVENTUAL_IDEMPOTENCY_AGE_STEP, EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS, EVENTUAL_IDEMPOTENCY_KEEP_MS,
-    EVENTUAL_IDEMPOTENCY_MAX, EVENTUAL_IDEMPOTENCY_TRIM,
+    EVENTUAL_IDEMPOTENCY_FUTURE_TRIM, EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS,
+    EVENTUAL_IDEMPOTENCY_KEEP_MS, EVENTUAL_IDEMPOTENCY_MAX, EVENTUAL_IDEMPOTENCY_TRIM,
 };
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Dot, Hlc, Member, Vector, rows};
 use tetrarch_model::limits::NAMESPACE_RECORDS_MIN;
-use tetrarch_runtime::Moment;
-
-/// The version vectors of the last hour, the oldest first. All that a vector covers was applied by
-/// its moment.
-#[derive(Debug)]
-pub(crate) struct VectorHistory(VecDeque<(Moment, Arc<Vector>)>);
-
-impl VectorHistory {
-    /// Creates the history of a shard that is opened with this vector.
-    pub(crate) fn new(now: Moment, vector: &Arc<Vector>) -> Self {
-        Self([(now, Arc::clone(vector))].into())
-    }
-
-    /// Records the present vector.
-    pub(crate) fn record(&mut self, now: Moment, vector: &Arc<Vector>) {
-        match self.0.back_mut() {
-            Some((until, last)) if now < *until => *last = Arc::clone(vector),
-            _ => self.0.push_back((now + EVENTUAL_IDEMPOTENCY_AGE_STEP, Arc::clone(vector))),
-        }
-        let keep = Duration::from_millis(EVENTUAL_IDEMPOTENCY_KEEP_MS);
-        while self.0.get(1).is_some_and(|(at, _)| now.since(*at) > keep) {
-            self.0.pop_front();
-        }
-    }
-
-    /// Returns the operations that were applied more than `age_ms` ago.
-    fn older_than(&self, age_ms: u64, now: Moment) -> Option<Arc<Vector>> {
-        let old = self.0.partition_point(|(at, _)| now.since(*at) > Duration::from_millis(age_ms));
-        self.0.get(old.checked_sub(1)?).map(|(_, vector)| Arc::clone(vector))
-    }
-}
 
 /// What decides, at one moment, which records a shard keeps. By default none expires, as during a
 /// replay of the log.
@@ -95,9 +61,9 @@ impl ShardInner {
         drop(settings);
         let (live, now) = (self.live.read(), self.env.clock.now());
         Retention {
-            past_min: live.history.older_than(EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS, now),
-            past_max: live.history.older_than(EVENTUAL_IDEMPOTENCY_KEEP_MS, now),
-            wall_ms: self.env.clock.wall_ms(),
+            past_min: live.ages.of_records.older_than(EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS, now),
+            past_max: live.ages.of_records.older_than(EVENTUAL_IDEMPOTENCY_KEEP_MS, now),
+            wall_ms: self.time_ms(),
             nodes: Some(nodes),
             stores_duplicates,
         }
@@ -127,8 +93,11 @@ impl WriteBatch {
 
     /// Returns the timestamps and hashes of the records with the lowest timestamps.
     fn oldest_records(&self, limit: usize) -> Result<Vec<(Hlc, u64)>, ReadError> {
-        let range = own_rows::idempotency_ages_from(self.local_head.oldest_idempotency);
-        let found = self.scan(&range, limit)?;
+        self.records_from(self.local_head.oldest_idempotency, limit)
+    }
+
+    fn records_from(&self, from: Hlc, limit: usize) -> Result<Vec<(Hlc, u64)>, ReadError> {
+        let found = self.scan(&own_rows::idempotency_ages_from(from), limit)?;
         Ok(found.iter().filter_map(|(row, _)| own_rows::split_idempotency_age_key(row)).collect())
     }
 
@@ -165,6 +134,22 @@ impl WriteBatch {
         self.local_head.oldest_idempotency = self.local_head.oldest_idempotency.min(record.hlc);
         for (hlc, hash) in self.oldest_records(EVENTUAL_IDEMPOTENCY_TRIM)? {
             self.local_head.oldest_idempotency = hlc;
+            if !self.is_removable(hlc, hash)? {
+                break;
+            }
+            self.remove_record(hlc, hash);
+        }
+        Ok(())
+    }
+
+    /// Removes some expired records that a wrong clock has dated in the future. In the order of
+    /// timestamps they follow the young ones, at which the usual removal stops.
+    pub(super) fn remove_future_records(&mut self) -> Result<(), ReadError> {
+        let future = Hlc::at_ms(self.retention.wall_ms + EVENTUAL_IDEMPOTENCY_KEEP_MS + 1);
+        if self.head.hlc < future {
+            return Ok(());
+        }
+        for (hlc, hash) in self.records_from(future, EVENTUAL_IDEMPOTENCY_FUTURE_TRIM)? {
             if !self.is_removable(hlc, hash)? {
                 break;
             }

@@ -4,20 +4,11 @@
 //! that is away for long never fills the disks of the others. Promises: a durable checkpoint
 //! contains all that is trimmed, and the log start keeps the vector of the cut (rule R2).
 
-use bytes::Bytes;
-
 use super::Shard;
 use super::open::RecordAssembler;
 use super::types::{LogStart, ReadError, decode_op};
-use crate::limits::{EVENTUAL_LOG_AGE_MS, EVENTUAL_LOG_HELD_FACTOR, EVENTUAL_TRIM_STEP_BYTES};
+use crate::limits::{EVENTUAL_LOG_HELD_FACTOR, EVENTUAL_TRIM_STEP_BYTES};
 use tetrarch_model::eventual::{Record, dot_of, is_piece};
-
-/// Returns whether an operation is older than the time up to which logs are kept; `None` for other
-/// records.
-fn is_old(bytes: &Bytes, kept_ms: u64) -> Option<bool> {
-    dot_of(bytes)?;
-    decode_op(bytes).ok().map(|op| op.hlc.ms() < kept_ms)
-}
 
 /// Keeps the log from being trimmed from an entry on, within limits, until it is dropped.
 #[derive(Debug)]
@@ -66,14 +57,15 @@ impl Shard {
 
     /// Returns the new log start, before the entry `end`; `None` if nothing is to be trimmed.
     ///
-    /// Only operations have an age, and all entries before one that is too old are trimmed with it.
-    /// To find out that nothing is too old, this reads up to the first operation, but at most one
-    /// step of other entries. Behind more of them only the log's size counts.
+    /// Only operations can have an age, and all entries before one that is too old are trimmed with it.
+    /// To find out that nothing is too old, this reads up to the first entry with an age, but at most
+    /// one step of others. Behind more of them only the log's size counts.
     fn cut(&self, excess: u64, end: u64) -> Result<Option<LogStart>, ReadError> {
         let (group, log, tail) = (self.inner.shard_rows.group, &self.inner.log, self.log_tail());
-        let kept_ms = self.inner.env.clock.wall_ms().saturating_sub(EVENTUAL_LOG_AGE_MS);
+        let age = self.inner.log_age();
         let Some(mut next) = log.state(group).first_index else { return Ok(None) };
         let mut log_start = self.base();
+        let mut vector = log_start.vector.clone();
         let (mut freed, mut is_cut, mut undecided) = (0_u64, false, 0);
         let (mut pieces, mut gathered) = (RecordAssembler::default(), 0);
         while next <= tail && undecided < EVENTUAL_TRIM_STEP_BYTES {
@@ -84,12 +76,12 @@ impl Shard {
                 break;
             }
             for entry in entries {
-                let (mut dot, mut is_old) = (dot_of(&entry.bytes), is_old(&entry.bytes, kept_ms));
+                let mut dot = dot_of(&entry.bytes);
+                let op = dot.and_then(|_| decode_op(&entry.bytes).ok());
+                let mut is_old = op.and_then(|op| age.is_old(&op));
                 // The log is cut only behind the last part of a record, which counts as one entry.
                 match pieces.take_piece(&entry.bytes)? {
-                    Some(Record::Op(op)) => {
-                        (dot, is_old) = (Some(op.dot), Some(op.hlc.ms() < kept_ms));
-                    }
+                    Some(Record::Op(op)) => (dot, is_old) = (Some(op.dot), age.is_old(&op)),
                     None if is_piece(&entry.bytes) => {
                         (gathered, next) = (gathered + entry.bytes.len() as u64, entry.index + 1);
                         continue;
@@ -102,16 +94,16 @@ impl Shard {
                 }
                 freed += std::mem::take(&mut gathered) + entry.bytes.len() as u64;
                 next = entry.index + 1;
+                // Operations that came with a state sync are in the vector from the beginning.
+                if let Some(dot) = dot.filter(|dot| !vector.covers(*dot)) {
+                    vector.advance(dot);
+                }
                 if !is_excess && is_old.is_none() {
-                    // Not an operation: the vector of the log start does not depend on it.
                     undecided += entry.bytes.len();
                     continue;
                 }
-                // Operations that came with a state sync are in the vector from the beginning.
-                if let Some(dot) = dot.filter(|dot| !log_start.vector.covers(*dot)) {
-                    log_start.vector.advance(dot);
-                }
                 log_start.index = entry.index;
+                log_start.vector.join(&vector);
                 (is_cut, undecided) = (true, 0);
             }
         }

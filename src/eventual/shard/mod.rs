@@ -7,6 +7,7 @@
 //! a client's write at once and lets the streams wait. Relies on `worker` for every change.
 
 mod actors;
+mod ages;
 pub(crate) mod audit;
 pub(crate) mod commit_batch;
 pub(crate) mod digests;
@@ -41,8 +42,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::clock_offsets::ClockOffsets;
 use crate::limits::EVENTUAL_QUEUE_BYTES;
+use ages::Ages;
 use digests::{ShardDigests, ShardStats};
-use idempotency::VectorHistory;
 use log_positions::LogPositions;
 use replica_state::ReplicaState;
 use rows::{IdempotencyRow, LocalHead};
@@ -96,7 +97,7 @@ pub(super) struct VisibleState {
     pub(super) head: Head,
     pub(super) local_head: LocalHead,
     pub(super) vector: Arc<Vector>,
-    pub(super) history: VectorHistory,
+    pub(super) ages: Ages,
     /// The last write of a client, for each actor of this data directory.
     pub(super) accepted: Vector,
     pub(super) digests: ShardDigests,

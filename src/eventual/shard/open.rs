@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::actors::{latest_actor, next_actor};
-use super::idempotency::VectorHistory;
+use super::ages::Ages;
 use super::log_positions::LogPositions;
 use super::rows::{LocalHead, OWN_KEY};
 use super::types::{LogStart, ReadError};
@@ -91,7 +91,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         head,
         local_head,
         vector: Arc::clone(&vector),
-        history: VectorHistory::new(env.clock.now(), &vector),
+        ages: Ages::new(&*env.clock, &vector),
         accepted,
         digests,
         index,

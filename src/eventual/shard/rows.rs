@@ -41,7 +41,7 @@ pub(crate) struct LocalHead {
     /// What incomplete state syncs have brought in part. The digest cannot be compared before all
     /// of it is applied.
     pub(crate) partial_sync: Vector,
-    /// The highest hybrid timestamp that any run has issued here.
+    /// The last hybrid timestamp that any run has issued here.
     pub(crate) last_hlc: Hlc,
     /// The number of remembered idempotency keys.
     pub(crate) idempotency_records: u64,

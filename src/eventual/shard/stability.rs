@@ -64,6 +64,8 @@ impl ShardWorker {
         }
         let op = self.own_op(batch, OpKind::StabilityAck { vector, members });
         batch.record(&Record::Op(op))?;
+        // Here, because a batch without a record is not stored.
+        batch.writes.remove_future_records()?;
         batch.has_ack = true;
         batch.writes.is_news = false;
         self.last_ack_at = Some(now);

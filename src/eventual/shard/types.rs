@@ -110,12 +110,6 @@ pub enum WriteError {
     /// Too many writes are waiting, or the disk is full; this one was not made.
     #[error("too many writes are waiting on this node, or its disk is full; retry later")]
     Overloaded,
-    /// This node's clock is ahead of the others, so its writes would win unfairly.
-    #[error("this node's clock is {ms} ms ahead of the other nodes; synchronize it")]
-    ClockAhead {
-        /// The lead in milliseconds.
-        ms: u64,
-    },
     /// The deadline has passed; the write may have been made or not.
     #[error("no answer in time; the write may have been made")]
     TimeUp,

@@ -120,7 +120,7 @@ impl ShardWorker {
             (live.local_head.last_hlc, live.head.hlc, live.vector.of(*inner.actor.lock()))
         };
         let mut clock = HybridClock::new(stamp, MAX_DRIFT_MS);
-        clock.observe(seen, inner.env.clock.wall_ms());
+        clock.observe(seen, inner.time_ms());
         Self {
             inner,
             queue,
@@ -227,12 +227,12 @@ impl ShardWorker {
             }
             ShardCommand::Merge(incoming, from, answer) => {
                 // A client may read these versions, and then write: its write must rank above them.
-                self.clock.observe(incoming.hlc, self.inner.env.clock.wall_ms());
+                self.clock.observe(incoming.hlc, self.inner.time_ms());
                 let rest = incoming.merge_into(batch, &from)?;
                 batch.answers.push(reply_callback(answer, rest));
             }
             ShardCommand::FinishStateSync(reached, answer) => {
-                self.clock.observe(reached.hlc, self.inner.env.clock.wall_ms());
+                self.clock.observe(reached.hlc, self.inner.time_ms());
                 batch.record(&Record::Reached(reached))?;
                 batch.answers.push(reply_callback(answer, ()));
             }
@@ -256,7 +256,7 @@ impl ShardWorker {
         batch: &mut CommitBatch,
     ) -> Result<ReceiveResult, ReadError> {
         let mut received = ReceiveResult::default();
-        let wall_ms = self.inner.env.clock.wall_ms();
+        let wall_ms = self.inner.time_ms();
         for op in ops {
             let vector = &batch.writes.head.vector;
             if vector.covers(op.dot) {
@@ -304,7 +304,7 @@ impl ShardWorker {
             self.last_counter == batch.writes.head.vector.of(actor) + 1,
             "an actor's counters have no gap"
         );
-        Op { dot, hlc: self.clock.tick(self.inner.env.clock.wall_ms()), kind }
+        Op { dot, hlc: self.clock.tick(self.inner.time_ms()), kind }
     }
 
     fn write(
@@ -312,8 +312,7 @@ impl ShardWorker {
         request: WriteRequest,
         batch: &mut CommitBatch,
     ) -> Result<Result<ShardWriteResult, WriteError>, ReadError> {
-        let now = self.inner.env.clock.now();
-        if now >= request.deadline {
+        if self.inner.env.clock.now() >= request.deadline {
             return Ok(Err(WriteError::TimeUp));
         }
         let WriteRequest { key, change, context, idempotency_key, return_view, .. } = request;
@@ -327,7 +326,7 @@ impl ShardWorker {
                 Err(error) => return Ok(Err(error)),
             }
         }
-        if let Err(error) = self.check_write(&key, batch, now) {
+        if let Err(error) = batch.writes.check_write(&self.inner.settings.read(), &key) {
             return Ok(Err(error));
         }
         let value_bytes_max = self.inner.settings.read().limits.value_bytes_max;
@@ -382,16 +381,6 @@ impl ShardWorker {
             siblings: siblings.map_or(0, |cell| cell.live.len()),
             after,
         })
-    }
-
-    /// Checks whether clients may write this key now.
-    fn check_write(&self, key: &[u8], batch: &CommitBatch, now: Moment) -> Result<(), WriteError> {
-        batch.writes.check_write(&self.inner.settings.read(), key)?;
-        let ms = self.inner.clocks.lead_ms(now);
-        if ms > MAX_DRIFT_MS && self.inner.shard_rows.data_type.ranks() {
-            return Err(WriteError::ClockAhead { ms });
-        }
-        Ok(())
     }
 
     // --- the end of a batch ---------------------------------------------------------------------
@@ -465,7 +454,7 @@ impl ShardWorker {
         live.local_head = local_head;
         live.vector = Arc::clone(&vector);
         live.accepted.0.extend(accepted.map(|dot| (dot.actor, dot.counter)));
-        live.history.record(inner.env.clock.now(), &vector);
+        live.ages.record(inner.env.clock.now(), &vector);
         live.index = last;
         live.needs_ack = is_news || (live.needs_ack && !has_ack);
         live.check_stability = !is_settled;

@@ -255,7 +255,7 @@ impl WriteBatch {
         self.head.vector.advance(op.dot);
         self.head.hlc = self.head.hlc.max(op.hlc);
         if Member::from(op.dot.actor) == self.shard_rows.member {
-            self.local_head.last_hlc = self.local_head.last_hlc.max(op.hlc);
+            self.local_head.last_hlc = op.hlc;
             if matches!(op.kind, OpKind::Write { .. }) {
                 self.accepted = Some(op.dot);
             }

@@ -2,7 +2,7 @@
 //! know.
 //!
 //! A write with a future timestamp wins against every concurrent one; the node that would make it
-//! should refuse it. The comparison is one small call to each node every few seconds, for all
+//! leaves its lead out. The comparison is one small call to each node every few seconds, for all
 //! namespaces together, and none without a namespace. Promises: network delay makes no node seem
 //! ahead, since the answer is compared with the time of the request. It may hide a lead that is
 //! shorter than the delay.
@@ -28,10 +28,10 @@ pub(super) async fn run(streams: Arc<Streams>) {
 }
 
 async fn compare(streams: &Streams, node: NodeId) {
-    let wall_ms = streams.env().clock.wall_ms();
+    let sent = streams.env().clock.now();
     let asked = WALL_CLOCK.call(streams.transport().as_ref(), node, &(), CONVERGENCE_CALL_MAX);
     // A node that does not answer is left out.
     if let Ok(theirs) = asked.await {
-        streams.shards().clock_heard(node, theirs, wall_ms);
+        streams.shards().clock_heard(node, theirs, sent);
     }
 }

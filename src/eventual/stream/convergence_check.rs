@@ -243,7 +243,7 @@ pub(super) fn buckets(sync: &NamespaceSync) -> Vec<u128> {
 
 /// Returns for each vector the age of the oldest operation here that it lacks.
 pub(super) async fn oldest(sync: &NamespaceSync, vectors: &[Vector]) -> Vec<Option<u64>> {
-    let wall_ms = sync.env.clock.wall_ms();
+    let wall_ms = sync.shard.inner.time_ms();
     let mut ages = Vec::with_capacity(vectors.len());
     for vector in vectors {
         let stamp = oldest_beyond(sync, vector);

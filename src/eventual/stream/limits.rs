@@ -46,10 +46,11 @@ pub const REORDER_BUFFER_OPS_MAX: usize = 64 * 1024;
 /// order.
 pub const REORDER_BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// How long operations with timestamps too far in the future wait. By then an operator can know of
-/// it. A longer wait would cost availability without any gain, since timestamps only rank
-/// concurrent writes.
-pub const SKEW_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How long an actor counts as ahead after its last operation with a timestamp in the future.
+pub const SKEW_KEPT: Duration = Duration::from_secs(60);
+
+/// How often a link with scheduled hours reads the wall clock, which may have been corrected.
+pub const LINK_HOURS_CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// Shortest pause before a stream is opened again.
 pub const STREAM_RETRY_MIN: Duration = Duration::from_millis(100);

@@ -52,7 +52,6 @@ mod timers;
 #[cfg(test)]
 mod tests;
 
-pub use clock_skew::SkewedActor;
 pub use convergence_check::{ConvergenceReport, ConvergenceState, MemberState, ReplicationLag};
 pub use metrics::StreamMetrics;
 pub use namespace_sync::NamespaceSync;

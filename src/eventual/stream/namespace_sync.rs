@@ -3,9 +3,8 @@
 //! Operations arrive over several streams and may depend on each other. Operations from a peer must
 //! not be sent back to it. Only one state sync may run at a time.
 //!
-//! Promises: an operation reaches the shard only when its timestamp is within bounds, or has waited
-//! long enough. An operation that arrived early is applied as soon as those before it are,
-//! whichever stream brought them. What a peer is recorded to have, it has flushed. Relies on the
+//! Promises: an operation that arrived early is applied as soon as those before it are, whichever
+//! stream brought them, and whatever its timestamp. What a peer is recorded to have, it has flushed. Relies on the
 //! shard to refuse operations that cannot be applied yet.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore, SemaphorePermit};
 
-use super::clock_skew::{ClockSkew, SkewedActor};
+use super::clock_skew::ClockSkew;
 use super::loss_repair::LossRepair;
 use super::message::ReplicaDigest;
 use super::metrics::StreamMetrics;
@@ -159,9 +158,10 @@ impl NamespaceSync {
             for op in ops {
                 if before.covers(op.dot) {
                     copied.known += 1;
-                } else if covered_by_state_sync(sync_to.as_ref(), &op)
-                    || skew.must_wait(&op, now, wall_ms)
-                {
+                    continue;
+                }
+                skew.record(&op, now, wall_ms);
+                if covered_by_state_sync(sync_to.as_ref(), &op) {
                     late.push(op);
                 } else {
                     fresh.push(op);
@@ -217,9 +217,10 @@ impl NamespaceSync {
                 preferred_sources.record_arrival(actor, from, is_new, now);
                 if !is_new {
                     self.metrics.redundant.inc();
-                } else if covered_by_state_sync(sync_to.as_ref(), &op)
-                    || skew.must_wait(&op, now, wall_ms)
-                {
+                    continue;
+                }
+                skew.record(&op, now, wall_ms);
+                if covered_by_state_sync(sync_to.as_ref(), &op) {
                     late.push(op);
                 } else {
                     fresh.push(op);
@@ -253,11 +254,8 @@ impl NamespaceSync {
             let room = self.shard.reserve().await?;
             let ready = {
                 let sync_to = self.sync_to.lock();
-                let (now, wall_ms) = (self.env.clock.now(), self.env.clock.wall_ms());
-                let (mut skew, mut reorder_buffer) = (self.skew.lock(), self.reorder_buffer.lock());
-                reorder_buffer.pop_ready(&self.shard.vector(), |op| {
-                    covered_by_state_sync(sync_to.as_ref(), op) || skew.must_wait(op, now, wall_ms)
-                })
+                let paused = |op: &Op| covered_by_state_sync(sync_to.as_ref(), op);
+                self.reorder_buffer.lock().pop_ready(&self.shard.vector(), paused)
             };
             if ready.is_empty() {
                 return Ok(());
@@ -276,9 +274,9 @@ impl NamespaceSync {
         self.reorder_buffer.lock().len()
     }
 
-    /// Returns the actors whose clocks are ahead.
-    pub fn skewed(&self) -> BTreeMap<Actor, SkewedActor> {
-        self.skew.lock().ahead().clone()
+    /// Returns the number of actors whose clocks are ahead.
+    pub fn skewed(&self) -> usize {
+        self.skew.lock().count(self.env.clock.now())
     }
 
     /// Returns the actors whose operations a source may stop sending.

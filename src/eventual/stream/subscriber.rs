@@ -23,8 +23,8 @@ use super::timers::StreamTimers;
 use crate::decode_op;
 use crate::shard::types::ShardStopped;
 use crate::stream::limits::{
-    STATE_SYNC_STALL_MAX, STREAM_MESSAGE_BYTES, STREAM_RETRY_MAX, STREAM_RETRY_MIN,
-    STREAM_SILENCE_MAX, STREAM_WINDOW_BYTES,
+    LINK_HOURS_CHECK_EVERY, STATE_SYNC_STALL_MAX, STREAM_MESSAGE_BYTES, STREAM_RETRY_MAX,
+    STREAM_RETRY_MIN, STREAM_SILENCE_MAX, STREAM_WINDOW_BYTES,
 };
 use tetrarch_model::codec::CodecError;
 use tetrarch_model::eventual::{Actor, Op};
@@ -152,18 +152,25 @@ impl Subscriber {
     /// Waits until the link's scheduled hours begin.
     async fn opening(&self) {
         while let LinkSchedule::Shut(time) = hours(self.link.hours, self.sync.env.clock.wall_ms()) {
-            sleep(time).await;
+            sleep(time.min(LINK_HOURS_CHECK_EVERY)).await;
+        }
+    }
+
+    /// Waits until the link's scheduled hours end.
+    async fn closing(&self) {
+        while let LinkSchedule::Open(time) = hours(self.link.hours, self.sync.env.clock.wall_ms()) {
+            sleep(time.min(LINK_HOURS_CHECK_EVERY)).await;
         }
     }
 
     /// Reads one stream until the link's scheduled hours end. That also interrupts a long backlog
     /// or a state sync, which continues the next time.
     async fn subscribe_once(&self, all: bool) -> Result<Infallible, StreamEnd> {
-        match hours(self.link.hours, self.sync.env.clock.wall_ms()) {
-            LinkSchedule::Open(time) => tokio::time::timeout(time, self.follow(all)).await,
-            LinkSchedule::Shut(_) => return Err(StreamEnd::Shut),
+        tokio::select! {
+            biased;
+            () = self.closing() => Err(StreamEnd::Shut),
+            end = self.follow(all) => end,
         }
-        .unwrap_or(Err(StreamEnd::Shut))
     }
 
     async fn follow(&self, all: bool) -> Result<Infallible, StreamEnd> {

@@ -249,7 +249,7 @@ impl Streams {
                     lag.1 = lag.1.max(since.map_or(0, |since| now.since(since).as_secs()));
                 }
                 held += sync.held();
-                skewed += sync.skewed().len();
+                skewed += sync.skewed();
                 diverged += usize::from(sync.diverged());
             }
             let before = std::mem::replace(&mut measured, lags.keys().copied().collect());

@@ -71,6 +71,20 @@ async fn record_outlasts_a_restart_with_a_wrong_clock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn record_with_a_future_date_is_removed_when_it_expires() {
+    let replica = counters(1).remove(0);
+    replica.host.clock.jump_hours(365 * 24);
+    replica.add(1).await;
+    replica.host.clock.jump_hours(-365 * 24);
+    for (hash, records) in [(2, 2), (3, 2)] {
+        replica.host.clock.advance(31 * MINUTE);
+        replica.add(hash).await;
+        replica.tick().await;
+        assert_eq!(replica.records(), records, "after key {hash}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn record_of_a_node_with_a_slow_clock_is_recognised() {
     let replicas = counters(2);
     replicas[0].host.clock.jump_hours(-2);

@@ -4,6 +4,7 @@
 //! Each replica is a log that a task beside it drives, a state without threads, and a shard. The
 //! test advances the clock, so nothing waits for real time.
 
+mod clocks;
 mod crash;
 mod exchange;
 mod idempotency;

@@ -133,13 +133,19 @@ async fn interrupted_drop_completes_at_next_start() {
 async fn slow_answer_of_a_peer_does_not_hide_a_clock_lead() {
     let host = TestNode::new(1, DataType::Counter, 2);
     let run = start(&host);
-    let now_ms = host.clock.wall_ms();
-    run.shards.clock_heard(NodeId(2), now_ms - 700, now_ms);
+    let hear = |behind_ms: u64, asked: Moment| {
+        for node in [2, 3] {
+            run.shards.clock_heard(NodeId(node), host.clock.wall_ms() - behind_ms, asked);
+        }
+    };
+    let asked = host.clock.now();
+    hear(700, asked);
     assert_eq!(run.shards.clock_lead_ms(), 700);
-    // The peer reads its clock at the end of a round trip of 2 s.
-    run.shards.clock_heard(NodeId(2), now_ms - 700, now_ms - 2_000);
+    // The peers read their clocks at the end of a round trip of 2 s.
+    host.clock.advance(Duration::from_secs(2));
+    hear(700, asked);
     assert_eq!(run.shards.clock_lead_ms(), 700);
-    run.shards.clock_heard(NodeId(2), now_ms, now_ms);
+    hear(0, host.clock.now());
     assert_eq!(run.shards.clock_lead_ms(), 0);
     run.driver.cancel();
 }

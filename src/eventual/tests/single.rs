@@ -1,7 +1,6 @@
 //! A single shard: the writes that it accepts, refuses and remembers.
 
 use super::*;
-use crate::clock_offsets::ClockReading;
 
 fn add(by: i64) -> KeyChange {
     KeyChange::Add(by)
@@ -99,24 +98,6 @@ async fn oversized_writes_and_writes_at_readers_fail() {
     settings.is_reader = true;
     replica.shard.set_settings(settings);
     assert_eq!(replica.try_put("k", "v").await.unwrap_err(), WriteError::Reader);
-}
-
-#[tokio::test(start_paused = true)]
-async fn leading_clock_refuses_ranked_writes() {
-    let replica = TestNode::new(1, DataType::Lww, 3).open();
-    let (clock, now) = (&replica.host.clock, replica.host.clock.now());
-    let mine = clock.wall_ms();
-    let reading = ClockReading { asked_ms: mine, theirs_ms: mine - 5_000, answered_ms: mine };
-    for node in [2, 3] {
-        replica.clocks.record(NodeId(node), reading, now);
-    }
-    let refused = replica.try_put("k", "v").await.unwrap_err();
-    assert_eq!(refused, WriteError::ClockAhead { ms: 5_000 });
-    let counter = TestNode::new(1, DataType::Counter, 3).open();
-    for node in [2, 3] {
-        counter.clocks.record(NodeId(node), reading, now);
-    }
-    counter.write("n", add(1)).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,14 @@
-//! The hybrid logical clock (HLC): timestamps that follow the wall clock and never go back.
+//! The hybrid logical clock (HLC): timestamps that follow the wall clock.
 //!
 //! Among concurrent writes the later one should win, as far as clocks can tell, and a write must
 //! rank above what its client had seen. A write that replaces a version does not compare
 //! timestamps. So a wrong clock can only win among concurrent writes, and each loss is recorded.
+//! For the same reason the clock may go back, which it must when a wall clock is corrected.
 //!
-//! Promises: each tick is above all earlier ticks and, within the allowed drift, above all observed
-//! timestamps. A wrong clock on another node never moves this one ahead by more than the drift.
-//! Relies on its owner for the wall time, and to keep the highest timestamp across restarts.
+//! Promises: a tick is at most twice the allowed drift ahead of the wall clock. It is above all
+//! earlier ticks unless the wall clock was set back by more than the drift, and within the drift
+//! above all observed timestamps. Relies on its owner for the wall time, and to keep the last
+//! timestamp across restarts.
 
 use super::dot::Hlc;
 
@@ -41,6 +43,7 @@ impl HybridClock {
 
     /// Returns the next timestamp.
     pub fn tick(&mut self, wall_ms: u64) -> Hlc {
+        self.follow_correction(wall_ms);
         // The 2^64 timestamps do not run out: the milliseconds alone last until the year 10,889.
         self.last = Hlc(self.last.0.saturating_add(1)).max(Hlc::at_ms(wall_ms));
         self.last
@@ -49,11 +52,19 @@ impl HybridClock {
     /// Observes a timestamp of another node. Returns whether it was too far ahead of the wall clock
     /// and therefore ignored.
     pub fn observe(&mut self, hlc: Hlc, wall_ms: u64) -> bool {
+        self.follow_correction(wall_ms);
         let ahead = hlc.ms() > wall_ms.saturating_add(self.drift_ms);
         if !ahead {
             self.last = self.last.max(hlc);
         }
         ahead
+    }
+
+    /// Goes back to the wall clock if only a wall clock that was ahead explains the lead.
+    fn follow_correction(&mut self, wall_ms: u64) {
+        if self.last.ms() > wall_ms.saturating_add(self.drift_ms.saturating_mul(2)) {
+            self.last = Hlc::at_ms(wall_ms);
+        }
     }
 }
 
@@ -89,6 +100,16 @@ mod tests {
     #[test]
     fn a_restarted_clock_continues_from_its_last_timestamp() {
         let mut clock = HybridClock::new(Hlc::at_ms(5000), 500);
-        assert!(clock.tick(10) > Hlc::at_ms(5000));
+        assert!(clock.tick(4000) > Hlc::at_ms(5000));
+    }
+
+    #[test]
+    fn clock_goes_back_with_a_corrected_wall_clock() {
+        let mut clock = HybridClock::new(Hlc::default(), 500);
+        let ahead = clock.tick(1_000_000);
+        assert_eq!(clock.tick(2000).ms(), 2000);
+        let mut restarted = HybridClock::new(ahead, 500);
+        assert!(!restarted.observe(Hlc::at_ms(2400), 2000));
+        assert_eq!(restarted.tick(2000), Hlc(Hlc::at_ms(2400).0 + 1));
     }
 }

@@ -292,7 +292,6 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::Receiving
         | WriteError::Unlinked
         | WriteError::Leaving
-        | WriteError::ClockAhead { .. }
         | WriteError::Stopped(_) => ErrorKind::Unavailable { reason },
         WriteError::TimeUp => ErrorKind::OutcomeUnknown { reason },
     };

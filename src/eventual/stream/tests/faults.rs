@@ -237,22 +237,20 @@ fn convergence_report_names_lagging_and_unreachable() {
 }
 
 #[test]
-fn future_writes_are_delayed_but_not_dropped() {
+fn wrong_clock_delays_no_write() {
     for_seeds(0..2, |seed| async move {
-        let world = World::new(seed, 3, DataType::Counter, Topology::Mesh).await;
-        world.set_ahead(1, 5_000);
-        world.add(1, "k", 1).await;
-        let start = tokio::time::Instant::now();
-        until("the time has come", || world.value(2, "k").is_some()).await;
-        let waited = start.elapsed();
-        assert!(waited > Duration::from_secs(4) && waited < Duration::from_secs(8), "{waited:?}");
+        // One against one: neither node can tell which clock is wrong.
+        let world = World::new(seed, 2, DataType::Lww, Topology::Mesh).await;
         world.set_ahead(1, 3_600_000);
-        world.add(1, "k", 1).await;
-        world.add(2, "k", 1).await;
-        until("it was waited long enough", || world.value(2, "k") == Some("3".to_owned())).await;
-        let ahead = world.run(2).streams.namespace_sync(SPACE).unwrap().skewed();
-        assert!(ahead.values().all(|skewed| skewed.passes) && ahead.len() == 1, "{ahead:?}");
-        world.set_ahead(1, 0);
+        world.pass(Duration::from_secs(10)).await;
+        world.put(1, "k", "v").await;
+        let sync = world.run(2).streams.namespace_sync(SPACE).unwrap();
+        until("the write has arrived", || {
+            assert_eq!(sync.held(), 0, "nothing waits for its time");
+            world.value(2, "k").is_some()
+        })
+        .await;
+        assert_eq!(sync.skewed(), 1);
         world.converge().await;
     });
 }
@@ -268,6 +266,6 @@ fn all_seeds() {
         repeated_crashes_lose_no_acknowledged_write,
         write_ack_waits_for_flush_at_peers,
         convergence_report_names_lagging_and_unreachable,
-        future_writes_are_delayed_but_not_dropped,
+        wrong_clock_delays_no_write,
     ]);
 }

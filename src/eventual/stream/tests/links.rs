@@ -41,6 +41,23 @@ fn manual_and_interval_links_transfer_when_due() {
 }
 
 #[test]
+fn scheduled_hours_follow_a_corrected_clock() {
+    for_seeds(0..1, |seed| async move {
+        // The clocks of a test start at 20:26.
+        let scheduled = SiteLink { hours: Some((2, 6)), ..link(1, 2, LinkMode::Push) };
+        let world = World::new(seed, 2, DataType::Lww, Topology::Links(vec![scheduled])).await;
+        let check = crate::stream::limits::LINK_HOURS_CHECK_EVERY;
+        for (hours, value, arrived) in [(0, "a", None), (6, "b", Some("b")), (0, "c", Some("b"))] {
+            world.set_ahead(2, hours * 3_600_000);
+            world.pass(2 * check).await;
+            world.put(1, "k", value).await;
+            world.pass(check).await;
+            assert_eq!(world.value(2, "k").as_deref(), arrived);
+        }
+    });
+}
+
+#[test]
 fn rate_limited_link_keeps_its_rate() {
     for_seeds(0..1, |seed| async move {
         let paced = SiteLink { bytes_per_s: Some(10_000), ..link(1, 2, LinkMode::Push) };
