@@ -163,8 +163,11 @@ pub enum ErrorKind {
         /// The index that the session requires.
         asked: u64,
     },
-    /// This node has not received all writes that the session, or `min_vector`, requires.
-    #[error("this node has not received {missing} writes yet that the request requires")]
+    /// This node has not received all writes that the session, `min_vector` or a causal context requires.
+    #[error(
+        "this node has not received {missing} writes yet that the request requires: retry, or ask \
+         another node. If no node has them, as after a restore, read again for a new session and context"
+    )]
     VectorBehind {
         /// The number of missing writes.
         missing: u64,

@@ -11,6 +11,7 @@ use tetrarch_model::{Incarnation, KeyExpiry, KeyReply, Slot, WriteOp};
 use tetrarch_placement::RejectionCode;
 
 mod changes;
+mod contexts;
 mod failover;
 mod idempotency;
 mod lease_access;

@@ -36,6 +36,18 @@ pub struct Context {
     pub dots: Vec<Dot>,
 }
 
+impl Context {
+    /// Returns the lowest vector that covers the versions.
+    pub fn vector(&self) -> Vector {
+        let mut vector = Vector::default();
+        for dot in &self.dots {
+            let counter = vector.0.entry(dot.actor).or_default();
+            *counter = (*counter).max(dot.counter);
+        }
+        vector
+    }
+}
+
 impl FromStr for Dot {
     type Err = TextError;
 

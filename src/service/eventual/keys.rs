@@ -1,7 +1,8 @@
 //! Reads and writes one key of an eventual namespace on this node.
 //!
 //! Promises: a read returns only flushed writes; an acknowledged write is flushed on this node, and
-//! with `ack` on that many nodes. Relies on the shard for the effect of a write.
+//! with `ack` on that many nodes. A write is made only when this node has the versions that its causal
+//! context names. Relies on the shard for the effect of a write.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
 use tetrarch_model::eventual::limits::SIBLINGS_BYTES_MAX;
 use tetrarch_model::eventual::text::Context as Seen;
-use tetrarch_model::eventual::{DataType, Dot, KeyChange, KeyView, OpRejection, Vector, ViewSize};
+use tetrarch_model::eventual::{DataType, KeyChange, KeyView, OpRejection, Vector, ViewSize};
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_placement::{Feature, Mode};
 
@@ -141,16 +142,15 @@ impl EventualNamespace {
         if self.was_switched {
             self.coordinator.check_switched(self.id, Mode::Eventual, context)?;
         }
-        let seen = write.seen.map(|seen| self.context_dots(seen)).transpose()?;
         self.check_ack_count(write.ack)?;
-        self.wait_for_vector(None, context).await?;
+        self.wait_for_seen(write.seen.as_ref(), context).await?;
         // Only the response to a PUT says whether it created the key.
         let is_put = matches!(write.change, KeyChange::Put { .. });
         let new = (is_put && !self.shard.exists(&key).map_err(read_failed)?).then(|| key.clone());
         let request = WriteRequest {
             key,
             change: write.change,
-            context: seen,
+            context: write.seen.map(|seen| seen.dots),
             idempotency_key: context
                 .key_of_user()
                 .map(|idempotency_key| self.hashes(&idempotency_key))
@@ -181,7 +181,7 @@ impl EventualNamespace {
     ) -> Result<Option<EventualWriteResult>, ServiceError> {
         if context.idempotency_key.is_none() {
             self.check_key(&key)?;
-            self.wait_for_vector(None, context).await?;
+            self.wait_for_seen(write.seen.as_ref(), context).await?;
             if !self.shard.exists(&key).map_err(read_failed)? {
                 return Ok(None);
             }
@@ -189,13 +189,18 @@ impl EventualNamespace {
         self.write(key, write, context).await.map(Some)
     }
 
-    /// Returns the versions of a causal context, if it belongs to this namespace.
-    fn context_dots(&self, seen: Seen) -> Result<Vec<Dot>, ServiceError> {
-        if seen.namespace == self.id {
-            return Ok(seen.dots);
+    /// Waits for the session, and for the versions of a causal context: a write can replace only
+    /// versions that this node has.
+    async fn wait_for_seen(
+        &self,
+        seen: Option<&Seen>,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        if seen.is_some_and(|seen| seen.namespace != self.id) {
+            let reason = "KV-Context belongs to another namespace".to_owned();
+            return Err(ErrorKind::Invalid { reason }.into());
         }
-        let reason = "KV-Context belongs to another namespace".to_owned();
-        Err(ErrorKind::Invalid { reason }.into())
+        self.wait_for_vector(seen.map(Seen::vector).as_ref(), context).await
     }
 
     fn check_ack_count(&self, ack: usize) -> Result<(), ServiceError> {
