@@ -10,6 +10,7 @@
 
 mod backup_record;
 mod changes;
+mod clocks;
 mod groups;
 mod last_backup;
 mod machines;

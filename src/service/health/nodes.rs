@@ -1,4 +1,4 @@
-//! Problems of nodes: unreachable ones, releases, clocks, too few of them.
+//! Problems of nodes: unreachable ones, releases, too few of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::groups::{Assessment, Availability};
 use super::text::{count, names, nodes, unserved_keys};
 use super::{Facts, Problem, Severity, Subject};
 use crate::cluster::NodeInfo;
-use crate::limits::{HEALTH_CLOCK_MS, HEALTH_RECONNECT_MAX};
+use crate::limits::HEALTH_RECONNECT_MAX;
 
 /// The fewest voters of which one can fail.
 const VOTERS_FOR_A_FAILURE: usize = 3;
@@ -22,7 +22,7 @@ pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     }
     found.extend(disconnected(facts));
     found.extend(silent(facts));
-    found.extend(clocks(facts));
+    found.extend(super::clocks::problems(facts));
     found.extend(releases(facts));
     found.extend(upgrade(facts));
     found.extend(too_few(facts));
@@ -199,34 +199,6 @@ fn silent(facts: &Facts) -> Vec<Problem> {
     }
     };
     silent.map(problem).collect()
-}
-
-/// Returns the nodes whose clocks differ from that of most others.
-fn clocks(facts: &Facts) -> Vec<Problem> {
-    let mut leads: Vec<i64> = facts.clock_leads.values().copied().collect();
-    leads.sort_unstable();
-    let median = leads.get(leads.len() / 2).copied().unwrap_or_default();
-    let ahead = facts.clock_leads.iter().map(|(node, lead)| (*node, lead.saturating_sub(median)));
-    let wrong = ahead.filter(|(_, lead)| lead.unsigned_abs() > HEALTH_CLOCK_MS);
-    let problem = |(node, lead): (NodeId, i64)| {
-        Problem {
-        code: "clock_differs",
-        severity: Severity::Warning,
-        subject: node.into(),
-        title: format!(
-            "The clock of node {node} is {} ms {}",
-            lead.unsigned_abs(),
-            if lead > 0 { "ahead" } else { "behind" }
-        ),
-        since_ms: None,
-        effect: "Linearizable namespaces are not affected. In eventual ones the later write wins by this \
-                 clock, and a node whose clock is far ahead refuses such writes. Times in logs differ."
-            .to_owned(),
-        remedy: "Let the machine follow a time server, for example with chrony.".to_owned(),
-        command: None,
-    }
-    };
-    wrong.map(problem).collect()
 }
 
 fn releases(facts: &Facts) -> Option<Problem> {

@@ -329,6 +329,10 @@ fn releases_clocks_and_node_count_are_checked() {
     let problem = only(&facts);
     assert_eq!((problem.code, problem.subject.node), ("clock_differs", Some(NodeId(1))));
     assert_eq!(problem.title, "The clock of node 1 is 4000 ms behind");
+    facts.clock_leads.remove(&NodeId(3));
+    let problem = only(&facts);
+    assert_eq!(problem.title, "The clocks of nodes 1 and 2 differ by 4000 ms");
+    assert_eq!(problem.subject.node, None, "one against one blames neither");
 
     let mut facts = healthy();
     facts.view.nodes.truncate(1);
