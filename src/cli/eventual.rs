@@ -235,7 +235,8 @@ fn show_lost(lost: &Conflict, as_json: bool) {
     let key = quote::key(&key);
     let field = if lost.field.is_empty() { String::new() } else { format!(" {:?}", lost.field) };
     let value = lost.value.as_ref().or(lost.value64.as_ref());
-    let value = value.map_or_else(|| "(not kept)".to_owned(), |value| format!("{value:?}"));
+    let without = if lost.removal { "(removal)" } else { "(not kept)" };
+    let value = value.map_or_else(|| without.to_owned(), |value| format!("{value:?}"));
     print::line(format!(
         "{}  {key}{field}  {value}  lost to {}  {}",
         lost.receipt, lost.by, lost.written

@@ -50,6 +50,13 @@ pub const SHARD_UPKEEP_TICK: Duration = Duration::from_secs(5);
 /// Lost writes that one log entry records as final.
 pub const STABILITY_MAX: usize = 256;
 
+/// Removals of a shard that are tracked until every member has acknowledged them: about 10 MiB of rows.
+/// So many gather only while a member is away. Further ones are made, but not reported if they lose.
+pub const OPEN_REMOVALS_MAX: u64 = 100_000;
+
+/// Cells whose markers one operation removes.
+pub const HELD_REMOVALS_CELLS_MAX: usize = 128;
+
 /// Rows that one check for final losses reads.
 pub const STABILITY_LOOK_ROWS: usize = 1_024;
 

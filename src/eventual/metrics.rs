@@ -23,7 +23,7 @@ pub struct ShardCollector {
 
 type ShardGauge = (&'static str, &'static str, fn(&Shard) -> u64);
 
-const GAUGES: [ShardGauge; 16] = [
+const GAUGES: [ShardGauge; 18] = [
     ("eventual_ops", "Operations applied since the start", |s| {
         s.inner.counts.ops.load(Ordering::Relaxed)
     }),
@@ -51,6 +51,10 @@ const GAUGES: [ShardGauge; 16] = [
     ("eventual_bytes", "Bytes of the stored entries", |s| s.stats().bytes),
     ("eventual_siblings", "Registers with concurrent versions", |s| s.stats().siblings),
     ("eventual_open_losses", "Writes removed unseen, not yet final", |s| s.stats().marks),
+    ("eventual_open_removals", "Removals whose fate is not final", |s| s.stats().open_removals),
+    ("eventual_untracked_removals", "Removals since the start whose loss is not reported", |s| {
+        s.inner.counts.untracked.load(Ordering::Relaxed)
+    }),
     ("eventual_lost", "Lost writes that are recorded", |s| s.stats().lost),
     ("eventual_duplicates", "Second executions of keyed requests found since the start", |s| {
         s.inner.counts.duplicates.load(Ordering::Relaxed)

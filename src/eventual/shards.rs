@@ -120,6 +120,7 @@ fn shard_settings(
         },
         replica_state,
         stores_duplicates: catalog.allows(Feature::RequestsV2),
+        tracks_removals: catalog.allows(Feature::TrackedRemovals),
         epoch: catalog.epoch,
     }
 }

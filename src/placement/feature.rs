@@ -58,6 +58,8 @@ pub enum Feature {
     OwnMembers,
     /// Forwarded proposals that expire by the clock of the leader.
     StrictDeadlines,
+    /// Removals in eventual namespaces that leave a marker, so that their loss is reported.
+    TrackedRemovals,
 }
 
 impl Feature {
@@ -82,6 +84,7 @@ impl Feature {
             | Self::LargeEntries
             | Self::ReadIndexByVote => 3,
             Self::RecordsV3 | Self::StrictDeadlines => 4,
+            Self::TrackedRemovals => 4,
         }
     }
 }

@@ -75,7 +75,8 @@ pub struct ReceiptView {
     /// `current`: it is shown, or part of what is shown; `superseded`: replaced by a write whose
     /// client had seen it; `merged`: part of a later sum; `lost`: replaced, or outranked, by a
     /// write whose client had not seen it; `unknown`: this node has not received it, or it was made
-    /// to another key.
+    /// to another key. A removal is `current` until it is known to have held, and then `superseded`, or
+    /// `merged` for a counter; it is `lost` if a concurrent write stays.
     pub fate: String,
     /// Whether the fate cannot change any more.
     #[serde(rename = "final")]
@@ -97,9 +98,12 @@ pub struct Conflict {
     pub key: Option<String>,
     /// The key in base64url, if it is not UTF-8.
     pub key64: Option<String>,
-    /// The field of a map, as a path from the outermost name to the innermost.
+    /// The field of a map, as a path from the outermost name to the innermost, or the element of a set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub field: Vec<String>,
+    /// Whether the write was a removal of the key or field, which a concurrent write has outlasted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removal: bool,
     /// The value that was lost, if it is UTF-8 and still stored.
     pub value: Option<String>,
     /// The value in base64url, if it is not UTF-8.

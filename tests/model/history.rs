@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tetrarch::model::eventual::{
-    DataType, Dot, KeyChange, LocalError, Member, Members, Op, OpKind, read,
+    DataType, Dot, KeyChange, LocalError, Member, Members, Op, OpKind, Vector, read,
 };
 
 use super::first_sync::Goals;
@@ -32,6 +32,8 @@ pub struct World {
     pub replicas: Vec<Replica>,
     /// Every operation that was ever made, including those that were lost in a crash.
     pub ops: BTreeMap<Dot, Op>,
+    /// For each write of a client, the vector of its node.
+    pub knew: BTreeMap<Dot, Vector>,
     /// The additions to counters.
     pub added: BTreeMap<Dot, i64>,
     /// Whether two operations have the same dot.
@@ -45,6 +47,8 @@ pub struct World {
     seen: Vec<(Bytes, Vec<Dot>)>,
     skew: Vec<u64>,
     drift_ms: u64,
+    /// Whether replicas track removals, each from a time of its own.
+    tracks_removals: bool,
     now: u64,
     rng: fastrand::Rng,
     broken: BrokenRule,
@@ -74,7 +78,9 @@ impl World {
         Self {
             replicas: (1..=nodes).map(replica).collect(),
             ops: BTreeMap::new(),
+            knew: BTreeMap::new(),
             added: BTreeMap::new(),
+            tracks_removals: broken.tracks_removals(seed),
             clash: false,
             finals: BTreeSet::new(),
             counts: Counts::default(),
@@ -119,14 +125,22 @@ impl World {
                 self.replicas[at].crash();
             }
             41..=42 => self.replicas[at].flush(),
-            43..=45 => {
-                let new = self.replicas[at].settle_losses();
-                self.finals.extend(new);
-            }
+            43..=45 => self.settle(at),
             46 => self.change_members(at),
             _ => {
                 let members = self.members.clone();
                 self.learn(at, &members);
+            }
+        }
+    }
+
+    fn settle(&mut self, at: usize) {
+        let new = self.replicas[at].settle_losses();
+        self.finals.extend(new);
+        if !self.replicas[at].retired && !self.joining.contains_key(&at) {
+            let wall = self.wall(at);
+            for op in self.replicas[at].remove_markers(wall) {
+                self.made(&op);
             }
         }
     }
@@ -145,6 +159,7 @@ impl World {
         let write = writes::draw(&mut self.rng, number, &self.seen);
         let wall = self.wall(at);
         let ty = type_of(&write.key);
+        self.replicas[at].tracks_removals = self.tracks_removals && wall > 25;
         let op = match self.replicas[at].write(ty, &write, wall) {
             Ok(op) => op,
             Err(error) => {
@@ -152,6 +167,7 @@ impl World {
                 return;
             }
         };
+        self.knew.insert(op.dot, self.replicas[at].state.head.vector.clone());
         if let KeyChange::Add(by) = write.change {
             self.added.insert(op.dot, by);
         }
@@ -323,6 +339,10 @@ impl World {
         for round in 0..4 {
             for at in &staying {
                 self.replicas[*at].flush();
+                if round > 2 && self.tracks_removals {
+                    self.joining.clear();
+                    self.settle(*at);
+                }
                 if round > 0 {
                     self.acknowledge(*at);
                 }

@@ -58,12 +58,7 @@ impl Both {
         };
         let actor = Actor { node: at as u64, short_incarnation: 0, run: 0 };
         let vector = self.ours.head.vector.clone();
-        let kind = local(
-            DataType::Mv,
-            &self.ours,
-            OpOrigin { actor, vector: &vector, observed: None },
-            &write,
-        );
+        let kind = local(DataType::Mv, &self.ours, OpOrigin::new(actor, &vector), &write);
         let Ok(OpKind::Write { key, changes, .. }) = kind else { panic!("it is a write") };
         let dot = Dot { actor, counter: vector.of(actor) + 1 };
         self.ours.head.vector.advance(dot);

@@ -53,6 +53,7 @@ pub struct Replica {
     pub sync: Option<Sync>,
     /// Whether it accepts writes.
     pub retired: bool,
+    pub tracks_removals: bool,
     clock: HybridClock,
     checkpoint: State,
     records: Vec<Bytes>,
@@ -217,6 +218,7 @@ impl Replica {
             state: empty.clone(),
             sync: None,
             retired: false,
+            tracks_removals: false,
             clock: HybridClock::new(Hlc(0), drift_ms),
             checkpoint: empty,
             records: Vec::new(),
@@ -302,7 +304,11 @@ impl Replica {
             }
         }
         let observed = self.acknowledged_vector();
-        let origin = OpOrigin { actor: self.actor, vector: &vector, observed: observed.as_ref() };
+        let origin = OpOrigin {
+            observed: observed.as_ref(),
+            tracks_removals: self.tracks_removals,
+            ..OpOrigin::new(self.actor, &vector)
+        };
         let mut kind = match local(ty, &self.state, origin, write) {
             Err(LocalError::Refused(OpRejection::Incomplete)) => {
                 self.partial_removal(ty, write, origin)?

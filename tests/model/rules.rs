@@ -29,6 +29,8 @@ pub enum BrokenRule {
     WritesWhileJoining,
     /// R7: during a state sync, operations are applied that the sync contains.
     StreamsIntoSync,
+    /// R9: the marker of a removal goes before every member has acknowledged it.
+    HoldsEarly,
     /// Removed-unseen versions are merged as a plain union.
     MarksUnion,
     /// A state sync skips buckets with equal visible versions.
@@ -36,7 +38,7 @@ pub enum BrokenRule {
 }
 
 /// All broken rules.
-pub const BROKEN_RULES: [BrokenRule; 13] = [
+pub const BROKEN_RULES: [BrokenRule; 14] = [
     BrokenRule::VectorEarly,
     BrokenRule::NoBaseCheck,
     BrokenRule::RemovesAboveVector,
@@ -48,6 +50,7 @@ pub const BROKEN_RULES: [BrokenRule; 13] = [
     BrokenRule::SeesLate,
     BrokenRule::WritesWhileJoining,
     BrokenRule::StreamsIntoSync,
+    BrokenRule::HoldsEarly,
     BrokenRule::MarksUnion,
     BrokenRule::NarrowsByLive,
 ];
@@ -69,8 +72,15 @@ impl BrokenRule {
             Self::NarrowsByLive => 32,
             Self::FinalEarly => 20,
             Self::MarksUnion | Self::SeesLate => 4,
+            Self::HoldsEarly => 1,
             Self::Nothing | Self::VectorEarly | Self::NoBaseCheck | Self::SameActor => 0,
         }
+    }
+
+    /// Returns whether a history tracks removals. The others are those of a cluster whose upgrade is
+    /// not finalized.
+    pub const fn tracks_removals(self, seed: u64) -> bool {
+        matches!(self, Self::Nothing | Self::HoldsEarly) && !seed.is_multiple_of(4)
     }
 
     /// Returns whether there are operations that remove unknown ones.

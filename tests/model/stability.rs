@@ -1,10 +1,11 @@
 //! Stability acks and final losses of the model's replica.
 //!
 //! Promises: it uses the same pure functions as the server: `stable`, `stable_losses`,
-//! `can_acknowledge`.
+//! `stable_removals`, `can_acknowledge`.
 
 use tetrarch::model::eventual::{
-    Dot, LostRecord, Op, OpKind, Record, Vector, can_acknowledge, stable, stable_losses,
+    Cell, Dot, Field, LostRecord, Op, OpKind, Record, StableRemovals, Vector, can_acknowledge,
+    stable, stable_losses, stable_removals,
 };
 
 use super::replica::{CellKey, Replica};
@@ -28,10 +29,10 @@ impl Replica {
         self.next_op(OpKind::StabilityAck { vector, members: self.members.version }, wall_ms)
     }
 
-    /// Records final losses; returns the new ones, which are flushed before they are shown (rule R4).
-    pub fn settle_losses(&mut self) -> Vec<(CellKey, Dot)> {
+    /// Returns the operations that every member has acknowledged.
+    fn stable(&self) -> Option<Vector> {
         let head = &self.state.head;
-        let floor = match self.broken {
+        match self.broken {
             BrokenRule::FinalEarly => Some(head.vector.clone()),
             BrokenRule::AnyMembers => {
                 let mut stability_acks = head.stability_acks.clone();
@@ -39,12 +40,40 @@ impl Replica {
                 stable(&head.vector, &stability_acks, &self.members)
             }
             _ => stable(&head.vector, &head.stability_acks, &self.members),
-        };
+        }
+    }
+
+    fn removals(&self, at: (&[u8], &Field), cell: &Cell, floor: &Vector) -> StableRemovals {
+        let Ok(found) =
+            stable_removals(&self.state, at, cell, floor, (self.actor.into(), &self.members));
+        found
+    }
+
+    /// Removes the markers of removals that have held; returns the operations.
+    pub fn remove_markers(&mut self, wall_ms: u64) -> Vec<Op> {
+        let is_early = self.broken == BrokenRule::HoldsEarly;
+        let floor = if is_early { Some(self.state.head.vector.clone()) } else { self.stable() };
         let Some(floor) = floor else { return Vec::new() };
+        let mut kinds = Vec::new();
+        for (key, fields) in &self.state.cells {
+            let held = |(field, cell)| self.removals((key, field), cell, &floor).held;
+            let changes: Vec<_> = fields.iter().filter_map(held).collect();
+            if !changes.is_empty() {
+                kinds.push(OpKind::Write { key: key.clone(), changes, idempotency_key: None });
+            }
+        }
+        kinds.into_iter().map(|kind| self.next_op(kind, wall_ms)).collect()
+    }
+
+    /// Records final losses; returns the new ones, which are flushed before they are shown (rule R4).
+    pub fn settle_losses(&mut self) -> Vec<(CellKey, Dot)> {
+        let Some(floor) = self.stable() else { return Vec::new() };
         let mut lost = Vec::new();
         for (key, fields) in &self.state.cells {
             for (field, cell) in fields {
-                for loss in stable_losses(super::writes::type_of(key).ranks(), cell, &floor) {
+                let losses = stable_losses(super::writes::type_of(key).ranks(), cell, &floor);
+                for loss in losses.into_iter().chain(self.removals((key, field), cell, &floor).lost)
+                {
                     let known = self.state.record(key, field, loss.loser);
                     if known.is_some_and(|known| known.swept || !loss.swept) {
                         continue;

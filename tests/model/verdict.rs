@@ -2,12 +2,14 @@
 //!
 //! The oracle is a set equation over the operations that survived: a version is visible if it was
 //! written and never removed; a ranked value is lost if no client removed it after reading it, and
-//! reads do not return it. It uses neither vectors nor merging nor removed-unseen versions.
+//! reads do not return it. It uses neither vectors nor merging nor removed-unseen versions. A
+//! tracked removal is lost if no client saw its effect, and a write stays that did not know of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch::model::eventual::{
-    Content, Dot, Fate, FieldKind, Hlc, KeyContent, LostRecord, Op, OpKind, Vector, fate, read,
+    Content, Dot, Fate, Field, FieldKind, Hlc, KeyContent, LostRecord, Op, OpKind, Removed, Vector,
+    fate, read,
 };
 
 use super::history::World;
@@ -55,7 +57,10 @@ pub fn check(world: &World) -> Verdict {
     for at in &staying {
         known.join(&world.replicas[*at].state.head.vector);
     }
-    let expected = expect(world.ops.values().filter(|op| known.covers(op.dot)));
+    let ops = || world.ops.values().filter(|op| known.covers(op.dot));
+    let mut expected = expect(ops());
+    let removals = lost_removals(world, &ops().collect::<Vec<_>>(), &expected.live, &mut verdict);
+    expected.lost.extend(removals);
     let first = &world.replicas[staying[0]].state;
     for at in &staying {
         let replica = &world.replicas[*at];
@@ -123,6 +128,49 @@ fn expect<'a>(ops: impl Iterator<Item = &'a Op>) -> Expected {
     Expected { live: put, lost }
 }
 
+/// Returns the tracked removals that are lost.
+fn lost_removals(
+    world: &World,
+    ops: &[&Op],
+    live: &Live,
+    verdict: &mut Verdict,
+) -> Vec<(CellKey, Dot)> {
+    let mut changes = Vec::new();
+    for op in ops {
+        if let OpKind::Write { key, changes: of_op, .. } = &op.kind {
+            changes.extend(of_op.iter().map(|it| ((key.clone(), it.field.clone()), op.dot, it)));
+        }
+    }
+    let mut lost = Vec::new();
+    for (at, removal, _) in changes.iter().filter(|(_, _, change)| change.is_tracked()) {
+        let rivals: Vec<_> = changes
+            .iter()
+            .filter(|(other, _, _)| other == at || (other.0 == at.0 && at.1 == Field::whole_key()))
+            .filter(|(_, dot, it)| it.put.is_some() && !world.knew[dot].covers(*removal))
+            .collect();
+        let named = |seen| {
+            let entry = Removed { dot: *removal, seen };
+            let naming = changes
+                .iter()
+                .filter(move |(other, _, it)| other == at && it.removes.contains(&entry));
+            naming.map(|(_, dot, _)| *dot)
+        };
+        let was_seen = named(true).any(|dot| world.knew.contains_key(&dot));
+        let was_swept = named(false).count() > 0 && named(true).count() == 0;
+        let stays = rivals
+            .iter()
+            .any(|(other, dot, _)| live.get(other).is_some_and(|cell| cell.contains_key(dot)));
+        if was_swept && rivals.is_empty() {
+            verdict.wrong_fates = true;
+            verdict.note(|| format!("{removal} of {at:?} is lost without a concurrent write"));
+        }
+        if was_swept || (stays && !was_seen) {
+            lost.push((at.clone(), *removal));
+        }
+    }
+    lost
+}
+
 fn live(state: &State) -> Live {
     let mut live = Live::new();
     for (key, fields) in &state.cells {
@@ -183,7 +231,9 @@ fn losses(state: &State, first: &State, expected: &Expected, verdict: &mut Verdi
     }
     for (key, fields) in &state.cells {
         for (field, cell) in fields {
-            if !cell.removed_unseen.is_empty() {
+            // The marker of a lost removal stays until the next write, like an outranked value.
+            let lost = cell.open_removals().filter(|dot| state.record(key, field, *dot).is_some());
+            if cell.removed_unseen.len() > lost.count() {
                 verdict.wrong_fates = true;
                 verdict
                     .note(|| format!("{key:?} {field:?} keeps marks: {:?}", cell.removed_unseen));

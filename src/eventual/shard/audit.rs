@@ -24,10 +24,12 @@ pub(crate) fn compute_digests(shard_rows: &ShardRows) -> Result<(ShardDigests, u
         for (row, value) in &found {
             let (key, field, cell) = decode_cell(row, value)?;
             delta.add_cell(row.len() + value.len(), &key, &field, &cell);
-            for dot in cell.removed_unseen.keys() {
+            for (dot, mark) in &cell.removed_unseen {
                 if let Some(at) = shard_rows.get(&rows::lost_at_key(&key, &field, *dot))? {
                     let swept_by = LossPointer::decode(&at)?.swept_by;
                     delta.count_loss(false, (&key, &field, *dot), swept_by);
+                } else if mark.by == *dot {
+                    delta.count_open_removal(true);
                 }
             }
             count += 1;

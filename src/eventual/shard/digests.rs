@@ -21,6 +21,8 @@ pub struct ShardStats {
     pub siblings: u64,
     /// Versions that were removed unseen and whose fate is not final.
     pub marks: u64,
+    /// Open markers of removals that are not recorded as lost.
+    pub open_removals: u64,
     /// Writes to registers that the visible values do not build on.
     pub without_effect: u64,
     /// Recorded losses.
@@ -34,7 +36,8 @@ impl ShardStats {
             cells: 1,
             bytes: row_bytes as u64,
             siblings: u64::from(is_register && cell.live.len() > 1),
-            marks: cell.removed_unseen.len() as u64,
+            marks: (cell.removed_unseen.len() - cell.open_removals().count()) as u64,
+            open_removals: 0,
             without_effect: if is_register { cell.without_effect() } else { 0 },
             lost: 0,
         }
@@ -45,6 +48,7 @@ impl ShardStats {
         self.bytes = f(self.bytes, other.bytes);
         self.siblings = f(self.siblings, other.siblings);
         self.marks = f(self.marks, other.marks);
+        self.open_removals = f(self.open_removals, other.open_removals);
         self.without_effect = f(self.without_effect, other.without_effect);
         self.lost = f(self.lost, other.lost);
     }
@@ -97,6 +101,12 @@ impl DigestDelta {
         for (dot, mark) in after.iter().filter(|(dot, mark)| by(before, **dot) != Some(mark.by)) {
             bucket.1 = bucket.1.wrapping_add(loss_digest(key, field, *dot, Some(mark.by)));
         }
+    }
+
+    /// Adds or subtracts an open marker whose removal is not recorded as lost.
+    pub(crate) fn count_open_removal(&mut self, is_added: bool) {
+        let combine = if is_added { u64::wrapping_add } else { u64::wrapping_sub };
+        self.stats.open_removals = combine(self.stats.open_removals, 1);
     }
 
     /// Counts another recorded loss. Records are never deleted.

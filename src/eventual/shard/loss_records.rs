@@ -15,7 +15,13 @@ use super::types::ReadError;
 use super::write_batch::{WriteBatch, content_bytes, is_ranked};
 use crate::limits::{LOST_VALUE_BYTES, REMOVED_UNSEEN_VALUE_BYTES};
 use tetrarch_model::eventual::fate::losses;
-use tetrarch_model::eventual::{Cell, Dot, Field, LostRecord, drop_recorded, rows};
+use tetrarch_model::eventual::{Cell, Content, Dot, Field, Loss, LostRecord, drop_recorded, rows};
+
+/// Returns the losses of a cell, and the open removals that nothing in the cell outranks.
+fn possible_losses(ranked: bool, cell: &Cell) -> impl Iterator<Item = Loss> + '_ {
+    let open = cell.open_removals().filter(|_| cell.live.is_empty());
+    losses(ranked, cell).chain(open.map(|loser| Loss { loser, by: loser, swept: false }))
+}
 
 impl WriteBatch {
     /// Replaces a cell, without the removed-unseen versions whose loss is recorded.
@@ -63,7 +69,7 @@ impl WriteBatch {
             }) && !since.contains(dot)
         };
         let (mut swept, mut is_open) = (BTreeSet::new(), false);
-        for loss in cell.iter().flat_map(|cell| losses(ranked, cell)) {
+        for loss in cell.iter().flat_map(|cell| possible_losses(ranked, cell)) {
             if loss.swept && stood(&loss.loser) {
                 is_open = true;
                 continue;
@@ -78,7 +84,7 @@ impl WriteBatch {
         if let Some(cell) = &mut cell {
             cell.drop_values(REMOVED_UNSEEN_VALUE_BYTES);
         }
-        let was_open = old.is_some_and(|old| losses(ranked, old).next().is_some());
+        let was_open = old.is_some_and(|old| possible_losses(ranked, old).next().is_some());
         if is_open || was_open {
             self.put_row(own_rows::open_key(&row), is_open.then(Bytes::new));
         }
@@ -97,13 +103,18 @@ impl WriteBatch {
 
     /// Counts a loss only once if it has both a removed-unseen version and a record. The record
     /// counts when the cell is subtracted, and no longer when the cell is added. Both exist only
-    /// where the version is live as well.
+    /// where the version is live as well. Also counts the open removals that have no record.
     fn count_records(
         &mut self,
         count: bool,
         (key, field): (&Bytes, &Field),
         cell: &Cell,
     ) -> Result<(), ReadError> {
+        for dot in cell.open_removals() {
+            if self.find_loss(key, field, dot)?.is_none() {
+                self.delta.count_open_removal(!count);
+            }
+        }
         for dot in cell.live.keys().filter(|dot| cell.removed_unseen.contains_key(*dot)) {
             if let Some(LossPointer { swept_by, .. }) = self.find_loss(key, field, *dot)? {
                 self.delta.count_loss(count, (key, field, *dot), swept_by);
@@ -136,6 +147,10 @@ impl WriteBatch {
     /// outranked.
     fn record_loss(&mut self, lost: &LostRecord) -> Result<(), ReadError> {
         let LostRecord { key, field, dot, .. } = lost;
+        // A cluster of release 0.3.0 takes an open marker among imported rows for a loss.
+        if lost.by == *dot {
+            return Ok(());
+        }
         let known = self.find_loss(key, field, *dot)?;
         if known.as_ref().is_some_and(|known| known.swept_by.is_some() || !lost.swept) {
             return Ok(());
@@ -156,7 +171,7 @@ impl WriteBatch {
             self.head.totals.lost += 1;
             self.head.totals.lost_bytes += bytes;
             if row <= self.local_head.values_dropped_to {
-                lost.content = None;
+                lost.content.take_if(|content| *content != Content::REMOVAL);
             } else {
                 self.local_head.lost_bytes += bytes;
             }
@@ -177,7 +192,8 @@ impl WriteBatch {
             let oldest = self.scan(&(from..rows::all_lost().end), 1)?;
             let Some((row, bytes)) = oldest.into_iter().next() else { return Ok(()) };
             let mut lost = LostRecord::decode(&bytes)?;
-            let freed = lost.content.take().as_ref().map_or(0, content_bytes);
+            let value = lost.content.take_if(|content| *content != Content::REMOVAL);
+            let freed = value.as_ref().map_or(0, content_bytes);
             self.local_head.lost_bytes = self.local_head.lost_bytes.saturating_sub(freed);
             let row = Bytes::copy_from_slice(&row);
             self.local_head.values_dropped_to = row.clone();

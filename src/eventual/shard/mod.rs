@@ -22,6 +22,7 @@ pub mod offline;
 pub(crate) mod open;
 pub(crate) mod origins;
 pub(crate) mod read;
+mod removals;
 pub mod replica_state;
 pub(crate) mod row_page;
 pub(crate) mod rows;
@@ -87,6 +88,8 @@ pub struct ShardSettings {
     pub replica_state: ReplicaState,
     /// Whether the catalog allows the rows of duplicate writes, which release 0.2.0 does not know.
     pub stores_duplicates: bool,
+    /// Whether the catalog allows the markers of removals, which release 0.3.0 does not make.
+    pub tracks_removals: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
 }
@@ -118,6 +121,7 @@ pub(super) struct ShardCounters {
     pub(super) skewed: AtomicU64,
     pub(super) forks: AtomicU64,
     pub(super) duplicates: AtomicU64,
+    pub(super) untracked: AtomicU64,
     pub(super) log_bytes: AtomicU64,
     /// Buckets whose digest the last audit found to be wrong: a gauge, not a counter.
     pub(super) bad_buckets: AtomicU64,

@@ -171,10 +171,14 @@ impl Shard {
         let recorded = self.losses_of(dot, key)?;
         let data_type = self.data_type();
         let mut best: Option<WriteFate> = None;
+        let (mut deletes_key, mut latest) = (false, None);
         visit_cells(
             &|range, limit| self.inner.shard_rows.scan(range, limit),
             key,
             |field, cell| {
+                deletes_key |=
+                    field == Field::whole_key() && cell.open_removals().any(|open| open == dot);
+                latest = latest.max(cell.winner().map(|(dot, version)| (version.hlc, dot)));
                 let field_kind = (field.kind, is_ranked(data_type, &field));
                 let lost = recorded.iter().find(|lost| lost.field == field);
                 let (fate, is_final) = fate(dot, field_kind, Some(&cell), lost, &vector);
@@ -191,6 +195,12 @@ impl Shard {
         {
             let (fate, field) = (Fate::Lost { by: lost.by }, Some(lost.field.clone()));
             return Ok(WriteFate { fate, is_final: true, field, lost: Some(lost) });
+        }
+        // Every cell of a set or a map outranks the deletion of the key.
+        if let (Some(best), Some((_, by)), true) = (&mut best, latest, deletes_key)
+            && best.fate == Fate::Current
+        {
+            best.fate = Fate::Lost { by };
         }
         Ok(best.unwrap_or_else(|| {
             let kind = match data_type {
@@ -274,6 +284,8 @@ impl Shard {
         let shard_rows = &self.inner.shard_rows;
         let mut totals = LossTotals::default();
         let mut range = rows::prefix_cells(prefix);
+        // A set or a map, and its deletions that are not recorded as lost. Their cell comes first.
+        let mut deleted = (Bytes::new(), 0);
         loop {
             let (found, more) = self.rows(&range.start, &range.end, false)?;
             for (row, value) in &found {
@@ -282,6 +294,15 @@ impl Shard {
                 totals.cells += 1;
                 if ranked {
                     totals.without_effect += cell.without_effect();
+                }
+                if !cell.live.is_empty() && deleted.0 == key {
+                    totals.open += std::mem::take(&mut deleted.1);
+                } else if cell.live.is_empty() && field == Field::whole_key() {
+                    deleted = (key.clone(), 0);
+                    for dot in cell.open_removals() {
+                        let at = shard_rows.get(&rows::lost_at_key(&key, &field, dot))?;
+                        deleted.1 += u64::from(at.is_none());
+                    }
                 }
                 for loss in losses(ranked, &cell) {
                     let at = shard_rows.get(&rows::lost_at_key(&key, &field, loss.loser))?;
@@ -368,7 +389,7 @@ fn restored(data_type: DataType, records: Vec<LostRecord>) -> Result<KeyChange, 
     }
     match (is_any, fields.is_empty()) {
         (false, _) => Err("no such loss is on record"),
-        (true, true) => Err("the lost write has no value"),
+        (true, true) => Err("the lost write is a removal; repeat it if it is still wanted"),
         (true, false) => Ok(KeyChange::Fields(fields)),
     }
 }
@@ -415,8 +436,10 @@ impl KeyPageBuilder<'_> {
             if has_many_cells(self.data_type) {
                 self.size.add(self.data_type, &field, &cell);
             }
-            cells.push((field, cell));
-            self.bytes += bytes;
+            if !cell.live.is_empty() {
+                cells.push((field, cell));
+                self.bytes += bytes;
+            }
         }
         false
     }

@@ -10,12 +10,13 @@ use std::sync::atomic::Ordering;
 use super::commit_batch::CommitBatch;
 use super::rows::{after, all_open, opened_cell};
 use super::types::ReadError;
-use super::worker::ShardWorker;
+use super::worker::{ShardCommand, ShardWorker};
 use super::write_batch::{decode_cell, is_ranked};
 use super::{ShardInner, ShardSettings};
 use crate::limits::{SNAPSHOT_PAGE_BYTES, STABILITY_ACK_EVERY, STABILITY_LOOK_ROWS, STABILITY_MAX};
 use tetrarch_model::eventual::{
     Content, Head, LostRecord, OpKind, Record, can_acknowledge, stable, stable_losses,
+    stable_removals,
 };
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -72,7 +73,8 @@ impl ShardWorker {
         Ok(())
     }
 
-    /// Checks some of the cells with open losses, and records the losses that are final.
+    /// Checks some of the cells with open losses, records the losses that are final, and removes the
+    /// markers of removals that have held.
     pub(crate) fn record_stable_losses(
         &mut self,
         batch: &mut CommitBatch,
@@ -89,7 +91,7 @@ impl ShardWorker {
         let all = all_open();
         let from = self.stability_scan_from.take().unwrap_or(all.start);
         let open = batch.writes.scan(&(from..all.end), STABILITY_LOOK_ROWS)?;
-        let mut losses = Vec::new();
+        let (mut losses, mut held) = (Vec::new(), Vec::new());
         let (mut looked, mut bytes) = (0, 0);
         for (row, _) in &open {
             looked += 1;
@@ -97,9 +99,15 @@ impl ShardWorker {
             let Some(value) = batch.writes.get(&cell_row)? else { continue };
             let (key, field, cell) = decode_cell(&cell_row, &value)?;
             bytes += value.len();
-            for loss in
-                stable_losses(is_ranked(self.inner.shard_rows.data_type, &field), &cell, &stable)
-            {
+            let ranked = is_ranked(self.inner.shard_rows.data_type, &field);
+            let mut found = stable_losses(ranked, &cell, &stable);
+            if !batch.writes.is_syncing() {
+                let me = (self.inner.shard_rows.member, &members);
+                let removals = stable_removals(&batch.writes, (&key, &field), &cell, &stable, me)?;
+                found.extend(removals.lost);
+                held.extend(removals.held.map(|change| (key.clone(), change)));
+            }
+            for loss in found {
                 let known = batch.writes.find_loss(&key, &field, loss.loser)?;
                 let is_news = known.is_none_or(|known| loss.swept && known.swept_by.is_none());
                 let swept = cell.removed_unseen.get(&loss.loser).map(|mark| &mark.version);
@@ -125,6 +133,10 @@ impl ShardWorker {
         self.stability_scan_from =
             open.get(looked.saturating_sub(1)).filter(|_| !is_end).map(|(r, _)| after(r));
         batch.is_settled = is_end;
+        if self.remove_markers(&held, batch)? && !is_end {
+            // Markers must go as fast as clients can make them. A full queue has other work.
+            drop(self.inner.queue.try_send(ShardCommand::Tick));
+        }
         if losses.is_empty() { Ok(()) } else { batch.record(&Record::Final(losses)) }
     }
 }

@@ -59,8 +59,8 @@ impl ShardCommand {
         match self {
             Self::Write(request, _, _) => request.key.len() + change_bytes(&request.change),
             Self::Receive(ops, _) => ops.iter().map(op_bytes).sum(),
-            Self::Merge(..) => EVENTUAL_BATCH_BYTES,
-            Self::FinishStateSync(..) | Self::FenceWrites(..) | Self::Tick => 0,
+            Self::Merge(..) | Self::Tick => EVENTUAL_BATCH_BYTES,
+            Self::FinishStateSync(..) | Self::FenceWrites(..) => 0,
         }
     }
 }
@@ -337,12 +337,18 @@ impl ShardWorker {
         let can_confirm =
             self.confirmed_members == Some(self.inner.settings.read().members.version);
         let observed = ack.filter(|_| can_confirm).map(|ack| &ack.vector);
-        let origin = OpOrigin { actor, vector: &head.vector, observed };
-        let kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, &write) {
+        let origin = OpOrigin {
+            observed,
+            tracks_removals: self.inner.settings.read().tracks_removals,
+            is_syncing: batch.writes.is_syncing(),
+            ..OpOrigin::new(actor, &head.vector)
+        };
+        let mut kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, &write) {
             Ok(kind) => kind,
             Err(LocalError::Refused(refusal)) => return Ok(Err(refusal.into())),
             Err(LocalError::View(error)) => return Err(error),
         };
+        self.limit_open_removals(&mut kind);
         let op = self.own_op(batch, kind);
         let (bytes, max) = (encode_op(&op).len(), self.inner.log.released_entry_bytes_max());
         if bytes > max {

@@ -172,6 +172,11 @@ impl WriteBatch {
         self.rows.insert(row, value);
     }
 
+    /// Returns whether a state sync has brought rows that the vector does not cover yet.
+    pub(crate) fn is_syncing(&self) -> bool {
+        !self.local_head.partial_sync.0.is_empty()
+    }
+
     /// Returns where a loss is recorded, if it is.
     pub(crate) fn find_loss(
         &self,

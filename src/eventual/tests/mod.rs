@@ -10,6 +10,7 @@ mod exchange;
 mod idempotency;
 mod losses;
 mod registry;
+mod removals;
 mod single;
 mod sync;
 mod write_fence;
@@ -105,6 +106,7 @@ fn settings(nodes: u64) -> ShardSettings {
         access_mode: super::AccessMode::ReadWrite,
         replica_state: super::ReplicaState::Complete,
         stores_duplicates: true,
+        tracks_removals: true,
         epoch: 1,
     }
 }

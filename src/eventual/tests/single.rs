@@ -14,6 +14,7 @@ async fn answered_write_is_visible_and_in_vector() {
     assert!(wrote.vector.covers(wrote.dot) && replica.shard.vector().covers(wrote.dot));
     replica.write("k", KeyChange::Delete).await.unwrap();
     assert_eq!(replica.value("k"), None);
+    replica.tick().await;
     replica.audit().await;
     assert_eq!(replica.shard.stats().cells, 0, "a removed key leaves no row");
 }

@@ -205,6 +205,7 @@ fn conflict(lost: &LostRecord) -> Conflict {
         key,
         key64,
         field: lost.field.path.iter().map(name).collect(),
+        removal: lost.content == Some(Content::REMOVAL),
         value,
         value64,
         content_type,

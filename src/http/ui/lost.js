@@ -91,7 +91,8 @@ function agreement() {
 function loss(item) {
   const id = idOf(item);
   const key = keyText(id);
-  const value = item.value ?? (item.value64 ? hex(fromBase64(item.value64)) : "(the value is no longer stored)");
+  const without = item.removal ? "(a removal; the concurrent write has stayed)" : "(the value is no longer stored)";
+  const value = item.value ?? (item.value64 ? hex(fromBase64(item.value64)) : without);
   const canRestore = may("write", losses.ns, key) && (isShown(item.value) || isShown(item.value64));
   return el("li", { key: item.receipt + item.field?.join() },
     el("div", {}, el("a.mono", { href: address("keys", losses.ns, { k: id }) }, key), item.field?.length > 0 && el("div.small", {}, `field ${item.field.join(".")}`), el("div.small.faint", {}, moment(Date.parse(item.written)))),

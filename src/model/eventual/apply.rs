@@ -9,7 +9,7 @@
 
 use super::cell::{Cell, Content, RemovedUnseen, Version};
 use super::dot::{Dot, Hlc};
-use super::merge::{keep_removed, newest_totals};
+use super::merge::{first_remover, keep_removed, newest_totals};
 use super::op::CellChange;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -26,8 +26,11 @@ pub fn apply(cell: Option<Cell>, dot: Dot, hlc: Hlc, change: &CellChange) -> Opt
         } else if let Some(version) = version {
             keep_removed(&mut cell, removed.dot, RemovedUnseen { by: dot, version });
         } else if let Some(mark) = cell.removed_unseen.get_mut(&removed.dot) {
-            mark.by = mark.by.min(dot);
+            mark.by = first_remover(removed.dot, mark.by, dot);
         }
+    }
+    if change.is_tracked() {
+        keep_removed(&mut cell, dot, RemovedUnseen::marker(dot, hlc));
     }
     if change.put.is_none() && planted::active(Bug::EventualRemoveUnseen) {
         cell.live.clear();

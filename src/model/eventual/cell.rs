@@ -16,7 +16,8 @@ pub struct Cell {
     /// The versions that no known operation has removed.
     pub live: BTreeMap<Dot, Version>,
     /// Versions that were removed although no client had seen them, until their fate is final. They
-    /// are lost unless an operation arrives whose client had seen them.
+    /// are lost unless an operation arrives whose client had seen them. The markers of
+    /// [removals](super::removal) are here too.
     pub removed_unseen: BTreeMap<Dot, RemovedUnseen>,
     /// For a register, the number of writes of each actor since the cell was created. Their sum
     /// less the winner's `ancestor_writes` is the number of writes without effect. Exact as long as
@@ -26,7 +27,11 @@ pub struct Cell {
 
 impl Cell {
     /// Returns the cell, or `None` if it is empty.
-    pub fn present(self) -> Option<Self> {
+    pub fn present(mut self) -> Option<Self> {
+        if self.live.is_empty() && self.removed_unseen.values().all(RemovedUnseen::is_marker) {
+            // The counts of a deleted register end with its versions.
+            self.writes.clear();
+        }
         (!self.live.is_empty() || !self.removed_unseen.is_empty()).then_some(self)
     }
 
@@ -46,6 +51,7 @@ impl Cell {
         }
         let mut newest: Vec<(Dot, &mut RemovedUnseen)> =
             self.removed_unseen.iter_mut().map(|(dot, mark)| (*dot, mark)).collect();
+        newest.retain(|(_, mark)| !mark.is_marker());
         newest.sort_by_key(|(dot, mark)| std::cmp::Reverse((mark.version.hlc, *dot)));
         let mut bytes = 0_usize;
         for (at, (_, mark)) in newest.into_iter().enumerate() {

@@ -99,8 +99,10 @@ impl DocumentTree {
     /// Estimates the written length of this node in bytes.
     fn bytes(&self) -> usize {
         let value = self.register.as_ref().and_then(value).map_or(0, |value| value.len());
-        let elements: usize = self.elements.keys().map(|name| name.len() + 3).sum();
-        let children = self.children.iter().map(|(name, child)| name.len() + 4 + child.bytes());
+        let elements = self.elements.iter().filter(|(_, cell)| is_live(Some(cell)));
+        let elements: usize = elements.map(|(name, _)| name.len() + 3).sum();
+        let children = self.children.iter().filter(|(_, child)| child.shape() != NodeKind::Missing);
+        let children = children.map(|(name, child)| name.len() + 4 + child.bytes());
         value + elements + children.sum::<usize>()
     }
 

@@ -172,15 +172,20 @@ pub fn stable_losses(ranked: bool, cell: &Cell, stable: &Vector) -> Vec<Loss> {
 
 /// Returns the losses of a cell by present knowledge.
 pub fn losses(ranked: bool, cell: &Cell) -> impl Iterator<Item = Loss> + '_ {
-    // Counters are summed and elements are joined: only values can be lost.
+    // Counters are summed and elements are joined: only values and removals can be lost.
     let is_value = |version: &Version| matches!(version.content, Content::Value { .. });
     let shown = cell.winner().filter(|(_, version)| ranked && is_value(version));
     let winner = shown.map(|(dot, _)| dot);
-    let swept = cell.removed_unseen.iter().filter(|(dot, _)| !cell.live.contains_key(*dot));
+    let marks = cell.removed_unseen.iter().filter(|(dot, mark)| mark.by != **dot);
+    let swept = marks.filter(|(dot, _)| !cell.live.contains_key(*dot));
+    let removals = cell
+        .open_removals()
+        .filter_map(|loser| cell.winner().map(|(by, _)| Loss { loser, by, swept: false }));
     let outranked = cell.live.keys().filter_map(move |dot| {
         winner.filter(|by| by != dot).map(|by| Loss { loser: *dot, by, swept: false })
     });
-    swept.map(|(dot, mark)| Loss { loser: *dot, by: mark.by, swept: true }).chain(outranked)
+    let swept = swept.map(|(dot, mark)| Loss { loser: *dot, by: mark.by, swept: true });
+    swept.chain(outranked).chain(removals)
 }
 
 /// The fate of a write.
@@ -188,9 +193,10 @@ pub fn losses(ranked: bool, cell: &Cell) -> impl Iterator<Item = Loss> + '_ {
 pub enum Fate {
     /// This node does not know the write, or not yet.
     Unknown,
-    /// A read returns it, or it is part of what a read returns.
+    /// A read returns it, or it is part of what a read returns. A removal is current until it is
+    /// known to have held.
     Current,
-    /// A later write, whose client had seen it, replaced it.
+    /// A later write, whose client had seen it, replaced it; or it is a removal that has held.
     Superseded,
     /// It was added or joined, and its effect is part of later writes.
     Merged,
@@ -203,7 +209,7 @@ pub enum Fate {
 
 /// Returns the fate of a write to a cell, and whether it is final. `kind` is the kind of the cell
 /// and whether its type ranks; `recorded` is the record of the write as lost, if there is one. An
-/// operation that put nothing into the cell counts as superseded.
+/// operation of which the cell has neither a version nor a marker counts as superseded.
 pub fn fate(
     dot: Dot,
     kind: (FieldKind, bool),
@@ -222,6 +228,9 @@ pub fn fate(
     }
     if let Some(record) = recorded {
         return (Fate::Lost { by: record.by }, true);
+    }
+    if cell.is_some_and(|cell| cell.open_removals().any(|open| open == dot)) {
+        return (Fate::Current, false);
     }
     if !vector.covers(dot) {
         return (Fate::Unknown, false);

@@ -1,7 +1,7 @@
 //! Creates the operation for a client's write.
 //!
 //! Only the node that receives a write decides which versions it removes; every other node just
-//! applies the result. Three rules ensure the promises about lost writes:
+//! applies the result. Four rules ensure the promises about lost writes:
 //!
 //! * R3: an operation removes only versions that the node's own vector covers. Others, from a state
 //!   sync that is not complete, stay beside a new one; a write that would only remove them is refused.
@@ -11,6 +11,7 @@
 //!   the client names it and no member can have called its loss final yet, because no stability ack
 //!   of this node covers it. A client may name a version that was removed or outranked here
 //!   already. To count it as seen any later could contradict a final loss (rule R6).
+//! * R9: a removal is tracked, and a write removes the open markers of the cells that it changes.
 //!
 //! Promises: the result depends on the arguments alone. Relies on its caller to give the operation
 //! the next dot of the actor, and a timestamp above all that the node has observed.
@@ -23,6 +24,7 @@ use super::cell::{Cell, Content};
 use super::document;
 use super::dot::Dot;
 use super::op::{CellChange, Field, FieldKind, OpKind, Put, Removed};
+use super::removal::survivor;
 use super::request::{DataType, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection};
 use crate::eventual::limits::{FIELD_BYTES_MAX, OP_CELLS_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX};
 use crate::json::Json;
@@ -71,7 +73,9 @@ pub fn local<V: CellReader>(
             document::change(cells, &mut builder)?;
         }
     }
-    Ok(builder.act()?)
+    builder.check()?;
+    builder.track_removals(ty, view).map_err(LocalError::View)?;
+    Ok(builder.into_op())
 }
 
 /// An operation under construction.
@@ -83,14 +87,18 @@ pub(super) struct OpBuilder<'a> {
     changes: BTreeMap<Field, CellChange>,
     /// Fields with versions that should be removed, but may not be yet.
     incomplete: BTreeSet<Field>,
+    /// The open markers of cells, which the operation removes if it changes the cell.
+    markers: BTreeMap<Field, Vec<Removed>>,
 }
 
 impl<'a> OpBuilder<'a> {
-    const fn new(origin: OpOrigin<'a>, write: &'a KeyWrite) -> Self {
-        Self { origin, write, changes: BTreeMap::new(), incomplete: BTreeSet::new() }
+    fn new(origin: OpOrigin<'a>, write: &'a KeyWrite) -> Self {
+        let (changes, markers) = (BTreeMap::new(), BTreeMap::new());
+        Self { origin, write, changes, incomplete: BTreeSet::new(), markers }
     }
 
-    fn act(mut self) -> Result<OpKind, OpRejection> {
+    /// Rejects the operation, or drops its empty changes.
+    fn check(&mut self) -> Result<(), OpRejection> {
         if self.changes.len() > OP_CELLS_MAX {
             return Err(OpRejection::TooMany { limit: OP_CELLS_MAX });
         }
@@ -100,12 +108,66 @@ impl<'a> OpBuilder<'a> {
             return Err(OpRejection::Incomplete);
         }
         self.changes.retain(|_, change| change.put.is_some() || !change.removes.is_empty());
+        Ok(())
+    }
+
+    /// Notes the open markers of a cell that is about to be changed.
+    fn note_markers(&mut self, field: &Field, cell: &Cell, seen: bool) {
+        let known = cell.open_removals().filter(|dot| self.origin.vector.covers(*dot));
+        let markers: Vec<Removed> = known.map(|dot| Removed { dot, seen }).collect();
+        if !markers.is_empty() {
+            self.markers.insert(field.clone(), markers);
+        }
+    }
+
+    /// Removes the open markers of the changed cells, and tracks the operation's own removals (rule R9).
+    fn track_removals<V: CellReader>(&mut self, ty: DataType, view: &V) -> Result<(), V::Error> {
+        let (key, is_delete) = (&self.write.key, self.write.change == KeyChange::Delete);
+        if self.changes.is_empty() && !is_delete {
+            return Ok(());
+        }
+        let whole = match ty {
+            DataType::Lww | DataType::Mv => Field::default(),
+            DataType::Counter => Field { path: Vec::new(), kind: FieldKind::Counter },
+            DataType::Set | DataType::Map => Field::whole_key(),
+        };
+        let mut tracked: Vec<Field> = Vec::new();
+        if self.origin.tracks_removals && is_delete {
+            tracked.push(whole.clone());
+        } else if self.origin.tracks_removals {
+            let removals = self.changes.iter().filter(|(_, change)| change.put.is_none());
+            tracked.extend(removals.map(|(field, _)| field.clone()));
+        }
+        let is_spread = whole == Field::whole_key();
+        if (is_spread || is_delete)
+            && let Some(cell) = view.cell(key, &whole)?
+            && cell.open_removals().any(|dot| self.origin.vector.covers(dot))
+        {
+            // A state sync may have removed the survivor, and not yet have brought its remover.
+            let is_unsure = is_spread && self.origin.is_syncing;
+            let seen = !is_unsure && survivor(view, (key, &whole), &cell)?.is_none();
+            self.note_markers(&whole, &cell, seen);
+            self.changes.entry(whole).or_default();
+        }
+        for (field, mut markers) in std::mem::take(&mut self.markers) {
+            if let Some(change) = self.changes.get_mut(&field) {
+                markers.retain(|it| change.removes.iter().all(|named| named.dot != it.dot));
+                change.removes.extend(markers);
+            }
+        }
+        for field in tracked {
+            self.changes.entry(field).or_default().removes.push(Removed::TRACKED);
+        }
+        Ok(())
+    }
+
+    fn into_op(self) -> OpKind {
         let with_field = |(field, change)| CellChange { field, ..change };
-        Ok(OpKind::Write {
+        OpKind::Write {
             key: self.write.key.clone(),
             changes: self.changes.into_iter().map(with_field).collect(),
             idempotency_key: self.write.idempotency_key,
-        })
+        }
     }
 
     fn change(&mut self, field: &Field) -> &mut CellChange {
@@ -113,11 +175,7 @@ impl<'a> OpBuilder<'a> {
             // The operation will be rejected; it must not grow until then.
             self.changes.pop_last();
         }
-        self.changes.entry(field.clone()).or_insert_with(|| CellChange {
-            field: Field::default(),
-            removes: Vec::new(),
-            put: None,
-        })
+        self.changes.entry(field.clone()).or_default()
     }
 
     /// Removes all versions of a cell. If one of them may not be removed yet, and nothing is put in their
@@ -131,6 +189,7 @@ impl<'a> OpBuilder<'a> {
 
     /// Removes the versions of a cell that may be removed. Repeating it makes no difference.
     pub(super) fn clear(&mut self, field: &Field, cell: &Cell, seen: impl Fn(Dot) -> bool) {
+        self.note_markers(field, cell, cell.live.is_empty());
         let removes: Vec<Removed> = cell
             .live
             .keys()
@@ -156,6 +215,9 @@ impl<'a> OpBuilder<'a> {
     pub(super) fn put(&mut self, field: &Field, cell: Option<&Cell>, content: Content) {
         let is_value = matches!(content, Content::Value { .. });
         let actor = self.origin.actor;
+        if let Some(cell) = cell {
+            self.note_markers(field, cell, cell.live.is_empty());
+        }
         let change = self.change(field);
         let lineage = |removed: &Removed| {
             let swept = || cell?.removed_unseen.get(&removed.dot).map(|mark| &mark.version);
@@ -315,16 +377,18 @@ fn set<V: CellReader>(view: &V, builder: &mut OpBuilder<'_>) -> Result<(), Local
             builder.fits("value", value.len())?;
             let mut wanted = BTreeMap::new();
             for name in elements(value)? {
-                wanted.insert(element(&[], &name)?, ());
+                wanted.insert(element(&[], &name)?, None);
             }
             for (field, cell) in view.cells_of(&write.key).map_err(LocalError::View)? {
-                // Elements that exist already stay as they are.
-                if wanted.remove(&field).is_none() {
-                    builder.remove(&field, &cell, |_| true);
+                match wanted.get_mut(&field) {
+                    Some(removed) if cell.live.is_empty() => *removed = Some(cell),
+                    // Elements that exist already stay as they are.
+                    Some(_) => drop(wanted.remove(&field)),
+                    None => builder.remove(&field, &cell, |_| true),
                 }
             }
-            for field in wanted.keys() {
-                builder.present(field, None);
+            for (field, cell) in &wanted {
+                builder.present(field, cell.as_ref());
             }
         }
         KeyChange::Delete => {

@@ -87,9 +87,14 @@ pub fn drop_recorded(cell: Option<Cell>, is_recorded: impl Fn(Dot) -> bool) -> O
 pub(super) fn keep_removed(cell: &mut Cell, dot: Dot, mark: RemovedUnseen) {
     match cell.removed_unseen.get_mut(&dot) {
         // Both entries hold the same version, but one may have dropped its value.
-        Some(known) => known.by = known.by.min(mark.by),
+        Some(known) => known.by = first_remover(dot, known.by, mark.by),
         None => drop(cell.removed_unseen.insert(dot, mark)),
     }
+}
+
+/// Returns the lower of two operations that removed `dot`. An open marker names itself instead of one.
+pub(super) fn first_remover(dot: Dot, one: Dot, other: Dot) -> Dot {
+    [one, other].into_iter().filter(|by| *by != dot).min().unwrap_or(dot)
 }
 
 /// Keeps only the newest running total of each actor. An interrupted sync, or a stream after it,

@@ -5,7 +5,7 @@
 //! order, repetition or interruption in which they receive each other's writes. All types share one
 //! representation: a *cell* holds the versions that no known operation has removed, each under the
 //! dot of the operation that wrote it. An operation removes dots that its origin knew and may add
-//! its own. There are no tombstones: a dot that is absent from a cell but covered by the replica's
+//! its own. No tombstone stays: a dot that is absent from a cell but covered by the replica's
 //! vector was removed.
 //!
 //! Promises: the code is pure, without clock or I/O. [`Vector`]s have no gaps. Merging is
@@ -15,7 +15,7 @@
 //! what may be sent, and when a new actor begins.
 //!
 //! A write: [`local()`] creates an [`OpKind`], [`apply()`] applies it at every replica, [`read()`]
-//! returns the value. A state sync: [`merge_cell`]. Lost writes: [`mod@fate`].
+//! returns the value. A state sync: [`merge_cell`]. Lost writes: [`mod@fate`], [`removal`].
 
 pub mod apply;
 pub mod cell;
@@ -31,6 +31,7 @@ pub mod merge;
 pub mod op;
 pub mod read;
 pub mod record;
+pub mod removal;
 mod renaming;
 pub mod request;
 pub mod rows;
@@ -54,6 +55,7 @@ pub use read::{KeyContent, KeyView, Sibling, read};
 pub use record::{
     Head, MergedCells, Record, StateSyncDone, Totals, WriteFence, dot_of, encode_op, is_piece,
 };
+pub use removal::{StableRemovals, stable_removals, survivor};
 pub use renaming::Renaming;
 pub use request::{
     DataType, FieldChange, FieldEdit, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection,

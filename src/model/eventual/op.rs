@@ -48,11 +48,12 @@ pub enum OpKind {
 }
 
 /// A change of one cell.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CellChange {
     /// The cell within the key.
     pub field: Field,
-    /// The removed versions: only dots that its origin's vector covered (rule R3).
+    /// The removed versions: only dots that its origin's vector covered (rule R3). The last entry may
+    /// be [`Removed::TRACKED`].
     pub removes: Vec<Removed>,
     /// The new version, under the operation's dot.
     pub put: Option<Put>,

@@ -124,6 +124,17 @@ pub struct OpOrigin<'a> {
     /// The operations that the node's last stability ack covers, if no member can have made a
     /// decision about any other write ([`can_acknowledge()`](super::fate::can_acknowledge)).
     pub observed: Option<&'a Vector>,
+    /// Whether removals leave [markers](super::removal).
+    pub tracks_removals: bool,
+    /// Whether a state sync is incomplete, so that the cells of a key may be of different moments.
+    pub is_syncing: bool,
+}
+
+impl<'a> OpOrigin<'a> {
+    /// Creates an origin that has written no stability ack, and tracks no removals.
+    pub const fn new(actor: Actor, vector: &'a Vector) -> Self {
+        Self { actor, vector, observed: None, tracks_removals: false, is_syncing: false }
+    }
 }
 
 /// Why a write was rejected.

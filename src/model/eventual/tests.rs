@@ -63,7 +63,7 @@ impl Replica {
             value_bytes_max: 1000,
         };
         let actor = Actor { node: self.node, short_incarnation: 1, run: 1 };
-        let origin = OpOrigin { actor, vector: &self.vector, observed: None };
+        let origin = OpOrigin::new(actor, &self.vector);
         let kind = local(ty, self, origin, &write).map_err(|error| match error {
             LocalError::Refused(refusal) => refusal,
             LocalError::View(never) => match never {},

@@ -29,7 +29,7 @@ const COUNTER_BYTES: usize = 40;
 /// The size of a set or a document.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ViewSize {
-    /// The number of its cells.
+    /// The number of its cells with live versions.
     pub cells: usize,
     /// The most bytes of its text.
     pub text_bytes: usize,
@@ -40,10 +40,10 @@ pub struct ViewSize {
 impl ViewSize {
     /// Counts a cell of a key of this type.
     pub fn add(&mut self, ty: DataType, field: &Field, cell: &Cell) {
-        self.cells += 1;
         if cell.live.is_empty() {
             return;
         }
+        self.cells += 1;
         let name = field.path.last().map_or(0, |name| name_bytes(name));
         let (content, node) = match field.kind {
             FieldKind::Element => (0, LEAF_BYTES),

@@ -102,7 +102,7 @@ impl SeedSettings {
         let value_bytes_max = self.value_bytes_max;
         let write = KeyWrite { key, change, context: None, idempotency_key: None, value_bytes_max };
         let vector = Vector([(self.actor, nth.saturating_sub(1))].into());
-        let origin = OpOrigin { actor: self.actor, vector: &vector, observed: None };
+        let origin = OpOrigin::new(self.actor, &vector);
         let kind = match local(self.data_type, &EmptyNamespace, origin, &write) {
             Ok(kind) => kind,
             Err(LocalError::Refused(rejection)) => return Err(rejection.to_string()),

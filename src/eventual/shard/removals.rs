@@ -1,0 +1,60 @@
+//! Decides whether a shard tracks a removal, and removes the markers of those that have held (rule R9).
+//!
+//! Promises: the markers that a node makes are limited, however long a member is away, and each removal that
+//! is not tracked for that reason is counted. A replica that takes no writes removes no markers.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::commit_batch::CommitBatch;
+use super::types::ReadError;
+use super::worker::ShardWorker;
+use crate::limits::{HELD_REMOVALS_CELLS_MAX, OPEN_REMOVALS_MAX};
+use tetrarch_model::eventual::{CellChange, OpKind, Record};
+
+impl ShardWorker {
+    /// Makes the removals of a new operation untracked if the shard has too many open ones.
+    pub(super) fn limit_open_removals(&self, kind: &mut OpKind) {
+        let OpKind::Write { changes, .. } = kind else { return };
+        if !changes.iter().any(CellChange::is_tracked)
+            || self.inner.live.read().digests.stats.open_removals < OPEN_REMOVALS_MAX
+        {
+            return;
+        }
+        for change in changes.iter_mut().filter(|change| change.is_tracked()) {
+            change.removes.pop();
+        }
+        changes.retain(|change| change.put.is_some() || !change.removes.is_empty());
+        if self.inner.counts.untracked.fetch_add(1, Ordering::Relaxed) == 0 {
+            tracing::warn!(
+                namespace = %self.inner.namespace, limit = OPEN_REMOVALS_MAX,
+                "too many removals wait for a member: further ones are not reported if they lose; \
+                 bring the member back or remove it"
+            );
+        }
+    }
+
+    /// Writes the operations that remove markers, from changes in the order of their keys. Returns
+    /// whether it wrote any.
+    pub(super) fn remove_markers(
+        &mut self,
+        held: &[(Bytes, CellChange)],
+        batch: &mut CommitBatch,
+    ) -> Result<bool, ReadError> {
+        // Without a key, because the limit of keys may have been lowered since the removal.
+        if held.is_empty() || batch.writes.check_write(&self.inner.settings.read(), b"").is_err() {
+            return Ok(false);
+        }
+        self.actor(batch);
+        let keys = held.chunk_by(|a, b| a.0 == b.0);
+        for part in keys.flat_map(|of_key| of_key.chunks(HELD_REMOVALS_CELLS_MAX)) {
+            let Some((key, _)) = part.first() else { continue };
+            let changes = part.iter().map(|(_, change)| change.clone()).collect();
+            let kind = OpKind::Write { key: key.clone(), changes, idempotency_key: None };
+            let op = self.own_op(batch, kind);
+            batch.record(&Record::Op(op))?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,131 @@
+//! Finds the removals that lose against a concurrent write (rule R9).
+//!
+//! A removal takes away only the versions that its node knows, so a concurrent write stays. It has no
+//! version of its own that could be recorded as lost. So a *tracked* removal leaves a marker among the
+//! cell's removed-unseen versions, which reads ignore. The marker is *open* while it names itself as
+//! its remover. It then counts like a version that ranks below all others:
+//!
+//! * The next write to the cell removes it: as seen if the cell held nothing, otherwise as unseen.
+//! * While the cell has a live version, the removal is outranked, and so lost.
+//! * When every member has acknowledged the removal, all concurrent writes have arrived. If none of them
+//!   is live, one member removes the marker as seen, by an operation. No tombstone stays.
+//!
+//! The deletion of a whole set or map has one marker, in the cell [`Field::whole_key`], for which all cells
+//! of the key count as one.
+//!
+//! Promises: markers change no value that a read returns. Release 0.3.0 applies the same operations with
+//! the same live versions, but makes no markers, so its digests of losses would differ. Relies on its
+//! caller to track removals only when no member runs that release.
+
+use super::cell::{Cell, Content, RemovedUnseen, Version};
+use super::dot::{Actor, Dot, Hlc, Vector};
+use super::fate::{Loss, Member, Members};
+use super::make_op::CellReader;
+use super::op::{CellChange, Field, FieldKind, Removed};
+
+impl Content {
+    /// The content of a removal's marker, and of its record as lost. No element is ever removed unseen,
+    /// so that this is unambiguous there.
+    pub const REMOVAL: Self = Self::Element;
+}
+
+impl Removed {
+    /// The entry that makes a change a tracked removal. Every vector covers its dot, and no version has it.
+    pub const TRACKED: Self = Self {
+        dot: Dot { actor: Actor { node: 0, short_incarnation: 0, run: 0 }, counter: 0 },
+        seen: true,
+    };
+}
+
+impl CellChange {
+    /// Returns whether the change is a removal that leaves a marker.
+    pub fn is_tracked(&self) -> bool {
+        self.removes.last().is_some_and(|removed| removed.dot.counter == 0)
+    }
+}
+
+impl Field {
+    /// Returns the cell that has the marker of the deletion of a whole set or map.
+    pub const fn whole_key() -> Self {
+        Self { path: Vec::new(), kind: FieldKind::Exists }
+    }
+}
+
+impl RemovedUnseen {
+    /// Returns the open marker of a removal.
+    pub(super) const fn marker(dot: Dot, hlc: Hlc) -> Self {
+        Self { by: dot, version: Version { hlc, ancestor_writes: 0, content: Content::REMOVAL } }
+    }
+
+    /// Returns whether this is the marker of a removal, open or not.
+    pub(super) fn is_marker(&self) -> bool {
+        self.version.content == Content::REMOVAL
+    }
+}
+
+impl Cell {
+    /// Returns the removals whose markers are open.
+    pub fn open_removals(&self) -> impl Iterator<Item = Dot> + '_ {
+        self.removed_unseen.iter().filter(|(dot, mark)| mark.by == **dot).map(|(dot, _)| *dot)
+    }
+}
+
+/// Returns the write that outranks the open removals of a cell, if there is one.
+///
+/// # Errors
+///
+/// When the cells cannot be read.
+pub fn survivor<V: CellReader>(
+    view: &V,
+    (key, field): (&[u8], &Field),
+    cell: &Cell,
+) -> Result<Option<Dot>, V::Error> {
+    if !cell.live.is_empty() || *field != Field::whole_key() {
+        return Ok(cell.winner().map(|(dot, _)| dot));
+    }
+    let cells = view.cells_of(key)?;
+    let winners = cells.iter().filter_map(|(_, cell)| cell.winner());
+    Ok(winners.map(|(dot, version)| (version.hlc, dot)).max().map(|(_, dot)| dot))
+}
+
+/// The open removals of a cell whose fate can no longer change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StableRemovals {
+    /// Those that have lost against a write to another cell of the key.
+    pub lost: Vec<Loss>,
+    /// The change with which this member removes the markers of those that have held.
+    pub held: Option<CellChange>,
+}
+
+/// Decides the open removals of a cell without live versions; [`stable_losses`](super::stable_losses) has
+/// those of other cells. A marker is left to the member that made it, or else to the first member. The cells
+/// of the key must be of one moment, which they are not during a state sync.
+///
+/// # Errors
+///
+/// When the cells cannot be read.
+pub fn stable_removals<V: CellReader>(
+    view: &V,
+    (key, field): (&[u8], &Field),
+    cell: &Cell,
+    stable: &Vector,
+    (me, members): (Member, &Members),
+) -> Result<StableRemovals, V::Error> {
+    let open: Vec<Dot> = cell.open_removals().filter(|dot| stable.covers(*dot)).collect();
+    let mut found = StableRemovals::default();
+    if open.is_empty() || !cell.live.is_empty() {
+        return Ok(found);
+    }
+    if let Some(by) = survivor(view, (key, field), cell)? {
+        let lost = open.into_iter().map(|loser| Loss { loser, by, swept: false });
+        found.lost.extend(lost.filter(|_| stable.covers(by)));
+        return Ok(found);
+    }
+    let is_mine =
+        |dot: &Dot| members.all.get(&dot.actor.into()).or(members.all.first()) == Some(&me);
+    let removes: Vec<Removed> =
+        open.into_iter().filter(is_mine).map(|dot| Removed { dot, seen: true }).collect();
+    found.held =
+        (!removes.is_empty()).then(|| CellChange { field: field.clone(), removes, put: None });
+    Ok(found)
+}
