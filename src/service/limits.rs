@@ -380,6 +380,9 @@ pub const HEALTH_CLOCK_MS: u64 = 500;
 /// The expected time from one backup to the next, if neither a schedule nor the last backup names one.
 pub const BACKUP_EVERY_ASSUMED: Duration = Duration::from_secs(86_400);
 
+/// How far ahead of this node's clock the record of the last backup may be dated.
+pub const BACKUP_FUTURE_MAX_MS: u64 = 5 * 60 * 1_000;
+
 /// The time before the end of a certificate in which it is a problem.
 pub const HEALTH_CERTIFICATE: Duration = Duration::from_secs(14 * 86_400);
 

@@ -75,6 +75,18 @@ async fn a_recovered_cluster_has_no_backup_of_its_predecessor() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_from_the_future_does_not_count_as_recent() {
+    let api = finalized();
+    assert_eq!(report(&api, json!({"place": "/b"})).await.status, 200);
+    let mut last = api.service.last_backup().unwrap();
+    last.at_ms += 365 * 86_400_000;
+    let row = tetrarch_model::codec::seal_whole(&last, 64);
+    let key = tetrarch_model::rows::LAST_BACKUP_KEY;
+    api.world.put_row(tetrarch_model::GroupId::SYSTEM, key.into(), row);
+    assert_eq!(metric(&api, LAST_SUCCESS).await, Some(0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn wrong_reports_of_backups_do_not_reach_the_log() {
     let api = finalized();
     for (members, status) in [

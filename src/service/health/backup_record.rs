@@ -13,7 +13,7 @@ use tetrarch_placement::Feature;
 use crate::Service;
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::health::BackupReport;
-use crate::limits::{BACKUP_EVERY_ASSUMED, CATALOG_APPLY_WAIT_MAX};
+use crate::limits::{BACKUP_EVERY_ASSUMED, BACKUP_FUTURE_MAX_MS, CATALOG_APPLY_WAIT_MAX};
 use crate::request::Context;
 use crate::routing::forward::GroupRequest;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
@@ -65,11 +65,13 @@ impl Service {
         Ok(at_ms)
     }
 
-    /// Returns the last recorded backup of this cluster, as far as the local replica knows it.
+    /// Returns the last recorded backup of this cluster, as far as the local replica knows it. A record
+    /// from the future counts as none: it would hide that backups are late until its date has passed.
     pub fn last_backup(&self) -> Option<LastBackup> {
         let cluster = self.catalog()?.cluster;
         let row = self.coordinator.groups.get(GroupId::SYSTEM, LAST_BACKUP_KEY).ok()?.value?;
-        LastBackup::decode(&row).ok().filter(|last| last.cluster == cluster)
+        let latest_ms = self.env().clock.wall_ms().saturating_add(BACKUP_FUTURE_MAX_MS);
+        LastBackup::decode(&row).ok().filter(|it| it.cluster == cluster && it.at_ms <= latest_ms)
     }
 
     /// Returns the age of the backups by the record and by this node's schedule; `None` if the node can know of
