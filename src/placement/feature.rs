@@ -66,7 +66,6 @@ impl Feature {
     /// Returns the first format of the catalog that allows the feature.
     pub const fn min_format(self) -> u64 {
         match self {
-            Self::OwnMembers => 4,
             Self::RequestsV2
             | Self::Transactions
             | Self::LeaseClock
@@ -83,8 +82,7 @@ impl Feature {
             | Self::Manifests
             | Self::LargeEntries
             | Self::ReadIndexByVote => 3,
-            Self::RecordsV3 | Self::StrictDeadlines => 4,
-            Self::TrackedRemovals => 4,
+            Self::RecordsV3 | Self::OwnMembers | Self::StrictDeadlines | Self::TrackedRemovals => 4,
         }
     }
 }
