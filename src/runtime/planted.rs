@@ -145,6 +145,20 @@ pub enum Bug {
     BatchNotRegrouped,
     /// A leader takes a request for a read index as a confirmation, also from a follower with which it is no quorum.
     ConfirmedByAnyFollower,
+    /// A log that has lost its end is opened as after a power cut.
+    ShortLogAccepted,
+    /// An old copy of a data directory gives its eventual writes identities that the original has used.
+    ActorReused,
+    /// The writes that an old copy of a data directory takes offline make it pass for the current one.
+    OfflineBatchesCount,
+    /// The hybrid clock stays in the future after the wall clock was corrected.
+    ClockStaysAhead,
+    /// One replica stores a wrong row.
+    WrongRow,
+    /// A transaction of etcd's API ignores a comparison that fails.
+    EtcdCompareIgnored,
+    /// The keys of a transaction stay locked after its coordinator has died.
+    AbandonedTxnStays,
 }
 
 #[cfg(not(feature = "planted-bugs"))]
