@@ -45,7 +45,7 @@ use tetrarch_consensus::membership::{leader_balancer, learners, local_replicas, 
 use tetrarch_consensus::quiesce;
 use tetrarch_consensus::raft::{check_quorum, rebuild};
 use tetrarch_consensus::reads::commit_reports;
-use tetrarch_consensus::takeover;
+use tetrarch_consensus::{divergence, takeover};
 use tetrarch_http as http;
 use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
@@ -246,6 +246,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks.spawn("mode switches", mode_switch::driver::run(node.service.clone()));
     tasks
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
+    tasks.spawn("verification", divergence::run(Arc::clone(groups), config.verify_every));
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
     let founding_format = node.bootstrap.founding_format();
     tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));

@@ -30,7 +30,7 @@ use tetrarch_consensus::{GroupCollector, Groups, GroupsConfig};
 use tetrarch_eventual::metrics::ShardCollector;
 use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetrics, Streams};
 use tetrarch_http as http;
-use tetrarch_model::{self as model, GroupId, NamespaceId};
+use tetrarch_model::{self as model, GroupId};
 use tetrarch_peer::{HandshakeRejection, PeerMetrics, PeerPool, Transport};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
@@ -98,6 +98,7 @@ impl Node {
         let groups = Arc::new(Groups::new(GroupsConfig {
             node: config.node,
             env: env.clone(),
+            disk: Arc::clone(&disk),
             log: node_storage.log.clone(),
             state: node_storage.state,
             transport: Arc::clone(&transport),
@@ -116,7 +117,7 @@ impl Node {
             eventual: Arc::new((Arc::clone(&shards), Arc::clone(&streams))),
             transport,
             metrics: ServiceMetrics::new(&metrics),
-            health: health(node_storage.log, Arc::clone(&shards), Arc::clone(&streams)),
+            health: Box::new(move || node_storage.log.poisoned()),
             machine: machine::describe(root, certificate, backups.as_ref(), &groups),
         });
         size_memory_budget(service.memory(), config);
@@ -435,26 +436,6 @@ fn shards(
     });
     ShardCollector::register(metrics, &shards);
     shards
-}
-
-/// Returns the function that says why this node is not healthy.
-fn health(
-    log: Log,
-    shards: Arc<Shards>,
-    streams: Arc<Streams>,
-) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
-    Box::new(move || log.poisoned().or_else(|| divergence_alarm(&shards, &streams)))
-}
-
-/// Describes a divergence between replicas or between digests and rows, which must never happen;
-/// `None` when there is none.
-fn divergence_alarm(shards: &Shards, streams: &Streams) -> Option<String> {
-    let alarm = |namespaces: Vec<NamespaceId>, what: &str| {
-        let names: Vec<String> = namespaces.iter().map(ToString::to_string).collect();
-        (!names.is_empty()).then(|| format!("{what}, in the namespaces {}", names.join(", ")))
-    };
-    alarm(streams.diverged(), "nodes have heard of the same but hold different things")
-        .or_else(|| alarm(shards.failed_audits(), "digests are not those of the rows on this node"))
 }
 
 fn no_cluster_error(config: &Config) -> AppError {

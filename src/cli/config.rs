@@ -78,6 +78,8 @@ pub struct Config {
     /// How long every node must have run before an upgrade is finalized without a request; `None`
     /// for ever.
     pub finalize_after: Option<Duration>,
+    /// The time between two background comparisons of a group's replicas; `None` for never.
+    pub verify_every: Option<Duration>,
     /// The heartbeat interval, if set; otherwise [`Config::heartbeat`] chooses it.
     pub heartbeat: Option<Duration>,
     /// The time without traffic after which a group is quiesced; `None` for never.

@@ -96,6 +96,15 @@ impl Collector for GroupCollector {
             let has_leader = i64::from(groups.has_leader(*group));
             ConstGauge::new(has_leader).encode(family.encode_family(&labels)?)?;
         }
+        let help = "1 if the replicas of the group differ, or that of this node is quarantined";
+        let mut family =
+            encoder.encode_descriptor("group_diverged", help, None, MetricType::Gauge)?;
+        let diverged: BTreeSet<GroupId> = groups.findings().into_keys().collect();
+        for group in expected.union(&diverged) {
+            let labels = [("group", group.to_string())];
+            let is_diverged = i64::from(diverged.contains(group));
+            ConstGauge::new(is_diverged).encode(family.encode_family(&labels)?)?;
+        }
         Ok(())
     }
 }

@@ -13,13 +13,14 @@
 //! replicas between nodes. `maintenance` is the background work of a leader: it ends leases,
 //! deletes old idempotency records, purges deleted namespaces and truncates the log. `quiesce`
 //! stops the heartbeats of idle groups. `takeover` replaces the leaders of a lost node. `resharding` splits and
-//! merges groups.
+//! merges groups. `divergence` finds replicas that differ.
 //!
 //! Promises: no acknowledged write is lost while a majority of each group keeps its disks; a failed
 //! flush stops the node. Relies on: `storage` for durable logs and state, `peer` for the transport,
 //! `model` and `placement` for deterministic commands. It does not know HTTP, the names of
 //! namespaces or the eventual module.
 
+pub mod divergence;
 pub mod error;
 mod group_collector;
 pub mod limits;

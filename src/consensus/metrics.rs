@@ -7,6 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
 
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
@@ -48,6 +49,12 @@ pub struct ConsensusMetrics {
     pub quiet_groups: Gauge,
     /// Replicas on this node that were unquiesced.
     pub quiet_wakes: Counter,
+    /// Rows read for comparisons of replicas.
+    pub verify_rows: Counter,
+    /// Background comparisons of all replicas of a group.
+    pub verify_passes: Counter,
+    /// Background comparisons that left out a replica.
+    pub verify_incomplete_passes: Counter,
 }
 
 impl Default for ConsensusMetrics {
@@ -67,61 +74,64 @@ impl ConsensusMetrics {
                 "Proposals submitted to a group in one batch",
                 Histogram::new(exponential_buckets(1.0, 2.0, 10)),
             ),
-            barrier_rounds: r.add(
+            barrier_rounds: counter(
+                r,
                 "read_barrier_rounds",
                 "Quorum rounds made for linearizable reads",
-                Counter::default(),
             ),
-            barrier_reads: r.add(
+            barrier_reads: counter(
+                r,
                 "read_barrier_reads",
                 "Linearizable reads that passed a barrier",
-                Counter::default(),
             ),
-            leader_changes: r.add(
-                "leader_changes",
-                "Changes of leader seen by this node",
-                Counter::default(),
-            ),
-            hand_overs: r.add(
-                "hand_overs",
-                "Leaderships transferred to the preferred node",
-                Counter::default(),
-            ),
-            takeovers: r.add(
+            leader_changes: counter(r, "leader_changes", "Changes of leader seen by this node"),
+            hand_overs: counter(r, "hand_overs", "Leaderships transferred to the preferred node"),
+            takeovers: counter(
+                r,
                 "takeovers",
                 "Elections that this node began because a quorum had lost the leader",
-                Counter::default(),
             ),
             disk_in_trouble: r.add(
                 "disk_in_trouble",
                 "1 while other nodes lead this node's groups because its disk hangs or is full",
                 Gauge::default(),
             ),
-            checkpoints_sent: r.add(
+            checkpoints_sent: counter(
+                r,
                 "checkpoints_sent",
                 "Checkpoints sent to replicas that lack more than the log holds",
-                Counter::default(),
             ),
             leases: r.add("leases", "Leases of the groups led here", Gauge::default()),
-            lease_expirations: r.add(
+            lease_expirations: counter(
+                r,
                 "lease_expirations",
                 "Expired leases that this node's leaders ended",
-                Counter::default(),
             ),
-            purged_rows: r.add(
+            purged_rows: counter(
+                r,
                 "purged_rows",
                 "Rows of deleted namespaces that this node's leaders removed",
-                Counter::default(),
             ),
             quiet_groups: r.add(
                 "quiet_groups",
                 "Replicas of this node that are quiesced because their group is idle",
                 Gauge::default(),
             ),
-            quiet_wakes: r.add(
+            verify_rows: counter(r, "verify_rows", "Rows that this node read to compare replicas"),
+            verify_passes: counter(
+                r,
+                "verify_passes",
+                "Background comparisons of all replicas of a group by this node",
+            ),
+            verify_incomplete_passes: counter(
+                r,
+                "verify_incomplete_passes",
+                "Background comparisons that left out a replica, since it lagged or did not answer",
+            ),
+            quiet_wakes: counter(
+                r,
                 "quiet_wakes",
                 "Replicas of this node unquiesced for another reason than a request",
-                Counter::default(),
             ),
         })
     }
@@ -130,4 +140,8 @@ impl ConsensusMetrics {
     pub fn proposal(&self, outcome: &'static str) {
         self.proposals.get_or_create(&ProposalLabels { outcome }).inc();
     }
+}
+
+fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
+    registry.add(name, help, Counter::default())
 }

@@ -3,10 +3,14 @@
 //! Its numbers are those that neither the service (16 to 19, 22, 24, 40 to 63) nor the eventual module
 //! (32 to 39) has. `docs/peer-protocol.md` says what older releases do with each.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::divergence::digests::{Begin, Begun, Values};
+use crate::divergence::{NoDigest, Verdict};
 use crate::maintenance::namespace_purge::PurgedNamespaces;
 use crate::maintenance::usage_reports::{self, GroupUsage};
 use crate::membership::identity::BootstrapRecord;
@@ -71,7 +75,8 @@ pub(crate) const CHECK_LEADER: CallChannel<Vec<(GroupId, LeaderId)>, Flushed<Vec
 pub(crate) const QUIESCE: CallChannel<QuiesceHeartbeat, Vec<GroupId>> =
     CallChannel::postcard(11, Control);
 /// The report of a node to the driver of replica changes.
-pub(crate) const NODE_REPORT: CallChannel<(), NodeReport> = CallChannel::postcard(12, Data);
+pub(crate) const NODE_REPORT: CallChannel<(), NodeReport> =
+    CallChannel::new(12, Data, Encoding::POSTCARD, NodeReport::ENCODING);
 /// The next index of a replica, if the node runs it because of the catalog at this epoch or a later one.
 pub(crate) const REPLICA_READY: CallChannel<(GroupId, u64), Option<u64>> =
     CallChannel::postcard(13, Data);
@@ -106,6 +111,18 @@ pub(crate) const RESHARD_COPY: CallChannel<CopyOrder, CopyStatus> =
 /// What the driver of reshardings does; `None` from a node at which it does not run.
 pub(crate) const RESHARD_PROGRESS: CallChannel<(), Option<ReshardProgress>> =
     CallChannel::new(28, Data, Encoding::tagged::<2>(), Encoding::POSTCARD);
+/// The first request for a digest of a range of rows.
+pub(crate) const DIGEST_BEGIN: CallChannel<Begin, Result<Begun, NoDigest>> =
+    CallChannel::new(31, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);
+/// The values of that digest from an index on.
+pub(crate) const DIGEST_VALUES: CallChannel<(u64, u64), Result<Values, NoDigest>> =
+    CallChannel::new(31, Data, Encoding::tagged::<1>(), Encoding::POSTCARD);
+/// The end of that digest. The reply is the pause before the next one.
+pub(crate) const DIGEST_END: CallChannel<u64, Duration> =
+    CallChannel::new(31, Data, Encoding::tagged::<2>(), Encoding::POSTCARD);
+/// The result of a comparison of a group's replicas.
+pub(crate) const DIGEST_VERDICT: CallChannel<(GroupId, Verdict), ()> =
+    CallChannel::new(31, Data, Encoding::tagged::<3>(), Encoding::POSTCARD);
 
 /// A version byte, and the byte 1 only if the flag is set.
 const APPENDED_FLAG: Encoding<bool> = Encoding::new(

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use tokio::sync::{OnceCell, mpsc};
 
+use super::divergence::{digests, log_check, record_verdict};
 use super::maintenance::{namespace_purge, remote_leases, usage_reports};
 use super::membership::bootstrap::Bootstrap;
 use super::membership::member_list::MemberList;
@@ -25,11 +26,12 @@ use super::raft::rebuild;
 use super::raft::types::{AppendRequest, LeaderId, Snapshot, SnapshotMeta};
 use super::reads::commit_reports;
 use super::rpc_channels::{
-    BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, FOUNDING_FORMAT, Flushed, MEMBER_LIST,
-    NAMESPACE_USAGE, NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND,
-    RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST,
-    REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS,
-    RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
+    BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES,
+    DIGEST_VERDICT, FOUNDING_FORMAT, Flushed, MEMBER_LIST, NAMESPACE_USAGE, NODE_REPORT,
+    PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM,
+    RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE,
+    REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE, SNAPSHOT,
+    TAKEOVER, WRITE_HOLD,
 };
 use super::{quiesce, resharding, takeover};
 use tetrarch_model::{GroupId, NodeId};
@@ -132,6 +134,7 @@ impl ConsensusRpcServer {
         let header = SNAPSHOT.decode_header(header)?;
         let group = self.group(header.group)?;
         let checkpoint = self.receive(from, header.group, body).await?;
+        log_check::check_snapshot(self.groups()?, &group, &header, &checkpoint)?;
         let meta =
             SnapshotMeta { last_log_id: header.last_log_id, last_membership: header.membership };
         let snapshot = Snapshot { meta, snapshot: checkpoint };
@@ -142,7 +145,10 @@ impl ConsensusRpcServer {
     async fn append_stream(&self, header: &Bytes, stream: PeerStream) -> Result<(), Rejected> {
         let group = self.group(RAFT_STREAM.decode_header(header).map_err(failed)?)?;
         let PeerStream { send, recv, .. } = stream;
-        let results = group.raft().stream_append(requests(recv));
+        let (groups, checked) = (Arc::clone(self.groups()?), Arc::clone(&group));
+        let results = group.raft().stream_append(requests(recv).take_while(move |request| {
+            std::future::ready(log_check::check_append(&groups, &checked, request).is_ok())
+        }));
         let mut results = std::pin::pin!(results);
         while let Some(result) = results.next().await {
             if send.send(self.flushed(result)?.encode()).await.is_err() {
@@ -189,8 +195,11 @@ impl PeerRequestHandler for ConsensusRpcServer {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         let groups = || self.groups();
         serve_calls!(from, channel, &body, {
-            RAFT_APPEND((id, request)) =>
-                self.flushed(self.group(id)?.raft().append_entries(request).await)?,
+            RAFT_APPEND((id, request)) => {
+                let group = self.group(id)?;
+                log_check::check_append(groups()?, &group, &request)?;
+                self.flushed(group.raft().append_entries(request).await)?
+            },
             RAFT_VOTE((id, request)) => self.flushed(self.voter(id)?.raft().vote(request).await)?,
             RAFT_PRE_VOTE((id, request)) => {
                 let group = self.voter(id)?;
@@ -225,6 +234,10 @@ impl PeerRequestHandler for ConsensusRpcServer {
                 Box::pin(resharding::propose_here(groups()?, id, command)).await,
             RESHARD_COPY(order) => Box::pin(resharding::order(groups()?, order)).await,
             RESHARD_PROGRESS(()) => resharding::progress_here(groups()?),
+            DIGEST_BEGIN(request) => Box::pin(digests::begin(groups()?, request)).await,
+            DIGEST_VALUES((id, index)) => digests::values(groups()?, id, index),
+            DIGEST_END(id) => digests::end(groups()?, id),
+            DIGEST_VERDICT((id, verdict)) => record_verdict(groups()?, id, verdict),
             TAKEOVER(request) => takeover::answer(groups()?, request),
             QUIESCE(heartbeat) => quiesce::driver::answer(groups()?, from, &heartbeat)?,
         })

@@ -85,7 +85,7 @@ pub(super) fn test_node_on(
     };
     let peer_verifier =
         Arc::new(PeerVerifier::new(identity, String::new(), BTreeMap::new(), inputs));
-    let bootstrap = Bootstrap::new(disk, Arc::clone(&peer_verifier), env.clone());
+    let bootstrap = Bootstrap::new(disk.clone(), Arc::clone(&peer_verifier), env.clone());
     let rpc_server = Arc::new(ConsensusRpcServer::new(Arc::new(bootstrap)));
     let guard = Arc::new(AcceptAllPeers { node });
     let transport = Arc::new(network.attach(env.clone(), guard, Arc::clone(&rpc_server) as Arc<_>));
@@ -94,6 +94,7 @@ pub(super) fn test_node_on(
     let config = GroupsConfig {
         node,
         env,
+        disk,
         log,
         state,
         transport,

@@ -387,12 +387,6 @@ impl Shards {
         }
     }
 
-    /// Returns the namespaces whose digests failed the last audit here.
-    pub fn failed_audits(&self) -> Vec<NamespaceId> {
-        let all = self.all().into_iter();
-        all.filter(Shard::is_distrusted).map(|shard| shard.namespace()).collect()
-    }
-
     /// Writes the checkpoints that are due, and trims logs that are too long.
     pub(super) async fn maintain(&self) {
         let shards = self.all();

@@ -56,6 +56,8 @@ pub enum Feature {
     RecordsV3,
     /// Names of data directories that are unique to an eventual namespace.
     OwnMembers,
+    /// Comparisons of replicas in the background, their stored findings, and the leader changes in checkpoints.
+    Verification,
     /// Forwarded proposals that expire by the clock of the leader.
     StrictDeadlines,
     /// Removals in eventual namespaces that leave a marker, so that their loss is reported.
@@ -82,7 +84,11 @@ impl Feature {
             | Self::Manifests
             | Self::LargeEntries
             | Self::ReadIndexByVote => 3,
-            Self::RecordsV3 | Self::OwnMembers | Self::StrictDeadlines | Self::TrackedRemovals => 4,
+            Self::RecordsV3
+            | Self::Verification
+            | Self::OwnMembers
+            | Self::StrictDeadlines
+            | Self::TrackedRemovals => 4,
         }
     }
 }

@@ -329,7 +329,9 @@ impl<'a> Planner<'a> {
             self.begin(group, change, &mut actions);
         }
         // A move would abort a resharding.
-        while !needs_repair && places > 0 && catalog.running_operation().is_none() {
+        let may_balance =
+            catalog.running_operation().is_none() && self.facts.divergence().is_none();
+        while !needs_repair && places > 0 && may_balance {
             let Some((group, change)) = self.separate().or_else(|| self.balance()) else { break };
             places -= 1;
             self.begin(group, change, &mut actions);

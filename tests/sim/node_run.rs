@@ -159,6 +159,7 @@ fn config(plan: &Plan, node: u64) -> Config {
         zone: plan.zone(node),
         is_reader: plan.is_reader(node),
         finalize_after: None,
+        verify_every: Some(Duration::from_secs(3)),
         log_format: LogFormat::Text,
         log_level: "info".to_owned(),
         fault_injection: None,

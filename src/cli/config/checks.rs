@@ -186,6 +186,7 @@ impl SettingsResolver {
             zone: values.zone.unwrap_or_default(),
             is_reader: values.reader,
             finalize_after: values.finalize_after,
+            verify_every: values.verify_every,
             heartbeat: values.heartbeat_ms,
             quiesce: values.quiesce,
             log: LogSettings {

@@ -139,6 +139,10 @@ declare_settings! {
     /// finalize`, or never; the longest time of all nodes counts [default].
     finalize_after: Option<Duration> = duration_or_never, "TIME|never", default "24h";
 
+    /// The time between two background comparisons of the replicas of a group that this node leads, or
+    /// never [default].
+    verify_every: Option<Duration> = duration_or_never, "TIME|never", default "10m";
+
     /// The number of groups of a new cluster [default: one a node, and it follows their number].
     groups: Option<u64> = number(1..=u64::from(Slot::COUNT)), "N", example 3;
 

@@ -12,7 +12,7 @@ use crate::raft::codec::{self, CodecError};
 use tetrarch_storage::{Disk, OpenMode, StorageError};
 
 /// Returns the bytes of a file; `None` if it does not exist.
-pub(super) fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+pub(crate) fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
     let path = Path::new(name);
     let io = |action| move |source| StorageError::io(action, name, source);
     if !disk.exists(path).map_err(io("look for"))? {
@@ -27,7 +27,7 @@ pub(super) fn read(disk: &dyn Disk, name: &str) -> Result<Option<Vec<u8>>, Stora
 }
 
 /// Returns the value in the bytes of a file, if its checksum is right.
-pub(super) fn decode<T: DeserializeOwned>(
+pub(crate) fn decode<T: DeserializeOwned>(
     what: &'static str,
     bytes: &[u8],
 ) -> Result<T, CodecError> {
@@ -40,7 +40,7 @@ pub(super) fn decode<T: DeserializeOwned>(
 }
 
 /// Writes a value durably.
-pub(super) fn write(
+pub(crate) fn write(
     disk: &dyn Disk,
     name: &str,
     value: &impl Serialize,
@@ -58,7 +58,7 @@ pub(super) fn write(
 }
 
 /// Deletes a file durably, if it exists.
-pub(super) fn remove(disk: &dyn Disk, name: &str) -> Result<(), StorageError> {
+pub(crate) fn remove(disk: &dyn Disk, name: &str) -> Result<(), StorageError> {
     let path = Path::new(name);
     let io = |action| move |source| StorageError::io(action, name, source);
     if !disk.exists(path).map_err(io("look for"))? {

@@ -37,6 +37,9 @@ use tetrarch_runtime::planted::{self, Bug};
 ///
 /// When it cannot be opened.
 pub async fn open_system(groups: &Groups, record: &BootstrapRecord) -> Result<(), OpenError> {
+    if groups.is_quarantined(GroupId::SYSTEM) {
+        return Ok(());
+    }
     let system = groups.open(GroupId::SYSTEM).await?;
     let node = groups.node();
     let is_first = record.members.first().is_some_and(|m| m.node == node);
@@ -122,7 +125,10 @@ async fn reconcile(
         }
         resharding::seed(groups, catalog, *id)
             .map_err(|source| OpenError::Storage { group: *id, source })?;
-        let group = groups.open(*id).await?;
+        let group = match groups.open(*id).await {
+            Err(OpenError::Quarantined { .. }) => continue,
+            opened => opened?,
+        };
         is_settled &= groups.update_counts(&group);
         if !is_system && (owned.contains(id) || !catalog.groups.contains_key(id)) {
             continue;
@@ -183,8 +189,11 @@ fn is_removed_from_group(groups: &Groups, catalog: &Catalog, id: GroupId) -> boo
     })
 }
 
-/// Returns whether the log or the state has anything of a group, except its vote.
+/// Returns whether the log or the state has anything of a group, except its vote, that may be deleted.
 fn has_stored_data(groups: &Groups, id: GroupId) -> bool {
+    if groups.is_quarantined(id) {
+        return false;
+    }
     let log = groups.log().state(id.0);
     log.last_index.is_some()
         || log.purged.is_some()

@@ -1,7 +1,7 @@
 //! Which nodes belong to the cluster, and which groups have a replica on this node.
 
 pub mod bootstrap;
-mod checked_file;
+pub(crate) mod checked_file;
 pub mod finalization;
 pub mod founding_format;
 pub mod identity;

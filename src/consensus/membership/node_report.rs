@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::limits::NODE_REPORT_MAX;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::{NODE_REPORT, REPLICA_READY};
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{PeerError, UNKNOWN_CHANNEL};
+use tetrarch_model::{GroupId, NodeId, codec};
+use tetrarch_peer::{Encoding, PeerError, UNKNOWN_CHANNEL};
 use tetrarch_placement::{CATALOG_FORMAT, NodeAttributes, NodeState};
 
 /// What only the layers above know of this node.
@@ -72,6 +72,25 @@ pub struct NodeReport {
     /// How long every node must have run before an upgrade is finalized without a request, in
     /// milliseconds; `None` for ever.
     pub finalize_after_ms: Option<u64>,
+    /// The groups of which it knows a divergence. They follow the report only if there are any.
+    #[serde(skip)]
+    pub diverged: Vec<GroupId>,
+}
+
+impl NodeReport {
+    pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
+        |report| match report.diverged.is_empty() {
+            true => codec::seal(report, &[]),
+            false => codec::seal(report, &[&codec::seal(&report.diverged, &[])]),
+        },
+        |bytes| {
+            let (mut report, rest): (Self, _) = codec::open("node report", bytes)?;
+            if !rest.is_empty() {
+                report.diverged = codec::open("node report", &rest)?.0;
+            }
+            Ok(report)
+        },
+    );
 }
 
 /// The report of a replica.
@@ -127,6 +146,7 @@ pub fn here(groups: &Groups) -> NodeReport {
         format: CATALOG_FORMAT,
         uptime_ms: milliseconds(now.since(groups.started())),
         finalize_after_ms: about.finalize_after.map(milliseconds),
+        diverged: groups.findings().into_keys().collect(),
     }
 }
 

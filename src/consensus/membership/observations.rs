@@ -181,6 +181,7 @@ impl Observations {
         });
         let mut groups: BTreeMap<GroupId, GroupFacts> = BTreeMap::new();
         let reports = self.nodes.values().filter_map(|node| node.report.as_ref().ok());
+        let diverged = reports.clone().flat_map(|report| &report.diverged).copied().collect();
         for replica in reports.flat_map(|report| &report.replicas) {
             // A replica that is still being made is smaller than the others.
             let facts = groups.entry(replica.group).or_default();
@@ -191,7 +192,7 @@ impl Observations {
         }
         let writers =
             self.groups.iter().map(|(group, observations)| (*group, observations.writers.clone()));
-        ClusterFacts { nodes: nodes.collect(), groups, writers: writers.collect() }
+        ClusterFacts { nodes: nodes.collect(), groups, writers: writers.collect(), diverged }
     }
 }
 
@@ -234,6 +235,7 @@ mod tests {
             format: CATALOG_FORMAT,
             uptime_ms: 0,
             finalize_after_ms: None,
+            diverged: Vec::new(),
         })
     }
 

@@ -204,13 +204,19 @@ impl EncodedMembership {
     }
 }
 
-/// Encodes an [`AppliedState`] without encoding its membership again.
-pub fn encode_applied_state(log_id: Option<LogId>, membership: &EncodedMembership) -> Bytes {
-    let mut bytes = Vec::with_capacity(ENTRY_HEADER_BYTES + membership.bytes.len());
+/// Encodes an [`AppliedState`] without encoding its membership again, and appends the changes of its leader.
+pub fn encode_applied_state(
+    log_id: Option<LogId>,
+    membership: &EncodedMembership,
+    leader_changes: &[u8],
+) -> Bytes {
+    let mut bytes =
+        Vec::with_capacity(ENTRY_HEADER_BYTES + membership.bytes.len() + leader_changes.len());
     bytes.push(VERSION);
     let mut bytes = postcard::to_io(&log_id, bytes)
         .expect("a vector takes any length, and our types always serialize");
     bytes.extend_from_slice(&membership.bytes);
+    bytes.extend_from_slice(leader_changes);
     Bytes::from(bytes)
 }
 
@@ -324,7 +330,7 @@ mod tests {
         let bytes = encode(&state);
         assert_eq!(decode::<AppliedState>("state", &bytes).unwrap(), state);
         let encoded = EncodedMembership::new(state.membership);
-        assert_eq!(encode_applied_state(state.log_id, &encoded), bytes);
+        assert_eq!(encode_applied_state(state.log_id, &encoded, &[]), bytes);
     }
 
     #[test]

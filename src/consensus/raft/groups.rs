@@ -3,8 +3,9 @@
 //! Promises: each group is opened once; a message never creates a group: a group without a replica
 //! here is `NotHere`. Relies on: `group`, the shared log and state, the peer transport.
 
+mod open;
+
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,16 +14,15 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 
+pub use self::open::OpenError;
 use super::copy_pace::CopyPace;
-use super::deletion::delete_replica;
 use super::format_gate;
-use super::group::{Group, GroupParts, RaftTiming};
-use super::log_store::LogStore;
-use super::network::NetworkFactory;
+use super::group::{Group, RaftTiming};
 use super::proposal_queue::{self, Proposed};
-use super::state_machine::{CatalogSender, StateMachine};
+use super::state_machine::CatalogSender;
 use super::status::GroupStatus;
-use super::types::Fatal;
+use crate::divergence::Findings;
+use crate::divergence::digests::OpenDigests;
 use crate::error::{ProposeError, ReadError};
 use crate::limits::LEADER_CONFIRMED_LATELY;
 use crate::maintenance::lease_table::LeaseTable;
@@ -43,35 +43,9 @@ use tetrarch_peer::Transport;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog};
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::{Env, causes};
-use tetrarch_storage::StorageError;
 use tetrarch_storage::log::{DiskProblem, Log};
 use tetrarch_storage::state::{Read, State};
-
-/// Why a group could not be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The group's stored state cannot be read.
-    #[error("group {group}: cannot read its stored state")]
-    Storage {
-        /// The group.
-        group: GroupId,
-        /// The cause.
-        #[source]
-        source: io::Error,
-    },
-    /// openraft cannot start the group.
-    #[error("group {group}: cannot start its replica")]
-    Raft {
-        /// The group.
-        group: GroupId,
-        /// The cause.
-        #[source]
-        source: Box<Fatal>,
-    },
-    /// The settings are inconsistent.
-    #[error("inconsistent consensus settings")]
-    Config(#[from] openraft::ConfigError),
-}
+use tetrarch_storage::{Disk, StorageError};
 
 /// The components that the groups are built from.
 #[derive(Debug)]
@@ -80,6 +54,8 @@ pub struct GroupsConfig {
     pub node: NodeId,
     /// Clock, random numbers and tasks.
     pub env: Env,
+    /// The node's data directory.
+    pub disk: Arc<dyn Disk>,
     /// The node's log.
     pub log: Log,
     /// The node's applied state.
@@ -116,6 +92,8 @@ pub struct Groups {
     pub(crate) newest_commits: NewestCommits,
     pub(crate) takeovers: Takeovers,
     pub(crate) reshard_tasks: ReshardTasks,
+    pub(crate) findings: Findings,
+    pub(crate) digests: OpenDigests,
     fitness: Fitness,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
@@ -129,14 +107,17 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// When the settings are inconsistent.
+    /// When the settings are inconsistent, or the stored findings cannot be read.
     pub fn new(config: GroupsConfig) -> Result<Self, OpenError> {
         let timing = RwLock::new((config.timing, config.timing.config()?));
         let (node, run) = (config.node, config.peer_verifier.process_id());
         let pace = CopyPace::new(config.env.clone(), config.catalog.subscribe());
         let quiesce =
             config.timing.quiesce.map(|times| Arc::new(QuiesceService::new(node, run, times)));
+        let findings = Findings::open(Arc::clone(&config.disk), config.env.clone());
         Ok(Self {
+            findings: findings.map_err(OpenError::Findings)?,
+            digests: OpenDigests::default(),
             started: config.env.clock.now(),
             config,
             quiesce,
@@ -247,86 +228,6 @@ impl Groups {
 
     pub(crate) fn timing(&self) -> RaftTiming {
         self.timing.read().0
-    }
-
-    /// Opens a group, or returns it if it is open.
-    ///
-    /// # Errors
-    ///
-    /// See [`OpenError`].
-    pub async fn open(&self, id: GroupId) -> Result<Arc<Group>, OpenError> {
-        let _one_at_a_time = self.opening.lock().await;
-        if let Some(group) = self.group(id) {
-            return Ok(group);
-        }
-        let config = &self.config;
-        self.keep_unlogged_rows(id)
-            .await
-            .map_err(|source| OpenError::Storage { group: id, source })?;
-        let catalog = (id == GroupId::SYSTEM).then(|| Arc::clone(&config.catalog));
-        let leases = Arc::new(LeaseTable::with_notify(Arc::clone(&self.lease_notify)));
-        let (state, tasks) = (config.state.clone(), config.env.tasks.clone());
-        let machine = StateMachine::open(id, state, tasks, catalog, Arc::clone(&leases))
-            .map_err(|source| OpenError::Storage { group: id, source })?;
-        let leadership_checker = self.leadership_checker.get_or_init(|| {
-            Arc::new(LeadershipChecker::start(
-                config.node,
-                Arc::clone(&config.transport),
-                Arc::clone(&config.rollback_detector),
-                &config.env.tasks,
-                config.metrics.clone(),
-            ))
-        });
-        let parts = GroupParts {
-            id,
-            node: config.node,
-            state: config.state.clone(),
-            leadership_checker: Arc::clone(leadership_checker),
-            log: LogStore::new(config.log.clone(), id),
-            machine,
-            network: NetworkFactory::new(id, config, self.pace.clone()),
-            config: Arc::clone(&self.timing.read().1),
-            metrics: config.metrics.clone(),
-        };
-        let group = Group::start(parts, &config.env)
-            .await
-            .map_err(|source| OpenError::Raft { group: id, source: Box::new(source) })?;
-        let group = Arc::new(group);
-        // Before any message reaches it.
-        self.update_counts(&group);
-        self.leases.write().insert(id, leases);
-        self.open.write().insert(id, Arc::clone(&group));
-        Ok(group)
-    }
-
-    /// Makes a checkpoint of rows that are ahead of the log, as releases up to 0.1.0 left them when the
-    /// log failed. Such a log is then purged, and the working index would hold the only copy.
-    async fn keep_unlogged_rows(&self, id: GroupId) -> Result<(), io::Error> {
-        let state = self.config.state.clone();
-        if super::rebuild::is_needed(self, id) {
-            return Err(io::Error::other(
-                "its checkpoint is damaged or missing, and no other node can supply one: see `tetrarch recover`",
-            ));
-        }
-        let applied = state.applied(id.0).map(|applied| applied.index);
-        let durable = state.current_checkpoint(id.0).map(|checkpoint| checkpoint.applied().index);
-        if applied > self.last_index(id) && applied > durable {
-            self.config.env.tasks.blocking(move || state.checkpoint(id.0)).await?;
-        }
-        super::rebuild::align_log(self, id).await
-    }
-
-    /// Stops a group and deletes its replica's state and log here; the replica's vote stays in the
-    /// log.
-    ///
-    /// # Errors
-    ///
-    /// When the log or the state cannot be written.
-    pub async fn remove_replica(&self, id: GroupId) -> Result<(), io::Error> {
-        let _one_at_a_time = self.opening.lock().await;
-        let group = self.open.write().remove(&id);
-        self.leases.write().remove(&id);
-        delete_replica(&self.config, id, group.as_deref()).await
     }
 
     /// Returns the index of the last entry that a group's log has here, or had before it was purged.

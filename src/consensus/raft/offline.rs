@@ -204,7 +204,7 @@ pub fn metadata_at(log: &OfflineLog, group: GroupId, index: u64) -> Bytes {
     let known = entry_at(log, group, index).or(purged.map(EntryId::from));
     let (term, leader) = known.map_or((0, 0), |entry| (entry.term, entry.leader.0));
     let nobody = EncodedMembership::new(StoredMembership::default());
-    codec::encode_applied_state(Some(codec::log_id(term, leader, index)), &nobody)
+    codec::encode_applied_state(Some(codec::log_id(term, leader, index)), &nobody, &[])
 }
 
 /// Sets the first entry of the only replica of a new cluster: `voter` alone is its member, and
@@ -225,7 +225,7 @@ pub fn start_over(
         Membership::new_with_defaults(vec![BTreeSet::from([voter])], members.into_keys());
     let log_id = Some(first.log_id());
     let membership = EncodedMembership::new(StoredMembership::new(log_id, membership));
-    let metadata = codec::encode_applied_state(log_id, &membership);
+    let metadata = codec::encode_applied_state(log_id, &membership, &[]);
     state.apply(group.0, |applying| {
         applying.put_effects(first.index, effects);
         applying.set_applied(Applied { index: first.index, metadata });
@@ -248,7 +248,7 @@ pub fn seed(
     let membership = Membership::new_with_defaults(vec![voters.clone()], voters);
     let log_id = Some(codec::log_id(0, 0, index));
     let membership = EncodedMembership::new(StoredMembership::new(log_id, membership));
-    let metadata = codec::encode_applied_state(log_id, &membership);
+    let metadata = codec::encode_applied_state(log_id, &membership, &[]);
     state.apply(group.0, |applying| {
         applying.set_applied(Applied { index, metadata });
         Ok(())

@@ -41,6 +41,7 @@ pub fn is_possible(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
 pub(crate) fn is_needed(groups: &Groups, id: GroupId) -> bool {
     let applied = || groups.state().applied(id.0).map(|applied| applied.index);
     groups.group(id).is_none()
+        && !groups.is_quarantined(id)
         && (groups.state().is_damaged(id.0) || purged(groups, id) > applied())
 }
 
@@ -141,9 +142,9 @@ pub(crate) async fn install(
     if !is_needed(groups, id) || Some(index) < purged(groups, id) {
         return Err(io::Error::other(format!("group {id} does not need this checkpoint")));
     }
-    // A replica has no entry of a later term than its vote.
+    // A replica has no entry of a later term than its vote, and has applied none that a later leader committed.
     let mut log = LogStore::new(groups.log().clone(), id);
-    if let Some(leader) = header.last_log_id.map(|last| last.leader_id)
+    if let Some(leader) = header.last_log_id.map(|last| last.leader_id.max(header.vote.leader_id))
         && log.read_vote().await?.is_none_or(|own| own.leader_id < leader)
     {
         log.save_vote(&Vote::new(leader.term, leader.node_id)).await?;

@@ -26,6 +26,7 @@ pub(crate) use super::rows::StoredRows;
 use super::types::{
     CommandReply, Entry, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
+use crate::divergence::leader_changes::LeaderChanges;
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::maintenance::lease_table::LeaseTable;
 use crate::resharding::changed_rows::ChangedRows;
@@ -59,6 +60,9 @@ pub struct StateMachine {
     requests: Arc<RequestCounters>,
     has_transactions: Arc<AtomicBool>,
     changed_rows: Arc<ChangedRows>,
+    pub(super) leader_changes: LeaderChanges,
+    /// For a planted bug.
+    pub(super) stores_wrong_row: bool,
     /// While it holds `true` nothing is applied.
     #[cfg(test)]
     pub(crate) held: Option<watch::Receiver<bool>>,
@@ -90,6 +94,8 @@ impl StateMachine {
             requests: Arc::default(),
             has_transactions: Arc::default(),
             changed_rows: Arc::default(),
+            leader_changes: LeaderChanges::default(),
+            stores_wrong_row: false,
             #[cfg(test)]
             held: None,
         };
@@ -121,6 +127,7 @@ impl StateMachine {
         let (log_id, membership) = match self.state.applied(self.group.0) {
             Some(applied) => {
                 let stored = decode_applied_state(&applied.metadata)?;
+                self.leader_changes.load(&applied.metadata);
                 (stored.log_id, stored.membership)
             }
             None => (None, StoredMembership::default()),
@@ -154,6 +161,7 @@ impl StateMachine {
         let mut membership = self.membership.clone();
         let mut catalog = self.catalog.as_ref().and_then(|(_, current)| current.clone());
         let is_system = self.catalog.is_some();
+        self.leader_changes.record(log_id, entries);
         self.state.prefetch(group.0, entries.iter().flat_map(rows_to_prefetch));
         let replies = self.state.apply(group.0, |applying| {
             let mut replies = Vec::with_capacity(entries.len());
@@ -202,24 +210,32 @@ impl StateMachine {
                 }
             }
             flush(&mut cache, applying, last.log_id.index, &self.has_transactions)?;
-            let metadata = codec::encode_applied_state(log_id, &membership);
-            applying.set_applied(Applied { index: last.log_id.index, metadata });
+            self.set_applied(applying, last.log_id, &membership);
             // Published before the applied index is visible, so that a task that waits for an index
             // finds its leases and its catalog.
             self.leases.apply(&leases);
-            if let Some((sender, current)) = &mut self.catalog {
-                let epoch = |catalog: &Option<Arc<Catalog>>| catalog.as_ref().map(|c| c.epoch);
-                let changed = epoch(&catalog) != epoch(current);
-                current.clone_from(&catalog);
-                if changed {
-                    sender.send_replace(catalog);
-                }
+            let epoch = |catalog: &Option<Arc<Catalog>>| catalog.as_ref().map(|c| c.epoch);
+            if let Some((sender, current)) = &self.catalog
+                && epoch(&catalog) != epoch(current)
+            {
+                sender.send_replace(catalog.clone());
             }
             Ok(replies)
         })?;
-        self.log_id = log_id;
-        self.membership = membership;
+        if let Some((_, current)) = &mut self.catalog {
+            *current = catalog;
+        }
+        (self.log_id, self.membership) = (log_id, membership);
         Ok(replies)
+    }
+
+    fn set_applied(&self, applying: &mut Applying<'_>, id: LogId, members: &EncodedMembership) {
+        if self.stores_wrong_row {
+            applying.put_effects(id.index, vec![Effect::plain("~".into(), Some("wrong".into()))]);
+        }
+        let changes = self.leader_changes.encoded();
+        let metadata = codec::encode_applied_state(Some(id), members, changes);
+        applying.set_applied(Applied { index: id.index, metadata });
     }
 }
 
@@ -356,7 +372,7 @@ fn decode_applied_state(bytes: &[u8]) -> Result<AppliedState, io::Error> {
 }
 
 /// Returns the id of the last entry that a group has applied.
-pub(super) fn applied_log_id(state: &State, group: GroupId) -> Result<Option<LogId>, io::Error> {
+pub(crate) fn applied_log_id(state: &State, group: GroupId) -> Result<Option<LogId>, io::Error> {
     let Some(applied) = state.applied(group.0) else { return Ok(None) };
     Ok(decode_applied_state(&applied.metadata)?.log_id)
 }
@@ -398,9 +414,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let mut next = Some(first);
             while let Some(item) = next {
                 let (entry, responder) = item?;
+                // All replicas end a batch at these indexes, so that their digests can be compared there.
+                let has_room = !entry.log_id.index.is_multiple_of(APPLY_BATCH_ENTRIES as u64);
                 batch.push(entry);
                 responders.push(responder);
-                let has_room = batch.len() < APPLY_BATCH_ENTRIES;
                 next = if has_room { entries.next().now_or_never().flatten() } else { None };
             }
             if self.state.is_overloaded() {

@@ -181,7 +181,7 @@ impl Driver {
                 let reason = status.end.as_ref()?.as_ref().err()?;
                 Some(format!("the copy of group {parent} has failed: {reason}"))
             });
-        let result = match (statuses, failure) {
+        let result = match (statuses, failure.or_else(|| facts.divergence())) {
             (_, Some(reason)) => Err(reason),
             (Ok(all), None)
                 if all.iter().all(|status| status.has_caught_up || status.end.is_some()) =>

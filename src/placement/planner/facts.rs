@@ -1,6 +1,6 @@
 //! What the planner must know of the running cluster, apart from the catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,9 @@ pub struct ClusterFacts {
     pub groups: BTreeMap<GroupId, GroupFacts>,
     /// For each group, the nodes through which its writes come, and how many in 1,000 seconds.
     pub writers: BTreeMap<GroupId, BTreeMap<NodeId, u64>>,
+    /// The groups whose replicas have diverged. Only the drivers know them.
+    #[serde(skip)]
+    pub diverged: BTreeSet<GroupId>,
 }
 
 /// Facts about a node.
@@ -42,6 +45,12 @@ pub struct GroupFacts {
 }
 
 impl ClusterFacts {
+    /// Describes a divergence. Rebalancing and resharding wait for its end: they could copy a wrong replica, and
+    /// delete the right one.
+    pub fn divergence(&self) -> Option<String> {
+        self.diverged.first().map(|group| format!("the replicas of group {group} have diverged"))
+    }
+
     /// Returns the bytes of a group.
     pub fn bytes(&self, group: GroupId) -> u64 {
         self.groups.get(&group).map_or(0, |group| group.bytes)

@@ -97,7 +97,7 @@ pub fn next_operation(catalog: &Catalog, facts: &ClusterFacts) -> NextOperation 
     let Some((mut parents, mut children)) = first_difference(catalog) else {
         return NextOperation::None;
     };
-    if let Some(reason) = obstacle(catalog, facts) {
+    if let Some(reason) = facts.divergence().or_else(|| obstacle(catalog, facts)) {
         return NextOperation::Waits(reason);
     }
     let width = |part: &&[(SlotRange, GroupId)]| {

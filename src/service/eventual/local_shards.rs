@@ -91,7 +91,8 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
                 lost: stats.lost,
                 open_losses: stats.marks,
                 siblings: stats.siblings,
-                is_diverged: exchange.is_some_and(|exchange| exchange.diverged()),
+                is_diverged: shard.is_distrusted()
+                    || exchange.is_some_and(|exchange| exchange.diverged()),
             }
         };
         self.0.all().into_iter().map(state).collect()

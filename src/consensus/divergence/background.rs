@@ -1,0 +1,83 @@
+//! Compares the replicas of the groups that this node leads, one group at a time, and stores the findings.
+//!
+//! A replica that knows of a difference also compares without leading, so that it notices the repair.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::limits::{RETRY_AFTER, STEP_MAX, TICK};
+use super::pass::Pass;
+use crate::raft::groups::Groups;
+use tetrarch_model::GroupId;
+use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::Moment;
+
+/// Runs for ever. `every` is the time between two passes of a group; `None` for no passes.
+pub async fn run(groups: Arc<Groups>, every: Option<Duration>) {
+    let passes = async {
+        if let Some(every) = every {
+            run_passes(&groups, every).await;
+        }
+    };
+    tokio::join!(passes, maintain(&groups));
+}
+
+/// Returns the catalog, if all nodes know digests and findings.
+fn finalized_catalog(groups: &Groups) -> Option<Arc<Catalog>> {
+    groups.catalog().borrow().clone().filter(|catalog| catalog.allows(Feature::Verification))
+}
+
+async fn maintain(groups: &Groups) {
+    let mut has_failed = false;
+    loop {
+        let _woken = tokio::time::timeout(TICK, groups.findings.recorded.notified()).await;
+        groups.digests.expire(groups.env().clock.now());
+        let Some(catalog) = finalized_catalog(groups) else { continue };
+        for group in groups.findings().into_keys() {
+            groups.findings.resolve(group, |_| {
+                groups.group(group).is_none() && !catalog.assigns_replica(group, groups.node())
+            });
+        }
+        let stored = groups.findings.store().await;
+        if let (Err(error), false) = (&stored, has_failed) {
+            tracing::warn!(%error, "cannot store that replicas have diverged, retrying");
+        }
+        has_failed = stored.is_err();
+    }
+}
+
+async fn run_passes(groups: &Groups, every: Duration) {
+    // When each group was last compared or first seen, and whether all its replicas took part.
+    let mut last: BTreeMap<GroupId, (Moment, bool)> = BTreeMap::new();
+    let (clock, retry) = (&groups.env().clock, every.min(RETRY_AFTER));
+    loop {
+        tokio::time::sleep(TICK.max(retry / 10)).await;
+        last.retain(|id, _| groups.group(*id).is_some());
+        let findings = groups.findings();
+        let ids: Vec<GroupId> = groups.all().iter().map(|group| group.id()).collect();
+        for id in ids {
+            let Some(catalog) = finalized_catalog(groups) else { break };
+            let (at, was_complete) = *last.entry(id).or_insert((clock.now(), false));
+            let differs = findings.contains_key(&id);
+            let leads =
+                groups.leader(id) == Some(groups.node()) && catalog.groups.contains_key(&id);
+            let pause = if was_complete && !differs { every } else { retry };
+            if (leads || differs) && clock.now().since(at) >= pause {
+                let is_complete = run_pass(groups, Pass::in_background(&catalog, id)).await;
+                last.insert(id, (clock.now(), is_complete));
+            }
+        }
+    }
+}
+
+/// Returns whether all replicas have taken part.
+async fn run_pass(groups: &Groups, mut pass: Pass) -> bool {
+    while !pass.is_finished() {
+        let pause = pass.step(groups, groups.env().clock.now() + STEP_MAX).await;
+        tokio::time::sleep(pause).await;
+    }
+    let (metrics, is_complete) = (groups.metrics(), pass.left_out.is_empty());
+    if is_complete { &metrics.verify_passes } else { &metrics.verify_incomplete_passes }.inc();
+    is_complete
+}

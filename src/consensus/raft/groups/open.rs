@@ -1,0 +1,160 @@
+//! Opens, closes and removes the replicas of this node.
+//!
+//! Promises: a quarantined replica is neither opened nor removed.
+
+use std::io;
+use std::sync::Arc;
+
+use super::Groups;
+use crate::maintenance::lease_table::LeaseTable;
+use crate::raft::deletion::delete_replica;
+use crate::raft::group::{Group, GroupParts};
+use crate::raft::log_store::LogStore;
+use crate::raft::network::NetworkFactory;
+use crate::raft::rebuild;
+use crate::raft::state_machine::StateMachine;
+use crate::raft::types::Fatal;
+use crate::reads::check_leader::LeadershipChecker;
+use tetrarch_model::GroupId;
+use tetrarch_runtime::planted::{self, Bug};
+
+/// Why a group could not be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The group's stored state cannot be read.
+    #[error("group {group}: cannot read its stored state")]
+    Storage {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// openraft cannot start the group.
+    #[error("group {group}: cannot start its replica")]
+    Raft {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        #[source]
+        source: Box<Fatal>,
+    },
+    /// The replica has contradicted its leader.
+    #[error("group {group}: its replica is quarantined")]
+    Quarantined {
+        /// The group.
+        group: GroupId,
+    },
+    /// It is not known which replicas are quarantined.
+    #[error(
+        "cannot read the file `divergence`, which names the replicas that must not serve: keep the data directory, \
+         and replace this node"
+    )]
+    Findings(#[source] io::Error),
+    /// The settings are inconsistent.
+    #[error("inconsistent consensus settings")]
+    Config(#[from] openraft::ConfigError),
+}
+
+impl Groups {
+    /// Opens a group, or returns it if it is open.
+    ///
+    /// # Errors
+    ///
+    /// See [`OpenError`].
+    pub async fn open(&self, id: GroupId) -> Result<Arc<Group>, OpenError> {
+        let _one_at_a_time = self.opening.lock().await;
+        if let Some(group) = self.group(id) {
+            return Ok(group);
+        }
+        if self.is_quarantined(id) {
+            return Err(OpenError::Quarantined { group: id });
+        }
+        let config = &self.config;
+        self.keep_unlogged_rows(id)
+            .await
+            .map_err(|source| OpenError::Storage { group: id, source })?;
+        let catalog = (id == GroupId::SYSTEM).then(|| Arc::clone(&config.catalog));
+        let leases = Arc::new(LeaseTable::with_notify(Arc::clone(&self.lease_notify)));
+        let (state, tasks) = (config.state.clone(), config.env.tasks.clone());
+        let mut machine = StateMachine::open(id, state, tasks, catalog, Arc::clone(&leases))
+            .map_err(|source| OpenError::Storage { group: id, source })?;
+        machine.leader_changes.catalog = Some(self.catalog());
+        machine.stores_wrong_row = planted::active(Bug::WrongRow) && config.node.0 == 2;
+        let leadership_checker = self.leadership_checker.get_or_init(|| {
+            Arc::new(LeadershipChecker::start(
+                config.node,
+                Arc::clone(&config.transport),
+                Arc::clone(&config.rollback_detector),
+                &config.env.tasks,
+                config.metrics.clone(),
+            ))
+        });
+        let parts = GroupParts {
+            id,
+            node: config.node,
+            state: config.state.clone(),
+            leadership_checker: Arc::clone(leadership_checker),
+            log: LogStore::new(config.log.clone(), id),
+            machine,
+            network: NetworkFactory::new(id, config, self.pace.clone()),
+            config: Arc::clone(&self.timing.read().1),
+            metrics: config.metrics.clone(),
+        };
+        let group = Group::start(parts, &config.env)
+            .await
+            .map_err(|source| OpenError::Raft { group: id, source: Box::new(source) })?;
+        let group = Arc::new(group);
+        // Before any message reaches it.
+        self.update_counts(&group);
+        self.leases.write().insert(id, leases);
+        self.open.write().insert(id, Arc::clone(&group));
+        Ok(group)
+    }
+
+    /// Makes a checkpoint of rows that are ahead of the log, as releases up to 0.1.0 left them when the
+    /// log failed. Such a log is then purged, and the working index would hold the only copy.
+    async fn keep_unlogged_rows(&self, id: GroupId) -> Result<(), io::Error> {
+        let state = self.config.state.clone();
+        if rebuild::is_needed(self, id) {
+            return Err(io::Error::other(
+                "its checkpoint is damaged or missing, and no other node can supply one: see `tetrarch recover`",
+            ));
+        }
+        let applied = state.applied(id.0).map(|applied| applied.index);
+        let durable = state.current_checkpoint(id.0).map(|checkpoint| checkpoint.applied().index);
+        if applied > self.last_index(id) && applied > durable {
+            self.config.env.tasks.blocking(move || state.checkpoint(id.0)).await?;
+        }
+        rebuild::align_log(self, id).await
+    }
+
+    /// Stops a group and deletes its replica's state and log here; the replica's vote stays in the
+    /// log.
+    ///
+    /// # Errors
+    ///
+    /// When the log or the state cannot be written.
+    pub async fn remove_replica(&self, id: GroupId) -> Result<(), io::Error> {
+        let _one_at_a_time = self.opening.lock().await;
+        if self.is_quarantined(id) {
+            return Ok(());
+        }
+        let group = self.take(id);
+        delete_replica(&self.config, id, group.as_deref()).await
+    }
+
+    /// Stops a replica, and keeps its state and its log.
+    pub(crate) fn close(&self, id: GroupId) {
+        if let Some(group) = self.take(id) {
+            self.config.env.tasks.spawn("close replica", async move { group.stop().await });
+        }
+    }
+
+    /// Hides a replica from new requests.
+    fn take(&self, id: GroupId) -> Option<Arc<Group>> {
+        let group = self.open.write().remove(&id);
+        self.leases.write().remove(&id);
+        group
+    }
+}
