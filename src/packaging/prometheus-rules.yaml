@@ -173,6 +173,17 @@ groups:
             time synchronization (NTP).
           runbook: docs/monitoring.md#slow-and-lagging-nodes
 
+      - alert: TetrarchReplicasDiverged
+        expr: tetrarch_group_diverged > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has found that the replicas of group {{ $labels.group }} have diverged"
+          description: >-
+            Clients can get different values at different nodes, or acknowledged writes are missing. The majority may
+            be wrong, so delete no data directory. `tetrarch cluster health` names the nodes; replace the wrong one.
+          runbook: docs/recovery.md#diverged-replicas
+
   - name: tetrarch-disks
     rules:
       - alert: TetrarchLogFailed

@@ -18,6 +18,7 @@ use tetrarch_model::{GroupId, NamespaceId, sealed_text};
 
 const SCAN: u8 = 0x11;
 const WATCH: u8 = 0x21;
+pub(super) const VERIFY: u8 = 0x61;
 
 /// The cursor is not valid for this request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -166,14 +167,14 @@ pub(super) fn query_hash(parts: &[&[u8]]) -> u64 {
     hash.digest()
 }
 
-fn seal(version: u8, cursor: &impl Serialize) -> String {
+pub(super) fn seal(version: u8, cursor: &impl Serialize) -> String {
     let bytes = postcard::to_io(cursor, vec![version]);
     sealed_text::seal(
         bytes.expect("numbers and bytes are written into memory, which does not fail"),
     )
 }
 
-fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
+pub(super) fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
     let wrong = |why| CursorError { why };
     let (found, content) = sealed_text::open(text, CURSOR_TEXT_BYTES_MAX).map_err(wrong)?;
     if found != version {

@@ -59,6 +59,7 @@ mod strict_deadline;
 pub mod transactions;
 mod upgrade;
 pub mod usage;
+pub mod verify;
 mod waits;
 mod watch;
 

@@ -463,3 +463,6 @@ pub const LIST_STEP_MAX: Duration = Duration::from_millis(500);
 
 /// Most leases of a page whose remaining times are asked for at once.
 pub const LIST_TIMES_AT_ONCE: usize = 256;
+
+/// Time after which a request that compares replicas reports its progress.
+pub const VERIFY_PAGE_MAX: Duration = Duration::from_secs(1);

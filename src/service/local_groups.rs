@@ -4,6 +4,7 @@
 //! give up) are tested against groups that fail on command; the real ones need three nodes and an
 //! election. `consensus::Groups` is the only other implementation, a line per method.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::membership::{finalization, placement_view};
 use tetrarch_consensus::resharding::{self, ReshardProgress};
 use tetrarch_consensus::{
@@ -119,6 +121,12 @@ pub trait LocalGroups: LocalReader {
     /// Returns the digest of the local replica; `None` when it is not complete by the deadline.
     /// Blocks.
     fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError>;
+
+    /// Takes the next step in a comparison of a group's replicas.
+    async fn compare_replicas(&self, pass: &mut Pass, deadline: Moment);
+
+    /// Returns the divergences that this node knows of its replicas.
+    fn findings(&self) -> BTreeMap<GroupId, Finding>;
 
     /// Checks whether the disk has room for a checkpoint of the local replica. Blocks.
     fn check_room(&self, group: GroupId) -> Result<(), StorageError>;
@@ -229,6 +237,14 @@ impl LocalGroups for Groups {
 
     fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {
         Self::digest(self, group, until)
+    }
+
+    async fn compare_replicas(&self, pass: &mut Pass, deadline: Moment) {
+        pass.step(self, deadline).await;
+    }
+
+    fn findings(&self) -> BTreeMap<GroupId, Finding> {
+        Self::findings(self)
     }
 
     fn check_room(&self, group: GroupId) -> Result<(), StorageError> {

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::limits::READY_AGE_MAX;
+use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::weakest_voters;
 
@@ -39,6 +40,12 @@ impl Service {
             obstacles.push("the node is stopping".to_owned());
         }
         obstacles.extend((coordinator.health)());
+        let findings = coordinator.groups.findings();
+        let is_quarantined = |group| findings.get(&group).is_some_and(Finding::is_quarantine);
+        if is_quarantined(GroupId::SYSTEM) {
+            obstacles
+                .push("the catalog is quarantined here: see `tetrarch cluster health`".to_owned());
+        }
         let is_healthy = obstacles.is_empty();
         obstacles.extend(coordinator.env.tasks.progress().text());
         let Some(routes) = coordinator.routing_table() else {
@@ -47,7 +54,7 @@ impl Service {
             }
             return Readiness { obstacles, ..Readiness::default() };
         };
-        let groups = coordinator.reachable(&routes);
+        let groups = coordinator.reachable(&routes, is_quarantined);
         let named = |groups: &[GroupId]| {
             let names: Vec<String> = groups.iter().map(ToString::to_string).collect();
             names.join(", ")
@@ -93,7 +100,11 @@ struct Unserved {
 }
 
 impl Coordinator {
-    fn reachable(&self, routes: &RoutingTable) -> Unserved {
+    fn reachable(
+        &self,
+        routes: &RoutingTable,
+        is_quarantined: impl Fn(GroupId) -> bool,
+    ) -> Unserved {
         let statuses = self.groups.statuses();
         let hosted: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect();
         // A leader that is only remembered from before a restart may lead no more: the local groups
@@ -112,7 +123,7 @@ impl Coordinator {
             let (here, silent): (Vec<&NodeId>, Vec<&NodeId>) = others.partition(is_reached);
             let reached = here.len();
             unserved.any_unreadable |= reached == 0 && !hosted.contains(group);
-            if entry.replicas.contains(&self.node) {
+            if entry.replicas.contains(&self.node) && !is_quarantined(*group) {
                 // A reachable leader may reach nodes that this node does not.
                 let leader = led.get(group);
                 let is_led_elsewhere =

@@ -63,7 +63,9 @@ impl<'a> Assessment<'a> {
         let assess = |info: &'a GroupInfo| {
             let is_running = |node: NodeId| {
                 let stopped = |status| status == Some(Role::Stopped);
-                running.contains(&node) && !stopped(role(info, node))
+                running.contains(&node)
+                    && !stopped(role(info, node))
+                    && !facts.is_quarantined(node, info.id)
             };
             let (voters, count) = weakest_voters(&info.voter_sets, is_running);
             let confirmation = confirmation(info, &ages);
@@ -195,7 +197,9 @@ fn no_majority(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
     let silent: BTreeSet<&NodeId> = voters.filter(|node| !facts.runs(**node)).collect();
     let silent: Vec<&NodeId> = silent.into_iter().collect();
     let missing = groups.iter().map(|group| group.needed().saturating_sub(group.running)).max()?;
-    let start = if missing < silent.len() {
+    let start = if silent.is_empty() {
+        "Make enough replicas serve".to_owned()
+    } else if missing < silent.len() {
         format!("Start {missing} of the {}", names(&silent))
     } else {
         format!("Start {}", names(&silent))

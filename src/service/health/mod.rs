@@ -11,6 +11,7 @@
 mod backup_record;
 mod changes;
 mod clocks;
+mod divergence;
 mod groups;
 mod last_backup;
 mod machines;
@@ -24,6 +25,7 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Layout, Mode};
 
@@ -166,6 +168,12 @@ impl Facts {
         self.answers(node) || !self.connected_to(node).is_empty()
     }
 
+    /// Returns whether a node has quarantined its replica of a group.
+    fn is_quarantined(&self, node: NodeId, group: GroupId) -> bool {
+        let finding = self.reports.get(&node).and_then(|report| report.findings.get(&group));
+        finding.is_some_and(Finding::is_quarantine)
+    }
+
     /// Returns the nodes that run.
     pub(crate) fn running(&self) -> BTreeSet<NodeId> {
         self.view.nodes.iter().map(|node| node.id).filter(|node| self.runs(*node)).collect()
@@ -193,7 +201,8 @@ impl Facts {
 /// Returns all problems, the worst first.
 pub fn problems(facts: &Facts) -> Vec<Problem> {
     let groups = groups::Assessment::of(facts);
-    let mut found = groups::problems(facts, &groups);
+    let mut found = divergence::problems(facts);
+    found.extend(groups::problems(facts, &groups));
     found.extend(nodes::problems(facts, &groups));
     found.extend(changes::problems(facts));
     found.extend(zones::problems(facts));

@@ -3,11 +3,12 @@
 //! Promises: it has a bounded size. Times are ages, so that the clocks of two nodes may differ.
 //! Relies on the layers above for what only they know of the machine ([`MachineReport`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::Moment;
@@ -53,6 +54,9 @@ pub struct HealthReport {
     /// The members by its catalog, which may be old. They follow the transactions; `None` from a released node.
     #[serde(skip)]
     pub members: Option<BTreeSet<NodeId>>,
+    /// The divergences of its replicas. They follow the members after a version byte; release 0.3.0 sends none.
+    #[serde(skip)]
+    pub findings: BTreeMap<GroupId, Finding>,
 }
 
 /// The transactions across groups at a node.
@@ -116,7 +120,7 @@ pub struct EventualHealth {
     pub open_losses: u64,
     /// Keys with several values beside each other.
     pub siblings: u64,
-    /// Whether another node has the same operations but holds different data.
+    /// Whether another node has the same operations but holds different data, or the rows here do not match their digests.
     pub is_diverged: bool,
 }
 
@@ -132,17 +136,21 @@ impl HealthReport {
 
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::seal(&(&self.not_handed_over, self.transactions, &self.members), &[]);
-        codec::seal(self, &[&[u8::from(self.has_token_file)], &lists])
+        codec::seal(
+            self,
+            &[&[u8::from(self.has_token_file)], &lists, &codec::seal(&self.findings, &[])],
+        )
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
         let (report, later_fields) = codec::open(WHAT, bytes)?;
-        let (not_handed_over, transactions, members) = match later_fields.len() {
-            0 | 1 => (Vec::new(), None, None),
-            _ => codec::open(WHAT, &later_fields.slice(1..))?.0,
+        let ((not_handed_over, transactions, members), rest) = match later_fields.len() {
+            0 | 1 => Default::default(),
+            _ => codec::open(WHAT, &later_fields.slice(1..))?,
         };
         Ok(Self {
+            findings: if rest.is_empty() { BTreeMap::new() } else { codec::open(WHAT, &rest)?.0 },
             has_token_file: later_fields.first() == Some(&1),
             not_handed_over,
             transactions,
@@ -188,6 +196,7 @@ impl Coordinator {
             has_token_file: self.access_changes.has_token_file(),
             not_handed_over,
             members: Some(members().collect()),
+            findings: self.groups.findings(),
             transactions: Some(TransactionHealth {
                 committed: self.metrics.transactions.committed.get(),
                 conflicts: self.metrics.transactions.conflicts.get(),

@@ -1,5 +1,6 @@
 //! The linearizable groups of a node of a test.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::{
     FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError, ReadError, Role,
 };
@@ -191,6 +193,15 @@ impl LocalGroups for FakeLocalGroups {
         let state = self.world.state.lock();
         let rows = state.rows.keys().filter(|(of, _)| *of == group).count() as u64;
         Ok(Some(Digest { applied: state.index, rows, digest: group.0 }))
+    }
+
+    async fn compare_replicas(&self, pass: &mut Pass, _deadline: Moment) {
+        // These replicas share their rows.
+        pass.next = None;
+    }
+
+    fn findings(&self) -> BTreeMap<GroupId, Finding> {
+        BTreeMap::new()
     }
 
     fn check_room(&self, _group: GroupId) -> Result<(), StorageError> {

@@ -235,6 +235,18 @@ tests:
           - {labels: '{alertname="TetrarchRequestsSlow", namespace="bad"}', value: 1}
           - {labels: '{alertname="TetrarchConnectionsRefused", instance="n1"}', value: 1}
 
+  - name: replicas of one group have diverged
+    interval: 1m
+    input_series:
+      - *monitored
+      - {series: 'tetrarch_group_diverged{instance="n1", group="1"}', values: "0x5"}
+      - {series: 'tetrarch_group_diverged{instance="n1", group="2"}', values: "0 1x5"}
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="TetrarchReplicasDiverged", group="2"}', value: 1}
+
   - name: eventual namespaces; a node that is down is another alert
     interval: 1m
     input_series:
