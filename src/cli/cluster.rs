@@ -7,6 +7,7 @@ mod problems;
 mod resharding;
 mod settings;
 mod tolerance;
+mod verify;
 
 use std::time::Duration;
 
@@ -43,6 +44,15 @@ pub(super) enum ClusterCommand {
     /// Says whether the cluster is healthy. Exit codes: 0 it is; 10 a warning; 11 a critical problem; 12 not known,
     /// because no node answers in time, or it refuses.
     Health(super::namespaces::ClusterArgs),
+    /// Compares the replicas of all groups and eventual namespaces, and changes no data. Exit codes: 0 they are equal;
+    /// 11 some have diverged; 12 some could not be compared.
+    Verify {
+        #[command(flatten)]
+        cluster: super::namespaces::ClusterArgs,
+        /// Compares only this group.
+        #[arg(long, value_name = "GROUP")]
+        group: Option<u64>,
+    },
     /// Moves all replicas and links of a node to another one that has joined.
     Replace {
         #[command(flatten)]
@@ -142,6 +152,9 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
         }
         ClusterCommand::Health(cluster) => {
             health::run(&cluster.connection.client(env)?, cluster.json).await
+        }
+        ClusterCommand::Verify { cluster, group } => {
+            verify::run(&cluster.connection.client(env)?, group, cluster.json).await
         }
         ClusterCommand::Replace { connection, old, new, drop_writes, json } => {
             departures::replace(&connection.client(env)?, old, new, drop_writes, json).await

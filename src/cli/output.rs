@@ -92,6 +92,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("auth revoke-token", Purpose::Change),
     ("cluster status", Purpose::Stream),
     ("cluster health", Purpose::Read),
+    ("cluster verify", Purpose::Read),
     ("cluster replace", Purpose::Change),
     ("cluster remove", Purpose::Change),
     ("cluster cancel-removal", Purpose::Change),

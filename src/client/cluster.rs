@@ -26,7 +26,7 @@ use tetrarch_wire::{
     MOVE_PATH, MoveRequest, NAME_PATH, NODES_PATH, NewNode, OVERVIEW_PATH, OverviewDocument,
     REMOVE_PATH, REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder, RemoveRequest,
     ReplaceOrder, ReplaceRequest, ReshardOrder, ReshardingView, RouteView, SETTINGS_PATH,
-    SettingsChange, SettingsView,
+    SettingsChange, SettingsView, VERIFY_PATH, VerifyPage, VerifyRequest,
 };
 
 impl Client {
@@ -145,6 +145,16 @@ impl Client {
     pub async fn cut(&self) -> Result<CutView, ClientError> {
         // A second cut has no further effect.
         self.call(Call::new(Method::POST, CUT_PATH.to_owned(), Repeat::Free)).await?.json()
+    }
+
+    /// Compares the replicas of the groups for about a second. The cursor of the page continues the comparison.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered, or there is no such group.
+    pub async fn verify(&self, request: &VerifyRequest) -> Result<VerifyPage, ClientError> {
+        let call = Call::new(Method::POST, VERIFY_PATH.to_owned(), Repeat::Free);
+        self.call(call.json(request)).await?.json()
     }
 
     /// Moves the replicas of one node to another.

@@ -43,7 +43,7 @@ const GATEWAY: &[(&str, &str)] = &[
 const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["auth"], "users, roles and tokens are changed with `tetrarch auth`"),
     (&["snapshot"], "backups are made with `tetrarch backup create`"),
-    (&["hash"], "replicas are compared with `GET /v1/cluster/digest` of the native API"),
+    (&["hash"], "replicas are compared with `tetrarch cluster verify`"),
     (&["moveleader", "transfer-leadership"], "leaders are moved with `tetrarch cluster move`"),
     (
         &["member"],

@@ -58,6 +58,7 @@ mod tolerance;
 mod trace;
 mod txn;
 mod ui;
+mod verify;
 mod watch;
 
 #[cfg(test)]

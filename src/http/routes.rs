@@ -17,7 +17,7 @@ use tetrarch_wire::{
     AUTH_PATH, CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH,
     LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH,
     NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH, RESTORES_PATH, ROUTE_PATH,
-    SETTINGS_PATH,
+    SETTINGS_PATH, VERIFY_PATH,
 };
 
 use tetrarch_placement::Right;
@@ -33,7 +33,7 @@ use super::server::error::{HttpError, rendered};
 use super::{
     ApiState, RequestContext, admin, auth, batch, group_rows, last_backup, leases, limits_endpoint,
     lists, locks, openapi, overview, placement, probes, resharding, restores, scan, trace, txn, ui,
-    watch,
+    verify, watch,
 };
 
 /// The route of a key in the path.
@@ -299,6 +299,9 @@ table! {
     MEMBERS_PATH => Request { get members::members => Need::Status, []; }
     OVERVIEW_PATH => Own { get overview::overview => Need::Status, []; }
     DIGEST_PATH => Request { get admin::digest => Need::Cluster, [; Internal]; }
+    VERIFY_PATH => Request {
+        post verify::verify => Need::Cluster, [GROUP, BODY; RefusedNotFound, InvalidCursor];
+    }
     NODES_PATH => Request {
         post admin::join => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }

@@ -35,6 +35,7 @@ mod restores;
 mod scans;
 mod tolerance;
 mod trace;
+mod verify;
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -96,6 +97,9 @@ pub use scans::{
 };
 pub use tolerance::{OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
 pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
+pub use verify::{
+    GroupComparison, ReplicaDifference, UncomparedReplica, VERIFY_PATH, VerifyPage, VerifyRequest,
+};
 
 /// The id of the node's cluster, on the response of `/livez`.
 pub const KV_CLUSTER: &str = "kv-cluster";

@@ -10,8 +10,8 @@ use tetrarch_client::Client;
 use tetrarch_wire::ClusterOverview;
 
 const WARNING: u8 = 10;
-const CRITICAL: u8 = 11;
-const UNKNOWN: u8 = 12;
+pub(super) const CRITICAL: u8 = 11;
+pub(super) const UNKNOWN: u8 = 12;
 
 /// Returns the overview of a node, or why there is none.
 async fn overview(client: &Client) -> Result<ClusterOverview, String> {

@@ -77,7 +77,7 @@ impl EventualRequest {
         let eventual = eventual_request(state, request_ctx, &parts.uri).await?.ok_or_else(|| {
             unsupported(
                 "the namespace is linearizable: its writes are never lost to each other, and its \
-                 replicas are compared by GET /v1/cluster/digest",
+                 replicas are compared by POST /v1/cluster/verify",
             )
         })?;
         Ok((eventual, parts, body))

@@ -121,6 +121,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "finish_restore",
             "abort_restore",
             "get_digest",
+            "verify_replicas",
             "get_group_rows",
             "get_group_changes",
             "cut",

@@ -21,6 +21,7 @@
 mod call;
 mod cluster;
 mod disks;
+mod divergence;
 mod failover;
 mod increments;
 mod leases;
@@ -90,9 +91,14 @@ fn run(script: impl AsyncFnOnce(&Cluster)) {
 
 /// Runs a script on a new cluster whose groups are led by their preferred leaders.
 fn run_with(plan: Plan, script: impl AsyncFnOnce(&Cluster)) {
+    run_checking(plan, Some(CHECK_EVERY), script);
+}
+
+/// Does the same, and checks the invariants at an interval; `None` for a script that breaks them on purpose.
+fn run_checking(plan: Plan, every: Option<Duration>, script: impl AsyncFnOnce(&Cluster)) {
     if std::env::var_os(IS_CHILD).is_some() {
         child::show_logs();
-        virtual_time().block_on(simulate(plan, script));
+        virtual_time().block_on(simulate(plan, every, script));
         return;
     }
     let thread = std::thread::current();
@@ -103,9 +109,9 @@ fn run_with(plan: Plan, script: impl AsyncFnOnce(&Cluster)) {
     }
 }
 
-async fn simulate(plan: Plan, script: impl AsyncFnOnce(&Cluster)) {
+async fn simulate(plan: Plan, every: Option<Duration>, script: impl AsyncFnOnce(&Cluster)) {
     let world = World::new(plan, Trace::begin(std::env::var(child::TRACE).ok().as_deref()));
-    drop(tokio::spawn(Observer::new(Arc::clone(&world)).run(CHECK_EVERY)));
+    drop(every.map(|every| tokio::spawn(Observer::new(Arc::clone(&world)).run(every))));
     let scenario = async { script(&Cluster::start(Arc::clone(&world)).await).await };
     tokio::select! {
         biased;
