@@ -1,11 +1,19 @@
-//! Decides whether a node starts although checkpoints are damaged.
+//! Decides whether a node starts although files are damaged.
 
 use super::error::AppError;
 use tetrarch_consensus::raft::rebuild;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
-use tetrarch_storage::State;
+use tetrarch_storage::{State, StorageError};
+
+/// Adds to the error of a damaged file what the operator can do.
+pub(super) fn with_remedy(error: StorageError) -> AppError {
+    match error {
+        StorageError::Corrupt { .. } => AppError::Damaged { reason: error.to_string() },
+        other => other.into(),
+    }
+}
 
 /// Fails unless other nodes can supply every damaged checkpoint.
 pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {

@@ -120,11 +120,20 @@ pub enum AppError {
         /// Why the node does not give it up.
         reason: String,
     },
-    /// A checkpoint is damaged, and no other node can supply it.
+    /// A file is damaged, and no other node can supply it.
     #[error("{reason}; replace the node, or if it has the only copy, see `tetrarch recover`")]
     Damaged {
         /// The file, the offset and what is wrong.
         reason: String,
+    },
+    /// The directory has data, and nothing that says whose they are.
+    #[error(
+        "{path} is missing, although the directory has data: put the file back, or replace the node. \
+         `tetrarch inspect` reads the data; to start without them, empty the directory"
+    )]
+    IdentityMissing {
+        /// The file.
+        path: String,
     },
     /// The log that the node has written is not there.
     #[error(

@@ -19,12 +19,12 @@ mod from_config;
 mod join;
 pub mod limits;
 mod machine;
+mod missing_files;
 mod node;
 mod own_cluster;
 mod platform;
 mod rpc_dispatch;
 mod security;
-mod used_log;
 
 use std::future::Future;
 use std::io::{self, IsTerminal};
@@ -251,7 +251,8 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     let founding_format = node.bootstrap.founding_format();
     tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));
     tasks.spawn("resharding", tetrarch_consensus::resharding::run(Arc::clone(groups)));
-    tasks.spawn("used log", used_log::record(Arc::clone(groups), Arc::clone(&node.disk)));
+    tasks
+        .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
     tasks.spawn("activation", node.service.clone().activate(limits::ACTIVATION_CHECK_EVERY));

@@ -13,7 +13,7 @@ use super::from_config::{
 };
 use super::platform::Platform;
 use super::rpc_dispatch::RpcDispatcher;
-use super::{address, damage, join, machine, own_cluster, used_log};
+use super::{address, damage, join, machine, missing_files, own_cluster};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_cli::config::limits::SEGMENT_MIB_MIN;
 use tetrarch_cli::config::{ClusterEntry, Config};
@@ -34,18 +34,19 @@ use tetrarch_model::{self as model, GroupId};
 use tetrarch_peer::{HandshakeRejection, PeerMetrics, PeerPool, Transport};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::metrics::Metrics;
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{DirectoryLock, Env, causes};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
+use tetrarch_storage::StorageError;
 use tetrarch_storage::limits::RESERVE_SEGMENTS;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions, segment_bytes_for};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
-use tetrarch_storage::{Disk, StorageError};
 
 /// A node that is ready to join its cluster.
 #[derive(Debug)]
 pub struct Node {
     pub(super) env: Env,
-    pub(super) disk: Arc<dyn Disk>,
+    pub(super) rollback_detector: Arc<RollbackDetector>,
     pub(super) groups: Arc<Groups>,
     pub(super) consensus_rpc: Arc<ConsensusRpcServer>,
     pub(super) router: http::HttpService,
@@ -86,7 +87,7 @@ impl Node {
             NodeStorage::open(config, platform, env, &metrics).await?;
         let rollback_detector = Arc::new(RollbackDetector::open(node_storage.log.clone()));
         let inputs = verifier_inputs(&node_storage, &rollback_detector, env);
-        let shards = shards(config, &node_storage, env, &metrics);
+        let shards = shards(config, &node_storage, &rollback_detector, env, &metrics);
         let BootstrapPlan { founders, groups: count, .. } = plan(config);
         let verifier =
             Arc::new(PeerVerifier::new(node_storage.identity, address.clone(), founders, inputs));
@@ -102,7 +103,7 @@ impl Node {
             log: node_storage.log.clone(),
             state: node_storage.state,
             transport: Arc::clone(&transport),
-            rollback_detector,
+            rollback_detector: Arc::clone(&rollback_detector),
             peer_verifier: Arc::clone(&verifier),
             catalog: node_storage.catalog,
             timing: raft_timing(config, count),
@@ -121,8 +122,7 @@ impl Node {
             machine: machine::describe(root, certificate, backups.as_ref(), &groups),
         });
         size_memory_budget(service.memory(), config);
-        let bootstrap =
-            Arc::new(Bootstrap::new(Arc::clone(&disk), Arc::clone(&verifier), env.clone()));
+        let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
         peers.set_inbox(Arc::new(RpcDispatcher {
             raft: Arc::clone(&consensus_rpc),
@@ -132,7 +132,7 @@ impl Node {
         let options = http_options(config, security, env)?;
         Ok(Self {
             env: env.clone(),
-            disk,
+            rollback_detector,
             groups,
             consensus_rpc,
             router: http::router(service.clone(), &metrics, internal, options),
@@ -198,6 +198,7 @@ impl Node {
             self.bootstrap.mark_rejected(&rejection.to_string())?;
         }
         accepted?;
+        self.groups.log().set_provisional(false);
         Ok(record)
     }
 
@@ -291,6 +292,7 @@ impl Node {
     pub(super) async fn close(self) -> Result<(), AppError> {
         self.groups.stop().await;
         self.shards.close().await;
+        self.rollback_detector.store();
         // The log is flushed first: after a clean stop the state must not be ahead of the log.
         self.groups.flush_log().await;
         let (state, log) = (self.groups.state().clone(), self.groups.log().clone());
@@ -313,10 +315,11 @@ impl NodeStorage {
     ) -> Result<(Platform, Self), AppError> {
         let disk = Arc::clone(&platform.disk);
         let setting = own_cluster::naming_others(config, &platform.address);
+        missing_files::check(&*disk, &config.data_dir)?;
         let mut identity = own_cluster::open_identity(config, &*disk, setting.is_some(), env)?;
-        used_log::check(&*disk, &identity, &config.data_dir)?;
         let metrics = (LogMetrics::new(metrics), StateMetrics::new(metrics));
-        let (mut log, mut state) = open_files(config, &platform, env, metrics.clone()).await?;
+        let opened = open_files(config, &platform, env, metrics.clone()).await;
+        let (mut log, mut state) = opened.map_err(damage::with_remedy)?;
         if let Err(error) = damage::check(&state, identity.node) {
             log.close().await;
             return Err(error);
@@ -379,6 +382,8 @@ fn open_files<'a>(
     let start_progress = env.tasks.progress().clone();
     let open = move || {
         let log = Log::open(Arc::clone(&disk), "log".into(), options, &own_env, log_metrics)?;
+        // Until the peers have accepted this node.
+        log.set_provisional(!planted::active(Bug::OfflineBatchesCount));
         let state_options = StateOptions {
             opens_without_damaged: true,
             reserve_bytes: RESERVE_SEGMENTS * log.segment_bytes(),
@@ -422,6 +427,7 @@ fn verifier_inputs(
 fn shards(
     config: &Config,
     node_storage: &NodeStorage,
+    rollback_detector: &RollbackDetector,
     env: &Env,
     metrics: &Metrics,
 ) -> Arc<Shards> {
@@ -431,6 +437,7 @@ fn shards(
         env: env.clone(),
         log: node_storage.log.clone(),
         state: node_storage.state.clone(),
+        has_older_peer: rollback_detector.has_older_peer(),
         log_bytes: config.log.eventual_bytes,
         catalog: node_storage.catalog.subscribe(),
     });

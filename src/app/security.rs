@@ -35,7 +35,7 @@ pub(super) const DATA: [&str; 9] = [
     "LOCK",
     "identity",
     "founded",
-    super::used_log::FILE,
+    super::missing_files::END_MARK,
     "state.clean",
     "state.history",
     "log",

@@ -3,12 +3,15 @@
 //! Promises: nothing in the directory is changed. Damage is reported, and the rest is shown. The exit
 //! code is 6 if something is damaged.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use comfy_table::Table;
 use serde_json::{Value, json};
 
+use super::namespace_export::partial_path;
 use super::records::{Record, record_json};
 use super::{CommandError, print, quote};
 use tetrarch_recovery::{
@@ -30,6 +33,10 @@ pub(super) struct InspectArgs {
     /// Prints JSON: one document, or one line for each key, which `kv import` reads.
     #[arg(long)]
     json: bool,
+    /// Writes the eventual namespace to this file instead, for `ns import`: that saves the writes which the
+    /// node has sent to no other.
+    #[arg(long, value_name = "FILE", requires = "ns", conflicts_with_all = ["group", "prefix", "json"])]
+    export: Option<PathBuf>,
     /// The data directory of a stopped node.
     dir: PathBuf,
 }
@@ -42,9 +49,13 @@ pub(super) async fn run(args: InspectArgs, env: &Env) -> Result<(), CommandError
     let dir = args.dir.display().to_string();
     let env_there = env.clone();
     let damaged = env.tasks.blocking(move || {
-        if prints_keys { keys(&args, &env_there) } else { describe(&args, &env_there) }
+        if let (Some(ns), Some(file)) = (&args.ns, &args.export) {
+            return export(&args.dir, ns, file, &env_there);
+        }
+        let shown = if prints_keys { keys(&args, &env_there) } else { describe(&args, &env_there) };
+        shown.map_err(|error| failed(&error))
     });
-    match damaged.await.map_err(|error| failed(&error))? {
+    match damaged.await? {
         0 => Ok(()),
         parts => Err(CommandError {
             code: CommandError::DAMAGED,
@@ -90,10 +101,40 @@ fn keys(args: &InspectArgs, env: &Env) -> Result<usize, RecoveryError> {
             "{merged} keys have concurrent values, of which only the latest is shown; --json shows all"
         ));
     }
+    Ok(note_damage(&directory))
+}
+
+/// Writes an export file, which gets its name when it is complete; returns the number of damaged parts.
+#[allow(clippy::disallowed_methods, reason = "the file belongs to no node")]
+fn export(dir: &Path, ns: &str, target: &Path, env: &Env) -> Result<usize, CommandError> {
+    let directory = NodeDirectory::open(dir, env).map_err(|error| failed(&error))?;
+    if target == Path::new("-") {
+        directory.export(ns, &mut |piece| print::bytes(piece)).map_err(|error| failed(&error))?;
+        return Ok(note_damage(&directory));
+    }
+    let part = partial_path(target);
+    let unwritten = |error| CommandError::file("written", &part, &error);
+    let (mut file, mut written) = (File::create(&part).map_err(unwritten)?, Ok(()));
+    let read = directory.export(ns, &mut |piece| {
+        if written.is_ok() {
+            written = file.write_all(piece);
+        }
+    });
+    let done = read.map_err(|error| failed(&error)).and_then(|()| {
+        written.and_then(|()| file.sync_all()).map_err(unwritten)?;
+        std::fs::rename(&part, target)
+            .map_err(|error| CommandError::file("renamed", target, &error))
+    });
+    done.inspect_err(|_| drop(std::fs::remove_file(&part)))?;
+    Ok(note_damage(&directory))
+}
+
+/// Names the damaged parts, and returns their number.
+fn note_damage(directory: &NodeDirectory) -> usize {
     for damage in directory.damage() {
         print::note(format!("damaged: {}", damage.reason));
     }
-    Ok(directory.damage().len())
+    directory.damage().len()
 }
 
 fn key_json(stored: StoredKey, with_namespace: bool) -> Value {

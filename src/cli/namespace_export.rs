@@ -102,9 +102,7 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
     let bytes = if target == Path::new("-") {
         print_all(copy).await?
     } else {
-        let mut part = target.clone().into_os_string();
-        part.push(".part");
-        let part = PathBuf::from(part);
+        let part = partial_path(&target);
         let failed = |error| CommandError::file("written", &part, &error);
         let mut file = File::create(&part).await.map_err(failed)?;
         let bytes = write_all_to(copy, &mut file, &part).await?;
@@ -120,6 +118,13 @@ async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandError> {
         print::note(format!("{bytes} bytes"));
     }
     Ok(())
+}
+
+/// Returns the name that an export has until it is complete.
+pub(super) fn partial_path(target: &Path) -> PathBuf {
+    let mut part = target.as_os_str().to_owned();
+    part.push(".part");
+    part.into()
 }
 
 /// Adds the equivalent command to the error when the namespace is not eventual.

@@ -280,8 +280,12 @@ pub const CONFIRMATION_WAIT_MAX: Duration = Duration::from_millis(250);
 /// Commit reports kept for a replica that has not reached them.
 pub const COMMIT_REPORTS_KEPT_MAX: usize = 16;
 
-/// A peer's flushed LSN is stored in this node's log each time it has grown by this number.
-pub const ROLLBACK_NOTE_EVERY: u64 = 256;
+/// How often a node whose log grows asks its peers for their flushed LSNs.
+pub const ROLLBACK_POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// The flushed LSNs of the peers are stored in this node's log when one has grown by this number. Storing
+/// them is a batch too, so with 1 the nodes would never become idle.
+pub const ROLLBACK_NOTE_EVERY: u64 = 8;
 
 /// Maximum number of namespaces of a group whose usage is read at once; no group can have more.
 pub const NAMESPACE_USAGES_MAX: usize = 16_384;

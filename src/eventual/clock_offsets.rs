@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use crate::limits::{CLOCK_SAMPLE_KEPT, CLOCK_SAMPLES_MAX, MAX_DRIFT_MS};
 use tetrarch_model::NodeId;
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Clock, Moment};
 
 /// A request for a peer's time.
@@ -71,7 +72,11 @@ impl ClockOffsets {
     pub(super) fn time_ms(&self, clock: &dyn Clock) -> u64 {
         let wall_ms = clock.wall_ms();
         let lead_ms = self.lead_of(wall_ms, clock);
-        if lead_ms > MAX_DRIFT_MS { wall_ms - lead_ms } else { wall_ms }
+        if lead_ms > MAX_DRIFT_MS && !planted::active(Bug::ClockStaysAhead) {
+            wall_ms - lead_ms
+        } else {
+            wall_ms
+        }
     }
 
     /// `wall_ms` must have been read before this call, so that a pause between the two adds no lead.

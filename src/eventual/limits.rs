@@ -41,6 +41,9 @@ pub const EVENTUAL_CUTS_MAX: usize = 512;
 /// faster than that.
 pub const STABILITY_ACK_EVERY: Duration = Duration::from_secs(1);
 
+/// How long a shard delays its stability acks after a clean stop, so that the other nodes can confirm its actor.
+pub const ACTOR_RESUME_WAIT_MAX: Duration = Duration::from_secs(5);
+
 /// How often each shard checks whether a stability ack or the recording of final losses is due.
 pub const SHARD_TICK: Duration = Duration::from_millis(250);
 

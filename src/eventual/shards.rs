@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use tokio::sync::{oneshot, watch};
@@ -46,6 +46,8 @@ pub struct ShardsConfig {
     pub log: Log,
     /// The node's applied state.
     pub state: State,
+    /// Set once a node has connected that has been running since before this directory's last stop.
+    pub has_older_peer: Arc<AtomicBool>,
     /// The maximum bytes of log that are kept of one shard.
     pub log_bytes: u64,
     /// The catalog as this node knows it.
@@ -298,6 +300,7 @@ impl Shards {
             env: self.config.env.clone(),
             clocks: Arc::clone(&self.clocks),
             stored_epoch: Arc::clone(&self.stored_epoch),
+            has_older_peer: Arc::clone(&self.config.has_older_peer),
             settings,
         };
         let (shard, worker) = self.config.env.tasks.blocking(move || open(shard_config)).await?;

@@ -66,6 +66,16 @@ pub enum RecoveryError {
     /// There is no such namespace.
     #[error("there is no namespace {0:?} in this directory")]
     UnknownNamespace(String),
+    /// No export file can be made of a namespace.
+    #[error(
+        "cannot export namespace {namespace}: {reason}; --json instead of --export prints its keys for `tetrarch kv import`"
+    )]
+    NoExport {
+        /// The namespace.
+        namespace: String,
+        /// Why.
+        reason: &'static str,
+    },
     /// The directory has no replica of the group.
     #[error(
         "there is no replica of group {0} in this directory: `tetrarch inspect` without --group lists them"

@@ -9,6 +9,8 @@ use bytes::Bytes;
 
 use super::RecoveryError;
 use super::directory::{NodeDirectory, names};
+use tetrarch_eventual::export::NamespaceOrigin;
+use tetrarch_eventual::storage_group_id;
 use tetrarch_model::eventual::{KeyContent, KeyView, Sibling};
 use tetrarch_model::{GroupId, NamespaceId, Row, end_of_prefix, rows, split_data_key};
 use tetrarch_placement::Mode;
@@ -44,6 +46,31 @@ pub struct StoredKey {
 }
 
 impl NodeDirectory {
+    /// Passes an export file of an eventual namespace to `write`, piece by piece.
+    ///
+    /// # Errors
+    ///
+    /// When there is no such eventual namespace, or some of its rows cannot be read.
+    pub fn export(&self, name: &str, write: &mut dyn FnMut(&[u8])) -> Result<(), RecoveryError> {
+        let unknown = || RecoveryError::UnknownNamespace(name.to_owned());
+        let catalog = self.catalog()?.ok_or_else(unknown)?;
+        let entry = catalog.namespace(name).ok_or_else(unknown)?;
+        let refused = |reason| Err(RecoveryError::NoExport { namespace: name.to_owned(), reason });
+        if entry.mode != Mode::Eventual {
+            return refused("it is not eventual");
+        }
+        if !self.lost(storage_group_id(entry.id)).is_empty() {
+            return refused(
+                "its checkpoint is damaged, and an import would delete the unreadable keys",
+            );
+        }
+        let shard = self.shard(&self.state(None)?, &catalog, name, entry)?;
+        let origin = NamespaceOrigin { cluster: catalog.cluster.0, namespace: entry.id };
+        let exported = shard.export(name, origin, write);
+        exported.map_err(|source| RecoveryError::Shard { namespace: name.to_owned(), source })?;
+        self.check_unused()
+    }
+
     /// Passes the selected keys to `f`, with all entries of the log applied.
     ///
     /// # Errors

@@ -119,7 +119,7 @@ async fn by_file(from: &Cluster, to: &Cluster) {
     }
 }
 
-async fn create(cluster: &Cluster, body: String) {
+pub(super) async fn create(cluster: &Cluster, body: String) {
     wait_until("the namespace is made", async || {
         let url = format!("{}/v1/namespaces", cluster.url(1));
         let request = cluster.api.request(Method::POST, &url);
@@ -133,7 +133,7 @@ async fn create(cluster: &Cluster, body: String) {
 }
 
 /// Executes one write once.
-async fn change(cluster: &Cluster, node: u64, space: &str, op: &str) {
+pub(super) async fn change(cluster: &Cluster, node: u64, space: &str, op: &str) {
     static NEXT: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     let once = NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string();
     wait_until("a write is made", async || {
@@ -152,7 +152,7 @@ async fn change(cluster: &Cluster, node: u64, space: &str, op: &str) {
     .await;
 }
 
-async fn read(cluster: &Cluster, node: u64, space: &str) -> String {
+pub(super) async fn read(cluster: &Cluster, node: u64, space: &str) -> String {
     let path = format!("/v1/ns/{space}/keys/all");
     let answer = cluster.api.get_path(&cluster.url(node), &path).await.unwrap();
     assert_eq!(answer.status, 200, "{}", answer.text());

@@ -35,12 +35,6 @@ async fn assert_ends(cluster: &mut Cluster, id: u64, code: i32, text: &str) {
     assert!(status.code() == Some(code) && last.contains(text), "{status}:\n{}", node.tail());
 }
 
-async fn wait_for_used_log(root: &Path) {
-    let exists =
-        async || std::fs::metadata(root.join("log.used")).map_err(|error| error.to_string());
-    wait_until("the node has recorded its log", exists).await;
-}
-
 async fn member_ids(cluster: &Cluster) -> Vec<u64> {
     let view = cluster.api.cluster(&cluster.url(1)).await.unwrap();
     view.nodes.iter().map(|node| node.id).collect()
@@ -101,7 +95,6 @@ async fn single_node_that_was_used_refuses_to_start_and_keeps_its_data() {
     assert_eq!(member_ids(&settings).await, [1]);
 
     tetrarch(&["cluster", "set", "--replicas", "5", "--endpoint", &settings.url(1)]).await;
-    wait_for_used_log(&settings.node(1).data_dir).await;
     settings.kill(1);
     let founders = format!("1={},2={other}", settings.node(1).address());
     start_as(&mut settings, 1, &["--founders", &founders]);
@@ -130,7 +123,6 @@ async fn node_starts_only_when_the_disk_of_its_log_is_back() {
         let mut cluster = Cluster::start(&shape).await;
         let (url, root) = (cluster.url(1), cluster.node(1).data_dir.clone());
         cluster.api.put_surely(&url, b"key", "value".into()).await;
-        wait_for_used_log(&root).await;
         cluster.kill(1);
         std::fs::rename(root.join("log"), root.join("unmounted")).unwrap();
         cluster.node_mut(1).start();

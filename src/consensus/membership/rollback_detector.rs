@@ -3,22 +3,27 @@
 //!
 //! Why it exists: an old copy lacks votes and entries that it acknowledged; its vote could elect a
 //! leader that lacks committed writes. The batch number (LSN) of its log is then below one that it
-//! has sent to another node before. Every reply to a Raft call carries the LSN; the highest one per
-//! node is kept in memory and, from time to time, in this node's own log.
+//! has sent to another node before. Every reply to a Raft call carries the LSN. Only leaders make such
+//! calls, so each node also polls its peers. The highest LSN per node is kept in memory and in this node's own log.
 //!
 //! A peer that could prove which node it is, and did not, has a record of its own: what it says never
 //! counts against the node that it names, once that node proves itself.
 //!
 //! Promises: `seen` never decreases. Does not promise: to detect a copy that is so recent that no
-//! live node has seen a newer LSN (docs/operations.md describes the consequences).
+//! live node has seen a newer LSN (docs/decisions/membership.md describes the consequences).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 
-use crate::limits::ROLLBACK_NOTE_EVERY;
+use crate::limits::{ROLLBACK_NOTE_EVERY, ROLLBACK_POLL_EVERY};
 use crate::raft::codec;
+use crate::rpc_channels::CHECK_LEADER;
 use tetrarch_model::{Incarnation, NodeId};
+use tetrarch_peer::Transport;
 use tetrarch_storage::log::{Log, OfflineLog};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -26,6 +31,8 @@ struct PeerLogState {
     incarnation: Option<Incarnation>,
     run: Option<u64>,
     lsn: u64,
+    /// The LSN at which its process began; 0 if that was before this node's start.
+    recovered: u64,
     noted: u64,
 }
 
@@ -51,6 +58,9 @@ pub struct RollbackDetector {
     /// The log that keeps the notes; `None` only in unit tests.
     log: Option<Log>,
     seen: Mutex<SeenLogs>,
+    /// The processes that the log named when it was opened.
+    earlier_runs: BTreeMap<NodeId, u64>,
+    has_older_peer: Arc<AtomicBool>,
 }
 
 /// What this node has seen of the logs of others.
@@ -64,12 +74,14 @@ struct SeenLogs {
 impl RollbackDetector {
     /// Reads the notes of earlier processes from the log.
     pub fn open(log: Log) -> Self {
-        let mut proven = BTreeMap::new();
+        let (mut proven, mut earlier_runs) = (BTreeMap::new(), BTreeMap::new());
         for (node, bytes) in log.notes() {
             match codec::decode::<PeerLogNote>("note about a peer's log", &bytes) {
                 Ok((incarnation, run, lsn)) => {
                     let incarnation = Some(incarnation);
-                    let entry = PeerLogState { incarnation, run: Some(run), lsn, noted: lsn };
+                    let entry =
+                        PeerLogState { incarnation, run: Some(run), lsn, recovered: 0, noted: lsn };
+                    earlier_runs.insert(NodeId(node), run);
                     proven.insert(NodeId(node), entry);
                 }
                 Err(error) => {
@@ -77,7 +89,51 @@ impl RollbackDetector {
                 }
             }
         }
-        Self { log: Some(log), seen: Mutex::new(SeenLogs { proven, ..SeenLogs::default() }) }
+        let seen = Mutex::new(SeenLogs { proven, ..SeenLogs::default() });
+        Self { log: Some(log), seen, earlier_runs, has_older_peer: Arc::default() }
+    }
+
+    /// Returns a flag that is set when a process connects that an earlier process of this directory has met.
+    /// Such a peer was not rolled back together with this node.
+    pub fn has_older_peer(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_older_peer)
+    }
+
+    /// Asks the peers for their LSNs while this node's log grows, and stores them. Never returns.
+    pub async fn poll(self: Arc<Self>, transport: Arc<dyn Transport>) {
+        let (mut polled_at, no_claims) = (None, Vec::new());
+        loop {
+            let own = self.log.as_ref().map(Log::flushed_lsn);
+            if std::mem::replace(&mut polled_at, own) != own {
+                let peers: Vec<NodeId> = self.seen.lock().proven.keys().copied().collect();
+                let (detector, transport, no_claims) = (&*self, &*transport, &no_claims);
+                let connected = peers.into_iter().filter(|peer| transport.is_connected(*peer));
+                join_all(connected.map(|peer| async move {
+                    let timeout =
+                        ROLLBACK_POLL_EVERY + transport.round_trip(peer).unwrap_or_default();
+                    if let Ok(reply) = CHECK_LEADER.call(transport, peer, no_claims, timeout).await
+                    {
+                        detector.record_flushed(peer, reply.lsn);
+                    }
+                }))
+                .await;
+            }
+            if self.seen.lock().proven.values().any(PeerLogState::needs_note) {
+                self.store();
+            }
+            tokio::time::sleep(ROLLBACK_POLL_EVERY).await;
+        }
+    }
+
+    /// Writes what was seen of the peers to this node's log.
+    pub fn store(&self) {
+        let Some(log) = &self.log else { return };
+        for (node, peer) in &mut self.seen.lock().proven {
+            let (Some(incarnation), Some(run)) = (peer.incarnation, peer.run) else { continue };
+            peer.noted = peer.lsn;
+            let note: PeerLogNote = (incarnation, run, peer.lsn);
+            log.note(node.0, codec::encode(&note));
+        }
     }
 
     /// Records the flushed LSN that a node has sent over a connection whose handshake was accepted.
@@ -89,14 +145,6 @@ impl RollbackDetector {
         }
         let Some(entry) = seen.proven.get_mut(&node) else { return };
         entry.lsn = entry.lsn.max(lsn);
-        let (Some(incarnation), Some(run)) = (entry.incarnation, entry.run) else { return };
-        if entry.lsn >= entry.noted + ROLLBACK_NOTE_EVERY {
-            entry.noted = entry.lsn;
-            if let Some(log) = &self.log {
-                let note: PeerLogNote = (incarnation, run, entry.lsn);
-                log.note(node.0, codec::encode(&note));
-            }
-        }
     }
 
     /// Checks and records the state of a node's log when the node connects. `Err` contains the LSN
@@ -108,7 +156,11 @@ impl RollbackDetector {
     pub fn verify_claim(&self, node: NodeId, claim: PeerLogClaim) -> Result<(), u64> {
         let mut seen = self.seen.lock();
         seen.unproven.remove(&node);
-        seen.proven.entry(node).or_default().verify(claim)
+        seen.proven.entry(node).or_default().verify(claim)?;
+        if self.earlier_runs.get(&node) == Some(&claim.run) {
+            self.has_older_peer.store(true, Ordering::Release);
+        }
+        Ok(())
     }
 
     /// Does the same for a peer that has not proven that it is this node.
@@ -120,6 +172,12 @@ impl RollbackDetector {
 }
 
 impl PeerLogState {
+    /// The first batch of a process is always noted: it outdates all copies of the stopped node.
+    fn needs_note(&self) -> bool {
+        self.lsn >= self.noted + ROLLBACK_NOTE_EVERY
+            || (self.noted..self.lsn).contains(&self.recovered)
+    }
+
     fn verify(&mut self, claim: PeerLogClaim) -> Result<(), u64> {
         if self.incarnation != Some(claim.incarnation) {
             // Another directory for this node id: the catalog decides whether it is accepted at
@@ -130,7 +188,7 @@ impl PeerLogState {
             if claim.recovered_lsn < self.lsn {
                 return Err(self.lsn);
             }
-            self.run = Some(claim.run);
+            (self.run, self.recovered) = (Some(claim.run), claim.recovered_lsn);
         }
         self.lsn = self.lsn.max(claim.flushed_lsn);
         Ok(())
@@ -179,8 +237,13 @@ mod tests {
 
     #[test]
     fn running_peer_is_accepted_after_own_restart() {
-        let noted =
-            PeerLogState { incarnation: Some(Incarnation(7)), run: Some(1), lsn: 516, noted: 516 };
+        let noted = PeerLogState {
+            incarnation: Some(Incarnation(7)),
+            run: Some(1),
+            lsn: 516,
+            recovered: 0,
+            noted: 516,
+        };
         let detector = RollbackDetector {
             seen: Mutex::new(SeenLogs {
                 proven: [(NodeId(2), noted)].into(),
@@ -190,6 +253,15 @@ mod tests {
         };
         detector.verify_claim(NodeId(2), claim(1, 169, 520)).unwrap();
         assert_eq!(detector.verify_claim(NodeId(2), claim(2, 400, 401)).unwrap_err(), 520);
+    }
+
+    #[test]
+    fn first_batch_of_a_process_is_noted_at_once() {
+        let mut peer = PeerLogState::default();
+        peer.verify(claim(1, 100, 100)).unwrap();
+        let needs_note = |noted, lsn| PeerLogState { lsn, noted, ..peer }.needs_note();
+        assert!(!needs_note(100, 100) && needs_note(100, 101));
+        assert!(!needs_note(101, 102) && needs_note(101, 101 + ROLLBACK_NOTE_EVERY));
     }
 
     #[test]

@@ -23,6 +23,7 @@
 
 mod contents;
 mod format;
+mod offline;
 mod reader;
 mod writer;
 

@@ -24,6 +24,7 @@ pub(crate) mod origins;
 pub(crate) mod read;
 mod removals;
 pub mod replica_state;
+mod resumption;
 pub(crate) mod row_page;
 pub(crate) mod rows;
 pub(crate) mod stability;
@@ -145,6 +146,7 @@ pub(crate) struct ShardInner {
     /// Locked before the storage's own locks, and held as long as they are.
     pub(super) live: RwLock<VisibleState>,
     pub(super) actor: Mutex<Actor>,
+    resumption: Mutex<Option<resumption::Resumption>>,
     pub(super) log_positions: Mutex<LogPositions>,
     /// The first entries that readers will need; see `log_trim`.
     pub(super) log_holds: Mutex<BTreeMap<u64, u64>>,
@@ -157,7 +159,7 @@ pub(crate) struct ShardInner {
     pub(super) queue: mpsc::Sender<ShardCommand>,
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) stop: CancellationToken,
-    /// Whether the stop is a clean one, after which the actor continues.
+    /// Whether the stop is a clean one, after which the actor may continue.
     pub(super) is_clean_stop: AtomicBool,
     pub(super) ended: CancellationToken,
     pub(super) counts: ShardCounters,
@@ -452,7 +454,7 @@ impl Shard {
         !head.vector.0.is_empty() && ack.is_none_or(|ack| ack.members != settings.members.version)
     }
 
-    /// Stops the worker. After a clean stop the actor continues at the next start.
+    /// Stops the worker. After a clean stop the actor may continue at the next start.
     pub(super) async fn close(&self, clean: bool) {
         self.inner.is_clean_stop.store(clean, Ordering::Release);
         self.inner.stop.cancel();

@@ -25,7 +25,7 @@ use tetrarch_storage::log::{Log, OfflineLog};
 
 /// The shard of a namespace as a stopped node has it.
 #[derive(Debug)]
-pub struct OfflineShard(ShardRows);
+pub struct OfflineShard(pub(crate) ShardRows);
 
 impl OfflineShard {
     /// Applies the log to the rows in `state`. `member` is the node with its data directory.

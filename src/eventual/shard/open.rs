@@ -2,7 +2,7 @@
 //! rows.
 //!
 //! After any stop a shard is the result of its log. Promises: every write that was ever
-//! acknowledged is there. The actor continues only if the last log entry says that the shard was
+//! acknowledged is there. The actor may continue only if the last log entry says that the shard was
 //! closed, and no data on disk had to be distrusted. Relies on the log being trimmed only behind a
 //! durable checkpoint.
 
@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::actors::{latest_actor, next_actor};
 use super::ages::Ages;
 use super::log_positions::LogPositions;
+use super::resumption::Resumption;
 use super::rows::{LocalHead, OWN_KEY};
 use super::types::{LogStart, ReadError};
 use super::worker::ShardWorker;
@@ -25,9 +26,10 @@ use super::write_batch::{ShardRows, WriteBatch};
 use super::{Shard, ShardCounters, ShardInner, ShardSettings, VisibleState, audit};
 use crate::clock_offsets::ClockOffsets;
 use crate::limits::{EVENTUAL_QUEUE_MAX, EVENTUAL_TRIM_STEP_BYTES};
-use tetrarch_model::eventual::{Actor, DataType, Head, Member, Record, is_piece, rows};
+use tetrarch_model::eventual::{Actor, DataType, Dot, Head, Member, Record, is_piece, rows};
 use tetrarch_model::{NamespaceId, codec};
 use tetrarch_runtime::Env;
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::Applied;
 use tetrarch_storage::log::{EncodedLogId, Entry, GroupState, Log, OfflineLog};
 use tetrarch_storage::{GroupId, State, StorageError};
@@ -44,6 +46,7 @@ pub(crate) struct ShardConfig {
     pub(crate) clocks: Arc<ClockOffsets>,
     /// The epoch of the catalog in the system group's checkpoint.
     pub(crate) stored_epoch: Arc<AtomicU64>,
+    pub(crate) has_older_peer: Arc<AtomicBool>,
     pub(crate) settings: ShardSettings,
 }
 
@@ -71,6 +74,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         env,
         clocks,
         stored_epoch,
+        has_older_peer,
         settings,
     } = shard_config;
     let group = crate::storage_group_id(namespace);
@@ -79,7 +83,8 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
     let (head, local_head) = load_heads(&shard_rows)?;
     let (digests, _rows) = audit::compute_digests(&shard_rows)?;
     let log_start = log_start(&log, &shard_rows, &local_head)?;
-    let actor = actor(&shard_rows, &head, &local_head, &env);
+    let (actor, last) = actors(&shard_rows, &head, &local_head, &env);
+    let resumption = last.map(|last| Resumption::new(last, env.clock.now(), has_older_peer));
     let vector = Arc::new(head.vector.clone());
     let mut accepted = head.vector.clone();
     accepted.0.retain(|actor, _| Member::from(*actor) == shard_rows.member);
@@ -109,6 +114,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         settings: RwLock::new(settings),
         live: RwLock::new(live),
         actor: Mutex::new(actor),
+        resumption: Mutex::new(resumption),
         log_holds: Mutex::default(),
         removed_at: Mutex::default(),
         log_positions: Mutex::new(log_positions),
@@ -155,7 +161,7 @@ impl ShardLog for OfflineLog {
     }
 }
 
-pub(super) fn load_heads(shard_rows: &ShardRows) -> Result<(Head, LocalHead), ReadError> {
+pub(crate) fn load_heads(shard_rows: &ShardRows) -> Result<(Head, LocalHead), ReadError> {
     let head = shard_rows.get(rows::HEAD_KEY)?.as_ref().map(Head::decode).transpose()?;
     let local_head = shard_rows.get(OWN_KEY)?.as_ref().map(LocalHead::decode).transpose()?;
     Ok((head.unwrap_or_default(), local_head.unwrap_or_default()))
@@ -276,17 +282,21 @@ fn log_start(
     Ok(log_start)
 }
 
-fn actor(shard_rows: &ShardRows, head: &Head, local_head: &LocalHead, env: &Env) -> Actor {
-    let Member { node, short_incarnation: home } = shard_rows.member;
+/// Returns a new actor, and the last operation of the one before if that may be continued.
+fn actors(
+    shard_rows: &ShardRows,
+    head: &Head,
+    local_head: &LocalHead,
+    env: &Env,
+) -> (Actor, Option<Dot>) {
+    let Member { node, short_incarnation } = shard_rows.member;
     let last = latest_actor(&head.vector, shard_rows.member);
-    let is_closed = local_head.closed && shard_rows.state.rebuilt().is_none();
-    match last {
-        // Other namespaces may have the same actor if it was not drawn at random.
-        Some(last) if is_closed && last.is_random() => last,
-        _ => next_actor(
-            &head.vector,
-            last.unwrap_or(Actor { node, short_incarnation: home, run: 0 }),
-            env,
-        ),
+    if let Some(last) = last.filter(|_| planted::active(Bug::ActorReused)) {
+        return (last, None);
     }
+    let is_closed = local_head.closed && shard_rows.state.rebuilt().is_none();
+    // Other namespaces may have the same actor if it was not drawn at random.
+    let closed = last.filter(|last| is_closed && last.is_random());
+    let new = next_actor(&head.vector, Actor { node, short_incarnation, run: 0 }, env);
+    (new, closed.map(|actor| Dot { actor, counter: head.vector.of(actor) }))
 }

@@ -46,7 +46,7 @@ impl ShardWorker {
         if held.is_empty() || batch.writes.check_write(&self.inner.settings.read(), b"").is_err() {
             return Ok(false);
         }
-        self.actor(batch);
+        self.choose_actor(&batch.writes.head.vector);
         let keys = held.chunk_by(|a, b| a.0 == b.0);
         for part in keys.flat_map(|of_key| of_key.chunks(HELD_REMOVALS_CELLS_MAX)) {
             let Some((key, _)) = part.first() else { continue };

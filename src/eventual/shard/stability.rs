@@ -58,8 +58,10 @@ impl ShardWorker {
         if !may_ack || is_early || !is_due || head.vector.0.is_empty() {
             return Ok(());
         }
-        self.actor(batch);
-        let vector = batch.writes.head.vector.clone();
+        let vector = head.vector.clone();
+        if !self.choose_actor_of_ack(&vector) {
+            return Ok(());
+        }
         if can_confirm {
             self.confirmed_members = Some(members);
         }

@@ -6,8 +6,8 @@
 //! then a whole batch at once. After the first failure the worker takes no more commands, and the
 //! node stops.
 //!
-//! An actor ends when this data directory cannot be sure of its last counter: after every unclean
-//! stop, and as soon as other nodes know more of its operations.
+//! An actor ends when this data directory cannot be sure of its last counter: at a start, unless
+//! `resumption` succeeds, and as soon as other nodes know more of its operations.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -105,7 +105,7 @@ pub(crate) struct ShardWorker {
     queue: mpsc::Receiver<ShardCommand>,
     clock: HybridClock,
     /// The last counter that the present actor has used.
-    last_counter: u64,
+    pub(super) last_counter: u64,
     pub(crate) last_ack_at: Option<Moment>,
     /// Where the check for final losses continues.
     pub(crate) stability_scan_from: Option<Bytes>,
@@ -278,8 +278,8 @@ impl ShardWorker {
 
     /// Returns the actor of the next operation: a new one if other nodes know more of the present
     /// one than this data directory.
-    pub(crate) fn actor(&mut self, batch: &CommitBatch) -> Actor {
-        let vector = &batch.writes.head.vector;
+    pub(crate) fn choose_actor(&mut self, vector: &Vector) -> Actor {
+        self.end_resumption(vector);
         let mut actor = self.inner.actor.lock();
         let is_forked = self.inner.actor_forked.swap(false, Ordering::AcqRel);
         if is_forked || vector.of(*actor) > self.last_counter {
@@ -331,7 +331,7 @@ impl ShardWorker {
         }
         let value_bytes_max = self.inner.settings.read().limits.value_bytes_max;
         let write = KeyWrite { key, change, context, idempotency_key, value_bytes_max };
-        let actor = self.actor(batch);
+        let actor = self.choose_actor(&batch.writes.head.vector);
         let head = &batch.writes.head;
         let ack = head.stability_acks.get(&self.inner.shard_rows.member);
         let can_confirm =

@@ -304,6 +304,7 @@ impl NamespaceSync {
     /// Replaces what is known of a peer that begins to read: it may have lost its data since.
     pub(super) fn reset_peer(&self, peer: NodeId, vector: &Vector) {
         self.peers.lock().entry(peer).or_default().has = vector.clone();
+        self.shard.inner.record_subscriber(peer, vector);
         self.shard.record_peer_vector(peer, vector.clone());
     }
 

@@ -4,6 +4,7 @@
 //! Each replica is a log that a task beside it drives, a state without threads, and a shard. The
 //! test advances the clock, so nothing waits for real time.
 
+mod actors;
 mod clocks;
 mod crash;
 mod exchange;
@@ -50,6 +51,7 @@ struct TestNode {
     clock: Arc<TestClock>,
     data_type: DataType,
     nodes: u64,
+    has_older_peer: bool,
 }
 
 /// A manual clock whose wall time can also jump by itself.
@@ -115,7 +117,7 @@ impl TestNode {
     fn new(node: u64, data_type: DataType, nodes: u64) -> Self {
         let clock = Arc::new(TestClock::default());
         clock.advance(START);
-        Self { node, disk: SimDisk::new(), clock, data_type, nodes }
+        Self { node, disk: SimDisk::new(), clock, data_type, nodes, has_older_peer: true }
     }
 
     fn env(&self) -> Env {
@@ -157,6 +159,7 @@ impl TestNode {
             env: env.clone(),
             clocks: Arc::clone(&clocks),
             stored_epoch: Arc::new(u64::MAX.into()),
+            has_older_peer: Arc::new(self.has_older_peer.into()),
             settings: settings(self.nodes),
         };
         let (shard, worker) = open(shard_config).unwrap();

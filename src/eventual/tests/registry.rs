@@ -49,6 +49,7 @@ fn start(host: &TestNode) -> NodeRun {
     let driver = drive(&env, &log);
     let (_sender, catalog) = watch::channel(None);
     let config = ShardsConfig {
+        has_older_peer: Arc::default(),
         node: NodeId(1),
         short_incarnation: 7,
         log_bytes: 1 << 20,

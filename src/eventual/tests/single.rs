@@ -137,28 +137,6 @@ async fn page_walks_over_all_keys_forward_and_backward() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn actor_continues_only_after_clean_stop() {
-    let host = TestNode::new(1, DataType::Lww, 1);
-    let replica = host.open();
-    let first = replica.put("k", "1").await.actor;
-    replica.close().await;
-    let replica = host.open();
-    let second = replica.put("k", "2").await;
-    assert_eq!((second.actor, second.counter), (first, 2), "a clean stop");
-    let host = replica.crash(1).await;
-    let replica = host.open();
-    assert_eq!(replica.value("k").as_deref(), Some("2"));
-    let third = replica.put("k", "3").await;
-    assert!(third.actor.run > first.run && third.counter == 1, "{third}");
-    replica.close().await;
-    let replica = host.open();
-    assert_eq!(replica.shard.actor(), third.actor);
-    // Closed at once, without a write in between.
-    replica.close().await;
-    assert_eq!(host.open().shard.actor(), third.actor);
-}
-
-#[tokio::test(start_paused = true)]
 async fn directory_lacking_own_writes_gets_new_actor() {
     let (a, b) =
         (TestNode::new(1, DataType::Lww, 2).open(), TestNode::new(2, DataType::Lww, 2).open());

@@ -11,6 +11,7 @@
 //! timestamp across restarts.
 
 use super::dot::Hlc;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// Bits of the counter below the milliseconds.
 const COUNTER_BITS: u32 = 16;
@@ -62,7 +63,9 @@ impl HybridClock {
 
     /// Goes back to the wall clock if only a wall clock that was ahead explains the lead.
     fn follow_correction(&mut self, wall_ms: u64) {
-        if self.last.ms() > wall_ms.saturating_add(self.drift_ms.saturating_mul(2)) {
+        if self.last.ms() > wall_ms.saturating_add(self.drift_ms.saturating_mul(2))
+            && !planted::active(Bug::ClockStaysAhead)
+        {
             self.last = Hlc::at_ms(wall_ms);
         }
     }

@@ -28,7 +28,7 @@ pub enum Record {
     /// Losses that have become final: the removed versions leave their cells, and the records of
     /// the losses stay.
     Final(Vec<LostRecord>),
-    /// The shard was closed cleanly. If this is the last record, its actor continues.
+    /// The shard was closed cleanly. If this is the last record, its actor may continue.
     Closed,
     /// A part of a record that is too long for one log entry. A record whose last part is missing
     /// was never flushed completely, and counts as not written.

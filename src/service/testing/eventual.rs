@@ -63,6 +63,7 @@ impl World {
             }
         });
         let shards = Shards::new(ShardsConfig {
+            has_older_peer: Arc::default(),
             node,
             // The value that the catalog of this test cluster has.
             short_incarnation: u32::try_from(node.0).unwrap(),

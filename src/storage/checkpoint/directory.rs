@@ -65,6 +65,11 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, StorageE
     Ok(names.iter().filter_map(|name| name.file_name().map(PathBuf::from)).collect())
 }
 
+/// Returns whether any group has had a checkpoint on this disk.
+pub fn has_checkpoints(disk: &dyn Disk) -> Result<bool, StorageError> {
+    Ok(list(disk, Path::new(ROOT))?.iter().any(|name| group_of(name).is_some()))
+}
+
 /// The directory of a group at a start.
 #[derive(Debug)]
 pub(super) struct Directory<'a> {

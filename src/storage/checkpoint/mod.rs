@@ -51,6 +51,7 @@ use super::{GroupId, StorageError};
 pub use bundle::CheckpointReader;
 pub use change_page::{ChangePage, KeyChange, decode_changes, encode_change};
 pub(crate) use cursor::{Cursor, TableCursor};
+pub use directory::has_checkpoints;
 pub use examine::{ExaminedCheckpoint, FileKind, examine};
 pub(crate) use format::HISTORY;
 pub use format::RowTotals;

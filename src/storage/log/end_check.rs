@@ -11,6 +11,7 @@ use super::format::{BatchHeader, SECTOR};
 use super::recover::{LastSegment, Recovery, corrupt, find_batch};
 use super::segment::segment_path;
 use crate::StorageError;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// The setting of the size of segments counts in this unit.
 const MIB: u64 = 1 << 20;
@@ -25,6 +26,9 @@ impl Recovery {
     ) -> Result<(), StorageError> {
         if let Some(last) = &self.last {
             self.check_nothing_after(last)?;
+        }
+        if planted::active(Bug::ShortLogAccepted) {
+            return Ok(());
         }
         self.check_size(dir, mark, segment_bytes)?;
         mark.map_or(Ok(()), |mark| self.check_mark(dir, mark))

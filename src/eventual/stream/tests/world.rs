@@ -239,6 +239,7 @@ impl World {
             }
         });
         let shards = Shards::new(ShardsConfig {
+            has_older_peer: Arc::default(),
             node: NodeId(id),
             short_incarnation: self.homes + u32::try_from(id).unwrap(),
             env: env.clone(),
