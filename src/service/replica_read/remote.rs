@@ -192,7 +192,11 @@ impl ReplicaReader for RoutedReplicaReader {
             }
             if self.local_groups.catalog().borrow().as_ref().is_some_and(|it| it.is_dropped(group))
             {
-                return Err(ReplicaReadError::Gone { group, floor: u64::MAX - 1, all: true });
+                return Err(match query {
+                    // The caller wants the present, which other groups have.
+                    ReplicaQuery::ReadIndex => ReplicaReadError::NotOwner { group },
+                    _ => ReplicaReadError::Gone { group, floor: u64::MAX - 1, all: true },
+                });
             }
             let out_of_time =
                 self.remaining_time(deadline).is_zero() || self.env.tasks.is_stopping();

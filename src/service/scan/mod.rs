@@ -127,7 +127,9 @@ impl Service {
         across_resharding!(
             self.coordinator,
             &context,
-            self.scan_page(name, &request, limit, cursor, &context).await
+            self.scan_page(name, &request, limit, cursor, &context).await.map_err(|error| {
+                if cursor.is_none() { self.error_of_new_scan(error) } else { error }
+            })
         )
     }
 
@@ -172,7 +174,9 @@ impl Service {
         across_resharding!(
             self.coordinator,
             &context,
-            self.count_once(name, &request, &context).await
+            self.count_once(name, &request, &context)
+                .await
+                .map_err(|error| self.error_of_new_scan(error))
         )
     }
 
@@ -195,6 +199,17 @@ impl Service {
             if self.query_context.is_current(&namespace, epoch, context.deadline).await? {
                 return Ok(counted);
             }
+        }
+    }
+
+    /// Lets a scan that has shown nothing yet begin again if a resharding has removed one of its groups.
+    fn error_of_new_scan(&self, error: ServiceError) -> ServiceError {
+        let is_dropped = |group| self.catalog().is_some_and(|catalog| catalog.is_dropped(group));
+        match error.kind {
+            ErrorKind::CursorGone { .. } if error.group.is_some_and(is_dropped) => {
+                ErrorKind::Resharded.into()
+            }
+            _ => error,
         }
     }
 

@@ -43,7 +43,9 @@ impl Service {
         across_resharding!(
             self.coordinator,
             &context,
-            self.begin_stream(name, &request, &context).await
+            self.begin_stream(name, &request, &context)
+                .await
+                .map_err(|error| self.error_of_new_scan(error))
         )
     }
 

@@ -229,3 +229,19 @@ fn cursor_of_a_dropped_parent_restarts_at_the_oldest_change() {
         assert_eq!(kept["events"][0]["value"], "1");
     });
 }
+
+#[test]
+fn new_scan_begins_again_if_its_group_was_dropped() {
+    run_with(Plan { groups: 1, ..plan() }, async |cluster| {
+        shorten_history(cluster).await;
+        let outage = cluster.fail(3, Failure::Pause);
+        write_and_reshard(cluster, &[2]).await;
+        sleep(cluster.world.catalog().unwrap().longest_history()).await;
+        let is_dropped = || cluster.world.catalog().unwrap().is_dropped(FIRST);
+        cluster.wait_until("the parent is dropped", is_dropped).await;
+        cluster.end(outage);
+        let scan = Call::get("/v1/ns/default/keys?snapshot=1").timeout(Duration::from_secs(20));
+        let page = cluster.decide_at(3, &scan).await;
+        assert_eq!(page.json()["items"][0]["value"], "1", "{}", page.text());
+    });
+}
