@@ -8,6 +8,7 @@ use serde_json::json;
 use super::key::NameArgs;
 use super::{CommandError, ConnectionArgs, print};
 use crate::units::duration_for_node;
+use tetrarch_client::Client;
 use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_units::parse_size;
@@ -173,10 +174,12 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
         }
         NsCommand::Delete { cluster, yes, name } => {
             let name = name.get();
+            let client = cluster.connection.client(env)?;
+            warn_of_silent_nodes(&client, name).await;
             if !yes {
                 confirm(name)?;
             }
-            let done = cluster.connection.client(env)?.delete_namespace(name).await;
+            let done = client.delete_namespace(name).await;
             done.map_err(|error| CommandError::write(&error))?;
             if cluster.json {
                 print::json(&json!({"name": name, "state": "deleting"}));
@@ -186,6 +189,19 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
         }
     }
     Ok(())
+}
+
+/// Names the nodes that may have writes of an eventual namespace which no other node and no backup has.
+async fn warn_of_silent_nodes(client: &Client, name: &str) {
+    // A linearizable namespace has no such writes, and the deletion reports all other errors.
+    let Ok(convergence) = client.convergence(name).await else { return };
+    for member in convergence.members.iter().filter(|member| !member.reachable) {
+        print::note(format!(
+            "warning: node {} does not answer, and may still take writes to {name}. It deletes them when it \
+             learns of the deletion; `tetrarch ns export` at that node saves them until then",
+            member.node
+        ));
+    }
 }
 
 /// Prints all namespaces, and then those whose restore is not finished.

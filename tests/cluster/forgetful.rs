@@ -97,6 +97,8 @@ async fn offline_writes_of_an_old_copy_give_no_vote_and_can_be_saved() {
         assert!(ran.success, "{ran:?}");
     }
     assert_eq!(read(&cluster, 1, "counters").await, "10101");
+    let ran = tetrarch(&["ns", "delete", "counters", "--yes", "--endpoint", &url]).await;
+    assert!(ran.success && ran.stderr.contains("node 3 does not answer"), "{ran:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
