@@ -64,6 +64,12 @@ pub const IMPORT_TRIES: u32 = 5;
 /// Pause between these tries.
 pub const IMPORT_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long a restore waits for the last nodes to receive an eventual namespace, before it leaves it a mesh.
+pub const TOPOLOGY_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Pause between two checks of that.
+pub const TOPOLOGY_PAUSE: Duration = Duration::from_millis(200);
+
 /// How long a backup repeats a read that no node answers: enough for the restart of a node.
 pub const NODE_WAIT_MAX: Duration = Duration::from_secs(60);
 

@@ -17,6 +17,7 @@ pub(super) mod leases;
 pub(super) mod requests;
 mod steps;
 mod targets;
+mod topology;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -120,8 +121,8 @@ pub struct Restored {
     pub continued: Vec<String>,
     /// Whether the cluster has kept its clients out meanwhile.
     pub is_protected: bool,
-    /// What the operator must know about the revisions and fencing tokens.
-    pub warning: Option<String>,
+    /// What the operator must know about revisions, fencing tokens and topologies.
+    pub warnings: Vec<String>,
 }
 
 /// Returns the restores that only their own source can continue.
@@ -192,7 +193,7 @@ pub async fn restore(
     let mut run = if known.supported {
         let (run, floor) = begin(parts, &mut targets, client).await?;
         let warning = |part: &Part<'_>| part.manifest.floor_warning(floor, env.clock.wall_ms());
-        restored.warning = parts.iter().find_map(warning);
+        restored.warnings.extend(parts.iter().find_map(warning));
         Some(run)
     } else {
         for target in targets.iter().flatten() {
@@ -219,6 +220,7 @@ pub async fn restore(
     })?;
     restored.counts = Counts { namespaces, bytes: writer.bytes, ..Counts::default() };
     for target in targets.into_iter().flatten() {
+        restored.warnings.extend(topology::restore(&target, client).await);
         restored.counts.keys += target.progress.keys;
         restored.counts.changes += target.progress.changes;
         restored.continued.extend(target.is_continued.then_some(target.progress.name));

@@ -131,7 +131,7 @@ impl Target<'_> {
             name: self.progress.name.clone(),
             mode: Some(namespace.mode.clone()),
             data_type: namespace.data_type.clone(),
-            // It names nodes of the old cluster.
+            // It is set when all nodes have the keys.
             topology: None,
             layout: (!self.is_eventual()).then(|| namespace.layout.clone()),
             limits: None,

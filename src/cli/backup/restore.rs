@@ -76,7 +76,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let restored = restore(&repository, &choice.parts(), &client, &on_progress, env).await;
     progress.end();
     let restored = restored.map_err(failed)?;
-    if let Some(warning) = &restored.warning {
+    for warning in &restored.warnings {
         print::note(format!("warning: {warning}"));
     }
     users.finish(&client).await?;
