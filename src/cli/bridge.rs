@@ -25,6 +25,7 @@ use super::{CommandError, duration, print};
 use crate::limits::BRIDGE_PAUSE_MAX;
 use tetrarch_client::{Client, ClientError, ExpectedCluster, lacks};
 use tetrarch_local_cluster::Credentials;
+use tetrarch_model::eventual::identity::{Doubling, would_double};
 use tetrarch_runtime::{Backoff, Env};
 use tetrarch_wire::ImportView;
 
@@ -69,6 +70,7 @@ struct BridgeEnd {
 enum BridgeError {
     Here(ClientError),
     There(ClientError),
+    Doubling(Doubling),
 }
 
 #[derive(Debug)]
@@ -112,6 +114,7 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
             Err(error) => {
                 let text = match &error {
                     BridgeError::Here(cause) => cause.to_string(),
+                    BridgeError::Doubling(cause) => cause.to_string(),
                     BridgeError::There(cause) => {
                         other_cluster::error_text(bridge.there.name(), cause)
                     }
@@ -132,16 +135,11 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
 }
 
 impl BridgeError {
-    fn cause(&self) -> &ClientError {
-        match self {
-            Self::Here(error) | Self::There(error) => error,
-        }
-    }
-
     /// Whether a retry cannot succeed.
     fn is_permanent(&self) -> bool {
         const PERMANENT_CODES: [&str; 2] = ["copy_mismatch", "mode_unsupported"];
-        match self.cause() {
+        let (Self::Here(cause) | Self::There(cause)) = self else { return true };
+        match cause {
             ClientError::Refused { problem, .. } => {
                 PERMANENT_CODES.contains(&problem.code.as_str())
             }
@@ -173,6 +171,12 @@ impl Bridge {
     async fn pass(&mut self) -> Result<(), BridgeError> {
         let ours = self.here.vector().await.map_err(BridgeError::Here)?;
         let theirs = self.there.vector().await.map_err(BridgeError::There)?;
+        // A node of release 0.3.0 would not refuse the import.
+        if let (Ok(ours), Ok(theirs)) = (ours.parse(), theirs.parse())
+            && let Some(doubling) = would_double(&ours, &theirs)
+        {
+            return Err(BridgeError::Doubling(doubling));
+        }
         // A vector in a later format is left to the other node to read.
         if lacks(&theirs, &ours).unwrap_or(true) {
             let copy = self.here.client().export_copy(&self.here.ns, Some(&theirs));
@@ -197,7 +201,7 @@ impl Bridge {
         env: &Env,
     ) -> Result<(), CommandError> {
         let side = match error {
-            BridgeError::Here(_) => &mut self.here,
+            BridgeError::Here(_) | BridgeError::Doubling(_) => &mut self.here,
             BridgeError::There(_) => &mut self.there,
         };
         let given = side.cluster.endpoints().len();

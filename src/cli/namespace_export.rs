@@ -33,10 +33,13 @@ pub(super) enum CopyCommand {
     Import {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// Also accepts an export of another namespace of the same cluster, and imports its writes as new
-        /// ones.
+        /// Also accepts an export of another namespace of the same cluster, and gives the writes new names
+        /// if theirs are taken.
         #[arg(long)]
         as_new: bool,
+        /// Confirms that the source was merged with this namespace before, if the node cannot verify that.
+        #[arg(long, conflicts_with = "as_new")]
+        same_source: bool,
         #[command(flatten)]
         operands: NameAndFile,
     },
@@ -65,12 +68,13 @@ pub(super) struct ExportArgs {
 pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         CopyCommand::Export(args) => export(args, env).await,
-        CopyCommand::Import { cluster, as_new, operands } => {
+        CopyCommand::Import { cluster, as_new, same_source, operands } => {
             let (ns, file) = operands.get();
             let client = cluster.connection.client(env)?;
             let chunks = chunks(&file).await?;
             let imported = match as_new {
                 true => client.import_copy_as_new(&ns, chunks).await,
+                false if same_source => client.import_copy_of_same_source(&ns, chunks).await,
                 false => client.import_copy(&ns, chunks).await,
             };
             let imported = imported.map_err(|error| {

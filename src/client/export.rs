@@ -172,6 +172,22 @@ impl Client {
         self.import(ns, "?new=1", copy).await
     }
 
+    /// Imports an export whose source was merged with the namespace before, even if the node cannot verify that.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::import_copy`].
+    pub async fn import_copy_of_same_source<E>(
+        &self,
+        ns: &str,
+        copy: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
+    ) -> Result<ImportView, ClientError>
+    where
+        E: Into<Box<dyn std::error::Error + Send + Sync>> + 'static,
+    {
+        self.import(ns, "?same=1", copy).await
+    }
+
     async fn import<E>(
         &self,
         ns: &str,

@@ -175,3 +175,6 @@ pub const AUDIT_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
 /// Rows that are read at a time to find out whether a key holds a value. Mostly the first one
 /// decides.
 pub const SHARD_LOOK_ROWS: usize = 16;
+
+/// Writes with equal dots, times and keys after which an import stops looking for one that differs.
+pub const IMPORT_EQUAL_WRITES_ENOUGH: usize = 1_000;

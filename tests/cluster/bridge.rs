@@ -9,6 +9,7 @@ use serde_json::Value;
 use tetrarch_testkit::process::Process;
 
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::tetrarch;
 use crate::support::node::binary;
 use crate::support::wait::wait_until;
 
@@ -101,6 +102,39 @@ async fn bridged_clusters_converge_despite_a_restart() {
     by_file(&one, &other).await;
     assert_eq!(read(&other, 1, "counters").await, done.sum.to_string());
     println!("  {} increments, {} elements, the same everywhere", done.sum, done.elements.len());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_namespace_keeps_its_topology_and_doubles_nothing() {
+    let shape = Shape { groups: Some(1), ..Shape::one_node() };
+    let (one, other) = tokio::join!(Cluster::start(&shape), Cluster::start(&shape));
+    let run = async |cluster: &Cluster, args: &[&str]| {
+        let ran = tetrarch(&[args, &["--endpoint", &cluster.url(1)]].concat()).await;
+        assert!(ran.success, "{args:?}: {ran:?}");
+        ran
+    };
+    for (cluster, op) in [(&one, r#"{"add":100}"#), (&other, r#"{"add":10}"#)] {
+        let body = r#"{"name":"stock","mode":"eventual","type":"counter","topology":{"hub":1}}"#;
+        create(cluster, body.to_owned()).await;
+        change(cluster, 1, "stock", op).await;
+    }
+    let (dir, to) = (tempfile::tempdir().unwrap(), other.url(1));
+    let (place, bridge) =
+        (dir.path().to_str().unwrap(), ["ns", "bridge", "stock", "--once", "--to", &to]);
+    run(&one, &bridge).await;
+    run(&one, &["backup", "create", place]).await;
+    change(&one, 1, "stock", r#"{"add":1}"#).await;
+    run(&one, &bridge).await;
+    run(&one, &["ns", "delete", "stock", "--yes"]).await;
+    run(&one, &["backup", "restore", "--ns", "stock", place]).await;
+    change(&one, 1, "stock", r#"{"add":1000}"#).await;
+    run(&one, &bridge).await;
+    assert_eq!([read(&one, 1, "stock").await, read(&other, 1, "stock").await], ["1111", "1111"]);
+
+    let settings = one.api.get_path(&one.url(1), "/v1/namespaces/stock").await.unwrap().text();
+    assert!(settings.contains(r#""topology":{"hub":1}"#), "{settings}");
+    let ran = run(&other, &["backup", "restore", "--ns", "stock=moved", place]).await;
+    assert!(ran.stderr.contains(r#"ns set moved --topology '{"hub":1}'"#), "{ran:?}");
 }
 
 /// Transfers the missing changes of the counters from one cluster to the other in a file.

@@ -18,11 +18,11 @@
 //! once.
 //!
 //! Relies on the writer being a replica of a namespace of the same type, and on actors being unique
-//! across clusters, which the random number of their data directory ensures. Namespaces of one
-//! cluster share actors, and refuse each other's files.
+//! across clusters and namespaces. `naming` deals with those of older releases, which are not.
 
 mod contents;
 mod format;
+mod naming;
 mod offline;
 mod reader;
 mod writer;
@@ -32,5 +32,6 @@ mod tests;
 
 pub use contents::{ExportCheck, ExportContents};
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
+pub use naming::{ImportOptions, NameConflict};
 pub use reader::{ImportError, ImportErrorKind, ImportMemory, ImportSummary, take, take_within};
 pub use writer::NamespaceExport;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
 use super::format::{ExportFormatError, ExportHeader, ExportReader, ExportSection};
+use super::naming::{self, ImportOptions, NameConflict};
 use crate::limits::{EXPORT_RATE_MIN, EXPORT_STALL_MAX, EXPORT_TURN_MAX};
 use crate::shard::state_sync::LossesFirst;
 use crate::shard::types::{ShardStopped, SnapshotPage};
@@ -59,12 +60,9 @@ pub enum ImportErrorKind {
         /// The type of the namespace.
         ours: DataType,
     },
-    /// The file is of another namespace of the same cluster.
-    #[error(
-        "it is a copy of another namespace of this cluster ({0:?}): their writes have the same \
-             names, and would be taken for each other; to import them as new writes, add new=1 (--as-new)"
-    )]
-    SameCluster(String),
+    /// A merge would drop or double writes.
+    #[error(transparent)]
+    Names(#[from] NameConflict),
     /// Writes before the file's first one are missing here.
     #[error(
         "it begins after {missing} writes that this node lacks: import an earlier file first, \
@@ -94,8 +92,7 @@ pub enum ImportErrorKind {
     NoMemory(String),
 }
 
-/// Imports an export file, piece by piece as it arrives. With `as_new`, it may be a copy of another namespace of
-/// the same cluster, whose writes then get other dots.
+/// Imports an export file, piece by piece as it arrives.
 ///
 /// # Errors
 ///
@@ -103,10 +100,10 @@ pub enum ImportErrorKind {
 pub async fn take(
     sync: &NamespaceSync,
     cluster: u64,
-    as_new: bool,
+    options: ImportOptions,
     pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
 ) -> Result<ImportSummary, ImportError> {
-    take_within(sync, cluster, as_new, pieces, Unlimited).await
+    take_within(sync, cluster, options, pieces, Unlimited).await
 }
 
 /// Grants the memory for the sections of an import.
@@ -132,14 +129,16 @@ impl ImportMemory for Unlimited {
 pub async fn take_within(
     sync: &NamespaceSync,
     cluster: u64,
-    as_new: bool,
+    options: ImportOptions,
     mut pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
     mut memory: impl ImportMemory,
 ) -> Result<ImportSummary, ImportError> {
     let mut importer = Importer {
         sync,
         cluster,
-        as_new,
+        options,
+        has_head: false,
+        undecided: None,
         renaming: None,
         summary: ImportSummary::default(),
         partly: false,
@@ -154,9 +153,11 @@ pub async fn take_within(
 struct Importer<'a> {
     sync: &'a NamespaceSync,
     cluster: u64,
-    /// Whether another namespace of the cluster may be the source.
-    as_new: bool,
-    /// The new dots of the writes of such a source.
+    options: ImportOptions,
+    has_head: bool,
+    /// The header, while the dots of the writes depend on the next section.
+    undecided: Option<Box<ExportHeader>>,
+    /// The new dots of the writes, if they need any.
     renaming: Option<Renaming>,
     summary: ImportSummary,
     partly: bool,
@@ -184,12 +185,11 @@ impl Importer<'_> {
             return Err(ImportErrorKind::Reader);
         }
         let mut reader = ExportReader::new();
-        let mut head = None;
         let mut since = self.sync.env.clock.now();
         while let Some(piece) = self.piece(pieces, reader.held(), since).await? {
             reader.push(&piece);
             while let Some(section) = reader.next()? {
-                self.part(section, &mut head).await?;
+                self.part(section).await?;
                 since = self.sync.env.clock.now();
             }
             memory.reserve(reader.announced()).await.map_err(ImportErrorKind::NoMemory)?;
@@ -218,18 +218,26 @@ impl Importer<'_> {
         piece.transpose().map_err(ImportErrorKind::Body)
     }
 
-    async fn part(
-        &mut self,
-        section: ExportSection,
-        head: &mut Option<Vector>,
-    ) -> Result<(), ImportErrorKind> {
+    async fn part(&mut self, section: ExportSection) -> Result<(), ImportErrorKind> {
         const ORDER: ImportErrorKind =
             ImportErrorKind::Damaged(ExportFormatError::Broken("its sections are out of order"));
-        match (section, head.is_some()) {
-            (ExportSection::Head(mut begin), false) => {
-                self.rename_source(&mut begin)?;
-                *head = Some(begin.vector.clone());
-                self.begin(begin).await
+        let shard = &self.sync.shard;
+        if let Some(head) = self.undecided.take() {
+            let naming = naming::by_content(shard, &head, &section, self.options).await;
+            self.renaming =
+                naming.map_err(|error| ShardStopped { reason: error.to_string() })??;
+            self.begin(head).await?;
+        }
+        match (section, self.has_head) {
+            (ExportSection::Head(head), false) => {
+                self.has_head = true;
+                let Some(naming) = naming::by_header(shard, self.cluster, &head, self.options)
+                else {
+                    self.undecided = Some(head);
+                    return Ok(());
+                };
+                self.renaming = naming?;
+                self.begin(head).await
             }
             (ExportSection::Ops(mut ops), true) if self.rows.is_none() => {
                 if let Some(renaming) = self.renaming {
@@ -257,27 +265,18 @@ impl Importer<'_> {
         }
     }
 
-    /// Gives the writes of another namespace of this cluster new dots, if the client has asked for it.
-    fn rename_source(&mut self, head: &mut ExportHeader) -> Result<(), ImportErrorKind> {
-        let own = self.sync.shard.namespace();
-        if head.origin.cluster != self.cluster || head.origin.namespace == own {
-            return Ok(());
-        }
-        if !self.as_new {
-            return Err(ImportErrorKind::SameCluster(head.namespace.clone()));
-        }
-        let renaming = Renaming::new(head.origin.namespace, own);
+    fn rename(&self, head: &mut ExportHeader) {
+        let Some(renaming) = self.renaming else { return };
         head.source = renaming.actor(head.source);
         head.since = renaming.vector(std::mem::take(&mut head.since));
         head.vector = renaming.vector(std::mem::take(&mut head.vector));
         if let Some(rows) = &mut head.rows {
             rows.stability_acks = renaming.acks(std::mem::take(&mut rows.stability_acks));
         }
-        self.renaming = Some(renaming);
-        Ok(())
     }
 
-    async fn begin(&mut self, head: Box<ExportHeader>) -> Result<(), ImportErrorKind> {
+    async fn begin(&mut self, mut head: Box<ExportHeader>) -> Result<(), ImportErrorKind> {
+        self.rename(&mut head);
         let shard = &self.sync.shard;
         let (theirs, ours) = (head.data_type, shard.data_type());
         if theirs != ours {

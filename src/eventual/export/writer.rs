@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{ExportHeader, ExportWriter, NamespaceOrigin, START};
+use super::naming::proven_since;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage, SyncHeads};
@@ -79,6 +80,7 @@ impl NamespaceExport {
     ///
     /// When the disk has no room for a copy of the rows, and the file must contain them.
     pub fn begin(shard: Shard, name: &str, cluster: u64, since: Vector) -> Result<Self, ReadError> {
+        let since = proven_since(&shard, since);
         let vector = (*shard.vector()).clone();
         let head = ExportHeader {
             namespace: name.to_owned(),

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
 use crate::limits::{BODY_DISCARD_BYTES_MAX, HTTP_BODY_STALL_MAX};
-use tetrarch_eventual::export::{ImportError, ImportErrorKind, ImportSummary};
+use tetrarch_eventual::export::{ImportError, ImportErrorKind, ImportOptions, ImportSummary};
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_service::{ErrorCode, Outcome};
@@ -26,7 +26,7 @@ use super::super::parse::{Query, content_type, namespace_path};
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
-use crate::parameters::query::{NEW, NODE, SINCE_VECTOR};
+use crate::parameters::query::{NEW, NODE, SAME, SINCE_VECTOR};
 use crate::parameters::sets;
 
 /// Returns the vector of what this node has received, or another one.
@@ -97,10 +97,14 @@ pub(in super::super) async fn import(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (eventual, parts, body) = EventualRequest::of(state, request_ctx, request).await?;
-    let as_new = Query::of(parts.uri.query(), sets::IMPORT.eventual_names())?.flag(&NEW)?;
+    let query = Query::of(parts.uri.query(), sets::IMPORT.eventual_names())?;
+    // A restore fills a new namespace, which it calls `~RUN.NAME`, from a single source.
+    let is_restore = namespace_path(parts.uri.path())?.starts_with('~');
+    let options =
+        ImportOptions { as_new: query.flag(&NEW)?, is_same: query.flag(&SAME)? || is_restore };
     check_export_type(content_type(&parts.headers)?.as_deref())?;
     let permit = eventual.state.permits.copy()?;
-    let summary = import_body(&eventual, as_new, body).await?;
+    let summary = import_body(&eventual, options, body).await?;
     drop(permit);
     let view = ImportView {
         applied: summary.applied,
@@ -115,11 +119,11 @@ pub(in super::super) async fn import(
 
 async fn import_body(
     eventual: &EventualRequest,
-    as_new: bool,
+    options: ImportOptions,
     body: Body,
 ) -> Result<ImportSummary, HttpError> {
     let mut chunks = std::pin::pin!(chunks(body));
-    let summary = eventual.namespace.import(as_new, chunks.as_mut()).await;
+    let summary = eventual.namespace.import(options, chunks.as_mut()).await;
     let Err(error) = summary else { return summary.map_err(import_error) };
     // The client is probably still sending, and reads the error only when it has finished.
     let discard = async {
@@ -170,7 +174,7 @@ fn import_error(error: ImportError) -> HttpError {
     let ImportError { why, partially_applied: partly } = error;
     let code = match &why {
         ImportErrorKind::Damaged(_) => ErrorCode::CopyDamaged,
-        ImportErrorKind::Type { .. } | ImportErrorKind::SameCluster(_) => ErrorCode::CopyMismatch,
+        ImportErrorKind::Type { .. } | ImportErrorKind::Names(_) => ErrorCode::CopyMismatch,
         ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
         ImportErrorKind::Reader => ErrorCode::ReadReplica,
         ImportErrorKind::Full | ImportErrorKind::Busy | ImportErrorKind::NoMemory(_) => {

@@ -110,8 +110,11 @@ pub(crate) const SINCE_VECTOR: QueryParameter<Vector> = vector("since").describe
     "A `KV-Vector`: leaves out what its node has received. Without it the export is complete.",
 );
 pub(crate) const NEW: QueryParameter<bool> = flag("new").describe(
-    "`1`: also a copy of another namespace of the same cluster; its writes are imported as \
-     new ones.",
+    "`1`: also a copy of another namespace of the same cluster; its writes get new names \
+     if theirs are taken.",
+);
+pub(crate) const SAME: QueryParameter<bool> = flag("same").describe(
+    "`1`: the source was merged with this namespace before, so equal names stand for equal writes.",
 );
 pub(crate) const FROM: QueryParameter<u64> =
     number("from").describe("The node that the link leads from.").required();

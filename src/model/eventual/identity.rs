@@ -1,12 +1,12 @@
 //! What the names of actors say about two namespaces that are to be merged.
 //!
 //! A merge takes operations with equal dots for the same, and all others for different ones. Three
-//! things break that, and each shows in the two vectors as a suspicion that the writes must confirm:
+//! things break that, and each leaves traces in the two vectors:
 //!
 //! * Releases up to 0.3.0 give the namespaces of a node the same actor if they open them in the
 //!   same second ([`ambiguous_actors`]).
-//! * A [`Renaming`](super::Renaming) gives the same writes a second name ([`namesakes`]).
-//! * A switch to the other mode and back writes all values anew ([`replaces_writes_of`]).
+//! * A [`Renaming`](super::Renaming) gives the same writes a second name ([`would_double`]).
+//! * A switch to the other mode and back writes all values anew ([`would_double`] too).
 
 use std::collections::BTreeSet;
 
@@ -38,31 +38,41 @@ const fn is_seed(actor: Actor) -> bool {
     actor.node == 0
 }
 
-/// Returns the actors of both vectors that may stand for different writes in the two.
-pub fn ambiguous_actors<'a>(one: &'a Vector, other: &'a Vector) -> impl Iterator<Item = Actor> {
-    let common = one.0.keys().copied().filter(|actor| other.of(*actor) > 0);
-    common.filter(|actor| !actor.is_random() && !is_seed(*actor))
+/// Returns the actors of both vectors that may stand for different writes in the two. There are none once the
+/// namespaces share a random actor, since the import that brought it has compared them.
+pub fn ambiguous_actors(one: &Vector, other: &Vector) -> BTreeSet<Actor> {
+    let common = one.0.keys().copied().filter(|actor| other.of(*actor) > 0 && !is_seed(*actor));
+    if common.clone().any(Actor::is_random) { BTreeSet::new() } else { common.collect() }
 }
 
-/// Returns whether two namespaces have exchanged writes that only this release or a later one makes.
-pub fn share_random_actor(one: &Vector, other: &Vector) -> bool {
-    one.0.keys().any(|actor| actor.is_random() && other.of(*actor) > 0)
-}
+/// Why two namespaces seem to have the same writes under different names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a merge would count additions twice and bring deleted keys back, since one of the two namespaces {0}; \
+     replace one by an empty namespace, and fill that from the other. If they have no writes in common, \
+     import an export once with new=1 (`tetrarch ns import --as-new`)"
+)]
+pub struct Doubling(&'static str);
 
-/// Returns the pairs of an actor that only `theirs` has, and one of `ours` that a renaming may have
-/// made of it, or it of that one.
-pub fn namesakes(theirs: &Vector, ours: &Vector) -> Vec<(Actor, Actor)> {
-    let mut pairs = Vec::new();
-    for new in theirs.0.keys().filter(|actor| ours.of(**actor) == 0) {
-        let alike = ours.0.keys().filter(|own| (own.node, own.run) == (new.node, new.run));
-        pairs.extend(alike.map(|own| (*new, *own)));
+/// Returns why a merge of two namespaces would take writes that both have for different ones.
+pub fn would_double(one: &Vector, other: &Vector) -> Option<Doubling> {
+    // A renaming keeps node and run.
+    let only_in = |this: &Vector, that: &Vector| -> BTreeSet<(u64, u32)> {
+        let actors = this.0.keys().filter(|actor| that.of(**actor) == 0 && !is_seed(**actor));
+        actors.map(|actor| (actor.node, actor.run)).collect()
+    };
+    if !only_in(one, other).is_disjoint(&only_in(other, one)) {
+        return Some(Doubling(
+            "seems to have writes of the other under new names, from a restore or an import",
+        ));
     }
-    pairs
+    (replaces_writes_of(one, other) || replaces_writes_of(other, one))
+        .then_some(Doubling("has written its values anew in a mode switch"))
 }
 
 /// Returns whether `switched` has the writes of a mode switch that `other` lacks, and `other` has writes
 /// that one of the same data directories made in an earlier namespace, which may be the one before the switch.
-pub fn replaces_writes_of(switched: &Vector, other: &Vector) -> bool {
+fn replaces_writes_of(switched: &Vector, other: &Vector) -> bool {
     let seeds = switched.0.keys().filter(|actor| is_seed(**actor) && other.of(**actor) == 0);
     let Some(namespace) = seeds.map(|seed| seed.run).max() else { return false };
     let common = other.0.keys().filter(|actor| switched.of(**actor) > 0);
@@ -97,6 +107,16 @@ mod tests {
         assert_eq!(names.chain([DIRECTORY]).collect::<BTreeSet<_>>().len(), 10_001);
         // The names are stored: a change would make a node a stranger to its own writes.
         assert_eq!(DIRECTORY.in_namespace(NamespaceId(2)).short_incarnation, 0x3c6e_f369);
+    }
+
+    #[test]
+    fn renamed_copy_would_double_until_one_side_has_both_names() {
+        let original = actor(DIRECTORY, 5);
+        let renamed = super::super::Renaming::new(NamespaceId(1), NamespaceId(2)).actor(original);
+        let doubles =
+            |other: &[Actor]| would_double(&vector(&[original]), &vector(other)).is_some();
+        assert!(doubles(&[renamed]));
+        assert!(!doubles(&[original, renamed]) && !doubles(&[Actor { run: 6, ..renamed }]));
     }
 
     #[test]

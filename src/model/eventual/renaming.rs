@@ -1,7 +1,7 @@
 //! Gives the writes of a namespace other dots, so that another namespace can take them.
 //!
-//! Why it exists: the namespaces of a cluster have the same actors, each of which counts its writes in every
-//! namespace from 1. So a copy of one namespace cannot be merged into another one of the same cluster as it is.
+//! Why it exists: namespaces of releases up to 0.3.0 may have the same actors, each of which counts its writes in
+//! every namespace from 1. So a copy of one cannot be merged as it is with the writes of another.
 //!
 //! Promises: the same source and target always give the same dots, so that a copy can be merged repeatedly. Dots
 //! of different actors stay different, except with a probability of 2^-32. The order of a node's own writes and
@@ -25,7 +25,7 @@ pub struct Renaming {
 }
 
 impl Renaming {
-    /// Creates the renaming for a copy of `source` that is merged into `target`, in one cluster.
+    /// Creates the renaming for a copy of `source` that is merged into `target`.
     pub const fn new(source: NamespaceId, target: NamespaceId) -> Self {
         Self { source, target }
     }

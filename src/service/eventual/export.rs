@@ -10,7 +10,8 @@ use super::EventualNamespace;
 use crate::error::{ErrorKind, ServiceError};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
 use tetrarch_eventual::export::{
-    ImportError, ImportErrorKind, ImportMemory, ImportSummary, NamespaceExport, take_within,
+    ImportError, ImportErrorKind, ImportMemory, ImportOptions, ImportSummary, NamespaceExport,
+    take_within,
 };
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_eventual::{AccessMode, ShardStopped};
@@ -49,15 +50,14 @@ impl EventualNamespace {
         export.map_err(|error| ErrorKind::Unavailable { reason: error.to_string() }.into())
     }
 
-    /// Imports an export file while it arrives. With `as_new`, it may be a copy of another namespace of this
-    /// cluster.
+    /// Imports an export file while it arrives.
     ///
     /// # Errors
     ///
     /// [`ImportErrorKind`] lists them.
     pub async fn import(
         &self,
-        as_new: bool,
+        options: ImportOptions,
         pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
     ) -> Result<ImportSummary, ImportError> {
         let Some(exchange) = self.coordinator.shards.exchange(self.id) else {
@@ -69,7 +69,7 @@ impl EventualNamespace {
         };
         self.check_importable(false)?;
         let memory = SectionMemory(self.coordinator.memory.clone(), None);
-        let summary = take_within(&exchange, self.cluster, as_new, pieces, memory).await?;
+        let summary = take_within(&exchange, self.cluster, options, pieces, memory).await?;
         // Operations that were imported after the namespace was closed may be missing from its
         // copy.
         self.check_importable(true).map(|()| summary)

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::for_seeds;
 use super::world::{SPACE, World, until};
 use crate::decode_op;
-use crate::export::{ImportErrorKind, NamespaceExport, take};
+use crate::export::{ImportErrorKind, ImportOptions, NamespaceExport, take};
 use crate::shard::worker::ShardCommand;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{DataType, Vector};
@@ -161,11 +161,15 @@ fn slow_import_does_not_block_other_syncs() {
             }
         });
         let start = Instant::now();
-        let imported = take(&sync, world.homes(), false, Box::pin(trickle)).await;
+        let imported =
+            take(&sync, world.homes(), ImportOptions::default(), Box::pin(trickle)).await;
         assert!(matches!(imported.unwrap_err().why, ImportErrorKind::Body(_)));
         assert!(start.elapsed() < Duration::from_secs(120), "{:?}", start.elapsed());
         let whole = stream::iter([Ok::<_, String>(copy)]);
-        assert_eq!(take(&sync, world.homes(), false, whole).await.unwrap().pages, 1);
+        assert_eq!(
+            take(&sync, world.homes(), ImportOptions::default(), whole).await.unwrap().pages,
+            1
+        );
     });
 }
 

@@ -10,13 +10,14 @@ use futures_util::stream;
 use super::world::{SPACE, World, lose_writes, until};
 use super::{for_seeds, with_all_seeds};
 use crate::export::{
-    ExportFormatError, ImportError, ImportErrorKind, ImportSummary, NamespaceExport, take,
+    ExportFormatError, ImportError, ImportErrorKind, ImportOptions, ImportSummary, NamespaceExport,
+    take,
 };
 use tetrarch_model::eventual::{DataType, KeyChange, Vector};
 use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
-async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
+pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
     let mut writer =
         NamespaceExport::begin(world.shard(node), "space", world.homes(), since.clone()).unwrap();
     let mut copy = Vec::new();
@@ -29,7 +30,8 @@ async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
 async fn import(world: &World, node: u64, copy: &[Bytes]) -> Result<ImportSummary, ImportError> {
     let sync = world.run(node).streams.namespace_sync(SPACE).unwrap();
     let pieces = copy.iter().cloned().map(Ok::<_, String>);
-    take(&sync, world.homes(), false, stream::iter(pieces.collect::<Vec<_>>())).await
+    take(&sync, world.homes(), ImportOptions::default(), stream::iter(pieces.collect::<Vec<_>>()))
+        .await
 }
 
 /// Exports what one cluster's node has, and imports it at the other's.

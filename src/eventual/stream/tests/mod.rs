@@ -10,6 +10,7 @@ mod faults;
 mod joining;
 mod leaving;
 mod links;
+mod naming;
 mod rows;
 mod slow_link;
 mod world;
