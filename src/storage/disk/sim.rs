@@ -12,6 +12,8 @@
 //! `forget`. Directories are durable at once. Files that were opened before a power cut return
 //! errors.
 
+mod volume;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -45,6 +47,7 @@ struct Inner {
     cut_sync: Option<u64>,
     dead: bool,
     budget: Option<u64>,
+    capacity: Option<u64>,
     /// The bytes in the page cache, by file; `None` if it has all.
     cached: Option<Vec<(u64, Range<u64>)>>,
     uncached_reads: u64,
@@ -190,11 +193,11 @@ impl Inner {
     }
 
     fn charge(&mut self, growth: usize) -> io::Result<()> {
+        let growth = growth as u64;
+        if growth > 0 && growth > self.free_bytes() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         if let Some(budget) = &mut self.budget {
-            let growth = growth as u64;
-            if growth > *budget {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
             *budget -= growth;
         }
         Ok(())
@@ -342,7 +345,7 @@ impl Disk for SimDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        Ok(self.inner.lock().budget.unwrap_or(u64::MAX))
+        Ok(self.inner.lock().free_bytes())
     }
 }
 
