@@ -92,9 +92,8 @@ impl Client {
         let inner = &self.inner;
         let expected = self.expected_cluster().filter(|_| !inner.options.pinned)?;
         let url = inner.selector.url(address);
-        let ConnectionOptions { source, tls } = inner.connections.clone();
-        let connections =
-            ConnectionOptions { source, tls: tls.map(|tls| tls.for_node(NodeId(node))) };
+        let tls = inner.connections.tls.clone().map(|tls| tls.for_node(NodeId(node)));
+        let connections = ConnectionOptions { tls, ..inner.connections.clone() };
         let options =
             ClientOptions { endpoints: vec![url.clone()], pinned: true, ..inner.options.clone() };
         let client = Self {

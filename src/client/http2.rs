@@ -9,7 +9,6 @@
 
 use std::collections::HashMap;
 use std::error::Error;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +16,7 @@ use parking_lot::Mutex;
 use reqwest::Method;
 use tokio::sync::watch;
 
-use super::ClientTls;
-use super::http_client::{HttpClient, SendError};
+use super::http_client::{ConnectionOptions, HttpClient, SendError};
 use crate::limits;
 use tetrarch_runtime::{Clock, Moment};
 
@@ -76,8 +74,7 @@ impl Drop for Check<'_> {
 impl Http2 {
     pub(super) fn new(
         builder: reqwest::ClientBuilder,
-        tls: Option<&ClientTls>,
-        source: Option<IpAddr>,
+        connections: &ConnectionOptions,
     ) -> Result<Self, reqwest::Error> {
         let plain = builder
             .http2_prior_knowledge()
@@ -86,7 +83,7 @@ impl Http2 {
             .http2_keep_alive_interval(limits::CLIENT_HTTP2_PING_AFTER)
             .http2_keep_alive_timeout(limits::CLIENT_HTTP2_PING_MAX)
             .build()?;
-        let http = HttpClient::new(plain, tls.map(|tls| (tls, "h2")), source, |builder| {
+        let http = HttpClient::new(plain, connections, "h2", |builder| {
             builder
                 .http2_only(true)
                 .http2_initial_stream_window_size(limits::CLIENT_HTTP2_STREAM_BYTES)

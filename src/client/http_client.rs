@@ -11,6 +11,7 @@
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
+use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use hyper::Uri;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, MaybeHttpsStream};
@@ -45,6 +47,16 @@ pub struct ConnectionOptions {
     /// certificate. If it has files, an endpoint without a scheme uses TLS, and so does every request with a
     /// token.
     pub tls: Option<ClientTls>,
+    /// What carries all requests instead of sockets, in a simulation.
+    #[doc(hidden)]
+    pub transport: Option<Arc<dyn Transport>>,
+}
+
+/// Carries requests to simulated nodes.
+#[doc(hidden)]
+pub trait Transport: fmt::Debug + Send + Sync {
+    /// Sends a request, and returns the head of its response within the request's timeout.
+    fn send(&self, request: reqwest::Request) -> BoxFuture<'_, io::Result<Response>>;
 }
 
 /// Sends requests with one version of HTTP.
@@ -55,28 +67,30 @@ pub(super) struct HttpClient {
     tls: Option<Client<TimedConnector, Body>>,
     /// Whether requests with a token use TLS at every endpoint.
     protects_tokens: bool,
+    transport: Option<Arc<dyn Transport>>,
 }
 
 impl HttpClient {
-    /// Creates a client from the one for plain connections. `tls` has the options for the other
-    /// ones, and the protocol to negotiate.
+    /// Creates a client from the one for plain connections. `protocol` and `options` apply to
+    /// those with TLS.
     pub(super) fn new(
         plain: reqwest::Client,
-        tls: Option<(&ClientTls, &str)>,
-        source: Option<IpAddr>,
+        connections: &ConnectionOptions,
+        protocol: &str,
         options: impl FnOnce(&mut Builder),
     ) -> Self {
-        let protects_tokens = tls.is_some_and(|(tls, _)| tls.has_files());
-        let tls = tls.map(|(tls, protocol)| {
+        let ConnectionOptions { source, tls, transport } = connections;
+        let protects_tokens = tls.as_ref().is_some_and(ClientTls::has_files);
+        let tls = tls.as_ref().map(|tls| {
             let mut builder = Client::builder(TokioExecutor::new());
             builder
                 .pool_timer(TokioTimer::new())
                 .timer(TokioTimer::new())
                 .pool_max_idle_per_host(limits::CLIENT_IDLE_CONNECTIONS_MAX);
             options(&mut builder);
-            builder.build(TimedConnector::new(tls, protocol, source))
+            builder.build(TimedConnector::new(tls, protocol, *source))
         });
-        Self { plain, tls, protects_tokens }
+        Self { plain, tls, protects_tokens, transport: transport.clone() }
     }
 
     pub(super) fn request(&self, method: Method, url: String) -> RequestBuilder {
@@ -86,6 +100,9 @@ impl HttpClient {
     /// Sends a request of [`Self::request`], and returns the head of its response.
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, SendError> {
         let mut request = request.build().map_err(SendError::Plain)?;
+        if let Some(transport) = &self.transport {
+            return transport.send(request).await.map_err(SendError::Transport);
+        }
         if self.protects_tokens && request.url().scheme() == "http" && carries_token(&request) {
             request.url_mut().set_scheme("https").expect("each URL with http can have https");
         }
@@ -119,6 +136,7 @@ fn carries_token(request: &reqwest::Request) -> bool {
 pub(super) enum SendError {
     Plain(reqwest::Error),
     Tls(HyperError),
+    Transport(io::Error),
     /// The time of the request is over.
     TimedOut,
 }
@@ -132,6 +150,7 @@ impl SendError {
             Self::Tls(error) => {
                 error.is_connect() || has_cause(error, |cause| refused_certificate(cause).is_some())
             }
+            Self::Transport(error) => error.kind() == io::ErrorKind::ConnectionRefused,
             Self::TimedOut => false,
         }
     }
@@ -141,6 +160,7 @@ impl SendError {
         match self {
             Self::Plain(error) => error.is_timeout(),
             Self::Tls(error) => has_cause(error, |cause| cause.is::<ConnectTimeout>()),
+            Self::Transport(error) => error.kind() == io::ErrorKind::TimedOut,
             Self::TimedOut => true,
         }
     }
@@ -167,6 +187,7 @@ impl fmt::Display for SendError {
         match self {
             Self::Plain(error) => error.fmt(f),
             Self::Tls(error) => error.fmt(f),
+            Self::Transport(error) => error.fmt(f),
             Self::TimedOut => f.write_str("timed out"),
         }
     }
@@ -177,6 +198,7 @@ impl Error for SendError {
         match self {
             Self::Plain(error) => error.source(),
             Self::Tls(error) => error.source(),
+            Self::Transport(error) => error.source(),
             Self::TimedOut => None,
         }
     }
@@ -203,7 +225,7 @@ fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
     if let Some(error) = error.downcast_ref() {
         return Some(error);
     }
-    tls_error(error.downcast_ref::<std::io::Error>()?.get_ref()?)
+    tls_error(error.downcast_ref::<io::Error>()?.get_ref()?)
 }
 
 /// Returns the alert with which the other end refuses the certificate of this client, if it does.

@@ -113,8 +113,8 @@ use endpoints::EndpointSelector;
 pub use error::{ClientError, InvalidToken};
 pub use expected_cluster::ExpectedCluster;
 pub use export::{Copy, lacks};
-pub use http_client::ConnectionOptions;
 use http_client::HttpClient;
+pub use http_client::{ConnectionOptions, Transport};
 use http2::Http2;
 pub use http2::HttpVersion;
 pub use keys::{Fetched, GetResponse, ReadMode, WriteOptions, WriteResponse};
@@ -246,7 +246,7 @@ impl Client {
         options: ClientOptions,
         env: &Env,
     ) -> Result<Self, ClientError> {
-        Self::with_connections(ConnectionOptions { source, tls: None }, options, env)
+        Self::with_connections(ConnectionOptions { source, ..Default::default() }, options, env)
     }
 
     /// Creates a client with options for its connections, such as the files for TLS.
@@ -275,7 +275,7 @@ impl Client {
         mut options: ClientOptions,
         env: &Env,
     ) -> Result<Self, ClientError> {
-        let ConnectionOptions { source, tls } = connections;
+        let ConnectionOptions { source, tls, transport } = connections;
         let has_tls_files = tls.as_ref().is_some_and(ClientTls::has_files);
         for endpoint in &mut options.endpoints {
             *endpoint = endpoint::read(endpoint, has_tls_files)?;
@@ -298,14 +298,15 @@ impl Client {
             Some(endpoint) => Some(tls.map_or_else(|| endpoint::system_tls(endpoint), Ok)?),
         };
         let http = builder().http1_only().build().map_err(failed)?;
-        let http = HttpClient::new(http, tls.as_ref().map(|tls| (tls, "http/1.1")), source, |_| {});
-        let http2 = Http2::new(builder(), tls.as_ref(), source).map_err(failed)?;
+        let connections = ConnectionOptions { source, tls, transport };
+        let http = HttpClient::new(http, &connections, "http/1.1", |_| {});
+        let http2 = Http2::new(builder(), &connections).map_err(failed)?;
         let selector = EndpointSelector::new(options.endpoints.clone());
         let inner = Inner {
             http,
             http2,
             options,
-            connections: ConnectionOptions { source, tls },
+            connections,
             selector,
             members: members::MemberFollower::default(),
             session: Session::default(),

@@ -47,7 +47,7 @@ impl Certificates {
             pinned: false,
         };
         let tls = Some(ClientTls::load(files).unwrap());
-        let connections = ConnectionOptions { source: None, tls };
+        let connections = ConnectionOptions { tls, ..Default::default() };
         Client::with_connections(connections, options, &Env::tokio()).unwrap()
     }
 }
