@@ -289,7 +289,11 @@ impl Node {
     }
 
     /// Stops the groups and the shards, and flushes the log and the state.
-    pub(super) async fn close(self) -> Result<(), AppError> {
+    ///
+    /// # Errors
+    ///
+    /// When the state cannot be written.
+    pub async fn close(&self) -> Result<(), AppError> {
         self.groups.stop().await;
         self.shards.close().await;
         self.rollback_detector.store();

@@ -1,4 +1,4 @@
-//! Describes an HTTP request of a scenario, so that it can be sent more than once.
+//! Describes an HTTP request, so that it can be sent more than once.
 
 use std::fmt;
 use std::time::Duration;
@@ -51,6 +51,12 @@ impl Call {
     /// Creates a `POST` with a JSON body.
     pub fn post(path: &str, body: &Value) -> Self {
         Self::new(Method::POST, path, &body.to_string()).header("content-type", "application/json")
+    }
+
+    /// Creates a `PATCH` of a key with an operation.
+    pub fn patch(path: &str, operation: &Value) -> Self {
+        Self::new(Method::PATCH, path, &operation.to_string())
+            .header("content-type", "application/kv-op+json")
     }
 
     /// Adds a header.

@@ -13,13 +13,12 @@ use std::time::{Duration, Instant};
 
 use tetrarch_testkit::SEED_VARIABLE;
 
-use super::dead_nodes;
-use super::members::Changes;
 use super::plan::{Mix, Plan};
 use super::run::{Outcome, run};
+use super::{dead_nodes, swarm};
 
 const SEED: &str = "TETRARCH_SIM_SEED";
-const DEAD_NODES: &str = "TETRARCH_SIM_DEAD_NODES";
+const MIX: &str = "TETRARCH_SIM_MIX";
 const FAULTS: &str = "TETRARCH_SIM_FAULTS";
 /// The variable that names the file for the trace.
 pub const TRACE: &str = "TETRARCH_SIM_TRACE";
@@ -60,7 +59,9 @@ impl RunSpec {
     /// Returns the specification of a run of a seed, with the kind, faults and trace that variables set.
     pub fn from_env(seed: u64) -> Self {
         let faults = std::env::var(FAULTS).ok().map(|text| numbers(&text));
-        let mix = if std::env::var_os(DEAD_NODES).is_some() { Mix::DeadNodes } else { Mix::Faults };
+        let named = |name: String| Mix::ALL.into_iter().find(|mix| mix.name() == name);
+        let mix = std::env::var(MIX).map_or(Some(Mix::Faults), named);
+        let mix = mix.unwrap_or_else(|| panic!("{MIX} is one of {:?}", Mix::ALL.map(Mix::name)));
         Self { seed, mix, faults, trace: std::env::var(TRACE).ok(), bug: None }
     }
 
@@ -69,6 +70,7 @@ impl RunSpec {
         let plan = match self.mix {
             Mix::Faults => Plan::of(self.seed),
             Mix::DeadNodes => dead_nodes::draw::plan(self.seed),
+            Mix::Swarm => swarm::draw::plan(self.seed),
         };
         match &self.faults {
             Some(numbers) => plan.only(numbers),
@@ -78,11 +80,10 @@ impl RunSpec {
 
     /// Returns the command that repeats the run.
     pub fn command_line(&self) -> String {
-        let mix = (self.mix == Mix::DeadNodes).then(|| format!(" {DEAD_NODES}=1"));
         let faults = self.faults.as_ref().map(|faults| format!(" {FAULTS}={}", listed(faults)));
-        let (seed, mix, faults) = (self.seed, mix.unwrap_or_default(), faults.unwrap_or_default());
+        let (seed, mix, faults) = (self.seed, self.mix.name(), faults.unwrap_or_default());
         let cargo = crate::cargo_command("sweeps::replay");
-        format!("{SEED_VARIABLE}={seed}{mix}{faults} {TRACE}=trace.txt {cargo}")
+        format!("{SEED_VARIABLE}={seed} {MIX}={mix}{faults} {TRACE}=trace.txt {cargo}")
     }
 }
 
@@ -112,20 +113,7 @@ pub fn show_logs() {
 pub fn execute(spec: &RunSpec) -> Outcome {
     show_logs();
     let outcome = run(spec.plan(), spec.trace.as_deref());
-    println!(
-        "\n{MARK}{:016x} {} {} {} {} {} {} {} {} {} {}",
-        outcome.hash,
-        outcome.lines,
-        outcome.applied,
-        outcome.sent,
-        outcome.lasted.as_millis(),
-        outcome.changes.joined,
-        outcome.changes.removed,
-        outcome.changes.planned,
-        outcome.changes.commands_beside_dead,
-        outcome.changes.waits,
-        outcome.violation.clone().unwrap_or_default().replace('\n', " ")
-    );
+    println!("\n{MARK}{}", serde_json::to_string(&outcome).unwrap());
     outcome
 }
 
@@ -133,13 +121,10 @@ pub fn execute(spec: &RunSpec) -> Outcome {
 /// child.
 pub fn run_in_child(spec: &RunSpec, mut command: Command, entropy: Option<&Path>) -> Outcome {
     // The specification alone determines the run, whatever variables this process has.
-    command.env_remove(FAULTS).env_remove(DEAD_NODES).env_remove(TRACE);
-    command.env(SEED, spec.seed.to_string());
+    command.env_remove(FAULTS).env_remove(TRACE);
+    command.env(SEED, spec.seed.to_string()).env(MIX, spec.mix.name());
     if let Some(faults) = &spec.faults {
         command.env(FAULTS, listed(faults));
-    }
-    if spec.mix == Mix::DeadNodes {
-        command.env(DEAD_NODES, "1");
     }
     if let Some(trace) = &spec.trace {
         command.env(TRACE, trace);
@@ -148,7 +133,8 @@ pub fn run_in_child(spec: &RunSpec, mut command: Command, entropy: Option<&Path>
     if std::env::var_os(LOG).is_some() {
         print!("{}", output.stdout);
     }
-    let result = output.stdout.lines().find_map(|line| parse_outcome(line.strip_prefix(MARK)?));
+    let result =
+        output.stdout.lines().find_map(|line| serde_json::from_str(line.strip_prefix(MARK)?).ok());
     result.unwrap_or_else(|| {
         let what = if output.has_hung { "the run hangs" } else { "the run's process ended" };
         let last: Vec<&str> = output.stderr.lines().rev().take(12).collect();
@@ -222,21 +208,4 @@ fn text(stream: Option<impl Read>) -> String {
         drop(stream.read_to_end(&mut bytes));
     }
     String::from_utf8_lossy(&bytes).into_owned()
-}
-
-fn parse_outcome(line: &str) -> Option<Outcome> {
-    let mut words = line.splitn(11, ' ');
-    let hash = u64::from_str_radix(words.next()?, 16).ok()?;
-    let mut number = || words.next()?.parse::<u64>().ok();
-    let (lines, applied, sent, lasted) = (number()?, number()?, number()?, number()?);
-    let changes = Changes {
-        joined: number()?,
-        removed: number()?,
-        planned: number()?,
-        commands_beside_dead: number()?,
-        waits: number()?,
-    };
-    let violation = words.next().filter(|text| !text.is_empty()).map(str::to_owned);
-    let lasted = Duration::from_millis(lasted);
-    Some(Outcome { violation, hash, lines, applied, sent, changes, lasted })
 }

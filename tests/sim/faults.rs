@@ -7,16 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tetrarch::model::{GroupId, NodeId};
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::membership_faults;
 use super::plan::{CrashKind, Fault, FaultKind, Target};
+use super::swarm::lost_disks;
 use super::world::World;
+
+/// The virtual time within which a node stops cleanly.
+const STOP_MAX: Duration = Duration::from_secs(30);
 
 /// Runs all faults of the plan, then ends those that remain.
 pub async fn run(world: &Arc<World>) {
-    let begin = tokio::time::Instant::now();
+    let (mut begin, mut running) = (Instant::now(), Vec::new());
+    world.activity.lock().has_faults = true;
     if let Some(after) = world.plan.replace_after {
         let world = Arc::clone(world);
         drop(tokio::spawn(async move { membership_faults::replace_after(&world, after).await }));
@@ -26,9 +32,15 @@ pub async fn run(world: &Arc<World>) {
         if world.over.is_cancelled() {
             return;
         }
-        world.trace.log(&format!("fault {fault}"));
-        let world = Arc::clone(world);
-        drop(tokio::spawn(async move { inject(&world, &fault).await }));
+        if fault.kind.loses_disk() {
+            // It runs alone, and the rest of the plan waits for it.
+            join_all(running.drain(..)).await;
+            let at = fault.at;
+            inject_and_note(Arc::clone(world), fault).await;
+            begin = Instant::now() - at;
+        } else {
+            running.push(tokio::spawn(inject_and_note(Arc::clone(world), fault)));
+        }
     }
     // The last faults end when the plan ends.
     sleep_until(begin + world.plan.lasts + Duration::from_millis(200)).await;
@@ -38,16 +50,29 @@ pub async fn run(world: &Arc<World>) {
 /// Ends every fault; tasks of faults that are still running do no harm later.
 pub fn end_faults(world: &Arc<World>) {
     world.trace.log("all faults have ended");
+    world.activity.lock().has_faults = false;
     world.network.heal_all();
     world.limit_bandwidth();
     for id in world.used() {
         world.set_slow(id, None);
         world.disk(id).set_budget(None);
+        world.wall_offset(id).store(0, Ordering::Relaxed);
         world.start_node(id);
     }
 }
 
-async fn inject(world: &Arc<World>, fault: &Fault) {
+async fn inject_and_note(world: Arc<World>, fault: Fault) {
+    world.trace.log(&format!("fault {fault}"));
+    let began = world.trace.now();
+    if inject(&world, &fault).await.is_some() {
+        // A command or a join has its effects after it has returned.
+        let ended = world.trace.now().max(began + fault.lasts);
+        world.activity.lock().note_fault(&fault.kind, began..=ended);
+    }
+}
+
+/// Begins and ends a fault. Returns `None` if it had no target, or was refused.
+async fn inject(world: &Arc<World>, fault: &Fault) -> Option<()> {
     let lasts = fault.lasts;
     match &fault.kind {
         FaultKind::Partition(side) => {
@@ -58,18 +83,14 @@ async fn inject(world: &Arc<World>, fault: &Fault) {
             };
             let mut pairs = across(side, &other);
             pairs.extend(across(&other, side));
-            cut(world, &pairs, lasts).await;
+            cut(world, &pairs, sleep(lasts)).await;
         }
-        FaultKind::Isolate(target) => {
-            let Some(id) = world.resolve(*target) else { return };
-            let pairs = others(world, id).flat_map(|other| [(id, other), (other, id)]);
-            cut(world, &pairs.collect::<Vec<_>>(), lasts).await;
-        }
-        FaultKind::OneWay(from, to) => cut(world, &[(*from, *to)], lasts).await,
+        FaultKind::Isolate(target) => isolate(world, world.resolve(*target)?, sleep(lasts)).await,
+        FaultKind::OneWay(from, to) => cut(world, &[(*from, *to)], sleep(lasts)).await,
         FaultKind::Mute(target) => {
-            let Some(id) = world.resolve(*target) else { return };
+            let id = world.resolve(*target)?;
             let pairs = others(world, id).map(|other| (id, other));
-            cut(world, &pairs.collect::<Vec<_>>(), lasts).await;
+            cut(world, &pairs.collect::<Vec<_>>(), sleep(lasts)).await;
         }
         FaultKind::Slow(from, to, time) => {
             let (from, to) = (NodeId(*from), NodeId(*to));
@@ -82,13 +103,29 @@ async fn inject(world: &Arc<World>, fault: &Fault) {
             sleep(lasts).await;
             world.network.set_loss(0);
         }
-        FaultKind::TransferLeader(group, to) => transfer_leader(world, *group, *to).await,
+        FaultKind::TransferLeader(group, to) => transfer_leader(world, *group, *to).await?,
         FaultKind::WallJump(id, ms) => world.wall_offset(*id).store(*ms, Ordering::Relaxed),
-        FaultKind::Crash(..) | FaultKind::CrashAll(..) | FaultKind::Death(..) => {
-            crash(world, fault).await;
+        FaultKind::WrongYear(id, ms) => {
+            world.wall_offset(*id).store(*ms, Ordering::Relaxed);
+            sleep(lasts).await;
+            world.wall_offset(*id).store(0, Ordering::Relaxed);
         }
-        FaultKind::SlowSync(..) | FaultKind::FailSync(..) | FaultKind::FullDisk(..) => {
-            disk(world, fault).await;
+        FaultKind::OldCopy { .. }
+        | FaultKind::TruncatedFile { .. }
+        | FaultKind::MissingFile { .. } => {
+            lost_disks::inject(world, fault).await.then_some(())?;
+        }
+        FaultKind::Crash(..)
+        | FaultKind::Restart(..)
+        | FaultKind::CrashAll(..)
+        | FaultKind::Death(..) => {
+            crash(world, fault).await?;
+        }
+        FaultKind::SlowSync(..)
+        | FaultKind::FailSync(..)
+        | FaultKind::FullDisk(..)
+        | FaultKind::SmallDisk(..) => {
+            disk(world, fault).await?;
         }
         FaultKind::Join(id) | FaultKind::JoinAsReader(id) => world.join(*id),
         FaultKind::Leave(..)
@@ -97,15 +134,16 @@ async fn inject(world: &Arc<World>, fault: &Fault) {
         | FaultKind::Replicas(..)
         | FaultKind::CancelRemoval(..)
         | FaultKind::LeaderZone(..) => {
-            membership_faults::inject(world, fault).await;
+            membership_faults::inject(world, fault).await.then_some(())?;
         }
     }
+    Some(())
 }
 
-async fn crash(world: &Arc<World>, fault: &Fault) {
+async fn crash(world: &Arc<World>, fault: &Fault) -> Option<()> {
     match &fault.kind {
         FaultKind::Crash(target, crash_kind) => {
-            let Some(id) = world.resolve(*target) else { return };
+            let id = world.resolve(*target)?;
             world.crash(id, *crash_kind);
             sleep(fault.lasts).await;
             if matches!(crash_kind, CrashKind::MidWrite(_)) {
@@ -118,8 +156,13 @@ async fn crash(world: &Arc<World>, fault: &Fault) {
             }
             world.start_node(id);
         }
+        FaultKind::Restart(target) => {
+            let id = world.resolve(*target)?;
+            tokio::join!(stop_cleanly(world, id), sleep(fault.lasts));
+            world.start_node(id);
+        }
         FaultKind::Death(target) => {
-            let Some(id) = world.resolve(*target) else { return };
+            let id = world.resolve(*target)?;
             world.kill_for_good(id);
         }
         FaultKind::CrashAll(crash_kind) => {
@@ -133,18 +176,19 @@ async fn crash(world: &Arc<World>, fault: &Fault) {
         }
         _ => {}
     }
+    Some(())
 }
 
-async fn disk(world: &Arc<World>, fault: &Fault) {
+async fn disk(world: &Arc<World>, fault: &Fault) -> Option<()> {
     match &fault.kind {
         FaultKind::SlowSync(target, time) => {
-            let Some(id) = world.resolve(*target) else { return };
+            let id = world.resolve(*target)?;
             world.set_slow(id, Some(*time));
             sleep(fault.lasts).await;
             world.set_slow(id, None);
         }
         FaultKind::FailSync(target) => {
-            let Some(id) = world.resolve(*target) else { return };
+            let id = world.resolve(*target)?;
             world.allow_stop(id, "failing sync");
             let disk = world.disk(id);
             disk.fail_sync(disk.syncs() + 1);
@@ -153,8 +197,17 @@ async fn disk(world: &Arc<World>, fault: &Fault) {
             world.forbid_stop(id, "failing sync");
             world.start_node(id);
         }
+        FaultKind::SmallDisk(target, bytes) => {
+            let id = world.resolve(*target)?;
+            world.allow_stop(id, "full disk");
+            world.disk(id).set_capacity(Some(world.disk(id).used_bytes() + bytes));
+            sleep(fault.lasts).await;
+            world.disk(id).set_capacity(None);
+            world.forbid_stop(id, "full disk");
+            world.start_node(id);
+        }
         FaultKind::FullDisk(target, bytes) => {
-            let Some(id) = world.resolve(*target) else { return };
+            let id = world.resolve(*target)?;
             world.allow_stop(id, "full disk");
             world.disk(id).set_budget(Some(*bytes));
             sleep(fault.lasts).await;
@@ -164,26 +217,44 @@ async fn disk(world: &Arc<World>, fault: &Fault) {
         }
         _ => {}
     }
+    Some(())
 }
 
 fn others(world: &World, id: u64) -> impl Iterator<Item = u64> {
     world.plan.ids().into_iter().filter(move |other| *other != id)
 }
 
-async fn cut(world: &World, pairs: &[(u64, u64)], lasts: Duration) {
-    for (from, to) in pairs {
-        world.network.cut(NodeId(*from), NodeId(*to));
-    }
-    sleep(lasts).await;
-    for (from, to) in pairs {
-        world.network.heal(NodeId(*from), NodeId(*to));
+/// Stops a node as a signal does, and waits for its end.
+pub async fn stop_cleanly(world: &World, id: u64) {
+    let Some(node_run) = world.node_run(id) else { return };
+    node_run.stopping.cancel();
+    if timeout(STOP_MAX, node_run.ended.cancelled()).await.is_err() {
+        world.fail(format!("liveness: node {id} does not stop"));
     }
 }
 
-async fn transfer_leader(world: &World, group: u64, to: u64) {
-    let Some(leader) = world.resolve(Target::LeaderOf(group)) else { return };
-    let Some(node) = world.node_run(leader).and_then(|node_run| node_run.up()) else { return };
-    let Some(group) = node.groups().group(GroupId(group)) else { return };
+/// Disconnects a node from all others while some work runs.
+pub async fn isolate<T>(world: &World, id: u64, work: impl Future<Output = T>) -> T {
+    let pairs = others(world, id).flat_map(|other| [(id, other), (other, id)]);
+    cut(world, &pairs.collect::<Vec<_>>(), work).await
+}
+
+async fn cut<T>(world: &World, pairs: &[(u64, u64)], work: impl Future<Output = T>) -> T {
+    for (from, to) in pairs {
+        world.network.cut(NodeId(*from), NodeId(*to));
+    }
+    let result = work.await;
+    for (from, to) in pairs {
+        world.network.heal(NodeId(*from), NodeId(*to));
+    }
+    result
+}
+
+async fn transfer_leader(world: &World, group: u64, to: u64) -> Option<()> {
+    let leader = world.resolve(Target::LeaderOf(group))?;
+    let node = world.node_run(leader).and_then(|node_run| node_run.up())?;
+    let group = node.groups().group(GroupId(group))?;
     let taken = group.transfer_leader(NodeId(to)).await;
     world.trace.log(&format!("group {} handed to node {to}: {taken}", group.id()));
+    taken.then_some(())
 }

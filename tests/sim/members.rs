@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::AddAssign;
 
+use serde::{Deserialize, Serialize};
 use tetrarch::model::GroupId;
 use tetrarch::placement::{Catalog, NodeState, ReplicaChange};
 
 /// The number of changes in a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
     /// Nodes that have joined.
     pub joined: u64,

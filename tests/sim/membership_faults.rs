@@ -22,33 +22,33 @@ const SETTINGS: &str = "/v1/cluster/settings";
 /// The pause between two attempts.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Requests the change that a fault stands for.
-pub async fn inject(world: &World, fault: &Fault) {
+/// Requests the change that a fault stands for. Returns whether it was accepted.
+pub async fn inject(world: &World, fault: &Fault) -> bool {
     match &fault.kind {
         FaultKind::Leave(target) => {
-            let Some(node) = world.resolve(*target) else { return };
-            request(world, REMOVE, &json!({ "node": node }), fault.lasts).await;
+            let Some(node) = world.resolve(*target) else { return false };
+            request(world, REMOVE, &json!({ "node": node }), fault.lasts).await
         }
         FaultKind::Replace(target, new) => {
-            let Some(old) = world.resolve(*target) else { return };
-            request(world, REPLACE, &json!({ "old": old, "new": new }), fault.lasts).await;
+            let Some(old) = world.resolve(*target) else { return false };
+            request(world, REPLACE, &json!({ "old": old, "new": new }), fault.lasts).await
         }
         FaultKind::Move(group, from, to) => {
-            let Some((from, to)) = ends(world, *group, *from, *to) else { return };
+            let Some((from, to)) = ends(world, *group, *from, *to) else { return false };
             let body = json!({ "group": group, "from": from, "to": to });
-            request(world, MOVE, &body, fault.lasts).await;
+            request(world, MOVE, &body, fault.lasts).await
         }
         FaultKind::Replicas(copies) => {
-            request(world, SETTINGS, &json!({ "replicas": copies }), fault.lasts).await;
+            request(world, SETTINGS, &json!({ "replicas": copies }), fault.lasts).await
         }
         FaultKind::CancelRemoval(target) => {
-            let Some(node) = world.resolve(*target) else { return };
-            request(world, CANCEL_REMOVAL, &json!({ "node": node }), fault.lasts).await;
+            let Some(node) = world.resolve(*target) else { return false };
+            request(world, CANCEL_REMOVAL, &json!({ "node": node }), fault.lasts).await
         }
         FaultKind::LeaderZone(zone) => {
-            request(world, SETTINGS, &json!({ "leader_zone": zone }), fault.lasts).await;
+            request(world, SETTINGS, &json!({ "leader_zone": zone }), fault.lasts).await
         }
-        _ => {}
+        _ => false,
     }
 }
 
@@ -68,8 +68,9 @@ fn ends(world: &World, group: u64, from: usize, to: usize) -> Option<(u64, u64)>
     Some((replicas.get(from % replicas.len().max(1))?.0, *to))
 }
 
-/// Sends a request until it is accepted or refused, or the time is over.
-async fn request(world: &World, path: &str, body: &Value, lasts: Duration) {
+/// Sends a request until it is accepted or refused, or the time is over. Returns whether it was
+/// accepted.
+async fn request(world: &World, path: &str, body: &Value, lasts: Duration) -> bool {
     let (end, text) = (Instant::now() + lasts, body.to_string());
     while !world.over.is_cancelled() {
         if let Some(node) = world.any_member(0) {
@@ -81,12 +82,13 @@ async fn request(world: &World, path: &str, body: &Value, lasts: Duration) {
                 world.member_history().commands_beside_dead += 1;
             }
             if is_accepted || outcome.is_refusal() {
-                return;
+                return is_accepted;
             }
         }
         if Instant::now() >= end {
-            return;
+            break;
         }
         sleep(RETRY).await;
     }
+    false
 }

@@ -42,6 +42,8 @@ pub struct NodeRun {
     pub node: OnceLock<Arc<Node>>,
     /// Cancelled when the run ends.
     pub ended: CancellationToken,
+    /// Cancelled to stop the node cleanly, and when the run ends.
+    pub stopping: CancellationToken,
 }
 
 /// Virtual time, and a wall clock that may be wrong.
@@ -185,38 +187,53 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
     }
 }
 
+/// Returns the environment of a process.
+pub fn env(world: &World, wall_offset_ms: Arc<AtomicI64>, seed: u64) -> Env {
+    let clock = Arc::new(SimClock { start: world.start, wall_offset_ms });
+    Env { clock, rng: Arc::new(Rng::seeded(seed)), tasks: Tasks::inline() }
+}
+
 impl NodeRun {
     /// Creates a run that has not begun.
     pub fn new(world: &World, id: u64, number: u64) -> Self {
-        let clock = SimClock { start: world.start, wall_offset_ms: world.wall_offset(id) };
-        let seed = world.plan.seed ^ (number << 32) ^ id;
-        Self {
-            id,
-            number,
-            env: Env {
-                clock: Arc::new(clock),
-                rng: Arc::new(Rng::seeded(seed)),
-                tasks: Tasks::inline(),
-            },
-            node: OnceLock::new(),
-            ended: CancellationToken::new(),
-        }
+        let env = env(world, world.wall_offset(id), world.plan.seed ^ (number << 32) ^ id);
+        let ended = CancellationToken::new();
+        Self { id, number, env, node: OnceLock::new(), stopping: ended.child_token(), ended }
     }
 
     /// Returns the node, if it is built and not stopped.
     pub fn up(&self) -> Option<Arc<Node>> {
-        if self.ended.is_cancelled() { None } else { self.node.get().cloned() }
+        if self.stopping.is_cancelled() { None } else { self.node.get().cloned() }
     }
 }
 
 /// Executes a run to its end.
 pub async fn execute(world: Arc<World>, node_run: Arc<NodeRun>) {
-    let reason = tokio::select! {
+    tokio::select! {
+        biased;
+        () = node_run.ended.cancelled() => {}
+        () = node_run.stopping.cancelled() => close(&world, &node_run).await,
+        reason = run_node(&world, &node_run) => world.ended(&node_run, &reason),
+    }
+}
+
+/// Flushes and closes the files of a node, as after a stop signal.
+async fn close(world: &Arc<World>, node_run: &NodeRun) {
+    node_run.env.tasks.stop();
+    let Some(node) = node_run.node.get() else { return world.end(node_run.id, false, "stopped") };
+    let closed = tokio::select! {
         biased;
         () = node_run.ended.cancelled() => return,
-        reason = run_node(&world, &node_run) => reason,
+        () = write(world, node_run) => return,
+        closed = node.close() => closed,
     };
-    world.ended(&node_run, &reason);
+    match closed.err().map(|error| chain(&error)).or(node_run.env.tasks.failure()) {
+        Some(reason) => world.ended(node_run, &reason),
+        None => {
+            world.driven(node_run, node.groups().log());
+            world.end(node_run.id, false, "stopped");
+        }
+    }
 }
 
 async fn run_node(world: &Arc<World>, node_run: &Arc<NodeRun>) -> String {
@@ -253,16 +270,14 @@ async fn run_node(world: &Arc<World>, node_run: &Arc<NodeRun>) -> String {
 
 /// Does the work of the log's thread: writes and syncs everything that waits.
 async fn write(world: &World, node_run: &NodeRun) {
-    let Some(node) = node_run.up() else { return };
-    let log = node.groups().log().clone();
-    drop(node);
+    let Some(log) = node_run.node.get().map(|node| node.groups().log()) else { return };
     loop {
         tokio::time::sleep(world.sync_time(node_run.id)).await;
         if node_run.ended.is_cancelled() {
             return;
         }
         if log.drive() > 0 && log.poisoned().is_none() {
-            world.driven(node_run, &log);
+            world.driven(node_run, log);
         }
     }
 }

@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::invariants::{self, Invariant};
 use super::mirror::{Fingerprint, Mirror, entries_from};
+use super::swarm::lost_disks;
 use super::voters::Voters;
 use super::world::World;
 
@@ -126,6 +127,7 @@ impl Observer {
         self.checks += 1;
         self.world.observe_members();
         self.world.observe_voters();
+        lost_disks::check_votes(&self.world);
         let replicas = self.replicas();
         if self.checks.is_multiple_of(DIGEST_EVERY) {
             self.world.trace.log(&summary(&replicas));

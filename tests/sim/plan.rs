@@ -20,6 +20,22 @@ pub enum Mix {
     Faults,
     /// Commands of an operator while nodes are dead, some of them for good.
     DeadNodes,
+    /// Any features under any faults, which may cost one disk.
+    Swarm,
+}
+
+impl Mix {
+    /// All kinds.
+    pub const ALL: [Self; 3] = [Self::Faults, Self::DeadNodes, Self::Swarm];
+
+    /// Returns the name by which a replay chooses it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Faults => "faults",
+            Self::DeadNodes => "dead-nodes",
+            Self::Swarm => "swarm",
+        }
+    }
 }
 
 /// The plan of a simulation.
@@ -69,6 +85,10 @@ pub struct Plan {
     pub keys: u64,
     /// The time during which there are faults.
     pub lasts: Duration,
+    /// The features that are used besides single keys.
+    pub features: Vec<&'static str>,
+    /// The node that replaces one whose disk is lost.
+    pub spare: Option<u64>,
     /// The faults, in the order of time.
     pub faults: Vec<Fault>,
 }
@@ -112,6 +132,17 @@ pub enum CrashKind {
     Power,
     /// The power fails during a write to the disk, after so many operations.
     MidWrite(u64),
+}
+
+/// The file that a fault damages.
+#[derive(Clone, Copy, Debug)]
+pub enum FileKind {
+    /// The segment to which the log appends.
+    NewestSegment,
+    /// A file of a checkpoint.
+    Checkpoint,
+    /// Any file of the data directory.
+    Any,
 }
 
 /// The kinds of faults.
@@ -162,6 +193,26 @@ pub enum FaultKind {
     CancelRemoval(Target),
     /// Groups should be led in this zone.
     LeaderZone(String),
+    /// The node stops cleanly, and starts again at the end.
+    Restart(Target),
+    /// The node's disk is only so many bytes larger than its files. Removing files makes room.
+    SmallDisk(Target, u64),
+    /// The node's wall clock is wrong by so many milliseconds, and is corrected at the end.
+    WrongYear(u64, i64),
+    /// The node goes back to a copy of its directory, made after a clean stop or while it ran. It is
+    /// cut off at first, and may restart once before it meets its peers.
+    OldCopy { node: u64, is_clean: bool, restarts: bool },
+    /// A file of the node loses its end, while the node or the whole cluster is down.
+    TruncatedFile { node: u64, file: FileKind, all_crash: bool },
+    /// The same, and the file is gone.
+    MissingFile { node: u64, file: FileKind, all_crash: bool },
+}
+
+impl FaultKind {
+    /// Returns whether it takes durable data from a node.
+    pub fn loses_disk(&self) -> bool {
+        matches!(self, Self::OldCopy { .. } | Self::TruncatedFile { .. } | Self::MissingFile { .. })
+    }
 }
 
 impl fmt::Display for Fault {
@@ -205,6 +256,8 @@ impl Plan {
             think: ms(*pick(&mut rng, &[20, 60, 150])),
             keys: rng.u64(2..=8),
             lasts,
+            features: Vec::new(),
+            spare: None,
             faults: Vec::new(),
         };
         plan.faults = draw_faults(&plan, &mut rng);
@@ -222,7 +275,7 @@ impl Plan {
             FaultKind::Join(id) | FaultKind::JoinAsReader(id) => Some(id),
             _ => None,
         });
-        (1..=self.nodes).chain(joining).collect()
+        (1..=self.nodes).chain(joining).chain(self.spare).collect()
     }
 
     /// Returns the zone of a node.
@@ -235,6 +288,13 @@ impl Plan {
     pub fn is_reader(&self, node: u64) -> bool {
         let joins = |fault: &Fault| matches!(fault.kind, FaultKind::JoinAsReader(id) if id == node);
         self.faults.iter().any(joins)
+    }
+
+    /// Returns whether a node's wall clock is ever wrong.
+    pub fn has_wrong_clock(&self, node: u64) -> bool {
+        self.faults.iter().any(|fault| {
+            matches!(fault.kind, FaultKind::WallJump(id, _) | FaultKind::WrongYear(id, _) if id == node)
+        })
     }
 
     /// Returns the plan with these faults only.
@@ -276,6 +336,9 @@ impl fmt::Display for Plan {
             self.has_eventual_namespace,
             self.lasts,
         )?;
+        if self.mix == Mix::Swarm {
+            writeln!(f, "  features: {}", self.features.join(","))?;
+        }
         for fault in &self.faults {
             writeln!(f, "  {fault}")?;
         }

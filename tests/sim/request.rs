@@ -11,9 +11,13 @@ use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, Request};
 use bytes::Bytes;
 use tetrarch::wire::{KV_GROUP, KV_INDEX, Outcome, Problem};
+use tetrarch_etcd::EtcdOptions;
 use tower::ServiceExt;
 
 use super::world::World;
+
+/// The namespace that serves the requests below `/v3`, as a listener for etcd's API does.
+pub const ETCD_NAMESPACE: &str = "etcd";
 
 /// The time limit of a client.
 const RESPONSE_MAX: Duration = Duration::from_secs(7);
@@ -125,7 +129,12 @@ pub async fn exchange(
     let Some((node_run, up)) = node_run.and_then(|run| Some((Arc::clone(&run), run.up()?))) else {
         return Err(RequestOutcome::NotApplied("the connection was refused".to_owned()));
     };
-    let router = up.router().clone();
+    let mut router = up.router().clone();
+    if request.uri().path().starts_with("/v3/") {
+        let (namespace, progress_every) = (ETCD_NAMESPACE.into(), Duration::from_secs(600));
+        let options = EtcdOptions { namespace, progress_every, is_https: false };
+        router = tetrarch_etcd::service(router.other_api().expect("the node is built"), options);
+    }
     drop(up);
     let response = async {
         let Ok(response) = router.oneshot(request).await;
@@ -136,7 +145,7 @@ pub async fn exchange(
     };
     tokio::select! {
         biased;
-        () = node_run.ended.cancelled() => {
+        () = node_run.stopping.cancelled() => {
             Err(RequestOutcome::Unknown("the connection broke".to_owned()))
         }
         response = response => response,
@@ -156,6 +165,6 @@ fn classify(response: Response) -> RequestOutcome {
                 Outcome::Unknown | Outcome::Applied => RequestOutcome::Unknown(text),
             }
         }
-        None => RequestOutcome::Unknown(format!("status {} without a problem", response.status)),
+        None => RequestOutcome::Unknown(format!("status {}: {}", response.status, response.text())),
     }
 }

@@ -5,12 +5,13 @@
 //! repeated request has a certain outcome, every node serves every key, and all replicas are equal.
 //! Nodes that are dead for good return only if the cluster rightly waits for them (`dead_nodes`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tetrarch::app::Node;
 use tetrarch::consensus::membership::placement_view;
 use tetrarch::model::GroupId;
@@ -25,6 +26,8 @@ use super::members::Changes;
 use super::observer::{self, Observer};
 use super::plan::{Mix, Plan};
 use super::rest::work_left;
+use super::swarm::Swarm;
+use super::swarm::coverage::Pair;
 use super::trace::Trace;
 use super::world::World;
 
@@ -38,8 +41,8 @@ const REST_MAX: Duration = Duration::from_secs(120);
 /// The interval between two checks of the invariants.
 const CHECK_EVERY: Duration = Duration::from_millis(25);
 
-/// The same in runs with dead nodes, which are longer and have more nodes.
-const CHECK_EVERY_WITH_DEAD_NODES: Duration = Duration::from_millis(200);
+/// The same in runs of the other kinds, which are longer and have more nodes or data.
+const CHECK_EVERY_IN_LONG_RUNS: Duration = Duration::from_millis(200);
 
 /// How often a condition is checked.
 const TICK: Duration = Duration::from_millis(50);
@@ -48,7 +51,7 @@ const TICK: Duration = Duration::from_millis(50);
 const CALM: Duration = Duration::from_secs(2);
 
 /// The result of a simulation.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
     /// The violated guarantee, if there is one.
     pub violation: Option<String>,
@@ -64,6 +67,8 @@ pub struct Outcome {
     pub changes: Changes,
     /// The duration in virtual time.
     pub lasted: Duration,
+    /// The faults that each feature has met.
+    pub pairs: BTreeSet<Pair>,
 }
 
 /// Runs a plan on this thread.
@@ -88,13 +93,13 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
     }
     let interval = match world.plan.mix {
         Mix::Faults => CHECK_EVERY,
-        Mix::DeadNodes => CHECK_EVERY_WITH_DEAD_NODES,
+        Mix::DeadNodes | Mix::Swarm => CHECK_EVERY_IN_LONG_RUNS,
     };
     drop(tokio::spawn(Observer::new(Arc::clone(&world)).run(interval)));
     tokio::select! {
         biased;
         () = world.over.cancelled() => {}
-        late = phases(&world, &oracle) => if let Some(what) = late {
+        late = Box::pin(phases(&world, &oracle)) => if let Some(what) = late {
             world.fail(format!("liveness: {what}"));
         }
     }
@@ -109,6 +114,7 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
         sent: oracle.sent,
         changes: world.member_history().changes(),
         lasted: world.trace.now(),
+        pairs: world.activity.lock().pairs(),
     }
 }
 
@@ -125,15 +131,19 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
         };
         written = filled;
     }
+    let swarm = Swarm::set_up(world).await;
     let stopping = Arc::new(AtomicBool::new(false));
     let eventual = tokio::spawn(data::write_eventually(Arc::clone(world), Arc::clone(&stopping)));
     let client = |id| Client::new(Arc::clone(world), Arc::clone(oracle), id, Arc::clone(&stopping));
     let clients: Vec<_> =
         (1..=world.plan.clients).map(|id| tokio::spawn(client(id).run())).collect();
-    faults::run(world).await;
-    sleep(CALM).await;
+    let faults = async {
+        faults::run(world).await;
+        sleep(CALM).await;
+        stopping.store(world.plan.mix != Mix::Faults, Ordering::Relaxed);
+    };
+    tokio::join!(faults, swarm.run(&stopping));
     if world.plan.mix == Mix::DeadNodes {
-        stopping.store(true, Ordering::Relaxed);
         match dead_nodes::rest(world).await {
             Ok(Rest::Complete) => {}
             Ok(Rest::Waiting) => {
@@ -155,11 +165,14 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
         return Some(format!("a client failed: {panic}"));
     }
     written.extend(eventual.await.expect("the client does not fail"));
-    let has_dead = world.living_members() != world.members();
+    let has_dead = world.plan.mix == Mix::DeadNodes && world.living_members() != world.members();
     if !has_dead && let Some(work) = rest(world).await {
         return Some(format!("the cluster does not come to rest: {work}"));
     }
     world.trace.log("at rest");
+    if world.plan.mix == Mix::Swarm {
+        swarm.check().await;
+    }
     if let Some(difference) = compare(world) {
         world.fail(difference);
         return None;
@@ -179,7 +192,8 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
 async fn rest(world: &World) -> Option<String> {
     let end = tokio::time::Instant::now() + REST_MAX;
     loop {
-        let work = work_left(world)?;
+        let dead = world.members().into_iter().find(|id| world.is_dead(*id));
+        let work = work_left(world).or(dead.map(|id| format!("node {id} is not replaced")))?;
         if tokio::time::Instant::now() >= end {
             return Some(format!("{work}; steps: {:?}", steps(world).await));
         }

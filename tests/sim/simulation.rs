@@ -17,6 +17,7 @@
 //! in memory instead of sled. Relies on: tokio's paused clock, `peer::MemoryNetwork`,
 //! `storage::SimDisk`.
 
+pub mod call;
 pub mod child;
 pub mod clients;
 pub mod dead_nodes;
@@ -36,6 +37,7 @@ pub mod request;
 pub mod rest;
 pub mod run;
 pub mod shrink;
+pub mod swarm;
 pub mod sweep;
 pub mod trace;
 pub mod voters;

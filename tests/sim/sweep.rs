@@ -10,6 +10,7 @@ use super::child::{self, RunSpec};
 use super::members::Changes;
 use super::plan::Mix;
 use super::run::Outcome;
+use super::swarm::coverage::Coverage;
 
 /// Returns the command that runs this program as a child.
 pub type MakeCommand = fn() -> Command;
@@ -40,6 +41,8 @@ pub struct Total {
     pub changes: Changes,
     /// The total virtual time.
     pub lasted: Duration,
+    /// The faults that each feature has met.
+    pub coverage: Coverage,
     /// Seeds that violated a guarantee.
     pub failed: Vec<(u64, Outcome)>,
 }
@@ -79,6 +82,9 @@ impl Sweep {
             total.done += outcome.applied;
             total.changes += outcome.changes;
             total.lasted += outcome.lasted;
+            for pair in &outcome.pairs {
+                *total.coverage.0.entry(pair.clone()).or_default() += 1;
+            }
             if outcome.violation.is_some() {
                 total.failed.push((seed, outcome));
             }

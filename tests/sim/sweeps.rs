@@ -65,6 +65,9 @@ pub fn check_seeds(mix: Mix, seeds: impl Iterator<Item = u64> + Send) -> Total {
         total.lasted,
         total.failed.len()
     );
+    if mix == Mix::Swarm {
+        println!("{}", total.coverage);
+    }
     for (seed, outcome) in &total.failed {
         print_outcome(*seed, outcome);
     }
@@ -86,6 +89,13 @@ fn chosen_seeds() -> impl Iterator<Item = u64> + Send {
 #[ignore = "long: runs random faults with `TETRARCH_SIM_SEEDS` seeds"]
 fn random_runs() {
     assert!(check_seeds(Mix::Faults, chosen_seeds()).seeds > 0, "no seed has run");
+}
+
+#[test]
+#[ignore = "long: runs random features under random faults with `TETRARCH_SIM_SEEDS` seeds"]
+fn swarm_runs() {
+    let coverage = check_seeds(Mix::Swarm, chosen_seeds()).coverage;
+    assert!(!coverage.0.is_empty(), "no feature has met a fault");
 }
 
 #[test]

@@ -22,6 +22,8 @@ use super::members::Members;
 use super::mirror::{Fingerprint, Mirror};
 use super::node_run::{self, NodeRun};
 use super::plan::{CrashKind, Plan, Target};
+use super::swarm::coverage::Activity;
+use super::swarm::lost_disks::{self, LostDisk};
 use super::trace::Trace;
 use super::voters::Voters;
 
@@ -37,6 +39,10 @@ pub struct World {
     pub trace: Trace,
     /// Cancelled by the first violation.
     pub over: CancellationToken,
+    /// When faults were in force and features were used.
+    pub activity: Mutex<Activity>,
+    /// The disk that has lost durable data.
+    pub lost_disk: Mutex<LostDisk>,
     machines: BTreeMap<u64, Machine>,
     node_runs: Mutex<BTreeMap<u64, Arc<NodeRun>>>,
     mirrors: Mutex<(BTreeMap<u64, Mirror>, Voters)>,
@@ -86,6 +92,8 @@ impl World {
             start: Instant::now(),
             trace,
             over: CancellationToken::new(),
+            activity: Mutex::default(),
+            lost_disk: Mutex::default(),
             node_runs: Mutex::default(),
             mirrors: Mutex::default(),
             members: Mutex::default(),
@@ -286,7 +294,8 @@ impl World {
         }
     }
 
-    fn end(self: &Arc<Self>, id: u64, power: bool, how: &str) {
+    /// Ends the run of a node, with or without a power failure.
+    pub fn end(self: &Arc<Self>, id: u64, power: bool, how: &str) {
         self.observe_members();
         self.observe_committed_voters();
         let Some(node_run) = self.node_runs.lock().remove(&id) else { return };
@@ -317,6 +326,11 @@ impl World {
             self.end(node_run.id, false, "ended, since it was removed");
             return;
         }
+        if stop_reasons.is_empty() && self.lost_disk.lock().is_of(node_run.id) {
+            self.end(node_run.id, false, &format!("refuses its directory: {reason}"));
+            drop(tokio::spawn(lost_disks::restart_or_replace(Arc::clone(self), node_run.id)));
+            return;
+        }
         if stop_reasons.is_empty() {
             self.fail(format!("node {} stopped by itself: {reason}", node_run.id));
             return;
@@ -336,6 +350,11 @@ impl World {
         let committed = self.committed.lock().get(&node_run.id).cloned().unwrap_or_default();
         let removable = self.members.lock().given_up(node_run.id);
         let kept = mirror.is_kept_by(log, was_cut, &committed, &removable);
+        if kept.is_err() && self.lost_disk.lock().went_back(node_run.id) {
+            // The record stays: earlier commits have rightly counted on this disk.
+            self.lost_disk.lock().missing = kept.err();
+            return;
+        }
         *mirror = Mirror::default();
         // Nothing can be missing in a new record.
         drop(mirror.refresh(log, voters));
@@ -347,6 +366,9 @@ impl World {
     /// Records that a node's log was written and synced. A voter must not have deleted its log.
     pub fn driven(&self, node_run: &NodeRun, log: &Log) {
         let id = node_run.id;
+        if self.lost_disk.lock().lacks_entries(id) {
+            return;
+        }
         let mut deleted = {
             let (mirrors, voters) = &mut *self.mirrors.lock();
             mirrors.entry(id).or_default().refresh(log, voters)

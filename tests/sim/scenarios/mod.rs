@@ -18,7 +18,6 @@
 //! invariants of all replicas are checked meanwhile. Relies on: `child`, since only a process of
 //! its own repeats a run exactly.
 
-mod call;
 mod cluster;
 mod disks;
 mod divergence;
@@ -47,7 +46,7 @@ use crate::simulation::run::virtual_time;
 use crate::simulation::sweep::{in_parallel, processors};
 use crate::simulation::trace::Trace;
 use crate::simulation::world::World;
-use crate::simulation::{child, entropy};
+use crate::simulation::{call, child, entropy};
 
 /// The variable that tells a child process to run the script of its test.
 const IS_CHILD: &str = "TETRARCH_SIM_SCENARIO";

@@ -23,8 +23,7 @@ pub fn counter(at: usize) -> String {
 }
 
 pub fn add(key: &str) -> Call {
-    Call::new(Method::PATCH, &key_path(key), r#"{"add":1}"#)
-        .header("content-type", "application/kv-op+json")
+    Call::patch(&key_path(key), &json!({"add": 1}))
 }
 
 /// Clients that check their results.

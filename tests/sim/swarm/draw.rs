@@ -1,0 +1,80 @@
+//! Draws the features of a swarm run, and adds further faults to those of a random run.
+//!
+//! Promises: a plan stays within the fault tolerance. It loses at most one disk, and then keeps three
+//! copies of each group.
+
+use std::cmp::min_by_key;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::features;
+use crate::simulation::plan::{Fault, FaultKind, FileKind, Mix, Plan, Target, pick};
+
+const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
+
+/// Returns the plan of a seed.
+pub fn plan(seed: u64) -> Plan {
+    let mut rng = Rng::with_seed(seed ^ 0x5a4a_0000_0000);
+    let ms = Duration::from_millis;
+    let share = *pick(&mut rng, &[0.3, 0.5, 0.8]);
+    // Few nodes, clients, heartbeats and syncs leave the processor to the features.
+    let smaller = min_by_key(Plan::of(seed), Plan::of(rng.u64(..)), |plan| plan.nodes);
+    let mut plan = Plan {
+        seed,
+        mix: Mix::Swarm,
+        features: features::ALL.iter().map(|it| it.0).filter(|_| rng.f64() < share).collect(),
+        heartbeat: ms(*pick(&mut rng, &[150, 300])),
+        quiesce: pick(&mut rng, &[Some(100), Some(400), Some(2_000), None]).map(ms),
+        segment_bytes: *pick(&mut rng, &[128 << 10, 512 << 10]),
+        sync: (ms(3), ms(15)),
+        clients: 2,
+        think: ms(400),
+        keys: 2,
+        ..smaller
+    };
+    let kinds: [fn(u64, &mut Rng) -> FaultKind; 3] = [
+        |node, _| FaultKind::Restart(Target::Node(node)),
+        |node, rng| FaultKind::SmallDisk(Target::Node(node), rng.u64(0..1 << 20)),
+        |node, rng| FaultKind::WrongYear(node, *pick(rng, &[YEAR_MS, YEAR_MS, -YEAR_MS])),
+    ];
+    for kind in kinds {
+        for _ in 0..*pick(&mut rng, &[0, 0, 1, 2]) {
+            let kind = kind(rng.u64(1..=plan.nodes), &mut rng);
+            add(&mut plan, kind, &mut rng);
+        }
+    }
+    if rng.bool() {
+        lose_disk(&mut plan, &mut rng);
+    }
+    plan.faults.sort_by_key(|fault| (fault.at, fault.number));
+    plan
+}
+
+fn add(plan: &mut Plan, kind: FaultKind, rng: &mut Rng) {
+    let lasts = Duration::from_millis(rng.u64(500..6_000));
+    let at = (plan.lasts - lasts).mul_f64(rng.f64());
+    plan.faults.push(Fault { number: plan.faults.len(), at, lasts, kind });
+}
+
+fn lose_disk(plan: &mut Plan, rng: &mut Rng) {
+    let (node, all_crash) = (rng.u64(1..=plan.nodes), rng.bool());
+    let files =
+        [FileKind::NewestSegment, FileKind::NewestSegment, FileKind::Checkpoint, FileKind::Any];
+    let file = *pick(rng, &files);
+    let kind = match rng.u8(0..5) {
+        0 | 1 => {
+            FaultKind::OldCopy { node, is_clean: rng.u8(0..4) > 0, restarts: rng.u8(0..4) > 0 }
+        }
+        2 | 3 => FaultKind::TruncatedFile { node, file, all_crash },
+        _ => FaultKind::MissingFile { node, file, all_crash },
+    };
+    add(plan, kind, rng);
+    plan.spare = plan.ids().last().map(|last| last + 1);
+    plan.faults.retain(|fault| {
+        !matches!(
+            fault.kind,
+            FaultKind::Leave(_) | FaultKind::Replace(..) | FaultKind::Replicas(..3)
+        )
+    });
+}

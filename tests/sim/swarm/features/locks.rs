@@ -1,0 +1,65 @@
+//! A lock has one holder, its fencing tokens grow, and an abandoned one becomes free.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{Feature, Step};
+use crate::simulation::call::{Call, duration_text};
+use crate::simulation::swarm::user::{User, Verdict, ensure};
+
+const PATH: &str = "/v1/ns/jobs/locks/job";
+const TTL: Duration = Duration::from_millis(1_500);
+
+/// How long a holder works before it releases the lock.
+const WORK: Duration = Duration::from_millis(150);
+
+#[derive(Default)]
+struct Locks {
+    /// By token: when its client learnt of it, and the earliest time at which it may lose the lock.
+    holds: RefCell<BTreeMap<u64, (Duration, Duration)>>,
+}
+
+pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
+    user.create(&json!({"name": "jobs"})).await?;
+    Ok(Rc::new(Locks::default()))
+}
+
+impl Locks {
+    async fn contend(&self, user: &User) -> Verdict<Step> {
+        let (largest, sent) = (self.holds.borrow().keys().max().copied(), user.now());
+        let acquire = Call::post(PATH, &json!({"ttl": duration_text(TTL), "wait": "700ms"}));
+        let token = match user.try_at(user.node(), &acquire).await {
+            Ok(response) => response.json()["token"].as_u64().unwrap(),
+            Err(why) => return Ok(Step::Failed(why)),
+        };
+        ensure!(Some(token) > largest, "the fencing token {token} follows {largest:?}");
+        let (releases, from) = (user.rng().u8(0..4) > 0, user.now());
+        let until = if releases { (from + WORK).min(sent + TTL) } else { sent + TTL };
+        let other = self.holds.borrow_mut().insert(token, (from, until));
+        ensure!(other.is_none(), "two holders have the token {token}");
+        if releases {
+            sleep(WORK).await;
+            user.send(user.node(), &Call::delete(&format!("{PATH}?token={token}"))).await;
+        }
+        Ok(Step::Done)
+    }
+}
+
+#[async_trait(?Send)]
+impl Feature for Locks {
+    async fn step(&self, user: &User) -> Verdict<Step> {
+        let (one, other) = tokio::try_join!(self.contend(user), self.contend(user))?;
+        let holds = self.holds.borrow();
+        for (token, (_, until)) in holds.iter() {
+            let second = holds.range(token + 1..).find(|(_, (from, _))| from < until);
+            ensure!(second.is_none(), "two holders: {token} until {until:?}, and {second:?}");
+        }
+        Ok(if matches!(one, Step::Done) { one } else { other })
+    }
+}

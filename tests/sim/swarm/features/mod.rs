@@ -1,0 +1,75 @@
+//! The features of swarm runs. Each is a file with a function `set_up`, named in `features!` below.
+
+mod backups;
+mod etcd;
+mod eventual;
+mod exports;
+mod locks;
+mod resharding;
+mod scans;
+mod switches;
+mod transactions;
+mod ttls;
+mod watches;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::LocalBoxFuture;
+
+use super::user::{User, Verdict};
+
+type SetUp = fn(&User) -> LocalBoxFuture<'_, Verdict<Rc<dyn Feature>>>;
+
+macro_rules! features {
+    ($($name:ident),+) => {
+        &[$((stringify!($name), |user| Box::pin($name::set_up(user)))),+]
+    };
+}
+
+/// All features, each with its name.
+pub const ALL: &[(&str, SetUp)] = features![
+    transactions,
+    ttls,
+    locks,
+    scans,
+    watches,
+    eventual,
+    etcd,
+    resharding,
+    switches,
+    exports,
+    backups
+];
+
+/// A client that uses one feature. An error of its methods is a violated guarantee.
+#[async_trait(?Send)]
+pub trait Feature {
+    /// Returns the longest pause before the next step.
+    fn pause(&self, _user: &User) -> Duration {
+        Duration::from_millis(600)
+    }
+
+    /// Uses the feature once, and checks the responses. Any fault may be in force.
+    async fn step(&self, user: &User) -> Verdict<Step>;
+
+    /// Checks what only holds after the faults, and after the last step of all features.
+    async fn check(&self, _user: &User) -> Verdict {
+        Ok(())
+    }
+}
+
+/// The end of a step that has violated nothing.
+pub enum Step {
+    /// The feature has worked.
+    Done,
+    /// It has not, for this reason. That is only allowed during faults.
+    Failed(String),
+}
+
+impl<T, E: ToString> From<Result<T, E>> for Step {
+    fn from(result: Result<T, E>) -> Self {
+        result.map_or_else(|error| Self::Failed(error.to_string()), |_| Self::Done)
+    }
+}

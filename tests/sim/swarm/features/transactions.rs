@@ -1,0 +1,89 @@
+//! Concurrent transfers across groups take effect once, and every snapshot has whole ones.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{Feature, Step};
+use crate::simulation::call::Call;
+use crate::simulation::swarm::user::{Dataset, Items, User, Verdict, ensure, scan};
+use crate::simulation::world::World;
+
+const ACCOUNTS: usize = 6;
+
+#[derive(Default)]
+struct Bank {
+    /// The sum of the acknowledged transfers, by account.
+    balances: RefCell<BTreeMap<String, i64>>,
+}
+
+pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
+    user.create(&json!({"name": "bank"})).await?;
+    let bank = Rc::new(Bank::default());
+    user.datasets.borrow_mut().push(Rc::clone(&bank) as _);
+    Ok(bank)
+}
+
+impl Bank {
+    async fn transfer(&self, user: &User) -> Verdict {
+        let mut rng = user.rng();
+        let (from, amount) = (rng.usize(0..ACCOUNTS), rng.i64(1..1_000));
+        let to = (from + rng.usize(1..ACCOUNTS)) % ACCOUNTS;
+        let changes = [(from.to_string(), -amount), (to.to_string(), amount)];
+        let patches = changes.each_ref().map(|(key, add)| json!({"patch": key, "add": add}));
+        user.decide(&Call::post("/v1/ns/bank/txn", &json!({"then": patches}))).await?;
+        for (key, add) in changes {
+            *self.balances.borrow_mut().entry(key).or_default() += add;
+        }
+        Ok(())
+    }
+}
+
+fn balances(items: &Items) -> BTreeMap<String, i64> {
+    items.iter().map(|(key, value)| (key.clone(), value.parse().unwrap())).collect()
+}
+
+fn check_total(items: &Items) -> Verdict {
+    ensure!(balances(items).values().sum::<i64>() == 0, "half a transfer: {items:?}");
+    Ok(())
+}
+
+impl Dataset for Bank {
+    fn namespace(&self) -> &'static str {
+        "bank"
+    }
+
+    fn check(&self, _: &World, items: &Items, _: RangeInclusive<Duration>) -> Verdict {
+        check_total(items)
+    }
+}
+
+#[async_trait(?Send)]
+impl Feature for Bank {
+    async fn step(&self, user: &User) -> Verdict<Step> {
+        let snapshot = async {
+            sleep(Duration::from_millis(user.rng().u64(0..80))).await;
+            let read = async |call: &Call| user.decide(call).await;
+            check_total(&scan("/v1/ns/bank/keys?snapshot=1", read).await?)
+        };
+        tokio::try_join!(self.transfer(user), self.transfer(user), snapshot)?;
+        Ok(Step::Done)
+    }
+
+    async fn check(&self, user: &User) -> Verdict {
+        // No account may have stayed locked.
+        let patch = |key| json!({"patch": key, "add": 0});
+        let all: Vec<_> = self.balances.borrow().keys().cloned().map(patch).collect();
+        user.decide(&Call::post("/v1/ns/bank/txn", &json!({"then": all}))).await?;
+        let items = user.until_ok(async || user.items_at(user.node(), "bank").await).await?;
+        let (found, expected) = (balances(&items), self.balances.borrow());
+        ensure!(found == *expected, "the balances are {found:?} instead of {expected:?}");
+        Ok(())
+    }
+}

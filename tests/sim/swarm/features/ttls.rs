@@ -1,0 +1,71 @@
+//! A key with a TTL or a lease never expires early, and does expire.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use serde_json::json;
+
+use super::{Feature, Step};
+use crate::simulation::call::{Call, duration_text};
+use crate::simulation::plan::pick;
+use crate::simulation::swarm::user::{Items, User, Verdict, ensure};
+
+/// A TTL that no run reaches, unless a wrong clock counts.
+const LONG: Duration = Duration::from_secs(3_600);
+
+#[derive(Default)]
+struct Ttls {
+    /// By key, the earliest time at which it may expire.
+    ends: RefCell<BTreeMap<String, Duration>>,
+}
+
+pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
+    user.create(&json!({"name": "sessions"})).await?;
+    Ok(Rc::new(Ttls::default()))
+}
+
+impl Ttls {
+    /// Reads all keys, of which none may have expired early.
+    async fn read(&self, user: &User) -> Verdict<Items> {
+        let items = user.until_ok(async || user.items_at(user.node(), "sessions").await).await?;
+        for (key, end) in self.ends.borrow().iter() {
+            ensure!(*end <= user.now() || items.contains_key(key), "{key} ended before {end:?}");
+        }
+        Ok(items)
+    }
+}
+
+#[async_trait(?Send)]
+impl Feature for Ttls {
+    async fn step(&self, user: &User) -> Verdict<Step> {
+        let ttl = *pick(&mut user.rng(), &[Duration::from_secs(1), Duration::from_secs(3), LONG]);
+        let key = user.fresh(if ttl == LONG { "long" } else { "short" });
+        let (path, end) = (format!("/v1/ns/sessions/keys/{key}"), user.now() + ttl);
+        let ttl = duration_text(ttl);
+        let put = if user.rng().bool() {
+            Call::put(&format!("{path}?ttl={ttl}"), "v")
+        } else {
+            let lease = user.decide(&Call::post("/v1/leases", &json!({"ttl": ttl}))).await?.json();
+            Call::put(&path, "v").header("kv-lease", lease["id"].as_str().unwrap())
+        };
+        match user.decide(&put).await {
+            Err(why) if why.contains("lease_not_found") && user.now() >= end => {
+                return Ok(Step::Failed(why));
+            }
+            written => drop(written?),
+        }
+        self.ends.borrow_mut().insert(key, end);
+        self.read(user).await.map(|_| Step::Done)
+    }
+
+    async fn check(&self, user: &User) -> Verdict {
+        user.until_ok(async || {
+            let late = self.read(user).await?.into_keys().find(|key| key.starts_with("short"));
+            late.map_or(Ok(()), |key| Err(format!("{key} does not expire")))
+        })
+        .await
+    }
+}

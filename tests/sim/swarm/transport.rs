@@ -1,0 +1,70 @@
+//! Connects the Rust client to the simulated nodes, so that backups and imports run their real code.
+//!
+//! Promises: no socket is opened. A response arrives as a whole, or not at all.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use axum::body::Body;
+use axum::http::{Request, Response};
+use futures_util::future::BoxFuture;
+use tetrarch::client::{Client, ClientOptions, ConnectionOptions, Transport};
+use tetrarch::runtime::Env;
+use tokio::time::{sleep, timeout};
+
+use super::user::User;
+use crate::simulation::node_run::{address, env};
+use crate::simulation::request::{RequestOutcome, exchange};
+use crate::simulation::world::World;
+
+/// The timeout of a call, with all its tries.
+const CALL_MAX: Duration = Duration::from_secs(5);
+
+struct Routers(Arc<World>);
+
+impl fmt::Debug for Routers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Routers")
+    }
+}
+
+impl Transport for Routers {
+    fn send(&self, request: reqwest::Request) -> BoxFuture<'_, io::Result<reqwest::Response>> {
+        Box::pin(async move {
+            let (world, url) = (&self.0, request.url().clone());
+            let node = world.used().into_iter().find(|id| address(*id) == url.authority());
+            let node = node.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let limit = request.timeout().copied().unwrap_or(Duration::MAX);
+            let request = Request::<reqwest::Body>::try_from(request).map_err(io::Error::other)?;
+            sleep(world.plan.delay.1).await;
+            let response = timeout(limit, exchange(world, node, request.map(Body::new))).await?;
+            let result = response.as_ref().map(|it| (it.status, it.problem().map(|it| it.detail)));
+            world.trace.log(&format!("{url}: {result:?}"));
+            let response = response.map_err(|outcome| match outcome {
+                RequestOutcome::NotApplied(_) => io::ErrorKind::ConnectionRefused,
+                _ => io::ErrorKind::ConnectionReset,
+            })?;
+            let mut whole =
+                Response::builder().status(response.status).body(response.body).unwrap();
+            *whole.headers_mut() = response.headers;
+            Ok(whole.into())
+        })
+    }
+}
+
+impl User {
+    /// Returns the environment of a program whose clock is right.
+    pub fn env(&self) -> Env {
+        env(&self.world, Arc::default(), self.rng().u64(..))
+    }
+
+    /// Returns a client with a random member as its endpoint.
+    pub fn client(&self, pinned: bool) -> Client {
+        let mut connections = ConnectionOptions::default();
+        connections.transport = Some(Arc::new(Routers(Arc::clone(&self.world))));
+        let options =
+            ClientOptions { endpoints: vec![address(self.node())], timeout: CALL_MAX, pinned };
+        Client::with_connections(connections, options, &self.env()).unwrap()
+    }
+}

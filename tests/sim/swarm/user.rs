@@ -1,0 +1,171 @@
+//! What features use to send requests, and to share their data with each other.
+//!
+//! Relies on: all features running in one task.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use tetrarch::wire::ProblemView;
+use tokio::time::sleep;
+
+use crate::simulation::call::Call;
+use crate::simulation::request::{RequestOutcome, Response, send};
+use crate::simulation::world::World;
+
+/// The pause before a request or a check is repeated.
+pub const RETRY: Duration = Duration::from_millis(300);
+
+/// The virtual time within which a condition must hold once the faults have ended.
+const SETTLE_MAX: Duration = Duration::from_secs(90);
+
+/// A result, or the description of what is wrong.
+pub type Verdict<T = ()> = Result<T, String>;
+
+/// Returns a description of what is wrong unless a condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($text:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($text)+));
+        }
+    };
+}
+pub(super) use ensure;
+
+/// The keys of a namespace with their values.
+pub type Items = BTreeMap<String, String>;
+
+/// A namespace whose right contents are known, so that other features can copy and check it.
+pub trait Dataset {
+    /// Returns the name of the namespace.
+    fn namespace(&self) -> &str;
+
+    /// Checks keys that must reflect each write that was acknowledged before a period, and none that
+    /// was sent after it.
+    fn check(&self, world: &World, items: &Items, period: RangeInclusive<Duration>) -> Verdict;
+}
+
+/// A user of the cluster.
+pub struct User {
+    /// The nodes.
+    pub world: Arc<World>,
+    /// The datasets of all features of the run.
+    pub datasets: RefCell<Vec<Rc<dyn Dataset>>>,
+    names: Cell<u64>,
+}
+
+impl User {
+    /// Creates a user without data.
+    pub fn new(world: &Arc<World>) -> Self {
+        Self { world: Arc::clone(world), datasets: RefCell::default(), names: Cell::new(0) }
+    }
+
+    /// Returns the virtual time.
+    pub fn now(&self) -> Duration {
+        self.world.trace.now()
+    }
+
+    /// Returns new random numbers.
+    pub fn rng(&self) -> fastrand::Rng {
+        fastrand::Rng::with_seed(self.world.random_below(u64::MAX))
+    }
+
+    /// Returns a random member, which may be down.
+    pub fn node(&self) -> u64 {
+        self.rng().choice(self.world.living_members()).expect("a member lives")
+    }
+
+    /// Returns a name that nothing else has.
+    pub fn fresh(&self, prefix: &str) -> String {
+        format!("{prefix}-{}", self.names.replace(self.names.get() + 1))
+    }
+
+    /// Sends a request once.
+    pub async fn send(&self, node: u64, call: &Call) -> RequestOutcome {
+        let outcome = send(&self.world, node, call.request()).await;
+        let result = match &outcome {
+            RequestOutcome::Applied(it) => format!("{} {:.300}", it.status, it.text()),
+            failed => format!("{failed:?}"),
+        };
+        self.world.trace.log(&format!("node {node}: {call}: {result}"));
+        outcome
+    }
+
+    /// Sends a request once, and returns why it has not succeeded.
+    pub async fn try_at(&self, node: u64, call: &Call) -> Verdict<Response> {
+        match self.send(node, call).await {
+            RequestOutcome::Applied(response) => Ok(response),
+            failed => Err(format!("node {node}: {call}: {failed:?}")),
+        }
+    }
+
+    /// Repeats a request at random nodes until it succeeds or is refused. A write gets an idempotency
+    /// key.
+    pub async fn decide(&self, call: &Call) -> Verdict<Response> {
+        let mut call = call.clone();
+        if call.lacks_idempotency_key() {
+            call = call.header("idempotency-key", &self.fresh("request"));
+        }
+        let decided = self.until_ok(async || match self.send(self.node(), &call).await {
+            RequestOutcome::Applied(response) => Ok(Ok(response)),
+            refused if refused.is_refusal() => Ok(Err(format!("{call}: {refused:?}"))),
+            failed => Err(format!("never decided: {call}: {failed:?}")),
+        });
+        decided.await?
+    }
+
+    /// Repeats an attempt until it succeeds. Returns its last error if that takes too long without
+    /// faults.
+    pub async fn until_ok<T>(&self, attempt: impl AsyncFn() -> Verdict<T>) -> Verdict<T> {
+        let mut since = self.now();
+        loop {
+            if self.world.activity.lock().has_faults {
+                since = self.now();
+            }
+            match attempt().await {
+                Err(_) if self.now() < since + SETTLE_MAX => sleep(RETRY).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Creates a namespace.
+    pub async fn create(&self, settings: &Value) -> Verdict {
+        self.decide(&Call::post("/v1/namespaces", settings)).await.map(drop)
+    }
+
+    /// Reads all keys of a namespace at a node.
+    pub async fn items_at(&self, node: u64, namespace: &str) -> Verdict<Items> {
+        let path = format!("/v1/ns/{namespace}/keys?limit=500");
+        scan(&path, async |call| self.try_at(node, call).await).await
+    }
+
+    /// Returns the problems of the cluster, as a random node sees them.
+    pub async fn problems(&self) -> Verdict<Vec<ProblemView>> {
+        let overview = self.try_at(self.node(), &Call::get("/v1/cluster/overview")).await?;
+        Ok(serde_json::from_value(overview.json()["problems"].take()).unwrap())
+    }
+}
+
+/// Reads all pages of a scan, whose keys must ascend.
+pub async fn scan(path: &str, read: impl AsyncFn(&Call) -> Verdict<Response>) -> Verdict<Items> {
+    let (mut items, mut cursor) = (Items::new(), String::new());
+    loop {
+        let page = read(&Call::get(&format!("{path}{cursor}"))).await?.json();
+        for item in page["items"].as_array().unwrap() {
+            let key = item["key"].as_str().unwrap().to_owned();
+            ensure!(items.keys().next_back() < Some(&key), "a scan has {key} out of order");
+            items.insert(
+                key,
+                item["value"].as_str().map_or_else(|| item.to_string(), str::to_owned),
+            );
+        }
+        let Some(next) = page["next"].as_str() else { return Ok(items) };
+        cursor = format!("&cursor={next}");
+    }
+}
