@@ -204,6 +204,7 @@ deterministic_steps() {
   if wants simulation; then
     local others='not test(/^planted::/) & not test(=sweeps::replay)'
     sweep sweeps::random_runs TETRARCH_SIM_SEEDS 12 200
+    sweep sweeps::swarm_runs TETRARCH_SIM_SEEDS 40 1000
     sweep sweeps::runs_with_dead_nodes TETRARCH_SIM_SEEDS 12 200
     sweep scenarios::transactions_pass_with_many_seeds TETRARCH_TXN_SEEDS 50 1000
     sweep scenarios::reshardings_pass_with_many_seeds TETRARCH_RESHARD_SEEDS 20 1000

@@ -32,6 +32,7 @@ use std::process::Command;
 use simulation::child::{self, RunSpec};
 use simulation::entropy;
 use simulation::plan::{FaultKind, Mix, Plan};
+use simulation::swarm;
 use simulation::sweep::Sweep;
 use sweeps::check_seeds;
 use tetrarch_testkit::{prerequisite, seed};
@@ -87,6 +88,18 @@ fn one_seed_with_a_join_keeps_all_guarantees() {
     };
     let total = check_seeds(Mix::Faults, seeds(u64::MAX).filter(has_join).take(1));
     assert!(total.changes.joined > 0, "no node has joined: {}", total.changes);
+}
+
+#[test]
+fn one_seed_with_all_features_keeps_all_guarantees() {
+    let is_small_and_complete = |seed: &u64| {
+        let plan = swarm::draw::plan(*seed);
+        plan.features.len() == swarm::features::ALL.len()
+            && plan.ids().len() == 3
+            && plan.lasts.as_secs() < 10
+    };
+    let total = check_seeds(Mix::Swarm, seeds(u64::MAX).filter(is_small_and_complete).take(1));
+    assert!(!total.coverage.0.is_empty(), "no feature has met a fault");
 }
 
 #[test]

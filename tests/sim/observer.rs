@@ -140,7 +140,7 @@ impl Observer {
                 Some(format!("{}: {what}", invariant.name()))
             })
         });
-        if let Some(what) = violation {
+        if let Some(what) = violation.or_else(|| alarm(&world)) {
             self.world.fail(what);
         }
     }
@@ -205,6 +205,14 @@ impl Observer {
             }
         }
     }
+}
+
+/// Returns a divergence that a node has found by itself, although no invariant is violated.
+fn alarm(world: &World) -> Option<String> {
+    world.node_runs().into_iter().find_map(|node_run| {
+        let finding = node_run.up()?.groups().findings().pop_first()?;
+        Some(format!("no false alarm: node {} reports {finding:?}", node_run.id))
+    })
 }
 
 /// Returns the hash of a group's rows.

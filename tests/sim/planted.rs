@@ -6,6 +6,7 @@
 
 use crate::scenarios::run_in_child;
 use crate::simulation::child::RunSpec;
+use crate::simulation::plan::{FaultKind, Mix};
 use crate::simulation::sweep::Sweep;
 
 /// The number of seeds that may detect a bug.
@@ -161,6 +162,51 @@ fn random_seeds_find_planted_bugs() {
         }
     }
     assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+/// Fails unless one of the first swarm runs that have a fault and eventual writes violates a guarantee
+/// with this message.
+fn swarm_finds(bug: &'static str, is_needed: fn(&FaultKind) -> bool, message: &str) {
+    let sweep = Sweep { mix: Mix::Swarm, ..Sweep::new(crate::command) };
+    let specs = (1..).map(|seed| RunSpec { bug: Some(bug), ..sweep.spec(seed) }).filter(|spec| {
+        let plan = spec.plan();
+        plan.features.contains(&"eventual") && plan.faults.iter().any(|it| is_needed(&it.kind))
+    });
+    let found = specs.zip(0..SEEDS_OF_A_BUG).any(|(spec, _)| {
+        let violation = sweep.one(&spec).violation.unwrap_or_else(|| "not found".to_owned());
+        println!("{bug}, seed {}: {violation}", spec.seed);
+        violation.contains(message)
+    });
+    assert!(found, "not found: {bug}");
+}
+
+#[test]
+fn swarm_finds_a_short_log() {
+    let is_needed = |kind: &FaultKind| matches!(kind, FaultKind::TruncatedFile { .. });
+    swarm_finds("short-log-accepted", is_needed, "flushed survives");
+}
+
+#[test]
+fn swarm_finds_an_old_copy_that_reuses_identities() {
+    let is_needed = |kind: &FaultKind| matches!(kind, FaultKind::OldCopy { .. });
+    swarm_finds("actor-reused", is_needed, "two writes have the identity");
+}
+
+#[test]
+fn swarm_finds_an_old_copy_that_votes() {
+    let is_needed = |kind: &FaultKind| matches!(kind, FaultKind::OldCopy { .. });
+    swarm_finds("offline-batches-count", is_needed, "a disk that went back never votes");
+}
+
+#[test]
+fn swarm_finds_a_clock_that_stays_ahead() {
+    let is_needed = |kind: &FaultKind| matches!(kind, FaultKind::WrongYear(_, 1..));
+    swarm_finds("clock-stays-ahead", is_needed, "an earlier write of node");
+}
+
+#[test]
+fn swarm_finds_a_wrong_row_that_health_reports() {
+    swarm_finds("wrong-row", |_| true, "health reports it");
 }
 
 #[test]

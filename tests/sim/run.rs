@@ -26,8 +26,8 @@ use super::members::Changes;
 use super::observer::{self, Observer};
 use super::plan::{Mix, Plan};
 use super::rest::work_left;
-use super::swarm::Swarm;
 use super::swarm::coverage::Pair;
+use super::swarm::{self, Swarm};
 use super::trace::Trace;
 use super::world::World;
 
@@ -104,10 +104,15 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
         }
     }
     world.over.cancel();
+    let mut violation = world.violation();
+    if let Some(text) = violation.as_mut().filter(|it| it.starts_with("state machine safety")) {
+        let is_reported = swarm::is_divergence_reported(&world).await;
+        text.push_str(if is_reported { "; health reports it" } else { "; health is silent" });
+    }
     let (hash, lines) = world.trace.number();
     let oracle = oracle.lock();
     Outcome {
-        violation: world.violation(),
+        violation,
         hash,
         lines,
         applied: oracle.applied,

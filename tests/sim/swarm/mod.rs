@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use self::features::{Feature, Step};
 use self::user::{User, Verdict, ensure};
 use super::call::Call;
+use super::faults::end_faults;
 use super::world::World;
 
 /// The virtual time within which a step or a check ends. It may have to wait for the end of all
@@ -97,6 +98,20 @@ impl Swarm {
         self.user.world.fail(format!("{name}: {violation}"));
         std::future::pending().await
     }
+}
+
+/// Returns whether health reports replicas that the simulation has seen to differ.
+pub async fn is_divergence_reported(world: &Arc<World>) -> bool {
+    end_faults(world);
+    let user = User::new(world);
+    let reported = user.until_ok(async || {
+        let problems = user.problems().await?;
+        let is_named =
+            problems.iter().any(|it| it.code == "replicas_differ" && it.severity == "critical");
+        ensure!(is_named, "{problems:?}");
+        Ok(())
+    });
+    reported.await.is_ok()
 }
 
 async fn is_healthy(user: &User) -> Verdict {

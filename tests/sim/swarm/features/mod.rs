@@ -10,6 +10,7 @@ mod scans;
 mod switches;
 mod transactions;
 mod ttls;
+mod verify;
 mod watches;
 
 use std::rc::Rc;
@@ -40,7 +41,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     resharding,
     switches,
     exports,
-    backups
+    backups,
+    verify
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.
