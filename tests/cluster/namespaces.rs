@@ -1,9 +1,13 @@
 //! A deleted namespace stays deleted, although every node is killed meanwhile; a full one refuses
 //! writes and recovers by itself; a new namespace with an old name is new at every node at once.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use reqwest::Method;
 use serde_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::support::api::Answer;
 use crate::support::cluster::{Cluster, Shape};
@@ -16,6 +20,30 @@ const VALUE_BYTES: usize = 1_000;
 
 /// How often a namespace is deleted and created again.
 const ROUNDS: u64 = 12;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletion_that_times_out_at_a_frozen_node_has_no_effect() {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let body = Some(r#"{"name":"kept"}"#.to_owned());
+    assert_eq!(send(&cluster, 1, Method::POST, "/v1/namespaces", body).await.status, 201);
+    cluster.pause(1);
+    // The threads of the node stop a moment after the signal.
+    tokio::time::sleep(TIMEOUT).await;
+    let address = cluster.node(1).address();
+    let mut socket = TcpStream::connect(&address).await.unwrap();
+    let request = format!(
+        "DELETE /v1/namespaces/kept HTTP/1.1\r\nHost: {address}\r\nRequest-Timeout: {TIMEOUT:?}\r\n\
+         Connection: close\r\n\r\n"
+    );
+    socket.write_all(request.as_bytes()).await.unwrap();
+    tokio::time::sleep(TIMEOUT).await;
+    cluster.resume(1);
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 503") && response.contains("was frozen"), "{response}");
+    assert_eq!(send(&cluster, 1, Method::GET, "/v1/namespaces/kept", None).await.status, 200);
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: a deletion on real processes"]
