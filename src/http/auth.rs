@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use tetrarch_placement::{AccessCommand, AccessState, Right, Rule, TokenEntry, TokenHash};
 use tetrarch_runtime::random_token;
-use tetrarch_service::{Access, Context, ErrorCode, Outcome, ceil_ms, token_hash};
+use tetrarch_service::{Access, Context, ErrorCode, ErrorKind, Outcome, ceil_ms, token_hash};
 use tetrarch_wire::{
     AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, ChangeReply,
     KV_WARNING, RoleChange, TokenCreated, TokenRequest, UserChange, ZERO_TTL_WARNING, name_warning,
@@ -254,8 +254,24 @@ async fn create(
     };
     let hash = token_hash(token.as_bytes());
     request_ctx.audit.detail("token_id", &hash.id());
-    let change = match state.service.change_access(command(hash, entry), context).await {
-        Ok(change) if change.replayed && is_generated => return Err(token_not_kept()),
+    let mut changed = state.service.change_access(command(hash, entry), context).await;
+    // A replayed change may be this node's own first attempt, which had this token.
+    if let Ok(change) = &changed
+        && change.replayed
+        && is_generated
+        && context.idempotency_key.is_some()
+    {
+        match state.service.catalog().filter(|catalog| catalog.epoch >= change.epoch) {
+            Some(catalog) if catalog.access.tokens.contains_key(&hash) => {}
+            Some(_) => return Err(token_not_kept()),
+            None => {
+                let reason =
+                    "a token was created, but this node does not know yet which".to_owned();
+                changed = Err(ErrorKind::OutcomeUnknown { reason }.into());
+            }
+        }
+    }
+    let change = match changed {
         Ok(change) => change,
         // The first request has made another token.
         Err(error) if error.replayed || !is_generated => return Err(error.into()),

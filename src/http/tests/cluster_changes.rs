@@ -52,6 +52,21 @@ async fn retry_returns_no_generated_token_that_the_cluster_lacks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn generated_token_is_returned_when_the_node_itself_has_retried() {
+    for headers in [KEY, &[]] {
+        let api = TestApi::new(8);
+        api.request("PUT", "/v1/auth/users/ann", r#"{"roles":[]}"#).await;
+        api.world.lose_next(1);
+        let answer = api.with("POST", "/v1/auth/tokens", headers, r#"{"user":"ann"}"#).await;
+        assert_eq!(answer.status, 200);
+        assert_eq!(answer.header("kv-replayed"), "?1");
+        let created: tetrarch_wire::TokenCreated = serde_json::from_slice(&answer.body).unwrap();
+        let hash = tetrarch_service::token_hash(created.token.as_bytes());
+        assert!(api.service.catalog().unwrap().access.tokens.keys().eq([&hash]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn members_announce_safe_retries_once_the_upgrade_is_finalized() {
     let api = TestApi::new(8);
     for (format, is_announced) in [(3, false), (4, true)] {
