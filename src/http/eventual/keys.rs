@@ -85,9 +85,7 @@ pub(in super::super) async fn put(
     let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::PUT_KEY.eventual_names())?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
-    if let Err(refusal) = reject_unsupported(&parts, &query) {
-        return eventual.refuse_unless_executed(refusal, &parts, body).await;
-    }
+    reject_unsupported(&parts, &query)?;
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
     let content_type = content_type(&parts.headers)?;
     let accept = Accept::of(&parts.headers);
@@ -136,9 +134,7 @@ pub(in super::super) async fn patch(
     idempotency::refuse_tried_elsewhere(&parts.headers)?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
-    if let Err(refusal) = reject_unsupported(&parts, &query) {
-        return eventual.refuse_unless_executed(refusal, &parts, body).await;
-    }
+    reject_unsupported(&parts, &query)?;
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
     let accept = Accept::of(&parts.headers);
     eventual.namespace.check_key(&key)?;
@@ -170,9 +166,7 @@ pub(in super::super) async fn delete(
 ) -> Result<Response, HttpError> {
     let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::DELETE_KEY.eventual_names())?;
     reject_unknown_conditions(&parts.headers)?;
-    if let Err(refusal) = reject_unsupported(parts, &query) {
-        return eventual.refuse_unless_executed(refusal, parts, Body::empty()).await;
-    }
+    reject_unsupported(parts, &query)?;
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
     let context = eventual.request_ctx.context_with_idempotency(idempotency::key_of(parts, &[])?);
     let write = EventualWrite { change: KeyChange::Delete, seen, return_view: false, ack };
@@ -189,24 +183,6 @@ fn empty() -> Response {
 }
 
 impl EventualRequest {
-    /// Refuses a write that only a linearizable namespace takes. If it was executed before a mode switch, the
-    /// error has that outcome.
-    async fn refuse_unless_executed(
-        &self,
-        refusal: HttpError,
-        parts: &Parts,
-        body: Body,
-    ) -> Result<Response, HttpError> {
-        if idempotency::key(&parts.headers)?.is_some() {
-            let limit = self.namespace.limits().value_bytes_max;
-            let body = read_body(parts, body, limit, &self.request_ctx, &self.state).await?;
-            let key = idempotency::key_of(parts, &body)?;
-            let context = self.request_ctx.context_with_idempotency(key);
-            self.state.service.check_before_switch(self.namespace.id(), &context)?;
-        }
-        Err(refusal)
-    }
-
     /// Reserves the memory of the key, if the response to the write shows it.
     async fn reserve_view(&self, write: &EventualWrite) -> Result<Option<Reservation>, HttpError> {
         let bytes = if write.return_view { self.namespace.view_bytes_max() } else { 0 };

@@ -1,7 +1,8 @@
 //! Writes a single key: PUT, DELETE and PATCH with conditions, leases, and optionally the previous
 //! value.
 //!
-//! Promises: everything that can be refused without the body is refused before the body is read. At
+//! Promises: everything that can be refused without the body is refused before the body is read,
+//! unless the write may repeat one from before a mode switch. At
 //! most as many bytes are buffered as the namespace's limit allows. A condition travels with the
 //! write, and the group that orders the write evaluates it.
 
@@ -17,7 +18,7 @@ use futures_util::FutureExt;
 use tetrarch_model::{KeyExpiry, KeyReply, ReturnRow, Row, WriteOp};
 use tetrarch_service::memory::result_bytes;
 use tetrarch_service::{EntityTag, KeyRequest, WriteResult};
-use tetrarch_wire::{Changed, KV_LEASE};
+use tetrarch_wire::{Changed, IDEMPOTENCY_KEY, KV_LEASE};
 
 use super::envelope::{content_type, envelope, json, row_response, text_or_64};
 use super::patch;
@@ -59,7 +60,9 @@ pub(crate) async fn put_key(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
-    if let Some(eventual) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
+    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?;
+    let body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
+    if let Some(eventual) = eventual {
         return eventual::keys::put(&eventual, Request::from_parts(parts, body)).boxed().await;
     }
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PUT_KEY.names())?;
@@ -128,7 +131,9 @@ pub(crate) async fn delete_key(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    if let Some(eventual) = eventual::eventual_request(state, request_ctx, &parts.uri).await? {
+    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?;
+    drop(refuse_if_executed_before_switch(state, request_ctx, &parts, Body::empty()).await?);
+    if let Some(eventual) = eventual {
         return eventual::keys::delete(&eventual, &parts).boxed().await;
     }
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::DELETE_KEY.names())?;
@@ -176,10 +181,12 @@ pub(crate) async fn patch_key(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    if let Some(eventual) = eventual::eventual_request(state, request_ctx, request.uri()).await? {
-        return eventual::keys::patch(&eventual, request).boxed().await;
-    }
     let (parts, body) = request.into_parts();
+    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?;
+    let body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
+    if let Some(eventual) = eventual {
+        return eventual::keys::patch(&eventual, Request::from_parts(parts, body)).boxed().await;
+    }
     let KeyTarget { namespace, key, .. } = key_address(&parts.uri, sets::PATCH_KEY.names())?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
@@ -199,6 +206,29 @@ pub(crate) async fn patch_key(
     };
     let response = row_response(&key, result.tag_group, &row, accept.form(content_type(&row)));
     Ok(with_headers(hold(state, response, memory), state, request_ctx, &result, revision))
+}
+
+/// Refuses a write that was executed before a mode switch, with its first outcome; otherwise returns its body.
+/// This precedes all parsing, since each mode refuses parameters and patches that the other one takes.
+async fn refuse_if_executed_before_switch(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    parts: &Parts,
+    body: Body,
+) -> Result<Body, HttpError> {
+    if !special_headers(&parts.headers).contains_key(IDEMPOTENCY_KEY) {
+        return Ok(body);
+    }
+    let name = parse::namespace_text(parts.uri.path())?;
+    let Some(entry) = state.service.switched_namespace(&name)?.map(Box::new) else {
+        return Ok(body);
+    };
+    // Boxed, because the future of every write would be larger.
+    let body =
+        read_body(parts, body, entry.limits.value_bytes_max, request_ctx, state).boxed().await?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(parts, &body)?);
+    state.service.check_before_switch(&entry, &context)?;
+    Ok(body.into())
 }
 
 /// What the client wants to get back from a write.

@@ -236,17 +236,29 @@ pub struct InheritedLines {
 }
 
 impl Service {
-    /// Refuses a write that was executed with its idempotency key before the namespace became eventual.
+    /// Returns the namespace with this name, if it has records from before a switch.
+    ///
+    /// # Errors
+    ///
+    /// When this node cannot read the records.
+    pub fn switched_namespace(&self, name: &str) -> Result<Option<NamespaceEntry>, ServiceError> {
+        let routes = self.coordinator.routing_table().ok_or_else(no_catalog)?;
+        let switched = routes.catalog.namespace(name).filter(|entry| entry.switch.is_some());
+        let Some(entry) = switched else { return Ok(None) };
+        Ok(self.coordinator.replaced_by(entry.id)?.map(|_| entry.clone()))
+    }
+
+    /// Refuses a write that was executed with its idempotency key before the namespace was switched.
     ///
     /// # Errors
     ///
     /// `ResultNotKept` if it was, `IdempotencyMismatch` if another one was.
     pub fn check_before_switch(
         &self,
-        namespace: NamespaceId,
+        entry: &NamespaceEntry,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        self.coordinator.check_switched(namespace, Mode::Eventual, context)
+        self.coordinator.check_inherited(entry, context)
     }
 
     /// Returns the records for a batch; `None` if it has no idempotency key, or the namespace has no
@@ -261,11 +273,8 @@ impl Service {
         context: &Context,
     ) -> Result<Option<InheritedLines>, ServiceError> {
         let Some(key) = context.key_of_user() else { return Ok(None) };
-        let routes = self.coordinator.routing_table().ok_or_else(no_catalog)?;
-        let switched = routes.catalog.namespace(name).filter(|entry| entry.switch.is_some());
-        let Some(namespace) = switched.map(|entry| entry.id) else { return Ok(None) };
-        let replaced = self.coordinator.replaced_by(namespace)?;
-        Ok(replaced.map(|_| InheritedLines { service: self.clone(), namespace, key }))
+        let switched = self.switched_namespace(name)?;
+        Ok(switched.map(|entry| InheritedLines { service: self.clone(), namespace: entry.id, key }))
     }
 }
 

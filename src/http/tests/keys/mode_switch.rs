@@ -87,3 +87,34 @@ async fn conditional_write_keeps_its_outcome_where_the_new_mode_refuses_it() {
     assert_eq!(create_in_batch().await, "applied");
     assert_eq!(create("new").await, json!([422, "not_applied"]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_keeps_its_outcome_where_the_new_mode_cannot_parse_it() {
+    let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
+    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let api = TestApi::of(service, world, HttpOptions::default());
+    assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
+    let linearizable = [("PATCH", "a", r#"{"append":"[\"x\"]"}"#), ("PUT", "b?prev=1", r#"["x"]"#)];
+    let eventual = [
+        ("PATCH", "c", r#"{"set_add":["y"]}"#),
+        ("PUT", "d?ack=1", r#"["x"]"#),
+        ("DELETE", "a?ack=1", ""),
+    ];
+    let send = async |&(method, target, body): &(&'static str, &str, &'static str)| {
+        let headers = [("idempotency-key", target), ("content-type", "application/kv-op+json")];
+        api.with(method, &format!("/v1/ns/n/keys/{target}"), &headers, body).await
+    };
+    let to_sets = r#"{"to":"eventual","type":"set"}"#;
+    for (writes, to) in [(&linearizable[..], to_sets), (&eventual[..], TO_LINEARIZABLE)] {
+        for write in writes {
+            let first = send(write).await;
+            assert!([200, 201, 204].iter().any(|status| first.status == *status), "{write:?}");
+        }
+        switch(&api, to).await;
+        for write in writes {
+            let problem = send(write).await.problem();
+            let expected = ("result_not_kept", tetrarch_wire::Outcome::Applied);
+            assert_eq!((problem.code.as_str(), problem.outcome), expected, "{write:?}");
+        }
+    }
+}
