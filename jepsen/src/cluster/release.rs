@@ -13,13 +13,19 @@ const READY_WITHIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {
+    /// Returns whether nodes may run an older release.
+    pub async fn has_older_release(&self) -> bool {
+        let Some((_, node)) = self.test_nodes().into_iter().next() else { return false };
+        node.lock().await.node_command.older_binary.is_some()
+    }
+
     /// Stops a node, starts it again with the other release, and waits until it is ready.
     ///
     /// # Errors
     ///
     /// When there is no other release, or the node cannot be stopped or started now.
     pub async fn change_release(&self, node: u32) -> Result<(), InjectError> {
-        if self.test_node(node).await?.node_command.older_binary.is_none() {
+        if !self.has_older_release().await {
             return InjectError::skipped("there is no older release: give --older-binary");
         }
         self.terminate(node).await?;

@@ -5,7 +5,8 @@
 //!
 //! Promises: a refused or unanswered operation is an anomaly, unless its own node was killed,
 //! stopped or paused then or just before, it had been asked to leave the cluster, another fault
-//! affected all nodes, or the request itself was invalid. A wrong clock excuses only the refusal of a write. The verdict is `unknown`
+//! affected all nodes, or the request itself was invalid. A wrong clock excuses only the refusal
+//! of a write, and only in a run with an older release. The verdict is `unknown`
 //! if no operation was answered, or none during the partitions. Latencies during link faults, and
 //! of nodes without a majority, are reported beside those before (`cut_off`), but not checked:
 //! other programs use the machine too.
@@ -35,10 +36,10 @@ const AFTERMATH: u64 = 10_000_000_000;
 const LEAD: u64 = 5_000_000_000;
 /// The time that a removal or a replacement is assumed to have taken if the history does not record it.
 const LEAD_OF_LEAVING: u64 = 30_000_000_000;
-/// How long a node may refuse writes after its clock was wrong, because it compares clocks
-/// periodically.
+/// How long a node of release 0.3.0 or earlier may refuse writes after its clock was wrong, because it
+/// compares clocks periodically.
 const AFTERMATH_OF_CLOCKS: u64 = 45_000_000_000;
-/// The error code of a node that refuses writes because its clock is ahead.
+/// The error code of such a node that refuses writes because its clock is ahead.
 const CLOCK_LEADS: &str = "unavailable";
 /// Error codes of requests that every node must refuse.
 const EARNED: &[&str] = &["too_many_siblings"];
@@ -117,8 +118,13 @@ fn leaving(window: &Window) -> Option<i64> {
         "replace" => "old",
         _ => return None,
     };
+    field(window, name)?.as_int()
+}
+
+/// Returns a field of the value of a fault.
+fn field<'a>(window: &'a Window, name: &str) -> Option<&'a Value> {
     let Value::Map(pairs) = &window.value else { return None };
-    pairs.iter().find(|(key, _)| key.as_text() == Some(name))?.1.as_int()
+    pairs.iter().find(|(key, _)| key.as_text() == Some(name)).map(|(_, value)| value)
 }
 
 /// Returns whether a fault, other than of links, excuses that this operation was not answered.
@@ -140,7 +146,9 @@ fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     if is_clock {
         let failure = operation.complete.filter(|event| event.kind == Kind::Fail);
         let leads = failure.and_then(|event| event.error.as_deref()) == Some(CLOCK_LEADS);
-        return touches && leads && operation.invoke.f != "read";
+        // The histories of those releases lack the field.
+        let may_refuse = field(window, "older-release") != Some(&false.into());
+        return may_refuse && touches && leads && operation.invoke.f != "read";
     }
     let spares = OWN.contains(&window.name.as_str())
         && node.is_some_and(|node| !named.is_empty() && !named.contains(&node));
@@ -266,6 +274,18 @@ mod tests {
         assert_eq!(verdict("clock", Kind::Fail, "unavailable").validity, Validity::Valid);
         assert_eq!(verdict("clock", Kind::Fail, "overloaded").validity, Validity::Invalid);
         assert_eq!(verdict("clock", Kind::Info, "timeout").validity, Validity::Invalid);
+    }
+
+    #[test]
+    fn wrong_clock_excuses_only_an_older_release() {
+        for (is_older, found) in [(true, Validity::Valid), (false, Validity::Invalid)] {
+            let mut script = Script::default();
+            script.operation("read", 1, Kind::Ok, 1);
+            fault(&mut script, "start-clock").value =
+                Value::Map(vec![(Value::Keyword("older-release".into()), is_older.into())]);
+            script.operation("write", 1, Kind::Fail, 1).error = Some(CLOCK_LEADS.into());
+            assert_eq!(Availability.check(&script.history(), Budget::default()).validity, found);
+        }
     }
 
     #[test]

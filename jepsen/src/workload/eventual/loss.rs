@@ -50,7 +50,7 @@ const HOT: i64 = 4;
 const ZIPF: f64 = 0.99;
 /// One key in so many is written without the context of the read.
 const BLIND: i64 = 6;
-/// A node whose clock was wrong refuses writes for less than this after the clock is right again.
+/// A node of release 0.3.0 or earlier refuses writes for less than this after its clock is corrected.
 const TAKES_WITHIN: Duration = Duration::from_secs(60);
 /// The number of lost writes that are restored.
 const RESTORED: i64 = 3;
