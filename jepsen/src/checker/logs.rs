@@ -34,6 +34,8 @@ const BAD: &[(&str, &str)] = &[
     ("memory allocation of", "memory"),
     ("corrupt", "corruption"),
     ("checksum", "corruption"),
+    // A split or merge has found its copy incomplete. It begins anew, so no client notices.
+    ("keys, bytes and revision of namespace", "wrong-copy"),
     ("\"level\":\"error\"", "error"),
 ];
 
@@ -55,7 +57,7 @@ const ALLOWED: &[(&[&str], &str)] = &[
         "Raft's message about a request that waited when its group ended normally",
     ),
     (
-        &["openraft::core::heartbeat", "failed to send heartbeatprogress"],
+        &["openraft::core::heartbeat", "failed to send", "to raftcore"],
         "Raft's message about a heartbeat that was answered when its group had ended normally",
     ),
     (
