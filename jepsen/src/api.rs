@@ -9,6 +9,8 @@ mod batch;
 mod batch_results;
 mod etcd;
 mod repeats;
+#[cfg(test)]
+pub(crate) mod test_node;
 mod variations;
 
 use std::collections::BTreeMap;

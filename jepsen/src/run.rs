@@ -2,13 +2,14 @@
 //!
 //! Order: start the cluster; run the fixed schedules; prepare the workload; run clients and nemesis at
 //! the same time; heal all faults; wait for open operations; check that each group works again; do the final reads;
-//! stop the cluster and keep its logs; write the history; run all checkers at once, each in its own
+//! compare the replicas; check that nothing is stuck; stop the cluster and keep its logs; write the history; run all checkers at once, each in its own
 //! thread; write results and report.
 //!
 //! Promises: the history is on disk before any checker reads it. A checker that panics or exceeds
 //! its budget makes the run `unknown`. A cluster that does not recover makes it `invalid`. So does a
 //! violation in the fixed schedules or the logs, also if the run cannot be completed after it.
 
+mod after_faults;
 mod observer;
 mod options;
 pub mod output_dir;
@@ -27,14 +28,14 @@ pub use options::{RunError, Target, TestOptions};
 use crate::api::{Api, Variations, VariationsCount};
 use crate::checker::access::AccessFindings;
 use crate::checker::coverage::{Evidence, FinalReads, coverage};
+use crate::checker::logs;
 use crate::checker::moves::Moves;
 use crate::checker::recovery::RecoveryProbes;
 use crate::checker::repeats::Repeats;
-use crate::checker::verdict::{Anomaly, Validity, Verdict};
+use crate::checker::verdict::{Validity, Verdict};
 use crate::checker::voters::Voters;
-use crate::checker::{logs, replicas};
 use crate::clock::Clock;
-use crate::cluster::{Cluster, ClusterError, log_file};
+use crate::cluster::{Cluster, log_file};
 use crate::failover::Failovers;
 use crate::generator::{Clients, Crashed, LoadOptions};
 use crate::history::{History, Recorder};
@@ -45,6 +46,7 @@ use crate::progress::Progress;
 use crate::report::{self, LogFinding, RunSummary};
 use crate::run::output_dir::RunDirectory;
 use crate::workload::{self, Workload};
+use after_faults::{final_state, recovery};
 use start::{run_name, start};
 use verdicts::{after_error, finding, judge};
 
@@ -74,9 +76,8 @@ struct RunObservations {
     isolation: Isolation,
     /// The responses to requests that a secure cluster must refuse.
     access: Option<AccessFindings>,
-    /// The results of comparing the replicas; empty for an attached cluster, to which others may be
-    /// writing.
-    compared: Vec<Verdict>,
+    /// The results of checking the cluster after the final reads.
+    final_state: Vec<Verdict>,
 }
 
 /// Runs a test.
@@ -196,7 +197,7 @@ async fn check(
     checkers.push(Box::new(Repeats));
     let mut verdicts = judge(checkers, &history, options.budget).await;
     verdicts.push(seen.recovery);
-    verdicts.extend(seen.compared);
+    verdicts.extend(seen.final_state);
     verdicts.extend(known);
     verdicts.extend(seen.access.map(|access| access.verdict(&history)));
     let mut cases = workload.cases(&history);
@@ -340,8 +341,8 @@ async fn perform(
     let recovery = recovery(healed, &probes, &api, options.recovery, &mut rng).await;
     progress.set_phase("doing the final reads");
     let final_reads = clients.final_reads().await?;
-    progress.set_phase("comparing replicas");
-    let compared = compared(&options.target, &voters, &api).await;
+    progress.set_phase("checking the final state");
+    let final_state = final_state(options, &voters, &api).await;
     let (moves, access) = observer.stop().await;
     drop(clients);
     progress.unwatch();
@@ -355,7 +356,7 @@ async fn perform(
         recovery,
         isolation,
         access,
-        compared,
+        final_state,
     })
 }
 
@@ -407,18 +408,6 @@ async fn work_under_faults<T>(
     worked.map(|()| injected)
 }
 
-/// Compares the voters and the replicas with what they should be, in a cluster of the run's own.
-async fn compared(target: &Target, voters: &Voters, api: &Api) -> Vec<Verdict> {
-    match target {
-        Target::Start { .. } => {
-            // Replicas can be compared when none moves any more.
-            let voters = voters.compare(api).await;
-            vec![replicas::compare(api).await, voters]
-        }
-        Target::Attach(_) => Vec::new(),
-    }
-}
-
 /// Returns the API that the workload's clients use.
 async fn clients_api(
     options: &TestOptions,
@@ -444,20 +433,6 @@ fn record_link_delay(target: &Target, recorder: &Recorder) {
         let millis = i64::try_from(link_delay.as_millis()).unwrap_or(i64::MAX);
         recorder.record(FaultEffect::installed(millis).event("link-delay"));
     }
-}
-
-/// Checks that every group works again.
-async fn recovery(
-    healed: Result<(), ClusterError>,
-    probes: &RecoveryProbes,
-    api: &Api,
-    within: Duration,
-    rng: &mut fastrand::Rng,
-) -> Verdict {
-    let Err(error) = healed else { return probes.check(api, within, rng).await };
-    let words = format!("the cluster did not recover after all faults were healed: {error}");
-    let anomaly = Anomaly { kind: "no-recovery".into(), words: words.clone(), events: Vec::new() };
-    Verdict::invalid("recovery", words, vec![anomaly])
 }
 
 /// Returns what clients do besides plain requests.

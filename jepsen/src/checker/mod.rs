@@ -9,6 +9,7 @@ pub mod coverage;
 pub mod cycles;
 pub mod eventual;
 pub mod linear;
+pub mod liveness;
 pub mod logs;
 pub mod moves;
 pub mod recovery;

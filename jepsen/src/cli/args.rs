@@ -78,7 +78,7 @@ pub(super) struct RunArgs {
     /// Length of a period of the nemesis
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     interval: Duration,
-    /// Time within which every group must work again after all faults are healed
+    /// Time within which every group must work again after all faults are healed, and then all that was abandoned must be free
     #[arg(long, default_value = "60s", value_parser = parse_duration)]
     recovery: Duration,
     /// Time limit of a checker

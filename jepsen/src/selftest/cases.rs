@@ -192,6 +192,10 @@ pub const CASES: &[SelfTestCase] = &[
     )
     .by("bank-spread", "kill:one")
     .seconds(25),
+    SelfTestCase::new("abandoned-txn-stays", "the intents of a dead coordinator are never ended")
+        .by("bank-spread", "kill:one")
+        .seconds(25)
+        .waits(120),
     SelfTestCase::new("read-ignores-lock", "a read does not wait for a committed transaction")
         .by("append-spread", "packet")
         .seconds(20),
@@ -262,6 +266,16 @@ pub const CASES: &[SelfTestCase] = &[
         .by("register", "join:slow")
         .flags(MANY_GROUPS)
         .seconds(25),
+    SelfTestCase::new("copy-misses-changes", "a split or merge omits the writes during its copy")
+        .by("set", "reshard:plain")
+        .flags(ONE_GROUP)
+        .seconds(30),
+    SelfTestCase::new("records-not-copied", "a split or merge loses the idempotency records")
+        .by("idempotency", "reshard:plain")
+        .flags(ONE_GROUP)
+        .seconds(30),
+    SelfTestCase::new("etcd-compare-ignored", "a transaction of etcd's API ignores a comparison")
+        .by("etcd-register", "none"),
     SelfTestCase::new(
         "eventual-remove-unseen",
         "removing an element takes insertions it had not seen",

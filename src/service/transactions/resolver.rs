@@ -134,7 +134,9 @@ impl Coordinator {
 
     /// Ends a transaction unless its coordinator says that it works on it.
     async fn check(&self, (group, id): (GroupId, TxnId), open: Open) {
-        if self.is_coordinated(group, id, open.coordinator).await {
+        if planted::active(Bug::AbandonedTxnStays)
+            || self.is_coordinated(group, id, open.coordinator).await
+        {
             return;
         }
         let (participant, context) = (open.participant.as_slice(), self.settling());

@@ -20,6 +20,7 @@ use crate::limits::{
     ETCD_CHANGED_BYTES_MAX, ETCD_CHANGES_MAX, ETCD_ITEM_BYTES, ETCD_READ_ROWS_MAX, RESULT_BYTES_MAX,
 };
 use crate::rows::data_key;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// The steps that the comparisons have chosen.
 struct Path<'a> {
@@ -158,7 +159,8 @@ impl<'a, 'b> Execution<'a, 'b> {
     fn choose<'t>(&mut self, txn: &'t Txn) -> Result<Path<'t>, Stop> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = succeeded && self.holds(compare)?;
+            succeeded =
+                succeeded && (self.holds(compare)? || planted::active(Bug::EtcdCompareIgnored));
         }
         let (steps, mut nested) = (txn.steps(succeeded), Vec::new());
         for step in steps {
