@@ -208,3 +208,15 @@ impl<'a> Call<'a> {
         Ok(())
     }
 }
+
+/// Whether a try tells its endpoint that another one may have made the write.
+pub(super) fn is_tried_elsewhere(call: &Call<'_>, endpoint: &str) -> bool {
+    call.has_open_try
+        || (call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint))
+}
+
+/// Whether an error is that of a node which leaves the write to the node of the first try.
+pub(super) fn is_left_to_first(call: &Call<'_>, endpoint: &str, error: &ClientError) -> bool {
+    is_tried_elsewhere(call, endpoint)
+        && matches!(error, ClientError::Refused { problem, .. } if problem.code == "undetermined")
+}

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use reqwest::{Method, header};
 use serde::de::DeserializeOwned;
 
-use super::call::{Call, Repeat};
+use super::call::{Call, Repeat, is_left_to_first, is_tried_elsewhere};
 use super::endpoints::Advertised;
 use super::error::reason;
 use super::http_client::{HttpClient, SendError};
@@ -100,18 +100,6 @@ impl Answer {
             status: self.status,
         })
     }
-}
-
-/// Whether a try tells its endpoint that another one may have made the write.
-fn is_tried_elsewhere(call: &Call<'_>, endpoint: &str) -> bool {
-    call.has_open_try
-        || (call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint))
-}
-
-/// Whether an error is that of a node which leaves the write to the node of the first try.
-fn is_left_to_first(call: &Call<'_>, endpoint: &str, error: &ClientError) -> bool {
-    is_tried_elsewhere(call, endpoint)
-        && matches!(error, ClientError::Refused { problem, .. } if problem.code == "undetermined")
 }
 
 impl Client {

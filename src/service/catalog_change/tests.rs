@@ -39,7 +39,7 @@ async fn node_retries_a_change_whose_response_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn retried_removal_gets_its_first_result_although_a_check_would_refuse_it_now() {
+async fn retried_removal_gets_its_first_result_despite_a_failing_check() {
     let world = World::new();
     let leader = world.service(1, true);
     let key = Some(IdempotencyKey::new("k".into(), [1; 16]));
