@@ -16,6 +16,7 @@ pub mod recovery;
 pub mod repeats;
 pub mod replicas;
 pub mod verdict;
+pub mod verification;
 pub mod voters;
 pub(crate) mod write_order;
 

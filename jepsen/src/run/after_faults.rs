@@ -6,9 +6,9 @@ use super::{Target, TestOptions};
 use crate::api::Api;
 use crate::checker::liveness::{self, Scope};
 use crate::checker::recovery::RecoveryProbes;
-use crate::checker::replicas;
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::voters::Voters;
+use crate::checker::{replicas, verification};
 use crate::cluster::ClusterError;
 
 /// Checks that every group works again.
@@ -36,6 +36,9 @@ pub(super) async fn final_state(options: &TestOptions, voters: &Voters, api: &Ap
         }
         Target::Attach(_) => (Vec::new(), Scope::Run),
     };
+    if options.target.can_verify() {
+        verdicts.push(verification::check(api, options.recovery).await);
+    }
     // This comes last, since its writes could replace a row in which replicas differ.
     verdicts.push(liveness::check(api, scope, options.recovery).await);
     verdicts

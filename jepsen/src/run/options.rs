@@ -1,6 +1,6 @@
 //! The options of a run, and the errors for which it has no verdict.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -49,10 +49,13 @@ impl Target {
     /// Returns whether the run can make every node serve etcd's API.
     pub(crate) fn can_serve_etcd(&self) -> bool {
         let Self::Start { older_binary, .. } = self else { return false };
-        older_binary.as_ref().is_none_or(|older| {
-            let help = std::process::Command::new(older).args(["serve", "--help"]).output();
-            help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--etcd-listen"))
-        })
+        older_binary.as_ref().is_none_or(|older| has_flag(older, "--etcd-listen"))
+    }
+
+    /// Returns whether the cluster is the run's own, and compares its replicas by itself.
+    pub(super) fn can_verify(&self) -> bool {
+        let Self::Start { binary, older_binary: None, .. } = self else { return false };
+        has_flag(binary, "--verify-every")
     }
 
     /// Returns the heartbeat interval of the nodes, if the run sets one.
@@ -73,6 +76,12 @@ impl Target {
             Self::Attach(urls) => u32::try_from(urls.len()).unwrap_or(u32::MAX),
         }
     }
+}
+
+/// Returns whether `serve` of a release has a flag.
+fn has_flag(binary: &Path, flag: &str) -> bool {
+    let help = std::process::Command::new(binary).args(["serve", "--help"]).output();
+    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains(flag))
 }
 
 /// The options of a test.
@@ -245,11 +254,12 @@ async fn output_of(command: &mut tokio::process::Command) -> String {
     text.unwrap_or_default()
 }
 
-/// Returns settings with which logs are trimmed within a short run. Flags and the environment
-/// override them.
-pub(super) fn small_logs(steady: bool) -> impl Iterator<Item = (String, String)> {
+/// Returns settings with which logs are trimmed and replicas are compared within a short run. Flags and
+/// the environment override them, and a release ignores those that it does not know.
+pub(super) fn short_run_settings(steady: bool) -> impl Iterator<Item = (String, String)> {
     let settings = [("TETRARCH_CHECKPOINT_AFTER_MIB", "1"), ("TETRARCH_LOG_KEEP_ENTRIES", "16")];
-    let settings = settings.into_iter().filter(move |_| !steady);
+    let settings =
+        settings.into_iter().filter(move |_| !steady).chain([("TETRARCH_VERIFY_EVERY", "2s")]);
     settings.map(|(name, text)| (name.to_owned(), text.to_owned()))
 }
 

@@ -46,7 +46,7 @@ pub(super) async fn start(
                 dir: run_dir.cluster_dir(),
                 backend: *backend,
                 flags,
-                environment: options::small_logs(options.steady)
+                environment: options::short_run_settings(options.steady)
                     .chain(environment.iter().cloned())
                     .collect(),
                 link_delay: *link_delay,

@@ -125,6 +125,7 @@ pub const CASES: &[SelfTestCase] = &[
         .flags(ONE_GROUP),
     SelfTestCase::new("removed-row-reappears", "where a row was removed the checkpoint's is shown")
         .waits(60),
+    SelfTestCase::new("wrong-row", "one replica stores a row that no client sees").waits(30),
     // An isolated leader steps down before the others elect a new one, which hides this bug; a
     // paused leader answers the waiting requests as soon as it continues.
     SelfTestCase::new(
