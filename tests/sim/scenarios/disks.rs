@@ -250,3 +250,25 @@ fn late_follower_needs_no_checkpoints() {
         assert!(sent <= 1, "{sent} checkpoints were sent");
     });
 }
+
+#[test]
+fn follower_records_the_logs_of_all_peers_and_becomes_idle() {
+    run_with(Plan { groups: 1, ..plan() }, async |cluster| {
+        let world = &cluster.world;
+        let follower = cluster.nodes().find(|node| !leaders(world).contains(node)).unwrap();
+        let log = world.node_run(follower).unwrap().up().unwrap().groups().log().clone();
+        sleep(Duration::from_secs(3)).await;
+        let before = log.notes();
+        for _ in 0..10 {
+            assert!(write(world, 1, "key", vec![b'x']).await.is_some());
+            sleep(TICK).await;
+        }
+        let is_newer = |peer| log.notes().get(&peer) != before.get(&peer);
+        let all = || cluster.nodes().filter(|node| *node != follower).all(is_newer);
+        cluster.wait_until("it could recognise an old copy of each peer", all).await;
+        sleep(Duration::from_secs(3)).await;
+        let idle = log.flushed_lsn();
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(log.flushed_lsn(), idle, "notes cause further notes");
+    });
+}
