@@ -1,12 +1,32 @@
-//! Judges writes by the node from which they come: one that was removed, or one of another cluster.
+//! Judges writes by the node from which they come: one that was removed, or one of another cluster. Also finds
+//! the writes for which a request must wait.
 //!
 //! Promises: a write counts as lost with a removed node only when no other member has it.
 
+use super::types::ReadError;
 use super::{Shard, ShardSettings};
 use tetrarch_model::NodeId;
-use tetrarch_model::eventual::{Actor, Member, Vector};
+use tetrarch_model::eventual::{Actor, Cell, Dot, Field, Member, Vector, rows};
 
 impl Shard {
+    /// Returns those versions of a key that have not arrived, not even with an incomplete state sync.
+    ///
+    /// # Errors
+    ///
+    /// When the rows cannot be read.
+    pub fn missing_versions(&self, key: &[u8], dots: &[Dot]) -> Result<Vec<Dot>, ReadError> {
+        let vector = self.vector();
+        let mut missing: Vec<Dot> =
+            dots.iter().copied().filter(|dot| !vector.covers(*dot)).collect();
+        if !missing.is_empty()
+            && let Some(row) = self.inner.shard_rows.get(&rows::cell_key(key, &Field::default()))?
+        {
+            let cell = Cell::decode(&row)?;
+            missing.retain(|dot| !cell.live.contains_key(dot));
+        }
+        Ok(missing)
+    }
+
     /// Returns what a reader that wants all this can still get. What a removed node has sent to none of
     /// the others is lost with it.
     pub fn obtainable(&self, wanted: &Vector) -> Vector {

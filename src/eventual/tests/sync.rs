@@ -240,3 +240,14 @@ async fn log_hold_for_state_sync_is_bounded() {
     drop(hold);
     assert!(a.shard.inner.log_holds.lock().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn version_of_an_incomplete_sync_is_not_missing() {
+    let [a, b] = [1, 2].map(|node| TestNode::new(node, DataType::Lww, 2).open());
+    let (first, long) = (a.put("a", "1").await, "v".repeat(700));
+    a.put("b", &long).await;
+    let last = a.put("c", &long).await;
+    assert!(!a.sync_to(&b, 1, None).await && !b.shard.vector().covers(first));
+    assert_eq!(b.shard.missing_versions(b"a", &[first]).unwrap(), []);
+    assert_eq!(b.shard.missing_versions(b"c", &[last]).unwrap(), [last]);
+}

@@ -143,7 +143,7 @@ impl EventualNamespace {
             self.coordinator.check_switched(self.id, Mode::Eventual, context)?;
         }
         self.check_ack_count(write.ack)?;
-        self.wait_for_seen(write.seen.as_ref(), context).await?;
+        self.wait_for_seen(&key, write.seen.as_ref(), context).await?;
         // Only the response to a PUT says whether it created the key.
         let is_put = matches!(write.change, KeyChange::Put { .. });
         let new = (is_put && !self.shard.exists(&key).map_err(read_failed)?).then(|| key.clone());
@@ -181,7 +181,7 @@ impl EventualNamespace {
     ) -> Result<Option<EventualWriteResult>, ServiceError> {
         if context.idempotency_key.is_none() {
             self.check_key(&key)?;
-            self.wait_for_seen(write.seen.as_ref(), context).await?;
+            self.wait_for_seen(&key, write.seen.as_ref(), context).await?;
             if !self.shard.exists(&key).map_err(read_failed)? {
                 return Ok(None);
             }
@@ -193,6 +193,7 @@ impl EventualNamespace {
     /// versions that this node has.
     async fn wait_for_seen(
         &self,
+        key: &[u8],
         seen: Option<&Seen>,
         context: &Context,
     ) -> Result<(), ServiceError> {
@@ -200,7 +201,12 @@ impl EventualNamespace {
             let reason = "KV-Context belongs to another namespace".to_owned();
             return Err(ErrorKind::Invalid { reason }.into());
         }
-        self.wait_for_vector(seen.map(Seen::vector).as_ref(), context).await
+        let missing = seen
+            .map(|seen| self.shard.missing_versions(key, &seen.dots))
+            .transpose()
+            .map_err(read_failed)?;
+        let need = missing.map(|dots| Seen { namespace: self.id, dots }.vector());
+        self.wait_for_vector(need.as_ref(), context).await
     }
 
     fn check_ack_count(&self, ack: usize) -> Result<(), ServiceError> {
