@@ -32,7 +32,7 @@ use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetri
 use tetrarch_http as http;
 use tetrarch_model::{self as model, GroupId};
 use tetrarch_peer::{HandshakeRejection, PeerMetrics, PeerPool, Transport};
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{DirectoryLock, Env, causes};
@@ -358,6 +358,9 @@ impl NodeStorage {
         }));
         let stored = state.get(GroupId::SYSTEM.0, model::CATALOG_KEY)?.value;
         let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok()).map(Arc::new);
+        if catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::LogMarks)) {
+            log.allow_marks();
+        }
         let lock = platform.lock.take();
         let catalog = Arc::new(watch::Sender::new(catalog));
         Ok((platform, Self { lock, identity, log, state, catalog }))

@@ -56,6 +56,8 @@ pub enum Feature {
     RecordsV3,
     /// Names of data directories that are unique to an eventual namespace.
     OwnMembers,
+    /// The high-water mark of the log, and its provisional batches.
+    LogMarks,
     /// Comparisons of replicas in the background, their stored findings, and the leader changes in checkpoints.
     Verification,
     /// Forwarded proposals that expire by the clock of the leader.
@@ -87,6 +89,7 @@ impl Feature {
             Self::RecordsV3
             | Self::Verification
             | Self::OwnMembers
+            | Self::LogMarks
             | Self::StrictDeadlines
             | Self::TrackedRemovals => 4,
         }

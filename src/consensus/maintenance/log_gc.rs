@@ -52,13 +52,16 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     loop {
         tick.tick().await;
         let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
-        let allows_manifests =
-            catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::Manifests));
+        let [allows_manifests, allows_marks] = [Feature::Manifests, Feature::LogMarks]
+            .map(|feature| catalog.as_ref().is_some_and(|catalog| catalog.allows(feature)));
         let budget = present_budget(state, budget);
         let now = catalog.map(|catalog| catalog.epoch);
         let system = GroupId::SYSTEM;
         if now != epoch && checkpoint(&groups, system, u64::MAX).await {
             catalog_stored(now.unwrap_or(0));
+            if allows_marks {
+                groups.log().allow_marks();
+            }
             let last = purgeable(&groups, system, budget / LOG_KEPT_PART);
             if purge(&groups, system, last, budget).await {
                 epoch = now;

@@ -4,7 +4,7 @@
 //! emptied, zeroed or replaced by an older version looks like a log that was never written further.
 //!
 //! Promises: the mark is never ahead of the durable log, so no power cut makes a start refuse the log. It names a
-//! segment durably before the segment's first batch. It is overwritten after each batch without a sync: it is exact
+//! segment durably before one of its batches is acknowledged. It is overwritten after each batch without a sync: it is exact
 //! unless the power was cut, and then as old as the system's last write-back. Relies on: a sector is never torn.
 
 use std::path::{Path, PathBuf};
@@ -75,56 +75,59 @@ impl EndMark {
 pub(super) struct EndMarkFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// `None` until the file has a durable mark.
+    /// `None` while the disk has no room for it.
     file: Option<Arc<dyn DiskFile>>,
+    /// The segment of the last mark of this process.
+    seq: Option<u64>,
 }
 
 impl EndMarkFile {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
-        Self { disk, path: end_mark_path(dir), file: None }
+        Self { disk, path: end_mark_path(dir), file: None, seq: None }
     }
 
-    /// Stores a mark durably. If a full disk has no room for the file, the next call tries again: the node must
-    /// start, so that it can free space.
-    pub(super) fn store(&mut self, mark: EndMark) -> Result<(), StorageError> {
-        let Some(file) = &self.file else {
-            return match self.open(mark) {
-                Err(error) if error.is_refused_write() => {
-                    tracing::warn!(
-                        file = %self.path.display(),
-                        "the disk has no room to record the end of the log: until the next segment, only other nodes \
-                         can notice that the log has lost its end"
-                    );
-                    Ok(())
-                }
-                opened => opened.map(|file| self.file = Some(file)),
-            };
-        };
-        self.write(&**file, mark)?;
-        file.sync().map_err(|error| self.sync_failed(error))
-    }
-
-    /// Replaces the mark by a later one, without a sync.
-    pub(super) fn advance(&self, mark: EndMark) -> Result<(), StorageError> {
-        self.file.as_ref().map_or(Ok(()), |file| self.write(&**file, mark))
-    }
-
-    fn open(&self, mark: EndMark) -> Result<Arc<dyn DiskFile>, StorageError> {
-        let failed = |error| StorageError::write("record the end of the log in", &self.path, error);
-        let exists = self.disk.exists(&self.path).map_err(failed)?;
-        let mode = if exists { OpenMode::ReadWrite } else { OpenMode::Create };
-        let file = self.disk.open(&self.path, mode).map_err(failed)?;
-        self.write(&*file, mark)?;
+    /// Opens the file, or creates it durably. Even an empty one shows that there was a log.
+    pub(super) fn open(&mut self) -> Result<(), StorageError> {
+        let mode = |exists| if exists { OpenMode::ReadWrite } else { OpenMode::Create };
+        match self
+            .disk
+            .exists(&self.path)
+            .and_then(|exists| self.disk.open(&self.path, mode(exists)))
+        {
+            Ok(file) => self.file = Some(file),
+            Err(error) => return self.write_failed(error),
+        }
         let dir = self.path.parent().unwrap_or(Path::new(""));
-        file.sync()
-            .and_then(|()| self.disk.sync_dir(dir))
-            .map_err(|error| self.sync_failed(error))?;
-        Ok(file)
+        self.disk.sync_dir(dir).map_err(|error| self.sync_failed(error))
     }
 
-    fn write(&self, file: &dyn DiskFile, mark: EndMark) -> Result<(), StorageError> {
-        file.write_at(0, &mark.encode())
-            .map_err(|error| StorageError::write("record the end of the log in", &self.path, error))
+    /// Replaces the mark by a later one. Only the first of each segment is synced.
+    pub(super) fn advance(&mut self, mark: EndMark) -> Result<(), StorageError> {
+        let is_first = self.seq.replace(mark.seq) != Some(mark.seq);
+        if is_first && self.file.is_none() {
+            self.open()?;
+        }
+        let Some(file) = &self.file else { return Ok(()) };
+        match file.write_at(0, &mark.encode()) {
+            Ok(()) if is_first => file.sync().map_err(|error| self.sync_failed(error)),
+            Ok(()) => Ok(()),
+            Err(error) => self.write_failed(error),
+        }
+    }
+
+    /// Goes on without the file if the disk is full: the node must run, so that it can free space.
+    fn write_failed(&mut self, error: std::io::Error) -> Result<(), StorageError> {
+        let error = StorageError::write("record the end of the log in", &self.path, error);
+        if !error.is_refused_write() {
+            return Err(error);
+        }
+        tracing::warn!(
+            file = %self.path.display(),
+            "the disk has no room to record the end of the log: until the next segment, only other nodes \
+             can notice that the log has lost its end"
+        );
+        self.file = None;
+        Ok(())
     }
 
     fn sync_failed(&self, error: std::io::Error) -> StorageError {

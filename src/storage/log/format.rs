@@ -95,8 +95,10 @@ impl SegmentHeader {
         out.extend_from_slice(&self.first_lsn.to_le_bytes());
         out.extend_from_slice(&self.floor.to_le_bytes());
         out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
-        out.extend_from_slice(&self.reported_lsn.to_le_bytes());
-        out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
+        if self.reported_lsn != self.first_lsn.saturating_sub(1) {
+            out.extend_from_slice(&self.reported_lsn.to_le_bytes());
+            out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
+        }
         out.resize(SECTOR_LEN, 0);
         out
     }

@@ -139,6 +139,7 @@ impl Log {
             clock: Arc::clone(&env.clock),
             recovered: numbers.reported_lsn,
             flushed: AtomicU64::new(numbers.reported_lsn),
+            writes_marks: false.into(),
             is_provisional: false.into(),
             fsyncs: AtomicU64::new(0),
             batches: AtomicU64::new(0),

@@ -22,6 +22,8 @@ pub(super) struct Shared {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) recovered: u64,
     pub(super) flushed: AtomicU64,
+    /// Whether the end mark and provisional batches may be written.
+    pub(super) writes_marks: AtomicBool,
     /// Whether new batches are provisional.
     pub(super) is_provisional: AtomicBool,
     pub(super) fsyncs: AtomicU64,

@@ -82,7 +82,7 @@ impl Writer {
             poisoned: None,
             out_of_room: None,
         };
-        writer.end_mark.store(writer.end())?;
+        writer.end_mark.open()?;
         writer.update_gauges();
         Ok(writer)
     }
@@ -159,7 +159,8 @@ impl Writer {
         }
         assert!(self.offset + need <= self.segment.len, "a batch fits into an empty segment");
         let floor = self.oldest_needed();
-        let is_provisional = self.shared.is_provisional.load(Ordering::Acquire);
+        let is_provisional =
+            self.writes_marks() && self.shared.is_provisional.load(Ordering::Acquire);
         self.write(body_len, floor, is_provisional)?;
         self.floor = floor;
         self.add_to_index(&records);
@@ -178,9 +179,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns how far the log is durable.
-    fn end(&self) -> EndMark {
-        EndMark { seq: self.segment.seq, len: self.segment.len, lsn: self.lsn }
+    fn writes_marks(&self) -> bool {
+        self.shared.writes_marks.load(Ordering::Acquire)
     }
 
     /// Returns the oldest segment with live items, before the current batch.
@@ -222,7 +222,13 @@ impl Writer {
                 .file
                 .sync()
                 .map_err(|error| StorageError::io("sync log segment", path, error))?;
-            self.end_mark.advance(EndMark { lsn: header.lsn, ..self.end() })?;
+            if self.writes_marks() {
+                self.end_mark.advance(EndMark {
+                    seq: header.seq,
+                    len: self.segment.len,
+                    lsn: header.lsn,
+                })?;
+            }
         }
         self.shared.metrics.fsync_seconds.observe(clock.now().since(start).as_secs_f64());
         self.shared.fsyncs.fetch_add(1, Ordering::Relaxed);
@@ -255,7 +261,6 @@ impl Writer {
             Numbers { seq: self.segment.seq + 1, lsn: self.lsn, reported_lsn, floor: self.floor };
         let position = roll(&self.shared, &self.rng, &mut self.pool, &next)?;
         (self.segment, self.salt, self.offset) = (position.segment, position.salt, position.offset);
-        self.end_mark.store(self.end())?;
         self.out_of_room = None;
         self.shared.queue.lock().full = false;
         Ok(())

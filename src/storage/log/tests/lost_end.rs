@@ -119,7 +119,8 @@ fn whole_log_opens_without_a_present_mark() {
         lose(&disk);
         let larger = LogOptions { segment_bytes: 64 * 1024, ..options() };
         assert_eq!(all(&try_open_with(&disk, larger).unwrap(), 1), entries(0, 35, 600));
-        // The start has written the mark again.
+        // The next batch writes the mark again.
+        extend(&disk, 35..36);
         disk.remove(&segment(3)).unwrap();
         assert_refused(&disk, 3);
     }
@@ -131,10 +132,10 @@ fn log_opens_on_a_disk_without_room_for_the_mark() {
     truncate(&disk, Path::new(MARK), 0);
     disk.set_budget(Some(0));
     let log = open(&disk);
-    disk.set_budget(None);
     for index in 3..20 {
         log.append(1, entries(index, 1, 600), no_callback());
         log.drive();
+        disk.set_budget(None);
     }
     drop(log);
     disk.remove(&segment(2)).unwrap();

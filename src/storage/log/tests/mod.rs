@@ -43,6 +43,10 @@ fn try_open(disk: &SimDisk) -> Result<Log, StorageError> {
 }
 
 fn try_open_with(disk: &SimDisk, options: LogOptions) -> Result<Log, StorageError> {
+    open_without_marks(disk, options).inspect(Log::allow_marks)
+}
+
+fn open_without_marks(disk: &SimDisk, options: LogOptions) -> Result<Log, StorageError> {
     let env = Env { rng: Arc::new(Rng::seeded(disk.syncs())), ..Env::tokio() };
     let metrics = LogMetrics::new(&Metrics::default());
     Log::open(Arc::new(disk.clone()), PathBuf::from("log"), options, &env, metrics)

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::super::OfflineLog;
 use super::super::format::SegmentHeader;
 use super::damage::segment;
-use super::{SimDisk, entries, log_id, no_callback, open};
-use crate::Disk;
+use super::{SimDisk, entries, log_id, no_callback, open, open_without_marks, options};
+use crate::{Disk, OpenMode};
 
 #[test]
 fn provisional_batches_raise_no_reported_number() {
@@ -50,4 +50,17 @@ fn header_of_an_earlier_release_reports_all_batches() {
     assert_eq!(SegmentHeader::decode(&bytes), Some(header));
     bytes[44..].fill(0);
     assert_eq!(SegmentHeader::decode(&bytes), Some(SegmentHeader { reported_lsn: 69, ..header }));
+}
+
+#[test]
+fn log_has_the_released_format_until_marks_are_allowed() {
+    let disk = SimDisk::new();
+    let log = open_without_marks(&disk, options()).unwrap();
+    log.set_provisional(true);
+    log.append(1, entries(0, 1, 10), no_callback());
+    log.drive();
+    let mut bytes = [0; 520];
+    disk.open(&segment(1), OpenMode::Read).unwrap().read_at(0, &mut bytes).unwrap();
+    assert!(bytes[44..512].iter().chain(&bytes[517..]).all(|byte| *byte == 0));
+    assert_eq!(disk.open(Path::new("log.used"), OpenMode::Read).unwrap().len().unwrap(), 0);
 }
