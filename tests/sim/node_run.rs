@@ -5,17 +5,20 @@
 //! `tetrarch serve` does it.
 
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tetrarch::app::{self, Node, Platform};
 use tetrarch::config::{
     BootstrapSettings, ClusterEntry, Config, EtcdSettings, LogFormat, LogSettings, SecuritySettings,
 };
 use tetrarch::model::NodeId;
 use tetrarch::peer::MemoryPeerPool;
+use tetrarch::runtime::task::panic_text;
 use tetrarch::runtime::{Clock, Env, Moment, Rng, Tasks};
 use tetrarch::storage::disk::SimDisk;
 use tetrarch::storage::state::StateOptions;
@@ -213,7 +216,10 @@ pub async fn execute(world: Arc<World>, node_run: Arc<NodeRun>) {
         biased;
         () = node_run.ended.cancelled() => {}
         () = node_run.stopping.cancelled() => close(&world, &node_run).await,
-        reason = run_node(&world, &node_run) => world.ended(&node_run, &reason),
+        ended = AssertUnwindSafe(run_node(&world, &node_run)).catch_unwind() => {
+            let reason = ended.unwrap_or_else(|panic| format!("it panicked: {}", panic_text(&*panic)));
+            world.ended(&node_run, &reason);
+        }
     }
 }
 

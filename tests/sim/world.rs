@@ -326,7 +326,8 @@ impl World {
             self.end(node_run.id, false, "ended, since it was removed");
             return;
         }
-        if stop_reasons.is_empty() && self.lost_disk.lock().is_of(node_run.id) {
+        let may_refuse = self.lost_disk.lock().is_of(node_run.id) && !reason.contains("panicked");
+        if stop_reasons.is_empty() && may_refuse {
             self.end(node_run.id, false, &format!("refuses its directory: {reason}"));
             drop(tokio::spawn(lost_disks::restart_or_replace(Arc::clone(self), node_run.id)));
             return;

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use super::user::{RETRY, User, Verdict};
 use crate::simulation::faults::{isolate, stop_cleanly};
 use crate::simulation::node_run::chain;
-use crate::simulation::plan::{CrashKind, Fault, FaultKind, FileKind};
+use crate::simulation::plan::{CrashKind, Fault, FaultKind, FileKind, pick};
 use crate::simulation::request::{RequestOutcome, post, send};
 use crate::simulation::run::eventually;
 use crate::simulation::world::World;
@@ -200,6 +200,8 @@ fn damage_file(world: &World, node: u64, kind: FileKind, removes: bool) -> Optio
     } else {
         let file = disk.open(&path, OpenMode::ReadWrite).unwrap();
         let length = rng.usize(0..=read(disk, &path).iter().rposition(|byte| *byte != 0)?);
+        // A file system loses whole blocks, and an interrupted copy ends anywhere.
+        let length = length - length % pick(&mut rng, &[1, 512, 4096]);
         file.set_len(length as u64).and_then(|()| file.sync()).unwrap();
         world.trace.log(&format!("node {node} keeps {length} bytes of {}", path.display()));
     }
