@@ -40,6 +40,9 @@ pub(super) enum CopyCommand {
         /// Confirms that the source was merged with this namespace before, if the node cannot verify that.
         #[arg(long, conflicts_with = "as_new")]
         same_source: bool,
+        /// Confirms that it never was, so that its writes get new names.
+        #[arg(long, conflicts_with_all = ["as_new", "same_source"])]
+        different_source: bool,
         #[command(flatten)]
         operands: NameAndFile,
     },
@@ -68,13 +71,15 @@ pub(super) struct ExportArgs {
 pub(super) async fn run(command: CopyCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         CopyCommand::Export(args) => export(args, env).await,
-        CopyCommand::Import { cluster, as_new, same_source, operands } => {
+        CopyCommand::Import { cluster, as_new, same_source, different_source, operands } => {
             let (ns, file) = operands.get();
             let client = cluster.connection.client(env)?;
             let chunks = chunks(&file).await?;
             let imported = match as_new {
                 true => client.import_copy_as_new(&ns, chunks).await,
-                false if same_source => client.import_copy_of_same_source(&ns, chunks).await,
+                false if same_source || different_source => {
+                    client.import_ambiguous_copy(&ns, same_source, chunks).await
+                }
                 false => client.import_copy(&ns, chunks).await,
             };
             let imported = imported.map_err(|error| {

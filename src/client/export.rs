@@ -172,20 +172,22 @@ impl Client {
         self.import(ns, "?new=1", copy).await
     }
 
-    /// Imports an export whose source was merged with the namespace before, even if the node cannot verify that.
+    /// Imports an export, and says whether its source was merged with the namespace before, in case that the
+    /// node cannot tell.
     ///
     /// # Errors
     ///
     /// As [`Client::import_copy`].
-    pub async fn import_copy_of_same_source<E>(
+    pub async fn import_ambiguous_copy<E>(
         &self,
         ns: &str,
+        was_merged: bool,
         copy: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
     ) -> Result<ImportView, ClientError>
     where
         E: Into<Box<dyn std::error::Error + Send + Sync>> + 'static,
     {
-        self.import(ns, "?same=1", copy).await
+        self.import(ns, if was_merged { "?same=1" } else { "?different=1" }, copy).await
     }
 
     async fn import<E>(

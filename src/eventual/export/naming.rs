@@ -24,6 +24,8 @@ pub struct ImportOptions {
     pub as_new: bool,
     /// Equal dots stand for equal writes, even if nothing shows that.
     pub is_same: bool,
+    /// Equal dots stand for different writes, unless something shows the opposite.
+    pub is_different: bool,
 }
 
 /// Why the writes of a file cannot be merged under their dots.
@@ -45,10 +47,21 @@ pub enum NameConflict {
     #[error(
         "its writes have names that this namespace knows, and nothing shows that they are the same writes: releases \
          up to 0.3.0 repeat names in different namespaces. If its source was merged with this namespace before, \
-         import it with same=1 (`tetrarch ns import --same-source`); if not, import a complete export with new=1 \
-         (--as-new)"
+         import it with same=1 (`tetrarch ns import --same-source`); if not, import a complete export with \
+         different=1 (--different-source)"
     )]
     Ambiguous,
+    /// An earlier import has given writes of this source new dots.
+    #[error(
+        "writes of its source were imported here under new names: import it with new=1 (--as-new) too"
+    )]
+    Renamed,
+    /// A copy of this very namespace has another write under one of its dots.
+    #[error(
+        "it has another write under the name {0} than this namespace, since a release up to 0.3.0 has run on an old \
+         copy of a data directory: take the keys from `tetrarch inspect DIR --ns NAME --json` instead"
+    )]
+    Forked(Dot),
     /// The same writes have other dots here.
     #[error(transparent)]
     Doubling(#[from] Doubling),
@@ -65,10 +78,9 @@ type Fingerprint = (Hlc, Bytes);
 pub(super) fn proven_since(shard: &Shard, since: Vector) -> Vector {
     let vector = shard.vector();
     let ambiguous = ambiguous_actors(&vector, &since);
-    let is_bridged = ambiguous.iter().any(|actor| !is_own(shard, *actor));
     // Without a random actor, the next export would be as ambiguous.
     let settles = vector.0.keys().any(|actor| actor.is_random());
-    if !ambiguous.is_empty() && !is_bridged && settles { Vector::default() } else { since }
+    if !ambiguous.is_empty() && settles { Vector::default() } else { since }
 }
 
 /// Returns whether an actor has the name of a present or former member of the namespace.
@@ -92,12 +104,17 @@ pub(super) fn by_header(
         (shard.vector(), Renaming::new(head.origin.namespace, shard.namespace()));
     let is_foreign = head.origin.cluster != cluster;
     let is_sibling = !is_foreign && head.origin.namespace != shard.namespace();
-    if options.as_new {
-        let was_renamed = head.vector.0.keys().any(|actor| ours.of(renaming.actor(*actor)) > 0);
-        if was_renamed || (is_sibling && has_own_actors(shard, head)) {
+    let may_rename = options.as_new || options.is_different;
+    if head.vector.0.keys().any(|actor| ours.of(renaming.actor(*actor)) > 0) {
+        return Some(if may_rename { Ok(Some(renaming)) } else { Err(NameConflict::Renamed) });
+    }
+    // Namespaces from before catalog format 4 have the same members.
+    let shares_members = is_sibling && is_own(shard, head.source);
+    if may_rename {
+        if shares_members {
             return Some(Ok(Some(renaming)));
         }
-    } else if is_sibling {
+    } else if shares_members || (is_sibling && !options.is_same) {
         return Some(Err(NameConflict::SameCluster(head.namespace.clone())));
     } else if is_foreign && let Some(doubling) = would_double(&head.vector, &ours) {
         return Some(Err(doubling.into()));
@@ -122,7 +139,11 @@ pub(super) async fn by_content(
     theirs.retain(|dot, _| ambiguous.contains(&dot.actor) && ours.covers(*dot));
     let mut comparison = Comparison { theirs, equal: 0, different: None };
     comparison.with_shard(shard).await?;
+    let is_own_file = head.origin.namespace == shard.namespace() && is_own(shard, head.source);
     let conflict = match comparison {
+        Comparison { different: Some(dot), .. } if is_own_file => {
+            return Ok(Err(NameConflict::Forked(dot)));
+        }
         Comparison { different: Some(dot), .. } => NameConflict::Different(dot),
         // The source has imported from this namespace.
         _ if has_own_actors(shard, head) => return Ok(Ok(None)),
@@ -133,7 +154,12 @@ pub(super) async fn by_content(
         _ => NameConflict::Ambiguous,
     };
     let renaming = Renaming::new(head.origin.namespace, shard.namespace());
-    Ok(if options.as_new { Ok(Some(renaming)) } else { Err(conflict) })
+    let is_proven = matches!(conflict, NameConflict::Different(_));
+    Ok(if options.is_different || (options.as_new && is_proven) {
+        Ok(Some(renaming))
+    } else {
+        Err(conflict)
+    })
 }
 
 /// Returns whether `ours` has a common actor without one that came before it in `theirs`.

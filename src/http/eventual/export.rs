@@ -26,7 +26,7 @@ use super::super::parse::{Query, content_type, namespace_path};
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
-use crate::parameters::query::{NEW, NODE, SAME, SINCE_VECTOR};
+use crate::parameters::query::{DIFFERENT, NEW, NODE, SAME, SINCE_VECTOR};
 use crate::parameters::sets;
 
 /// Returns the vector of what this node has received, or another one.
@@ -100,8 +100,11 @@ pub(in super::super) async fn import(
     let query = Query::of(parts.uri.query(), sets::IMPORT.eventual_names())?;
     // A restore fills a new namespace, which it calls `~RUN.NAME`, from a single source.
     let is_restore = namespace_path(parts.uri.path())?.starts_with('~');
-    let options =
-        ImportOptions { as_new: query.flag(&NEW)?, is_same: query.flag(&SAME)? || is_restore };
+    let options = ImportOptions {
+        as_new: query.flag(&NEW)?,
+        is_different: query.flag(&DIFFERENT)?,
+        is_same: query.flag(&SAME)? || is_restore,
+    };
     check_export_type(content_type(&parts.headers)?.as_deref())?;
     let permit = eventual.state.permits.copy()?;
     let summary = import_body(&eventual, options, body).await?;

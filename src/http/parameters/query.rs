@@ -113,6 +113,9 @@ pub(crate) const NEW: QueryParameter<bool> = flag("new").describe(
     "`1`: also a copy of another namespace of the same cluster; its writes get new names \
      if theirs are taken.",
 );
+pub(crate) const DIFFERENT: QueryParameter<bool> = flag("different").describe(
+    "`1`: the source was never merged with this namespace, so equal names stand for different writes.",
+);
 pub(crate) const SAME: QueryParameter<bool> = flag("same").describe(
     "`1`: the source was merged with this namespace before, so equal names stand for equal writes.",
 );

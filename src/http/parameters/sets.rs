@@ -129,7 +129,7 @@ sets! {
     PASS for "ask_pass" => [query::FROM];
     VECTOR for "get_vector" => [query::NODE];
     EXPORT for "export_copy" => [query::SINCE_VECTOR, query::NODE];
-    IMPORT for "import_copy" => [query::NEW, query::SAME];
+    IMPORT for "import_copy" => [query::NEW, query::SAME, query::DIFFERENT];
     ROUTE for "get_route" => [query::NAMESPACE, query::KEY.required()];
     OVERVIEW for "get_overview" => [
         query::FOLLOW.describe("`1` for a stream of documents instead of one.").pattern("^[01]$"),

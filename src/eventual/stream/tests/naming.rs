@@ -13,7 +13,7 @@ use tetrarch_model::eventual::{
 };
 use tetrarch_placement::Topology;
 
-const PLAIN: ImportOptions = ImportOptions { as_new: false, is_same: false };
+const PLAIN: ImportOptions = ImportOptions { as_new: false, is_same: false, is_different: false };
 const AS_NEW: ImportOptions = ImportOptions { as_new: true, ..PLAIN };
 
 async fn cluster(seed: u64, homes: u32) -> World {
@@ -69,10 +69,11 @@ fn different_writes_with_one_dot_are_refused_or_renamed() {
                 ));
             }
             for (copy, options) in
-                [(&south, AS_NEW), (&rest, AS_NEW), (&north, PLAIN), (&south, AS_NEW)]
+                [(&north, PLAIN), (&south, AS_NEW), (&rest, AS_NEW), (&south, AS_NEW)]
             {
                 assert!(refusal(&all, copy, options).await.is_none());
             }
+            assert!(matches!(refusal(&all, &south, PLAIN).await, Some(NameConflict::Renamed)));
             assert_eq!(["north", "south"].map(|key| all.value(1, key).unwrap()), ["10", "11"]);
         }
     });
@@ -84,9 +85,15 @@ fn writes_that_cannot_be_compared_need_a_confirmation() {
         let ((_, copy), all) = (released(seed, 0, "k", true).await, cluster(seed + 1, 100).await);
         assert!(refusal(&all, &copy, PLAIN).await.is_none());
         all.write(1, "k", KeyChange::Delete).await.unwrap();
-        assert!(matches!(refusal(&all, &copy, PLAIN).await, Some(NameConflict::Ambiguous)));
+        for options in [PLAIN, AS_NEW] {
+            assert!(matches!(refusal(&all, &copy, options).await, Some(NameConflict::Ambiguous)));
+        }
         assert!(refusal(&all, &copy, ImportOptions { is_same: true, ..PLAIN }).await.is_none());
         assert_eq!(all.value(1, "k"), None);
+        assert!(
+            refusal(&all, &copy, ImportOptions { is_different: true, ..PLAIN }).await.is_none()
+        );
+        assert_eq!(all.value(1, "k").unwrap(), "10");
     });
 }
 
@@ -103,5 +110,17 @@ fn renamed_writes_do_not_meet_their_originals() {
         assert!(refusal(&original, &renamed, AS_NEW).await.is_none());
         assert!(refusal(&original, &renamed, PLAIN).await.is_none());
         assert_eq!(original.value(1, "k").unwrap(), "20");
+    });
+}
+
+#[test]
+fn file_of_the_same_namespace_is_never_renamed() {
+    for_seeds(0..1, |seed| async move {
+        let (original, _) = released(seed, 0, "before", false).await;
+        let (_, old_copy) = released(seed + 1, 0, "after", true).await;
+        assert!(matches!(
+            refusal(&original, &old_copy, AS_NEW).await,
+            Some(NameConflict::Forked(_))
+        ));
     });
 }
