@@ -118,7 +118,7 @@ impl Groups {
         let state = self.config.state.clone();
         if rebuild::is_needed(self, id) {
             return Err(io::Error::other(
-                "its checkpoint is damaged or missing, and no other node can supply one: see `tetrarch recover`",
+                "its checkpoint is damaged or missing, and no other node can supply one: replace the node, or if it has the only copy, see `tetrarch recover`",
             ));
         }
         let applied = state.applied(id.0).map(|applied| applied.index);
