@@ -26,6 +26,9 @@ use crate::simulation::request::{RequestOutcome, post, send};
 use crate::simulation::run::eventually;
 use crate::simulation::world::World;
 
+/// The time in which the founders store their first catalog. Until then their logs have no marks.
+const FOUNDING: Duration = Duration::from_millis(2_500);
+
 /// How long the original of a copy goes on: all peers learn meanwhile that its log has grown.
 const ORIGINAL_RUNS: Duration = Duration::from_millis(1_500);
 
@@ -109,6 +112,7 @@ pub async fn inject(world: &Arc<World>, fault: &Fault) -> bool {
     if !eventually(all_serve).await {
         world.fail("liveness: a node does not start between two faults".to_owned());
     }
+    sleep(FOUNDING.saturating_sub(world.trace.now())).await;
     let (node, is_injected) = match fault.kind {
         FaultKind::OldCopy { node, is_clean, restarts } => {
             let copy = outdated_copy(world, node, is_clean).await;
