@@ -31,10 +31,11 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 9] = [
+pub(super) const DATA: [&str; 10] = [
     "LOCK",
     "identity",
     "founded",
+    "divergence",
     super::missing_files::END_MARK,
     "state.clean",
     "state.history",

@@ -133,6 +133,7 @@ impl ConsensusRpcServer {
     ) -> Result<Bytes, Rejected> {
         let header = SNAPSHOT.decode_header(header)?;
         let group = self.group(header.group)?;
+        log_check::check_sender(self.groups()?, header.group, from)?;
         let checkpoint = self.receive(from, header.group, body).await?;
         log_check::check_snapshot(self.groups()?, &group, &header, &checkpoint)?;
         let meta =

@@ -324,6 +324,11 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let Some(change) = self.repair(group, entry) else { continue };
+            // A silent node may have the only right replica.
+            let drops_lost = change.remove.is_some_and(|node| self.lost.contains(&node));
+            if drops_lost && self.facts.diverged.contains(&group) {
+                continue;
+            }
             needs_repair = true;
             places -= 1;
             self.begin(group, change, &mut actions);

@@ -40,12 +40,6 @@ impl Service {
             obstacles.push("the node is stopping".to_owned());
         }
         obstacles.extend((coordinator.health)());
-        let findings = coordinator.groups.findings();
-        let is_quarantined = |group| findings.get(&group).is_some_and(Finding::is_quarantine);
-        if is_quarantined(GroupId::SYSTEM) {
-            obstacles
-                .push("the catalog is quarantined here: see `tetrarch cluster health`".to_owned());
-        }
         let is_healthy = obstacles.is_empty();
         obstacles.extend(coordinator.env.tasks.progress().text());
         let Some(routes) = coordinator.routing_table() else {
@@ -54,7 +48,7 @@ impl Service {
             }
             return Readiness { obstacles, ..Readiness::default() };
         };
-        let groups = coordinator.reachable(&routes, is_quarantined);
+        let groups = coordinator.reachable(&routes);
         let named = |groups: &[GroupId]| {
             let names: Vec<String> = groups.iter().map(ToString::to_string).collect();
             names.join(", ")
@@ -100,11 +94,9 @@ struct Unserved {
 }
 
 impl Coordinator {
-    fn reachable(
-        &self,
-        routes: &RoutingTable,
-        is_quarantined: impl Fn(GroupId) -> bool,
-    ) -> Unserved {
+    fn reachable(&self, routes: &RoutingTable) -> Unserved {
+        let findings = self.groups.findings();
+        let is_quarantined = |group| findings.get(&group).is_some_and(Finding::is_quarantine);
         let statuses = self.groups.statuses();
         let hosted: BTreeSet<GroupId> = statuses.iter().map(|status| status.group).collect();
         // A leader that is only remembered from before a restart may lead no more: the local groups

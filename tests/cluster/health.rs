@@ -43,8 +43,14 @@ async fn dead_nodes_and_a_restarted_minority_are_never_healthy() {
     let mut cluster = Cluster::start(&Shape::default()).await;
     cluster.api.put_surely(&cluster.url(1), b"a", "1".into()).await;
     wait_health(&cluster, 1, "", 0).await;
+    let url = cluster.url(1);
+    let verify = ["cluster", "verify", "--timeout", "30s", "--endpoint", &url];
+    assert!(run(&verify).await.contains("group 1: equal: nodes 1, 2, 3 agree"));
     cluster.kill(3);
     wait_health(&cluster, 1, "node_unreachable", 10).await;
+    let verified = tetrarch(&verify).await;
+    assert_eq!(verified.code, Some(12), "{}", verified.stderr);
+    assert!(verified.stdout.contains("node 3 was left out"), "{}", verified.stdout);
     cluster.kill(2);
     check_no_leader(&cluster, 1).await;
     cluster.kill(1);

@@ -13,6 +13,8 @@ use crate::{CommandError, print};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_wire::{GroupComparison, ReplicaDifference, VerifyRequest};
 
+const ONE_REPLICA: &str = "there are no two replicas to compare";
+
 /// The result for an eventual namespace.
 #[derive(Serialize)]
 struct NamespaceComparison {
@@ -34,6 +36,15 @@ pub(super) async fn run(
             for one in client.namespaces().await?.into_iter().filter(|one| one.mode == "eventual") {
                 bar.set_message(format!("rows; namespace {}", one.name));
                 namespaces.push(compare_namespace(client, one.name).await);
+            }
+            // Equal digests do not show that a node has found its rows damaged.
+            let overview = client.overview_document().await?;
+            let problems = overview.into_iter().flat_map(|document| document.overview.problems);
+            for problem in problems.filter(|problem| problem.code == "namespace_diverged") {
+                let name = problem.namespace.unwrap_or_default();
+                if let Some(one) = namespaces.iter_mut().find(|one| one.namespace == name) {
+                    (one.state, one.detail) = ("diverged", problem.effect);
+                }
             }
         }
         Ok((groups, namespaces))
@@ -100,7 +111,10 @@ async fn compare_namespace(client: &Client, namespace: String) -> NamespaceCompa
             _ if !missing.is_empty() => {
                 break ("incomplete", format!("no digest from {}", nodes(&missing)));
             }
-            "converged" => break ("equal", format!("on {}", nodes(&with_digest(true)))),
+            "converged" if found.members.len() < 2 => {
+                break ("unreplicated", ONE_REPLICA.to_owned());
+            }
+            "converged" => break ("equal", format!("{} agree", nodes(&with_digest(true)))),
             _ if tries == 0 => break ("incomplete", "writes are still in transit".to_owned()),
             _ => tokio::time::sleep(pause).await,
         }
@@ -111,8 +125,8 @@ async fn compare_namespace(client: &Client, namespace: String) -> NamespaceCompa
 fn describe(group: &GroupComparison) -> String {
     let found = match &group.difference {
         Some(difference) => describe_difference(difference),
-        None if group.nodes.len() < 2 => "there are no two replicas to compare".to_owned(),
-        None => format!("{} rows are the same on {}", group.rows, nodes(&group.nodes)),
+        None if group.nodes.len() < 2 => ONE_REPLICA.to_owned(),
+        None => format!("{} agree (rows: {})", nodes(&group.nodes), group.rows),
     };
     let left_out = group.not_compared.iter();
     let left_out =

@@ -1,14 +1,20 @@
 //! Compares the replicas of the groups that this node leads, one group at a time, and stores the findings.
 //!
 //! A replica that knows of a difference also compares without leading, so that it notices the repair.
+//! A quarantine is announced to the other replicas as a difference, so that the alarm outlasts a stop of this node.
+//! A quarantine of group 0 then stops the node: by its catalog, requests could reach the wrong namespace.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::limits::{RETRY_AFTER, STEP_MAX, TICK};
-use super::pass::Pass;
-use crate::raft::groups::Groups;
+use futures_util::future::join_all;
+
+use super::findings::Verdict;
+use super::limits::{ANNOUNCE_EVERY, RETRY_AFTER, STEP_MAX, TICK};
+use super::pass::{Difference, Pass};
+use crate::raft::groups::{Groups, OpenError};
+use crate::rpc_channels::DIGEST_VERDICT;
 use tetrarch_model::GroupId;
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::Moment;
@@ -23,7 +29,7 @@ pub async fn run(groups: Arc<Groups>, every: Option<Duration>) {
     tokio::join!(passes, maintain(&groups));
 }
 
-/// Returns the catalog, if all nodes know digests and findings.
+/// Returns the catalog, if all nodes know digests.
 fn finalized_catalog(groups: &Groups) -> Option<Arc<Catalog>> {
     groups.catalog().borrow().clone().filter(|catalog| catalog.allows(Feature::Verification))
 }
@@ -31,20 +37,42 @@ fn finalized_catalog(groups: &Groups) -> Option<Arc<Catalog>> {
 async fn maintain(groups: &Groups) {
     let mut has_failed = false;
     loop {
-        let _woken = tokio::time::timeout(TICK, groups.findings.recorded.notified()).await;
+        let pause = if groups.findings().is_empty() { TICK } else { ANNOUNCE_EVERY };
+        let _woken = tokio::time::timeout(pause, groups.findings.recorded.notified()).await;
         groups.digests.expire(groups.env().clock.now());
-        let Some(catalog) = finalized_catalog(groups) else { continue };
-        for group in groups.findings().into_keys() {
+        let Some(catalog) = groups.catalog().borrow().clone() else { continue };
+        let mut findings = groups.findings();
+        for &group in findings.keys() {
             groups.findings.resolve(group, |_| {
                 groups.group(group).is_none() && !catalog.assigns_replica(group, groups.node())
             });
         }
-        let stored = groups.findings.store().await;
-        if let (Err(error), false) = (&stored, has_failed) {
-            tracing::warn!(%error, "cannot store that replicas have diverged, retrying");
+        if catalog.allows(Feature::Verification) {
+            let stored = groups.findings.store().await;
+            if let (Err(error), false) = (&stored, has_failed) {
+                tracing::warn!(%error, "cannot store that replicas have diverged, retrying");
+            }
+            has_failed = stored.is_err();
         }
-        has_failed = stored.is_err();
+        findings.retain(|_, finding| finding.is_quarantine());
+        let announced: Vec<_> =
+            findings.keys().map(|group| announce(groups, &catalog, *group)).collect();
+        join_all(announced).await;
+        if findings.contains_key(&GroupId::SYSTEM) {
+            groups.env().tasks.fail(OpenError::Quarantined { group: GroupId::SYSTEM }.to_string());
+        }
     }
+}
+
+async fn announce(groups: &Groups, catalog: &Catalog, group: GroupId) {
+    let mut others = Pass::new(catalog, group).nodes;
+    if !others.remove(&groups.node()) {
+        return;
+    }
+    let sets = vec![others.clone(), [groups.node()].into()];
+    let verdict = (group, Verdict::Different(Difference { index: 0, sets }));
+    let send = |node| DIGEST_VERDICT.call(&**groups.transport(), node, &verdict, TICK);
+    join_all(others.into_iter().map(send)).await;
 }
 
 async fn run_passes(groups: &Groups, every: Duration) {

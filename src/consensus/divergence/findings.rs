@@ -1,7 +1,8 @@
 //! The divergences that this node knows of its replicas, and the file `divergence` that keeps them.
 //!
-//! Promises: a quarantine lasts as long as the data directory. A difference lasts until a later pass finds the same
-//! replicas equal, or the replica here is removed. Until an upgrade is finalized, findings are only in memory.
+//! Promises: a quarantine lasts as long as the data directory. A difference lasts until a later pass finds replicas
+//! of all its remaining sets equal, or the replica here is removed. Until an upgrade is finalized,
+//! findings are only in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -92,8 +93,11 @@ impl Findings {
             return false;
         }
         let since_ms = before.map_or_else(|| self.env.clock.wall_ms(), |before| before.since_ms);
-        self.recorded.notify_one();
-        known.insert(group, Finding { since_ms, divergence }).is_none()
+        let finding = Finding { since_ms, divergence };
+        if before != Some(&finding) {
+            self.recorded.notify_one();
+        }
+        known.insert(group, finding).is_none()
     }
 
     /// Forgets the difference in a group, if it is resolved; returns whether it was.
@@ -149,9 +153,10 @@ impl Groups {
     }
 }
 
-/// Records the result of a pass in which the replica here took part.
+/// Records the result of a pass, or that another replica is quarantined.
 pub(crate) fn record_verdict(groups: &Groups, group: GroupId, verdict: Verdict) {
     match verdict {
+        Verdict::Different(_) if groups.group(group).is_none() => {}
         Verdict::Different(difference) => {
             let Difference { index, sets } = difference.clone();
             if groups.findings.record(group, Divergence::Rows(difference)) {
@@ -160,11 +165,11 @@ pub(crate) fn record_verdict(groups: &Groups, group: GroupId, verdict: Verdict) 
         }
         Verdict::Equal { index, nodes } => {
             let Some(catalog) = groups.catalog().borrow().clone() else { return };
+            let is_gone = |node: &NodeId| !catalog.assigns_replica(group, *node);
             let is_settled =
-                |node: &NodeId| nodes.contains(node) || !catalog.assigns_replica(group, *node);
-            let is_resolved = |known: &Difference| {
-                index >= known.index && known.sets.iter().flatten().all(is_settled)
-            };
+                |set: &BTreeSet<NodeId>| !set.is_disjoint(&nodes) || set.iter().all(is_gone);
+            let is_resolved =
+                |known: &Difference| index >= known.index && known.sets.iter().all(is_settled);
             if groups.findings.resolve(group, is_resolved) {
                 tracing::info!(%group, "the replicas are equal again");
             }

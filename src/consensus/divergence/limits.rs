@@ -29,6 +29,8 @@ pub(super) const CORRECTION_COST: Duration = Duration::from_micros(3);
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// Interval at which a node looks for due passes, old digests and findings to store.
 pub(super) const TICK: Duration = Duration::from_secs(1);
+/// Interval at which a node tells the other replicas of its quarantine.
+pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_secs(5);
 
 /// Changes of the leader that the state of a group remembers.
 pub(super) const LEADER_CHANGES_MAX: usize = 64;

@@ -16,7 +16,7 @@ use crate::raft::groups::Groups;
 use crate::raft::network::SnapshotHeader;
 use crate::raft::state_machine::applied_log_id;
 use crate::raft::types::{AppendRequest, LeaderId, LogId};
-use tetrarch_model::NodeId;
+use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Rejected;
 use tetrarch_storage::Checkpoint;
 
@@ -36,7 +36,17 @@ pub(crate) fn check_append(
     check(groups, group, leader, |applied| ids.any(|id| contradict(id, applied)))
 }
 
-/// Checks a snapshot. It also must not replace rows that are known to differ from those of its sender.
+/// Refuses the snapshot of a replica whose rows are known to differ from those here, which may be the right ones.
+pub(crate) fn check_sender(groups: &Groups, group: GroupId, from: NodeId) -> Result<(), Rejected> {
+    if groups.findings.differ(group, groups.node(), from) {
+        return Err(Rejected::new(format!(
+            "the replicas of group {group} differ, so this one is not overwritten"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks a snapshot.
 pub(crate) fn check_snapshot(
     groups: &Groups,
     group: &Group,
@@ -44,10 +54,9 @@ pub(crate) fn check_snapshot(
     checkpoint: &Checkpoint,
 ) -> Result<(), Rejected> {
     let leader = header.vote.leader_id;
-    let differs = groups.findings.differ(group.id(), groups.node(), NodeId(leader.node_id));
     let changes = leader_changes::in_metadata(&checkpoint.applied().metadata);
     let mut ids = changes.into_iter().chain(header.last_log_id);
-    check(groups, group, leader, |applied| differs || ids.any(|id| contradict(id, applied)))
+    check(groups, group, leader, |applied| ids.any(|id| contradict(id, applied)))
 }
 
 fn check(

@@ -98,7 +98,7 @@ impl Pass {
             if self.left_out.get(node).is_some_and(|reason| *reason != NoDigest::Lagging) {
                 return Duration::ZERO;
             }
-            if let Some(verdict) = verdict.as_ref().filter(|_| self.nodes.contains(node)) {
+            if let Some(verdict) = &verdict {
                 let here = async { record_verdict(groups, group, verdict.clone()) };
                 // A replica that misses it gets that of the next pass.
                 let _sent =

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Divergence;
 use super::log_check::check_append;
+use super::{Difference, Divergence, Verdict, record_verdict};
 use crate::raft::codec::log_id;
+use crate::raft::group::Group;
 use crate::raft::groups::{Groups, GroupsConfig, OpenError};
 use crate::raft::types::{AppendRequest, Vote};
-use crate::testing::{Cluster, TIMING, WAIT_MAX, poll_until};
+use crate::testing::{Cluster, TIMING, WAIT_MAX, poll_until, test_env, test_node_on};
 use tetrarch_model::{ClusterId, Command, GroupId, Incarnation, NodeId};
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
 
@@ -56,6 +57,13 @@ async fn write(cluster: &Cluster, leader: u64, entries: u64) -> u64 {
     last
 }
 
+async fn purge(leader: &Group, last: u64) {
+    leader.raft().trigger().snapshot().await.unwrap();
+    until(|| leader.status().snapshot >= Some(last)).await;
+    leader.raft().trigger().purge_log(last).await.unwrap();
+    until(|| leader.status().purged >= Some(last)).await;
+}
+
 async fn three_replicas() -> Cluster {
     let mut cluster = Cluster::new(TIMING.heartbeat);
     for node in 1..=3 {
@@ -79,11 +87,7 @@ async fn check_quarantine(other_entries: u64, is_purged: bool) {
     }
     let last = write(&cluster, 3, other_entries).await;
     if is_purged {
-        let leader = cluster.replica(3);
-        leader.raft().trigger().snapshot().await.unwrap();
-        until(|| leader.status().snapshot >= Some(last)).await;
-        leader.raft().trigger().purge_log(last).await.unwrap();
-        until(|| leader.status().purged >= Some(last)).await;
+        purge(&cluster.replica(3), last).await;
     }
 
     start(&mut cluster, 1).await.unwrap();
@@ -92,6 +96,7 @@ async fn check_quarantine(other_entries: u64, is_purged: bool) {
     assert_eq!(findings[&ID].divergence, Divergence::Quarantined { leader: NodeId(3), applied });
     write(&cluster, 3, 2).await;
     assert_eq!(cluster.node(1).env().tasks.failure(), None, "the node goes on");
+    until(|| cluster.node(3).findings.differ(ID, NodeId(1), NodeId(3))).await;
 
     cluster.stop(1).await;
     assert!(matches!(start(&mut cluster, 1).await, Err(OpenError::Quarantined { .. })));
@@ -131,4 +136,36 @@ async fn replaced_leader_causes_no_quarantine() {
     assert!(!node.is_quarantined(ID));
     check_append(node, &replica, &request(9)).unwrap_err();
     assert!(node.is_quarantined(ID));
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_of_a_differing_replica_waits_for_the_repair() {
+    let mut cluster = three_replicas().await;
+    let nodes = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
+    let difference = Difference { index: 3, sets: vec![nodes(&[2, 3]), nodes(&[1])] };
+    cluster.stop(3).await;
+    let last = write(&cluster, 1, 20).await;
+    purge(&cluster.replica(1), last).await;
+    start(&mut cluster, 3).await.unwrap();
+    let node = cluster.node(3);
+    record_verdict(node, ID, Verdict::Different(difference));
+    assert!(node.wait_applied(ID, last, node.env().clock.now() + WAIT_MAX).await.is_err());
+
+    record_verdict(node, ID, Verdict::Equal { index: 2, nodes: nodes(&[1, 2]) });
+    record_verdict(node, ID, Verdict::Equal { index: last, nodes: nodes(&[2, 3]) });
+    assert!(node.findings().contains_key(&ID), "neither pass shows a repair");
+    record_verdict(node, ID, Verdict::Equal { index: last, nodes: nodes(&[1, 2]) });
+    until(|| node.state().applied_index(ID.0) >= last).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn quarantined_catalog_stops_the_node_for_good() {
+    let mut cluster = three_replicas().await;
+    let divergence = Divergence::Quarantined { leader: NodeId(1), applied: 9 };
+    cluster.node(3).findings.record(GroupId::SYSTEM, divergence);
+    until(|| cluster.node(3).env().tasks.failure().is_some()).await;
+    cluster.stop(3).await;
+    let (config, _) =
+        test_node_on(cluster.disks[&3].clone(), &cluster.network, NodeId(3), test_env());
+    assert!(matches!(Groups::new(config), Err(OpenError::Quarantined { .. })));
 }

@@ -37,9 +37,6 @@ use tetrarch_runtime::planted::{self, Bug};
 ///
 /// When it cannot be opened.
 pub async fn open_system(groups: &Groups, record: &BootstrapRecord) -> Result<(), OpenError> {
-    if groups.is_quarantined(GroupId::SYSTEM) {
-        return Ok(());
-    }
     let system = groups.open(GroupId::SYSTEM).await?;
     let node = groups.node();
     let is_first = record.members.first().is_some_and(|m| m.node == node);

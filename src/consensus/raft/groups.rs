@@ -107,7 +107,7 @@ impl Groups {
     ///
     /// # Errors
     ///
-    /// When the settings are inconsistent, or the stored findings cannot be read.
+    /// When the settings are inconsistent, or the catalog may be quarantined.
     pub fn new(config: GroupsConfig) -> Result<Self, OpenError> {
         let timing = RwLock::new((config.timing, config.timing.config()?));
         let (node, run) = (config.node, config.peer_verifier.process_id());
@@ -115,7 +115,7 @@ impl Groups {
         let quiesce =
             config.timing.quiesce.map(|times| Arc::new(QuiesceService::new(node, run, times)));
         let findings = Findings::open(Arc::clone(&config.disk), config.env.clone());
-        Ok(Self {
+        let groups = Self {
             findings: findings.map_err(OpenError::Findings)?,
             digests: OpenDigests::default(),
             started: config.env.clock.now(),
@@ -135,7 +135,11 @@ impl Groups {
             reconciled_epoch: AtomicU64::new(0),
             placement_view: PlacementView::default(),
             pace,
-        })
+        };
+        match groups.is_quarantined(GroupId::SYSTEM) {
+            true => Err(OpenError::Quarantined { group: GroupId::SYSTEM }),
+            false => Ok(groups),
+        }
     }
 
     /// Sets the heartbeat of all groups that are opened from now on. The heartbeat depends on the

@@ -332,6 +332,18 @@ fn silent_node_is_replaced_if_enough_nodes_remain() {
 }
 
 #[test]
+fn diverged_group_moves_only_on_request() {
+    let mut cluster = Cluster::new(3, 6, 3);
+    cluster.facts.diverged.insert(GroupId(1));
+    cluster.join(4);
+    assert_eq!(cluster.settle(), 0, "nothing is rebalanced");
+    cluster.set_silent(2, LOST_MS);
+    cluster.settle();
+    assert!(cluster.voters(GroupId(1)).contains(&NodeId(2)));
+    assert!(!cluster.voters(GroupId(2)).contains(&NodeId(2)), "other groups are repaired");
+}
+
+#[test]
 fn a_removal_that_would_cost_copies_is_refused() {
     let mut cluster = Cluster::new(3, 4, 3);
     let remove = CatalogCommand::Placement(PlacementCommand::RemoveNode { node: NodeId(1) });

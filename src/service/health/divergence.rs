@@ -29,6 +29,8 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
             }
         }
     }
+    // The other replicas know a quarantine as a difference.
+    differences.retain(|group, _| found.iter().all(|one| one.subject.group != Some(*group)));
     found.extend(differences.into_iter().map(|(group, (one, since))| differ(group, one, since)));
     found
 }
@@ -42,7 +44,7 @@ fn differ(group: GroupId, difference: &Difference, since_ms: u64) -> Problem {
         title: format!("The replicas of group {group} differ"),
         since_ms: Some(since_ms),
         effect: format!(
-            "At the same log index, the data of {}. Reads can return different values at different nodes. \
+            "The data of {}. Reads can return different values at different nodes. \
              Rebalancing and resharding are paused.",
             sets.join(" differs from that of ")
         ),
@@ -55,10 +57,6 @@ fn differ(group: GroupId, difference: &Difference, since_ms: u64) -> Problem {
 }
 
 fn quarantined(group: GroupId, node: NodeId, leader: NodeId, index: u64, since_ms: u64) -> Problem {
-    let requests = match group {
-        GroupId::SYSTEM => "gets no changes of namespaces, users and members",
-        _ => "forwards the group's requests",
-    };
     Problem {
         code: "replica_quarantined",
         severity: Severity::Critical,
@@ -68,7 +66,7 @@ fn quarantined(group: GroupId, node: NodeId, leader: NodeId, index: u64, since_m
         effect: format!(
             "Node {node} has applied writes up to log index {index} that do not match the data of node {leader}, \
              so the group may have lost acknowledged writes. Node {node} has stopped this replica, keeps its \
-             files, and {requests}. Rebalancing and resharding are paused."
+             files, and forwards the group's requests. Rebalancing and resharding are paused."
         ),
         remedy: format!(
             "Stop node {node} and keep its data directory: it may have the only copy of these writes. Read them \

@@ -40,7 +40,10 @@ pub enum OpenError {
         source: Box<Fatal>,
     },
     /// The replica has contradicted its leader.
-    #[error("group {group}: its replica is quarantined")]
+    #[error(
+        "the replica of group {group} is quarantined, since it has writes that its leader lacks: keep the data \
+         directory, and replace this node; see \"Diverged replicas\" in docs/recovery.md"
+    )]
     Quarantined {
         /// The group.
         group: GroupId,
