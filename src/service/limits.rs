@@ -466,3 +466,6 @@ pub const LIST_TIMES_AT_ONCE: usize = 256;
 
 /// Time after which a request that compares replicas reports its progress.
 pub const VERIFY_PAGE_MAX: Duration = Duration::from_secs(1);
+
+/// Actors of the eventual namespaces in one session from which on health warns: 80 % of what fits.
+pub const HEALTH_SESSION_ACTORS: usize = 960;

@@ -92,6 +92,7 @@ impl Overview {
             lost: sum.lost.max(state.lost),
             open_losses: sum.open_losses.max(state.open_losses),
             siblings: sum.siblings.max(state.siblings),
+            actors: sum.actors.max(state.actors),
             is_diverged: sum.is_diverged || state.is_diverged,
         }))
     }

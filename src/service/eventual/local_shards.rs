@@ -91,6 +91,7 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
                 lost: stats.lost,
                 open_losses: stats.marks,
                 siblings: stats.siblings,
+                actors: shard.vector().0.len(),
                 is_diverged: shard.is_distrusted()
                     || exchange.is_some_and(|exchange| exchange.diverged()),
             }

@@ -3,11 +3,12 @@
 
 use tetrarch_model::NodeId;
 use tetrarch_placement::{Catalog, NamespaceEntry, Topology};
+use tetrarch_runtime::limits::SESSION_SPACES_MAX;
 
 use super::report::ms;
 use super::text::{nodes, size};
 use super::{EventualHealth, Facts, NamespaceFacts, Problem, Severity, Subject};
-use crate::limits::{HEALTH_EVENTUAL_LAG, HEALTH_QUOTA_PERCENT};
+use crate::limits::{HEALTH_EVENTUAL_LAG, HEALTH_QUOTA_PERCENT, HEALTH_SESSION_ACTORS};
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     let of_one = |namespace| {
@@ -20,7 +21,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
             lagging(facts, namespace, &states),
         ]
     };
-    facts.namespaces.iter().flat_map(of_one).flatten().collect()
+    facts.namespaces.iter().flat_map(of_one).flatten().chain(many_actors(facts)).collect()
 }
 
 /// Returns the state of an eventual namespace on each node that reports it.
@@ -160,6 +161,29 @@ fn diverged(namespace: &NamespaceFacts, states: &[(NodeId, EventualHealth)]) -> 
                  Please report this."
             .to_owned(),
         command: Some(format!("tetrarch ns convergence {name}")),
+    })
+}
+
+/// Returns the problem that the longest vectors hardly fit into one session.
+fn many_actors(facts: &Facts) -> Option<Problem> {
+    let mut states = facts.reports.get(&facts.view.answered_by)?.eventual.clone();
+    states.sort_unstable_by_key(|state| std::cmp::Reverse(state.actors));
+    let actors: usize = states.iter().take(SESSION_SPACES_MAX).map(|state| state.actors).sum();
+    let largest = states.first().filter(|_| actors >= HEALTH_SESSION_ACTORS)?;
+    let namespace = facts.namespaces.iter().find(|one| one.id == largest.namespace)?;
+    Some(Problem {
+        code: "sessions_nearly_full",
+        severity: Severity::Warning,
+        subject: subject(namespace),
+        title: format!("The version vector of namespace {} has {} actors", namespace.name, largest.actors),
+        since_ms: None,
+        effect: "Restarts of nodes add actors. A KV-Session holds about 1,200 of them for all its namespaces. \
+                 Beyond that it drops a namespace, in which its client may then miss its own writes."
+            .to_owned(),
+        remedy: "Use a session for each namespace, or copy the keys into a new namespace with `tetrarch kv \
+                 export` and `kv import`."
+            .to_owned(),
+        command: None,
     })
 }
 

@@ -122,6 +122,9 @@ pub struct EventualHealth {
     pub siblings: u64,
     /// Whether another node has the same operations but holds different data, or the rows here do not match their digests.
     pub is_diverged: bool,
+    /// The actors in its vector. All nodes have the same, so the number is not sent.
+    #[serde(skip)]
+    pub actors: usize,
 }
 
 /// Returns what the layers above know of this node. It is called for each report.

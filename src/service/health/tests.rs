@@ -462,6 +462,17 @@ fn quotas_and_eventual_namespaces_are_checked() {
 }
 
 #[test]
+fn actors_of_several_namespaces_fill_a_session() {
+    let mut facts = healthy();
+    let state =
+        |id, actors| EventualHealth { namespace: NamespaceId(id), actors, ..Default::default() };
+    report(&mut facts, 1).eventual = vec![state(1, 600)];
+    assert_eq!(problems(&facts), []);
+    report(&mut facts, 1).eventual.push(state(2, 400));
+    assert_eq!(only(&facts).code, "sessions_nearly_full");
+}
+
+#[test]
 fn report_decodes_with_appended_fields() {
     let mut facts = healthy();
     let mut sent = report(&mut facts, 1).clone();
