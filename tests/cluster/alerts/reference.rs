@@ -35,6 +35,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
             "takeovers",
             "checkpoints_",
             "quiet_",
+            "verify_",
         ],
     ),
     ("Connections between nodes", &["peer_"]),
