@@ -68,6 +68,11 @@ async fn node_with_hung_disk_is_live_and_stops() {
     let setup = Setup::new();
     let port = ports::free(1)[0];
     let mut node = setup.node(1, port, &["--founders", &format!("1=127.0.0.1:{port}")]);
+    // A checkpoint without an identity would be refused as damage.
+    node.start();
+    setup.wait_ready(&mut node, "/readyz", 200).await;
+    node.signal(Signal::TERM);
+    node.wait_exit().await;
     // Opening this file blocks until another process writes to it: a disk that hangs.
     let group = node.data_dir.join("checkpoints/g7");
     fs::create_dir_all(&group).unwrap();
