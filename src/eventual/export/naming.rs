@@ -33,7 +33,8 @@ pub struct ImportOptions {
 pub enum NameConflict {
     /// The file is of another namespace of the same cluster.
     #[error(
-        "it is a copy of another namespace of this cluster ({0:?}): to import its writes as new ones, add new=1 (--as-new)"
+        "it is a copy of another namespace of this cluster ({0:?}): to import its writes as new ones, add new=1 (--as-new). \
+         Counters that a mode switch has rewritten in one of the two are then added twice"
     )]
     SameCluster(String),
     /// One dot stands for two writes.
@@ -116,10 +117,21 @@ pub(super) fn by_header(
         }
     } else if shares_members || (is_sibling && !options.is_same) {
         return Some(Err(NameConflict::SameCluster(head.namespace.clone())));
-    } else if is_foreign && let Some(doubling) = would_double(&head.vector, &ours) {
+    } else if is_foreign && let Some(doubling) = doubling(shard, head) {
         return Some(Err(doubling.into()));
     }
     (options.is_same || ambiguous_actors(&head.vector, &ours).is_empty()).then_some(Ok(None))
+}
+
+/// Compares the two vectors together with the members that have not written yet, as just after a mode switch.
+fn doubling(shard: &Shard, head: &ExportHeader) -> Option<Doubling> {
+    let (mut theirs, mut ours) = (head.vector.clone(), Vector::clone(&shard.vector()));
+    theirs.0.entry(head.source).or_default();
+    let run = shard.actor().run;
+    for &Member { node, short_incarnation } in &shard.inner.settings.read().members.all {
+        ours.0.entry(Actor { node, short_incarnation, run }).or_default();
+    }
+    would_double(&theirs, &ours)
 }
 
 /// Decides by the first section after the header.
