@@ -102,6 +102,8 @@ impl RollbackDetector {
     /// Asks the peers for their LSNs while this node's log grows, and stores them. Never returns.
     pub async fn poll(self: Arc<Self>, transport: Arc<dyn Transport>) {
         let (mut polled_at, no_claims) = (None, Vec::new());
+        // The sizes of the entries in the log at the last two polls. Notes do not change them.
+        let mut sizes = [None, None];
         loop {
             let own = self.log.as_ref().map(Log::flushed_lsn);
             if std::mem::replace(&mut polled_at, own) != own {
@@ -118,7 +120,13 @@ impl RollbackDetector {
                 }))
                 .await;
             }
-            if self.seen.lock().proven.values().any(PeerLogState::needs_note) {
+            let size = self.log.as_ref().map(|log| log.stats().live_bytes);
+            let has_entries = sizes.iter().any(|earlier| *earlier != size);
+            sizes.swap(0, 1);
+            sizes[1] = size;
+            let is_due =
+                |peer: &PeerLogState| peer.needs_note() || (has_entries && peer.lsn > peer.noted);
+            if self.seen.lock().proven.values().any(is_due) {
                 self.store();
             }
             tokio::time::sleep(ROLLBACK_POLL_EVERY).await;
