@@ -121,7 +121,10 @@ pub enum AppError {
         reason: String,
     },
     /// A file is damaged, and no other node can supply it.
-    #[error("{reason}; replace the node, or if it has the only copy, see `tetrarch recover`")]
+    #[error(
+        "{reason}; replace the node, or if it has the only copy, see `tetrarch recover`. \
+         `tetrarch inspect --ns NAME --export FILE` saves eventual writes that it has not sent"
+    )]
     Damaged {
         /// The file, the offset and what is wrong.
         reason: String,

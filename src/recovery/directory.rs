@@ -193,6 +193,18 @@ impl NodeDirectory {
         self.shard_with_lost(state, catalog, name, entry).map(|(shard, _lost)| shard)
     }
 
+    /// Returns the name of this directory in an eventual namespace.
+    pub(super) fn member(&self, catalog: &Catalog, entry: &NamespaceEntry) -> Member {
+        let member =
+            self.identity.as_ref().map_or(Member { node: 0, short_incarnation: 0 }, |identity| {
+                Member {
+                    node: identity.node.0,
+                    short_incarnation: short_incarnation(identity.incarnation),
+                }
+            });
+        member_in(catalog, entry.id, member)
+    }
+
     /// Returns the shard like [`NodeDirectory::shard`], and the ranges of cells that it lacks.
     pub(super) fn shard_with_lost(
         &self,
@@ -204,14 +216,7 @@ impl NodeDirectory {
         let data_type = entry.data_type.filter(|_| entry.mode == Mode::Eventual);
         let data_type =
             data_type.ok_or_else(|| RecoveryError::UnknownNamespace(name.to_owned()))?;
-        let member =
-            self.identity.as_ref().map_or(Member { node: 0, short_incarnation: 0 }, |identity| {
-                Member {
-                    node: identity.node.0,
-                    short_incarnation: short_incarnation(identity.incarnation),
-                }
-            });
-        let member = member_in(catalog, entry.id, member);
+        let member = self.member(catalog, entry);
         let opened = match self.lost(storage_group_id(entry.id)) {
             [] => OfflineShard::open(state, &self.log, entry.id, data_type, member)
                 .map(|shard| (shard, Vec::new())),

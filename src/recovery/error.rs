@@ -66,16 +66,11 @@ pub enum RecoveryError {
     /// There is no such namespace.
     #[error("there is no namespace {0:?} in this directory")]
     UnknownNamespace(String),
-    /// No export file can be made of a namespace.
+    /// Only eventual namespaces have export files.
     #[error(
-        "cannot export namespace {namespace}: {reason}; --json instead of --export prints its keys for `tetrarch kv import`"
+        "cannot export namespace {0}: it is not eventual; --json instead of --export prints its keys for `tetrarch kv import`"
     )]
-    NoExport {
-        /// The namespace.
-        namespace: String,
-        /// Why.
-        reason: &'static str,
-    },
+    NoExport(String),
     /// The directory has no replica of the group.
     #[error(
         "there is no replica of group {0} in this directory: `tetrarch inspect` without --group lists them"

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::RecoveryError;
 use super::directory::{NodeDirectory, names};
 use tetrarch_eventual::export::NamespaceOrigin;
-use tetrarch_eventual::storage_group_id;
+use tetrarch_eventual::{OfflineShard, storage_group_id};
 use tetrarch_model::eventual::{KeyContent, KeyView, Sibling};
 use tetrarch_model::{GroupId, NamespaceId, Row, end_of_prefix, rows, split_data_key};
 use tetrarch_placement::Mode;
@@ -46,7 +46,8 @@ pub struct StoredKey {
 }
 
 impl NodeDirectory {
-    /// Passes an export file of an eventual namespace to `write`, piece by piece.
+    /// Passes an export file of an eventual namespace to `write`, piece by piece. If its checkpoint is damaged, the
+    /// file has the writes that are still in the log.
     ///
     /// # Errors
     ///
@@ -55,18 +56,18 @@ impl NodeDirectory {
         let unknown = || RecoveryError::UnknownNamespace(name.to_owned());
         let catalog = self.catalog()?.ok_or_else(unknown)?;
         let entry = catalog.namespace(name).ok_or_else(unknown)?;
-        let refused = |reason| Err(RecoveryError::NoExport { namespace: name.to_owned(), reason });
-        if entry.mode != Mode::Eventual {
-            return refused("it is not eventual");
-        }
-        if !self.lost(storage_group_id(entry.id)).is_empty() {
-            return refused(
-                "its checkpoint is damaged, and an import would delete the unreadable keys",
-            );
-        }
-        let shard = self.shard(&self.state(None)?, &catalog, name, entry)?;
+        let data_type = entry.data_type.filter(|_| entry.mode == Mode::Eventual);
+        let data_type = data_type.ok_or_else(|| RecoveryError::NoExport(name.to_owned()))?;
         let origin = NamespaceOrigin { cluster: catalog.cluster.0, namespace: entry.id };
-        let exported = shard.export(name, origin, write);
+        // An import of rows would delete the unreadable keys.
+        let is_whole = self.lost(storage_group_id(entry.id)).is_empty();
+        let exported = match self.shard(&self.state(None)?, &catalog, name, entry) {
+            Ok(shard) if is_whole => shard.export(name, origin, write),
+            _ => {
+                let member = self.member(&catalog, entry);
+                OfflineShard::export_log(&self.log, name, origin, data_type, member, write)
+            }
+        };
         exported.map_err(|source| RecoveryError::Shard { namespace: name.to_owned(), source })?;
         self.check_unused()
     }

@@ -3,9 +3,10 @@
 use super::format::{ExportHeader, ExportWriter, NamespaceOrigin};
 use crate::OfflineShard;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
-use crate::shard::open::load_heads;
-use crate::shard::types::{ReadError, SnapshotPage, SyncHeads};
-use tetrarch_model::eventual::{Actor, Head, Member, Vector};
+use crate::shard::open::{RecordAssembler, load_heads};
+use crate::shard::types::{LogStart, ReadError, SnapshotPage, SyncHeads};
+use tetrarch_model::eventual::{Actor, DataType, Head, Member, Op, Record, Vector, encode_op};
+use tetrarch_storage::log::OfflineLog;
 
 impl OfflineShard {
     /// Passes an export of all rows to `write`, piece by piece. No cell may be lost to damage: an import
@@ -44,4 +45,76 @@ impl OfflineShard {
             }
         }
     }
+
+    /// Passes an export of the operations in the log to `write`, for a shard whose checkpoint is damaged. Only a
+    /// replica that has all earlier operations can import it.
+    ///
+    /// # Errors
+    ///
+    /// When the log cannot be read.
+    pub fn export_log(
+        log: &OfflineLog,
+        name: &str,
+        origin: NamespaceOrigin,
+        data_type: DataType,
+        member: Member,
+        write: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), ReadError> {
+        let group = crate::storage_group_id(origin.namespace);
+        let start = log.state(group).purged.as_ref().map(LogStart::of_mark).transpose()?;
+        let LogStart { index, vector: mut since } = start.unwrap_or_default();
+        let mut vector = since.clone();
+        for_each_record(log, group, index + 1, &mut |record| match record {
+            Record::Op(Op { dot, .. }) => vector.join(&Vector([(dot.actor, dot.counter)].into())),
+            Record::Reached(done) => {
+                // The log lacks the operations that a state sync has brought.
+                let mut brought = done.vector;
+                brought.0.retain(|actor, counter| *counter > vector.of(*actor));
+                since.join(&brought);
+                vector.join(&brought);
+            }
+            _ => {}
+        })?;
+        let Member { node, short_incarnation } = member;
+        let (namespace, source) = (name.to_owned(), Actor { node, short_incarnation, run: 0 });
+        let header =
+            ExportHeader { namespace, origin, data_type, source, since, vector, rows: None };
+        let (mut writer, begin) = ExportWriter::begin(header);
+        write(&begin);
+        let (mut ops, mut bytes) = (Vec::new(), 0);
+        for_each_record(log, group, index + 1, &mut |record| {
+            let Record::Op(op) = record else { return };
+            let encoded = encode_op(&op);
+            if bytes + encoded.len() > SNAPSHOT_PAGE_BYTES && std::mem::take(&mut bytes) > 0 {
+                write(&writer.ops(&std::mem::take(&mut ops)));
+            }
+            bytes += encoded.len();
+            ops.push(encoded);
+        })?;
+        if !ops.is_empty() {
+            write(&writer.ops(&ops));
+        }
+        write(&writer.end());
+        Ok(())
+    }
+}
+
+/// Passes the records from an index on to `f`, up to the first entry that is missing.
+fn for_each_record(
+    log: &OfflineLog,
+    group: u64,
+    mut next: u64,
+    f: &mut dyn FnMut(Record),
+) -> Result<(), ReadError> {
+    let end = log.last_readable(group).map_or(0, |last| last + 1);
+    let mut pieces = RecordAssembler::default();
+    while next < end {
+        let entries = log.read(group, next..end, SNAPSHOT_PAGE_BYTES)?;
+        let Some(last) = entries.last() else { break };
+        next = last.index + 1;
+        for entry in &entries {
+            pieces.take(Record::decode(&entry.bytes)?)?.into_iter().for_each(&mut *f);
+        }
+    }
+    Ok(())
 }

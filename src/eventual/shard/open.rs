@@ -58,7 +58,7 @@ impl LogStart {
         EncodedLogId { index: self.index, bytes: codec::seal_whole(&self.vector, 64) }
     }
 
-    pub(super) fn of_mark(mark: &EncodedLogId) -> Result<Self, ReadError> {
+    pub(crate) fn of_mark(mark: &EncodedLogId) -> Result<Self, ReadError> {
         Ok(Self { index: mark.index, vector: codec::open_whole(BASE, &mark.bytes)? })
     }
 }

@@ -123,6 +123,9 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
     }
     // The writes that only this node has are lost with its disk.
     let order = if facts.has_eventual() { " --drop-writes" } else { "" };
+    let rescue =
+        " If it refuses to start, save its eventual writes with `tetrarch inspect --export`.";
+    let start = if facts.has_eventual() { start + rescue } else { start };
     let is_able = |other: &&NodeInfo| {
         let is_other = other.id != id && other.state == NodeState::Active;
         is_other && !other.is_reader && other.answered.is_some()
