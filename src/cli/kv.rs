@@ -84,7 +84,7 @@ pub(super) struct DeleteArgs {
     #[command(flatten)]
     write: WriteArgs,
     /// Deletes all keys that begin with KEY and prints their number; asks for confirmation first.
-    #[arg(long, conflicts_with_all = ["if_match", "if_absent", "idempotency_key", "context", "ack"])]
+    #[arg(long, conflicts_with_all = ["if_match", "if_absent", "context", "ack"])]
     prefix: bool,
     /// Deletes them without confirmation.
     #[arg(long, requires = "prefix")]
@@ -223,7 +223,8 @@ async fn delete_prefix(args: &DeleteArgs, env: &Env) -> Result<(), CommandError>
         let count = client.count(&namespace.ns, &request).await;
         confirm(count.map_err(|error| CommandError::read(&error))?, &prefix, &namespace.ns)?;
     }
-    let deleted = client.delete_prefix(&namespace.ns, &prefix).await;
+    let key = args.write.idempotency_key.clone();
+    let deleted = client.delete_prefix_with_key(&namespace.ns, &prefix, key).await;
     let deleted = deleted.map_err(|error| CommandError::write(&error))?;
     if namespace.json {
         print::json(&json!({"deleted": deleted}));
@@ -348,7 +349,7 @@ mod tests {
             "tetrarch kv put cert -----BEGIN",
             "tetrarch kv put --file x temp",
             "tetrarch kv set-add numbers -1 -2 --json",
-            "tetrarch kv delete --prefix a/ --yes",
+            "tetrarch kv delete --prefix a/ --yes --idempotency-key k",
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
         }

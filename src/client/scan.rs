@@ -242,11 +242,26 @@ impl Client {
     ///
     /// As [`Client::put`].
     pub async fn delete_prefix(&self, ns: &str, prefix: &[u8]) -> Result<u64, ClientError> {
+        self.delete_prefix_with_key(ns, prefix, None).await
+    }
+
+    /// Does the same under an idempotency key of the caller, or else a random one.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn delete_prefix_with_key(
+        &self,
+        ns: &str,
+        prefix: &[u8],
+        idempotency_key: Option<String>,
+    ) -> Result<u64, ClientError> {
         let mut query = Query::after(format!("{}/keys", space_path(ns)));
         query.add_bytes("prefix", prefix);
-        let call = Call::new(Method::DELETE, query.path(), Repeat::IfEnded)
+        let mut call = Call::new(Method::DELETE, query.path(), Repeat::IfEnded)
             .header(KV_CONFIRM, "prefix")
             .with_optional_key(&self.inner.env);
+        call.optional_key = idempotency_key.or(call.optional_key);
         Ok(self.call(call).await?.json::<Deleted>()?.deleted)
     }
 }
