@@ -184,7 +184,7 @@ impl ClientError {
     }
 
     /// Whether the same request may succeed later.
-    pub(super) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Endpoint { .. }
             | Self::Key

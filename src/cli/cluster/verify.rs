@@ -51,7 +51,10 @@ pub(super) async fn run(
     };
     let compared: Result<_, ClientError> = compared.await;
     bar.finish_and_clear();
-    let (groups, namespaces) = compared.map_err(|error| CommandError::read(&error))?;
+    let (groups, namespaces) = compared.map_err(|error| {
+        let failed = CommandError::read(&error);
+        if error.is_transient() { CommandError { code: UNKNOWN, ..failed } } else { failed }
+    })?;
     let any = |state: &str| {
         groups.iter().any(|one| one.state == state)
             || namespaces.iter().any(|one| one.state == state)
