@@ -135,6 +135,12 @@ async fn restored_namespace_keeps_its_topology_and_doubles_nothing() {
     assert!(settings.contains(r#""topology":{"hub":1}"#), "{settings}");
     let ran = run(&other, &["backup", "restore", "--ns", "stock=moved", place]).await;
     assert!(ran.stderr.contains(r#"ns set moved --topology '{"hub":1}'"#), "{ran:?}");
+
+    run(&one, &["ns", "switch", "stock", "--to", "linearizable", "--wait"]).await;
+    run(&one, &["ns", "switch", "stock", "--to", "eventual", "--type", "counter", "--wait"]).await;
+    let ran = tetrarch(&[&bridge[..], &["--endpoint", &one.url(1)]].concat()).await;
+    assert!(!ran.success && ran.stderr.contains("in a mode switch"), "{ran:?}");
+    assert_eq!([read(&one, 1, "stock").await, read(&other, 1, "stock").await], ["1111", "1111"]);
 }
 
 /// Transfers the missing changes of the counters from one cluster to the other in a file.

@@ -102,6 +102,40 @@ async fn offline_writes_of_an_old_copy_give_no_vote_and_can_be_saved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unsent_write_is_saved_from_the_log_without_a_checkpoint() {
+    let shape = Shape { groups: Some(1), flags: vec!["--eventual-log-kib=4"], ..Shape::default() };
+    let mut cluster = Cluster::start(&shape).await;
+    create(&cluster, COUNTERS.to_owned()).await;
+    let data = cluster.node(3).data_dir.clone();
+    for _ in 0..150 {
+        change(&cluster, 3, "counters", r#"{"add":1}"#).await;
+    }
+    let checkpoint = wait_until("the log is trimmed behind a checkpoint", async || {
+        let groups = fs::read_dir(data.join("checkpoints")).unwrap().map(Result::unwrap);
+        let mut shards = groups.filter(|group| group.file_name().len() > 9).map(|it| it.path());
+        shards.find(|shard| shard.join("manifest").exists()).ok_or_else(String::new)
+    })
+    .await;
+    cluster.wait_converged("counters").await;
+    cluster.terminate(1).await;
+    cluster.kill(2);
+    change(&cluster, 3, "counters", r#"{"add":1000}"#).await;
+    cluster.kill(3);
+    fs::remove_dir_all(checkpoint).unwrap();
+    [1, 2].into_iter().for_each(|node| cluster.restart(node));
+    cluster.wait_ready(1).await;
+
+    let (file, url) = (data.with_extension("copy"), cluster.url(1));
+    let (data, file) = (data.to_str().unwrap(), file.to_str().unwrap());
+    let ran = tetrarch(&["inspect", data, "--ns", "counters", "--json"]).await;
+    assert!(!ran.success, "the rows are whole: {ran:?}");
+    let exported = tetrarch(&["inspect", data, "--ns", "counters", "--export", file]).await;
+    let ran = tetrarch(&["ns", "import", "counters", file, "--endpoint", &url]).await;
+    assert!(ran.success, "{exported:?} {ran:?}");
+    assert_eq!(read(&cluster, 1, "counters").await, "1150");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn short_or_missing_file_is_refused_or_loses_nothing() {
     let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
     let (api, url, data) = (cluster.api.clone(), cluster.url(1), cluster.node(1).data_dir.clone());
