@@ -166,7 +166,7 @@ async fn short_or_missing_file_is_refused_or_loses_nothing() {
             for key in ["default/keys/before", "default/keys/after", "counters/keys/all"] {
                 match api.get_path(&url, &format!("/v1/ns/{key}")).await {
                     Ok(answer) if answer.status < 500 => {
-                        assert_eq!(answer.text(), "1", "{}", path.display())
+                        assert_eq!(answer.text(), "1", "{}", path.display());
                     }
                     other => return Err(format!("{}: {other:?}", path.display())),
                 }

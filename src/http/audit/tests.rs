@@ -275,6 +275,8 @@ fn all_fields_of_administrative_bodies_but_secrets_are_recorded() {
         }
     }
     assert!(fields.remove("token"));
+    // The cursor of a comparison of replicas has a key, which is data.
+    assert!(fields.remove("cursor"));
     // The contents of a restore are data, which may be secret. The record of its beginning names the namespaces.
     assert!(["namespace", "keys", "leases"].into_iter().all(|field| fields.remove(field)));
     assert_eq!(fields.iter().collect::<Vec<_>>(), text::BODY_FIELDS);

@@ -146,7 +146,7 @@ async fn leases_across(cluster: &Cluster, failure: Failure) {
         cluster.wait_until("all leases have ended", have_ended).await;
         assert!(stopped.elapsed() < TTL + END_DELAY_MAX, "it took {:?}", stopped.elapsed());
     };
-    with_clients(leases.iter().map(|lease| lease.observe(cluster)), script).await;
+    Box::pin(with_clients(leases.iter().map(|lease| lease.observe(cluster)), script)).await;
     for lease in &leases {
         lease.assert_gone(cluster, &nodes).await;
     }
