@@ -126,8 +126,9 @@ pub(super) fn by_header(
 /// Compares the two vectors together with the members that have not written yet, as just after a mode switch.
 fn doubling(shard: &Shard, head: &ExportHeader) -> Option<Doubling> {
     let (mut theirs, mut ours) = (head.vector.clone(), Vector::clone(&shard.vector()));
-    theirs.0.entry(head.source).or_default();
-    let run = shard.actor().run;
+    // Equal runs on both sides would look like renamed writes.
+    let (their_run, run) = (u32::MAX, u32::MAX - 1);
+    theirs.0.entry(Actor { run: their_run, ..head.source }).or_default();
     for &Member { node, short_incarnation } in &shard.inner.settings.read().members.all {
         ours.0.entry(Actor { node, short_incarnation, run }).or_default();
     }
