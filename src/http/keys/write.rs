@@ -59,9 +59,10 @@ pub(crate) async fn put_key(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (parts, body) = request.into_parts();
-    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?;
-    let body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
+    let (parts, mut body) = request.into_parts();
+    // Boxed, because the future of every write would be larger.
+    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?.map(Box::new);
+    body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
     if let Some(eventual) = eventual {
         return eventual::keys::put(&eventual, Request::from_parts(parts, body)).boxed().await;
     }
@@ -131,7 +132,7 @@ pub(crate) async fn delete_key(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?;
+    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?.map(Box::new);
     drop(refuse_if_executed_before_switch(state, request_ctx, &parts, Body::empty()).await?);
     if let Some(eventual) = eventual {
         return eventual::keys::delete(&eventual, &parts).boxed().await;
@@ -181,9 +182,9 @@ pub(crate) async fn patch_key(
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let (parts, body) = request.into_parts();
-    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?;
-    let body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
+    let (parts, mut body) = request.into_parts();
+    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?.map(Box::new);
+    body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
     if let Some(eventual) = eventual {
         return eventual::keys::patch(&eventual, Request::from_parts(parts, body)).boxed().await;
     }
