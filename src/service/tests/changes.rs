@@ -44,8 +44,8 @@ async fn orders_that_need_a_dead_node_are_refused() {
 #[tokio::test(start_paused = true)]
 async fn older_catalog_drops_an_emptied_node_but_cancels_nothing() {
     let world = World::new();
-    let (service, dead) = (with_dead_node(&world).await, NodeId(4));
     world.edit_catalog(|catalog| catalog.finalized_format = 2);
+    let (service, dead) = (with_dead_node(&world).await, NodeId(4));
     service.remove_node(dead, within(&service, 5_000)).await.unwrap();
     let error = service.cancel_removal(dead, within(&service, 5_000)).await.unwrap_err();
     assert!(error.to_string().contains("tetrarch cluster finalize"), "{error}");
