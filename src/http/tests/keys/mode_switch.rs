@@ -108,7 +108,7 @@ async fn write_keeps_its_outcome_where_the_new_mode_cannot_parse_it() {
     for (writes, to) in [(&linearizable[..], to_sets), (&eventual[..], TO_LINEARIZABLE)] {
         for write in writes {
             let first = send(write).await;
-            assert!([200, 201, 204].iter().any(|status| first.status == *status), "{write:?}");
+            assert!([200, 201, 204].contains(&first.status), "{write:?}");
         }
         switch(&api, to).await;
         for write in writes {
