@@ -54,54 +54,58 @@ use crate::{ApiState, RequestContext, eventual};
             body = tetrarch_wire::EventualRow),
     )
 )]
-pub(crate) async fn put_key(
+pub(crate) fn put_key(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
-) -> Result<Response, HttpError> {
+) -> impl Future<Output = Result<Response, HttpError>> {
+    // The future of an `async fn` would have room for both the request and its parts.
     let (parts, mut body) = request.into_parts();
-    // Boxed, because the future of every write would be larger.
-    let eventual = eventual::eventual_request(state, request_ctx, &parts.uri).await?.map(Box::new);
-    body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
-    if let Some(eventual) = eventual {
-        return eventual::keys::put(&eventual, Request::from_parts(parts, body)).boxed().await;
-    }
-    let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PUT_KEY.names())?;
-    let special = special_headers(&parts.headers);
-    reject_unknown_conditions(special)?;
-    refuse_encodings(special)?;
-    let precondition = etag::condition(special)?;
-    let expiry = expiry(&query, special)?;
-    let content_type = parse::content_type(&parts.headers)?;
-    let preference = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
-    let limits = state.service.check_key_and_limits(&namespace, &key)?;
-    let value = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
-    let idempotency_key =
-        if special.is_empty() { None } else { idempotency::key_of(&parts, &value)? };
-    let context = request_ctx.context_with_idempotency(idempotency_key);
-    let op = WriteOp::Put { value, content_type, expiry };
-    let request = KeyRequest { precondition, op, return_row: preference.return_row() };
-    let memory = reserve_result(state, request_ctx, result_bytes(&request)).await?;
-    let result = state.service.write(&namespace, key.clone(), request, context).await?;
-    let KeyReply::Put { created, at, revision, row } = result.reply.clone() else {
-        return Err(unexpected_reply(&result));
-    };
-    let tag = EntityTag { group: result.tag_group, at };
-    let mut response = if preference.previous {
-        let changed = changed(&key, &result, Some(tag), revision, created, row);
-        json(StatusCode::OK, &changed)
-    } else {
-        let mut response = preference.representation(&key, &result, row);
-        if created {
-            *response.status_mut() = StatusCode::CREATED;
-            if let Ok(location) = HeaderValue::from_str(&location(&parts)) {
-                response.headers_mut().insert(header::LOCATION, location);
-            }
+    async move {
+        // Boxed, because the future of every write would be larger.
+        let eventual =
+            eventual::eventual_request(state, request_ctx, &parts.uri).await?.map(Box::new);
+        body = refuse_if_executed_before_switch(state, request_ctx, &parts, body).await?;
+        if let Some(eventual) = eventual {
+            return eventual::keys::put(&eventual, Request::from_parts(parts, body)).boxed().await;
         }
-        response
-    };
-    response.headers_mut().insert(header::ETAG, etag::header_value(tag));
-    Ok(with_headers(hold(state, response, memory), state, request_ctx, &result, revision))
+        let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PUT_KEY.names())?;
+        let special = special_headers(&parts.headers);
+        reject_unknown_conditions(special)?;
+        refuse_encodings(special)?;
+        let precondition = etag::condition(special)?;
+        let expiry = expiry(&query, special)?;
+        let content_type = parse::content_type(&parts.headers)?;
+        let preference = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
+        let limits = state.service.check_key_and_limits(&namespace, &key)?;
+        let value = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
+        let idempotency_key =
+            if special.is_empty() { None } else { idempotency::key_of(&parts, &value)? };
+        let context = request_ctx.context_with_idempotency(idempotency_key);
+        let op = WriteOp::Put { value, content_type, expiry };
+        let request = KeyRequest { precondition, op, return_row: preference.return_row() };
+        let memory = reserve_result(state, request_ctx, result_bytes(&request)).await?;
+        let result = state.service.write(&namespace, key.clone(), request, context).await?;
+        let KeyReply::Put { created, at, revision, row } = result.reply.clone() else {
+            return Err(unexpected_reply(&result));
+        };
+        let tag = EntityTag { group: result.tag_group, at };
+        let mut response = if preference.previous {
+            let changed = changed(&key, &result, Some(tag), revision, created, row);
+            json(StatusCode::OK, &changed)
+        } else {
+            let mut response = preference.representation(&key, &result, row);
+            if created {
+                *response.status_mut() = StatusCode::CREATED;
+                if let Ok(location) = HeaderValue::from_str(&location(&parts)) {
+                    response.headers_mut().insert(header::LOCATION, location);
+                }
+            }
+            response
+        };
+        response.headers_mut().insert(header::ETAG, etag::header_value(tag));
+        Ok(with_headers(hold(state, response, memory), state, request_ctx, &result, revision))
+    }
 }
 
 /// Returns the URL of the key, without the query parameters that only concern this request.
