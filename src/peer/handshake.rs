@@ -26,7 +26,7 @@ use tokio_rustls::rustls::{self, CertificateError};
 use super::frame::{Frame, FrameError, FrameReader, Kind, ReadHalf, WriteHalf};
 use super::security::PeerIdentity;
 use super::{HandshakePolicy, NetworkFaults, PeerOptions, Priority};
-use hello::{HandshakeRejection, Hello, HelloError, PROTOCOL};
+use hello::{FlushedBatch, HandshakeRejection, Hello, HelloError, PROTOCOL};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Tasks};
 use tetrarch_tls::CertificateEnd;
@@ -226,11 +226,16 @@ fn check_hello(
     policy: &dyn HandshakePolicy,
     theirs: &Hello,
     is_trusted: bool,
+    before: Option<FlushedBatch>,
 ) -> Result<(), HandshakeRejection> {
     if theirs.protocol != PROTOCOL {
         return Err(HandshakeRejection::Version { ours: PROTOCOL, theirs: theirs.protocol });
     }
-    if is_trusted { policy.admit(theirs) } else { policy.admit_unproven(theirs) }
+    match before {
+        _ if !is_trusted => policy.admit_unproven(theirs),
+        Some(_) => policy.admit_reply(theirs, before),
+        None => policy.admit(theirs),
+    }
 }
 
 /// Connects to a node, upgrades the connection and does the handshake. The caller limits the time.
@@ -259,13 +264,14 @@ pub(super) async fn connect_to_process(
         faults.whole(to).await;
     }
     let address = policy.address(to).ok_or(ConnectError::NoAddress)?;
-    let hello = Hello { wanted: Some(to), ..policy.hello() };
-    let wanted = upgrade::Wanted { kind, from: hello.node, to, address: &address, renews };
+    let from = policy.hello().node;
+    let wanted = upgrade::Wanted { kind, from, to, address: &address, renews };
     let (mut upgraded, is_proven, position) = wanted.connect(env, options).await?;
     let is_trusted = options.security.trusts(is_proven);
     if let Some(end) = upgraded.apply_delay(options.faults.as_ref(), &env.tasks) {
         end.get_or_init(|| to);
     }
+    let (hello, before) = (Hello { wanted: Some(to), ..policy.hello() }, policy.last_flushed(to));
     upgraded.client_handshake(Kind::Hello, hello.encode()).await?;
     let frame = upgraded.server_handshake().await?;
     if frame.kind == Kind::Refusal {
@@ -279,7 +285,7 @@ pub(super) async fn connect_to_process(
     if theirs.node != to {
         return Err(ConnectError::WrongNode { wanted: to, found: theirs.node });
     }
-    if let Err(rejection) = check_hello(&**policy, &theirs, is_trusted) {
+    if let Err(rejection) = check_hello(&**policy, &theirs, is_trusted, before) {
         upgraded.client_handshake(Kind::Refusal, rejection.encode()).await?;
         return Err(ConnectError::NotAdmitted(rejection));
     }
@@ -310,7 +316,7 @@ pub(super) async fn accept_upgrade(
     let ours = policy.hello().node;
     let admitted = match theirs.wanted.filter(|wanted| *wanted != ours) {
         Some(wanted) => Err(HandshakeRejection::WrongNode { ours, wanted }),
-        None => check_hello(policy, &theirs, is_trusted),
+        None => check_hello(policy, &theirs, is_trusted, None),
     };
     if let Err(rejection) = admitted {
         upgraded.client_handshake(Kind::Refusal, rejection.encode()).await?;

@@ -338,7 +338,8 @@ fn handshake(
         ours.policy.refused(to, &rejection);
         return Err(PeerError::not_sent(format!("refused by the peer: {rejection}")));
     }
-    if let Err(rejection) = ours.policy.admit(&theirs.policy.hello()) {
+    let before = ours.policy.last_flushed(to);
+    if let Err(rejection) = ours.policy.admit_reply(&theirs.policy.hello(), before) {
         theirs.policy.refused(from, &rejection);
         return Err(PeerError::not_sent(format!("the peer is not admitted: {rejection}")));
     }

@@ -20,7 +20,7 @@ use super::member_list::MemberList;
 use super::rollback_detector::{PeerLogClaim, RollbackDetector};
 use crate::refusals::Refusals;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
-use tetrarch_peer::handshake::hello::PROTOCOL;
+use tetrarch_peer::handshake::hello::{FlushedBatch, PROTOCOL};
 use tetrarch_peer::{HandshakePolicy, HandshakeRejection, Hello};
 use tetrarch_placement::{Catalog, NodeState};
 use tetrarch_storage::log::Log;
@@ -321,6 +321,10 @@ impl PeerVerifier {
         claim: PeerLogClaim,
         is_proven: bool,
     ) -> Result<(), HandshakeRejection> {
+        if is_proven && self.rollback_detector.is_outdated(node, claim) {
+            // It may only be late. The reply to this node's own handshake decides.
+            return Err(HandshakeRejection::NotReady);
+        }
         let found_lsn = claim.recovered_lsn;
         let checked = match is_proven {
             true => self.rollback_detector.verify_claim(node, claim),
@@ -357,6 +361,22 @@ impl HandshakePolicy for PeerVerifier {
 
     fn admit_unproven(&self, theirs: &Hello) -> Result<(), HandshakeRejection> {
         self.decide(theirs, false)
+    }
+
+    fn last_flushed(&self, node: NodeId) -> Option<FlushedBatch> {
+        self.rollback_detector.last_flushed(node)
+    }
+
+    fn admit_reply(
+        &self,
+        theirs: &Hello,
+        before: Option<FlushedBatch>,
+    ) -> Result<(), HandshakeRejection> {
+        if let Some(before) = before {
+            let now = FlushedBatch { process_id: theirs.process_id, lsn: theirs.flushed_lsn };
+            self.rollback_detector.compare_reply(theirs.node, before, now);
+        }
+        self.admit(theirs)
     }
 
     fn refused(&self, by: NodeId, rejection: &HandshakeRejection) {

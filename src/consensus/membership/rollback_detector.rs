@@ -24,6 +24,7 @@ use crate::raft::codec;
 use crate::rpc_channels::CHECK_LEADER;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::Transport;
+use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_storage::log::{Log, OfflineLog};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,6 +35,10 @@ struct PeerLogState {
     /// The LSN at which its process began; 0 if that was before this node's start.
     recovered: u64,
     noted: u64,
+    /// The LSN at the last poll.
+    polled: u64,
+    /// The last LSN that was the same at two polls.
+    settled: u64,
 }
 
 /// The state of a node that is kept in this node's log: its directory, its process id (`run`), and
@@ -79,8 +84,15 @@ impl RollbackDetector {
             match codec::decode::<PeerLogNote>("note about a peer's log", &bytes) {
                 Ok((incarnation, run, lsn)) => {
                     let incarnation = Some(incarnation);
-                    let entry =
-                        PeerLogState { incarnation, run: Some(run), lsn, recovered: 0, noted: lsn };
+                    let entry = PeerLogState {
+                        incarnation,
+                        run: Some(run),
+                        lsn,
+                        recovered: 0,
+                        noted: lsn,
+                        polled: lsn,
+                        settled: lsn,
+                    };
                     earlier_runs.insert(NodeId(node), run);
                     proven.insert(NodeId(node), entry);
                 }
@@ -129,8 +141,40 @@ impl RollbackDetector {
             if self.seen.lock().proven.values().any(is_due) {
                 self.store();
             }
+            self.settle();
             tokio::time::sleep(ROLLBACK_POLL_EVERY).await;
         }
+    }
+
+    fn settle(&self) {
+        for peer in self.seen.lock().proven.values_mut() {
+            if std::mem::replace(&mut peer.polled, peer.lsn) == peer.lsn {
+                peer.settled = peer.lsn;
+            }
+        }
+    }
+
+    /// Returns the newest batch that a node has reported.
+    pub fn last_flushed(&self, node: NodeId) -> Option<FlushedBatch> {
+        let peer = *self.seen.lock().proven.get(&node)?;
+        Some(FlushedBatch { process_id: peer.run?, lsn: peer.lsn })
+    }
+
+    /// Compares a node's reply with what it had reported before the request. A process whose LSN has decreased
+    /// was resumed from a snapshot of its memory: [`Self::verify_claim`] refuses it from now on.
+    pub fn compare_reply(&self, node: NodeId, before: FlushedBatch, reply: FlushedBatch) {
+        if reply.process_id == before.process_id
+            && reply.lsn < before.lsn
+            && let Some(peer) = self.seen.lock().proven.get_mut(&node)
+        {
+            peer.run.take_if(|run| *run == reply.process_id);
+        }
+    }
+
+    /// Returns whether a known process claims less than it had reported at least one poll interval ago.
+    pub fn is_outdated(&self, node: NodeId, claim: PeerLogClaim) -> bool {
+        let peer = self.seen.lock().proven.get(&node).copied();
+        peer.is_some_and(|peer| peer.run == Some(claim.run) && claim.flushed_lsn < peer.settled)
     }
 
     /// Writes what was seen of the peers to this node's log.
@@ -159,7 +203,7 @@ impl RollbackDetector {
     /// that this directory had before and has no longer.
     ///
     /// Handshakes of one process may overtake one another, so only the first one of a process is
-    /// checked: the log that a process recovered must contain everything that earlier processes
+    /// checked here: the log that a process recovered must contain everything that earlier processes
     /// flushed.
     pub fn verify_claim(&self, node: NodeId, claim: PeerLogClaim) -> Result<(), u64> {
         let mut seen = self.seen.lock();
@@ -244,13 +288,35 @@ mod tests {
     }
 
     #[test]
+    fn process_resumed_from_a_snapshot_is_refused() {
+        let (detector, node) = (RollbackDetector::default(), NodeId(2));
+        detector.verify_claim(node, claim(1, 10, 20)).unwrap();
+        let before = detector.last_flushed(node).unwrap();
+        // Another connection overtakes the reply.
+        detector.record_flushed(node, 35);
+        detector.compare_reply(node, before, FlushedBatch { lsn: 30, ..before });
+        detector.settle();
+        assert!(!detector.is_outdated(node, claim(1, 10, 30)));
+        detector.verify_claim(node, claim(1, 10, 30)).unwrap();
+
+        detector.settle();
+        assert!(detector.is_outdated(node, claim(1, 10, 30)));
+        assert!(!detector.is_outdated(node, claim(1, 10, 35)));
+        let before = detector.last_flushed(node).unwrap();
+        detector.compare_reply(node, before, FlushedBatch { lsn: 30, ..before });
+        for flushed in [30, 90] {
+            assert_eq!(detector.verify_claim(node, claim(1, 10, flushed)), Err(35));
+        }
+    }
+
+    #[test]
     fn running_peer_is_accepted_after_own_restart() {
         let noted = PeerLogState {
             incarnation: Some(Incarnation(7)),
             run: Some(1),
             lsn: 516,
-            recovered: 0,
             noted: 516,
+            ..PeerLogState::default()
         };
         let detector = RollbackDetector {
             seen: Mutex::new(SeenLogs {

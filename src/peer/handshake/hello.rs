@@ -47,6 +47,15 @@ pub struct Hello {
     pub process_id: u64,
 }
 
+/// A durable log batch of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlushedBatch {
+    /// The process that has reported it.
+    pub process_id: u64,
+    /// Its number.
+    pub lsn: u64,
+}
+
 /// Why a node was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HandshakeRejection {
@@ -127,6 +136,21 @@ pub trait HandshakePolicy: Send + Sync + Debug {
     /// Decides the same for a peer that could prove which node it is, and did not. What it says must
     /// not affect other peers.
     fn admit_unproven(&self, theirs: &Hello) -> Result<(), HandshakeRejection> {
+        self.admit(theirs)
+    }
+
+    /// Returns the newest log batch that a node has reported.
+    fn last_flushed(&self, _node: NodeId) -> Option<FlushedBatch> {
+        None
+    }
+
+    /// Decides about the reply to this node's hello. `before` is what [`Self::last_flushed`] returned before that
+    /// was sent, so the reply must not be older.
+    fn admit_reply(
+        &self,
+        theirs: &Hello,
+        _before: Option<FlushedBatch>,
+    ) -> Result<(), HandshakeRejection> {
         self.admit(theirs)
     }
 
