@@ -25,7 +25,8 @@ use super::{CommandError, duration, print};
 use crate::limits::BRIDGE_PAUSE_MAX;
 use tetrarch_client::{Client, ClientError, ExpectedCluster, lacks};
 use tetrarch_local_cluster::Credentials;
-use tetrarch_model::eventual::identity::{Doubling, would_double};
+use tetrarch_model::eventual::Vector;
+use tetrarch_model::eventual::identity::{Doubling, ambiguous_actors, would_double};
 use tetrarch_runtime::{Backoff, Env};
 use tetrarch_wire::ImportView;
 
@@ -80,6 +81,8 @@ struct Bridge {
     as_json: bool,
     /// The number of waiting writes last reported for each direction.
     waiting: [u64; 2],
+    /// Whether the nodes in use have passed [`Self::check_names`].
+    has_compared: bool,
 }
 
 pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError> {
@@ -97,6 +100,7 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
         there: side(to_ns, args.other.credentials(connection, &args.to)?, &args.to)?,
         as_json: args.cluster.json,
         waiting: [0; 2],
+        has_compared: false,
     };
     let mut backoff = Backoff::new(args.interval, BRIDGE_PAUSE_MAX.max(args.interval));
     let mut last_error = String::new();
@@ -171,25 +175,50 @@ impl Bridge {
     async fn pass(&mut self) -> Result<(), BridgeError> {
         let ours = self.here.vector().await.map_err(BridgeError::Here)?;
         let theirs = self.there.vector().await.map_err(BridgeError::There)?;
-        // A node of release 0.3.0 would not refuse the import.
-        if let (Ok(ours), Ok(theirs)) = (ours.parse(), theirs.parse())
-            && let Some(doubling) = would_double(&ours, &theirs)
-        {
-            return Err(BridgeError::Doubling(doubling));
+        if let (Ok(ours), Ok(theirs)) = (ours.parse(), theirs.parse()) {
+            self.check_names(&ours, &theirs).await?;
         }
         // A vector in a later format is left to the other node to read.
         if lacks(&theirs, &ours).unwrap_or(true) {
-            let copy = self.here.client().export_copy(&self.here.ns, Some(&theirs));
-            let copy = copy.await.map_err(BridgeError::Here)?.into_stream();
-            let imported = self.there.client().import_copy(&self.there.ns, copy).await;
-            self.report(0, &imported.map_err(BridgeError::There)?);
+            self.send_there(Some(&theirs)).await?;
         }
         if lacks(&ours, &theirs).unwrap_or(true) {
-            let copy = self.there.client().export_copy(&self.there.ns, Some(&ours));
-            let copy = copy.await.map_err(BridgeError::There)?.into_stream();
-            let imported = self.here.client().import_copy(&self.here.ns, copy).await;
-            self.report(1, &imported.map_err(BridgeError::Here)?);
+            self.send_here(Some(&ours)).await?;
         }
+        Ok(())
+    }
+
+    /// Fails if a merge would drop or double writes, which a node of release 0.3.0 would not refuse.
+    async fn check_names(&mut self, ours: &Vector, theirs: &Vector) -> Result<(), BridgeError> {
+        if let Some(doubling) = would_double(ours, theirs) {
+            return Err(BridgeError::Doubling(doubling));
+        }
+        if !self.has_compared && !ambiguous_actors(ours, theirs).is_empty() {
+            // The side with the newer release compares first, and needs all writes for that.
+            let is_newer = |vector: &Vector| vector.0.keys().any(|actor| actor.is_random());
+            match (is_newer(ours), is_newer(theirs)) {
+                (true, false) => self.send_here(None).await?,
+                (false, true) => self.send_there(None).await?,
+                (true, true) | (false, false) => {}
+            }
+        }
+        self.has_compared = true;
+        Ok(())
+    }
+
+    async fn send_there(&mut self, since: Option<&str>) -> Result<(), BridgeError> {
+        let copy = self.here.client().export_copy(&self.here.ns, since);
+        let copy = copy.await.map_err(BridgeError::Here)?.into_stream();
+        let imported = self.there.client().import_copy(&self.there.ns, copy).await;
+        self.report(0, &imported.map_err(BridgeError::There)?);
+        Ok(())
+    }
+
+    async fn send_here(&mut self, since: Option<&str>) -> Result<(), BridgeError> {
+        let copy = self.there.client().export_copy(&self.there.ns, since);
+        let copy = copy.await.map_err(BridgeError::There)?.into_stream();
+        let imported = self.here.client().import_copy(&self.here.ns, copy).await;
+        self.report(1, &imported.map_err(BridgeError::Here)?);
         Ok(())
     }
 
@@ -200,6 +229,7 @@ impl Bridge {
         connection: &ConnectionArgs,
         env: &Env,
     ) -> Result<(), CommandError> {
+        self.has_compared = false;
         let side = match error {
             BridgeError::Here(_) | BridgeError::Doubling(_) => &mut self.here,
             BridgeError::There(_) => &mut self.there,

@@ -178,3 +178,10 @@ pub const SHARD_LOOK_ROWS: usize = 16;
 
 /// Writes with equal dots, times and keys after which an import stops looking for one that differs.
 pub const IMPORT_EQUAL_WRITES_ENOUGH: usize = 1_000;
+
+/// Sources of imports that a namespace remembers. A partial export that release 0.3.0 has made of another one
+/// needs `same=1`.
+pub const IMPORT_SOURCES_MAX: usize = 256;
+
+/// Actors of a vector above which sessions omit the earlier ones that all nodes have. Looking for them costs CPU.
+pub const SESSION_ACTORS_UNTRIMMED_MAX: usize = 32;

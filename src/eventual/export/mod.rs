@@ -32,6 +32,7 @@ mod tests;
 
 pub use contents::{ExportCheck, ExportContents};
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
+pub(crate) use naming::MergedSources;
 pub use naming::{ImportOptions, NameConflict};
 pub use reader::{ImportError, ImportErrorKind, ImportMemory, ImportSummary, take, take_within};
 pub use writer::NamespaceExport;

@@ -6,12 +6,13 @@
 //!
 //! Promises: the decision comes before anything is applied, and a repeated import gives the same dots.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use super::format::{ExportHeader, ExportSection};
-use crate::limits::{IMPORT_EQUAL_WRITES_ENOUGH, SNAPSHOT_PAGE_BYTES};
+use super::format::{ExportHeader, ExportSection, NamespaceOrigin};
+use crate::limits::{IMPORT_EQUAL_WRITES_ENOUGH, IMPORT_SOURCES_MAX, SNAPSHOT_PAGE_BYTES};
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage};
 use crate::{Shard, decode_op};
 use tetrarch_model::eventual::identity::{Doubling, ambiguous_actors, would_double};
@@ -66,6 +67,25 @@ pub enum NameConflict {
     /// The same writes have other dots here.
     #[error(transparent)]
     Doubling(#[from] Doubling),
+}
+
+/// The namespaces whose writes this process has merged under their own dots, with their vectors. Their partial
+/// exports need no proof.
+#[derive(Debug, Default)]
+pub(crate) struct MergedSources(Mutex<VecDeque<(NamespaceOrigin, Vector)>>);
+
+impl MergedSources {
+    pub(super) fn insert(&self, source: NamespaceOrigin, vector: Vector) {
+        let mut sources = self.0.lock();
+        sources.retain(|(known, _)| *known != source);
+        sources.push_front((source, vector));
+        sources.truncate(IMPORT_SOURCES_MAX);
+    }
+
+    fn contains(&self, source: NamespaceOrigin, actors: &BTreeSet<Actor>) -> bool {
+        let has_all = |vector: &Vector| actors.iter().all(|actor| vector.of(*actor) > 0);
+        self.0.lock().iter().any(|(known, vector)| *known == source && has_all(vector))
+    }
 }
 
 /// The new dots of a file's writes, if they need any.
@@ -140,6 +160,7 @@ pub(super) async fn by_content(
     shard: &Shard,
     head: &ExportHeader,
     first: &ExportSection,
+    sources: &MergedSources,
     options: ImportOptions,
 ) -> Result<Naming, ReadError> {
     let ours = shard.vector();
@@ -158,12 +179,16 @@ pub(super) async fn by_content(
             return Ok(Err(NameConflict::Forked(dot)));
         }
         Comparison { different: Some(dot), .. } => NameConflict::Different(dot),
-        // The source has imported from this namespace.
+        Comparison { equal: 0, .. } if has_contradicting_counters(shard, head, &ambiguous) => {
+            NameConflict::Ambiguous
+        }
+        // The source has imported from this namespace, as that of a running bridge has.
         _ if has_own_actors(shard, head) => return Ok(Ok(None)),
         _ if lacks_earlier_run(&ours, &head.vector, &ambiguous) => NameConflict::Ambiguous,
         Comparison { equal: 1.., .. } => return Ok(Ok(None)),
-        // The client has asked the source for what follows these writes.
-        _ if ambiguous.iter().any(|actor| head.since.of(*actor) > 0) => return Ok(Ok(None)),
+        _ if !head.since.0.is_empty() && sources.contains(head.origin, &ambiguous) => {
+            return Ok(Ok(None));
+        }
         _ => NameConflict::Ambiguous,
     };
     let renaming = Renaming::new(head.origin.namespace, shard.namespace());
@@ -173,6 +198,22 @@ pub(super) async fn by_content(
     } else {
         Err(conflict)
     })
+}
+
+/// Returns whether one side has more writes of an actor than the node that made them on the other side.
+fn has_contradicting_counters(
+    shard: &Shard,
+    head: &ExportHeader,
+    common: &BTreeSet<Actor>,
+) -> bool {
+    let exceeds = |copy: &Vector, original: &Vector, writer: Actor| {
+        let mut actors = common.iter().filter(|one| Member::from(**one) == Member::from(writer));
+        actors.any(|actor| copy.of(*actor) > original.of(*actor))
+    };
+    // An export of this very namespace may be of an old copy.
+    !is_own(shard, head.source)
+        && (exceeds(&head.since, &head.vector, head.source)
+            || exceeds(&head.vector, &shard.vector(), shard.actor()))
 }
 
 /// Returns whether `ours` has a common actor without one that came before it in `theirs`.

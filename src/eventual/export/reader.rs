@@ -11,7 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 
-use super::format::{ExportFormatError, ExportHeader, ExportReader, ExportSection};
+use super::format::{
+    ExportFormatError, ExportHeader, ExportReader, ExportSection, NamespaceOrigin,
+};
 use super::naming::{self, ImportOptions, NameConflict};
 use crate::limits::{EXPORT_RATE_MIN, EXPORT_STALL_MAX, EXPORT_TURN_MAX};
 use crate::shard::state_sync::LossesFirst;
@@ -140,6 +142,7 @@ pub async fn take_within(
         has_head: false,
         undecided: None,
         renaming: None,
+        source: None,
         summary: ImportSummary::default(),
         partly: false,
         rows: None,
@@ -159,6 +162,8 @@ struct Importer<'a> {
     undecided: Option<Box<ExportHeader>>,
     /// The new dots of the writes, if they need any.
     renaming: Option<Renaming>,
+    /// The origin and the vector of writes that keep their dots.
+    source: Option<(NamespaceOrigin, Vector)>,
     summary: ImportSummary,
     partly: bool,
     rows: Option<RowImport<'a>>,
@@ -194,7 +199,11 @@ impl Importer<'_> {
             }
             memory.reserve(reader.announced()).await.map_err(ImportErrorKind::NoMemory)?;
         }
-        Ok(reader.finish()?)
+        reader.finish()?;
+        if let Some((origin, vector)) = self.source.take() {
+            self.sync.merged_sources.insert(origin, vector);
+        }
+        Ok(())
     }
 
     /// Returns the next piece. An import of rows keeps all others waiting, so each of its sections
@@ -223,7 +232,8 @@ impl Importer<'_> {
             ImportErrorKind::Damaged(ExportFormatError::Broken("its sections are out of order"));
         let shard = &self.sync.shard;
         if let Some(head) = self.undecided.take() {
-            let naming = naming::by_content(shard, &head, &section, self.options).await;
+            let sources = &self.sync.merged_sources;
+            let naming = naming::by_content(shard, &head, &section, sources, self.options).await;
             self.renaming =
                 naming.map_err(|error| ShardStopped { reason: error.to_string() })??;
             self.begin(head).await?;
@@ -276,6 +286,7 @@ impl Importer<'_> {
     }
 
     async fn begin(&mut self, mut head: Box<ExportHeader>) -> Result<(), ImportErrorKind> {
+        self.source = self.renaming.is_none().then(|| (head.origin, head.vector.clone()));
         self.rename(&mut head);
         let shard = &self.sync.shard;
         let (theirs, ours) = (head.data_type, shard.data_type());

@@ -22,6 +22,7 @@ use super::open_streams::OpenStreams;
 use super::preferred_source::PreferredSources;
 use super::rate_limit::RateLimiter;
 use super::reorder_buffer::{ReorderBuffer, ReorderBufferFull};
+use crate::export::MergedSources;
 use crate::shard::Shard;
 use crate::shard::types::{Digest, ShardStopped};
 use crate::stream::limits::STATE_SYNC_WAIT_MAX;
@@ -54,6 +55,7 @@ pub struct NamespaceSync {
     asking: Notify,
     /// Actors of other clusters, whose operations enter this cluster here.
     adopted: Mutex<BTreeSet<Actor>>,
+    pub(crate) merged_sources: MergedSources,
     /// The operations of others that this node had when it began to leave the cluster.
     pub(super) received_before_leaving: Mutex<Option<Vector>>,
 }
@@ -108,6 +110,7 @@ impl NamespaceSync {
             linked: Mutex::default(),
             asked: Mutex::default(),
             asking: Notify::new(),
+            merged_sources: MergedSources::default(),
             adopted: Mutex::default(),
             received_before_leaving: Mutex::default(),
         }

@@ -98,6 +98,35 @@ fn writes_that_cannot_be_compared_need_a_confirmation() {
 }
 
 #[test]
+fn partial_export_of_an_older_release_needs_a_known_source() {
+    for_seeds(0..1, |seed| async move {
+        let (source, copy) = released(seed, 0, "k", false).await;
+        let partial = export(&source, 1, &source.shard(1).vector()).await;
+        let mut all = cluster(seed + 1, 100).await;
+        assert!(refusal(&all, &copy, PLAIN).await.is_none());
+        assert!(refusal(&all, &partial, PLAIN).await.is_none());
+        all.kill(1).await;
+        all.start(1).await;
+        assert!(matches!(refusal(&all, &partial, PLAIN).await, Some(NameConflict::Ambiguous)));
+        assert!(refusal(&all, &partial, ImportOptions { is_same: true, ..PLAIN }).await.is_none());
+        assert!(refusal(&all, &partial, PLAIN).await.is_none());
+    });
+}
+
+#[test]
+fn source_that_lacks_its_own_writes_is_another_one() {
+    for_seeds(0..1, |seed| async move {
+        let (source, copy) = released(seed, 0, "k", false).await;
+        let mut ahead = Vector::clone(&source.shard(1).vector());
+        ahead.0.values_mut().for_each(|counter| *counter += 1);
+        let partial = export(&source, 1, &ahead).await;
+        let all = cluster(seed + 1, 100).await;
+        assert!(refusal(&all, &copy, PLAIN).await.is_none());
+        assert!(matches!(refusal(&all, &partial, PLAIN).await, Some(NameConflict::Ambiguous)));
+    });
+}
+
+#[test]
 fn renamed_writes_do_not_meet_their_originals() {
     for_seeds(0..1, |seed| async move {
         let (original, _) = released(seed, 0, "k", false).await;
