@@ -115,6 +115,13 @@ impl Session {
         self.vectors.push((namespace, vector));
     }
 
+    /// Removes the actors of a namespace of which the session requires no more than `known`.
+    pub fn omit(&mut self, namespace: NamespaceId, known: &Vector) {
+        if let Some((_, vector)) = self.vectors.iter_mut().find(|(id, _)| *id == namespace) {
+            vector.0.retain(|actor, counter| *counter > known.of(*actor));
+        }
+    }
+
     /// Returns the vector that a read of this eventual namespace must reflect at least.
     pub fn vector_of(&self, namespace: NamespaceId) -> Option<&Vector> {
         self.vectors.iter().find(|(known, _)| *known == namespace).map(|(_, vector)| vector)
@@ -230,6 +237,15 @@ mod tests {
             read.note_vector(NamespaceId(namespace), &vector(&[1]));
         }
         assert_eq!(Session::parse(&read.to_string()), Ok(read));
+    }
+
+    #[test]
+    fn only_covered_actors_are_omitted() {
+        let mut session = Session::default();
+        session.note_vector(NamespaceId(4), &vector(&[3, 9]));
+        session.omit(NamespaceId(5), &vector(&[9, 9]));
+        session.omit(NamespaceId(4), &vector(&[2, 9]));
+        assert_eq!(session.vector_of(NamespaceId(4)), Some(&vector(&[3])));
     }
 
     #[test]

@@ -12,10 +12,13 @@ use super::rows::{after, all_open, opened_cell};
 use super::types::ReadError;
 use super::worker::{ShardCommand, ShardWorker};
 use super::write_batch::{decode_cell, is_ranked};
-use super::{ShardInner, ShardSettings};
-use crate::limits::{SNAPSHOT_PAGE_BYTES, STABILITY_ACK_EVERY, STABILITY_LOOK_ROWS, STABILITY_MAX};
+use super::{Shard, ShardInner, ShardSettings};
+use crate::limits::{
+    SESSION_ACTORS_UNTRIMMED_MAX, SNAPSHOT_PAGE_BYTES, STABILITY_ACK_EVERY, STABILITY_LOOK_ROWS,
+    STABILITY_MAX,
+};
 use tetrarch_model::eventual::{
-    Content, Head, LostRecord, OpKind, Record, can_acknowledge, stable, stable_losses,
+    Content, Head, LostRecord, OpKind, Record, Vector, can_acknowledge, stable, stable_losses,
     stable_removals,
 };
 use tetrarch_runtime::planted::{self, Bug};
@@ -30,6 +33,25 @@ impl ShardInner {
         ack.is_some_and(|ack| ack.members == settings.members.version)
             || self.members_since.load(Ordering::Acquire)
                 <= self.stored_epoch.load(Ordering::Acquire)
+    }
+}
+
+impl Shard {
+    /// Returns the operations of earlier actors that every node has, and that a session therefore need not name.
+    /// Returns `None` for a short vector, and if a node may be a read replica, which sends no stability acks.
+    pub fn omitted_from_sessions(&self) -> Option<Vector> {
+        if self.vector().0.len() <= SESSION_ACTORS_UNTRIMMED_MAX {
+            return None;
+        }
+        let settings = Some(self.settings()).filter(|settings| settings.connects_all)?;
+        let live = self.inner.live.read();
+        let acks = &live.head.stability_acks;
+        let mut stable = stable(&live.head.vector, acks, &settings.members)?;
+        // Without the present actors, an old copy of a directory would serve the session.
+        for ack in settings.members.all.iter().filter_map(|member| acks.get(member)) {
+            stable.0.remove(&ack.dot.actor);
+        }
+        Some(stable)
     }
 }
 

@@ -88,7 +88,9 @@ impl EventualRequest {
         let mut seen = Session::default();
         seen.note_vector(self.namespace.id(), vector);
         seen.note_recoveries(self.state.service.recoveries().unwrap_or(0));
-        KvHeaders { seen: Some(seen), replayed, ..KvHeaders::default() }
+        let omitted = self.namespace.omitted_from_sessions();
+        let omitted = omitted.map(|known| Box::new((self.namespace.id(), known)));
+        KvHeaders { seen: Some(seen), omitted, replayed, ..KvHeaders::default() }
     }
 
     /// Adds to a response what this node had received, and which part of it the client has seen.

@@ -113,6 +113,9 @@ fn with_headers(eventual: &EventualRequest, mut response: Response, vector: &Vec
 fn view(eventual: &EventualRequest, vector: &Vector) -> String {
     let mut seen = Session::default();
     seen.note_vector(eventual.namespace.id(), vector);
+    if let Some(known) = eventual.namespace.omitted_from_sessions() {
+        seen.omit(eventual.namespace.id(), &known);
+    }
     seen.note_recoveries(eventual.state.service.recoveries().unwrap_or(0));
     with_origin(seen, eventual.state.service.session_origin())
 }

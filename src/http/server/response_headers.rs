@@ -8,8 +8,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use parking_lot::RwLock;
 
+use tetrarch_model::eventual::Vector;
 use tetrarch_model::zone::WRITERS;
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_service::{ReadMode, Session, SessionOrigin, ceil_ms};
 use tetrarch_wire::{
@@ -94,6 +95,8 @@ pub(crate) struct KvHeaders {
     pub(crate) served_by: Option<NodeId>,
     /// What the response reflects beyond its group and index, if several groups answered.
     pub(crate) seen: Option<Session>,
+    /// What the session need not name, since every node has it.
+    pub(crate) omitted: Option<Box<(NamespaceId, Vector)>>,
     /// Whether this repeats the response to an earlier request.
     pub(crate) replayed: bool,
 }
@@ -146,6 +149,9 @@ impl KvHeaders {
         let mut session = client.clone();
         if let Some(seen) = &self.seen {
             session.merge(seen);
+        }
+        if let Some((namespace, known)) = self.omitted.as_deref() {
+            session.omit(*namespace, known);
         }
         if let Some((group, index)) = position {
             session.note(group, index);

@@ -157,6 +157,11 @@ impl EventualNamespace {
         self.shard.vector()
     }
 
+    /// Returns what every node has of earlier actors. Sessions omit it, so that restarts do not make them grow.
+    pub fn omitted_from_sessions(&self) -> Option<Vector> {
+        self.shard.omitted_from_sessions()
+    }
+
     /// Requests the vectors of all nodes, and compares them.
     ///
     /// # Errors

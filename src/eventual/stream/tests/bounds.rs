@@ -10,6 +10,7 @@ use super::for_seeds;
 use super::world::{SPACE, World, until};
 use crate::decode_op;
 use crate::export::{ImportErrorKind, ImportOptions, NamespaceExport, take};
+use crate::limits::SESSION_ACTORS_UNTRIMMED_MAX;
 use crate::shard::worker::ShardCommand;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{DataType, Vector};
@@ -212,5 +213,29 @@ fn lag_of_steady_peer_does_not_accumulate() {
         behind();
         world.pass(Duration::from_secs(60)).await;
         assert!(behind() >= Duration::from_secs(59), "{:?}", behind());
+    });
+}
+
+#[test]
+fn sessions_omit_earlier_actors_once_all_nodes_have_them() {
+    for_seeds(0..1, |seed| async move {
+        let mut world = World::new(seed, 2, DataType::Counter, Topology::Mesh).await;
+        world.add(2, "k", 1).await;
+        world.pass(Duration::from_secs(5)).await;
+        world.kill(2).await;
+        for _ in 0..SESSION_ACTORS_UNTRIMMED_MAX {
+            world.kill(1).await;
+            world.start(1).await;
+            world.add(1, "k", 1).await;
+        }
+        let shard = world.shard(1);
+        let named =
+            || shard.vector().0.len() - shard.omitted_from_sessions().unwrap_or_default().0.len();
+        world.pass(Duration::from_secs(5)).await;
+        assert!(named() > SESSION_ACTORS_UNTRIMMED_MAX);
+        world.start(2).await;
+        until("only the present actors are named", || named() == 2).await;
+        world.relink(paced(1 << 20, None));
+        until("a read replica may lack them", || shard.omitted_from_sessions().is_none()).await;
     });
 }
