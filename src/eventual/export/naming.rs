@@ -69,7 +69,7 @@ pub enum NameConflict {
     Doubling(#[from] Doubling),
 }
 
-/// The namespaces whose writes this process has merged under their own dots, with their vectors. Their partial
+/// The namespaces whose writes this process has merged under their own dots, with their vectors. Their later
 /// exports need no proof.
 #[derive(Debug, Default)]
 pub(crate) struct MergedSources(Mutex<VecDeque<(NamespaceOrigin, Vector)>>);
@@ -186,7 +186,7 @@ pub(super) async fn by_content(
         _ if has_own_actors(shard, head) => return Ok(Ok(None)),
         _ if lacks_earlier_run(&ours, &head.vector, &ambiguous) => NameConflict::Ambiguous,
         Comparison { equal: 1.., .. } => return Ok(Ok(None)),
-        _ if !head.since.0.is_empty() && sources.contains(head.origin, &ambiguous) => {
+        _ if sources.contains(head.origin, &ambiguous) => {
             return Ok(Ok(None));
         }
         _ => NameConflict::Ambiguous,
