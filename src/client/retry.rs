@@ -311,6 +311,7 @@ impl Client {
         call: &Call<'_>,
         remaining: Duration,
     ) -> Result<Answer, ClientError> {
+        let session = self.inner.session.get_if_long().filter(|_| call.session);
         // A node that hangs must not use up the whole timeout: another one may answer.
         let share = call.try_timeout.unwrap_or_else(|| (remaining / 3).max(Duration::from_secs(1)));
         let share = remaining.min(share);
@@ -361,7 +362,7 @@ impl Client {
             unknown_at: Vec::new(),
         };
         self.expected.as_ref().map_or(Ok(()), |cluster| cluster.check_answer(&answer))?;
-        self.record_headers(call, &answer);
+        self.record_headers(call, session.as_deref(), &answer);
         Ok(answer)
     }
 
@@ -426,9 +427,9 @@ impl Client {
         }
     }
 
-    fn record_headers(&self, call: &Call<'_>, answer: &Answer) {
+    fn record_headers(&self, call: &Call<'_>, sent: Option<&str>, answer: &Answer) {
         if let Some(session) = answer.header(KV_SESSION) {
-            self.inner.session.take(&session);
+            self.inner.session.take_reply(sent, &session);
         }
         if let Some(group) = answer.number(KV_GROUP) {
             let follows_writers = answer.header(KV_LEADER_ZONE).is_some();

@@ -1,7 +1,7 @@
 //! The session: the newest index of each group that this client has seen, and for eventual
 //! namespaces the newest operation of each actor, from the server's `KV-Session` header.
 //!
-//! Promises: the session only grows, even when simultaneous responses arrive in any order: two
+//! Promises: its requirements only grow, even when simultaneous responses arrive in any order: two
 //! sessions are merged group by group. A session in an unknown format replaces the old one, which
 //! is correct for one request after another.
 //!
@@ -23,6 +23,9 @@ use tetrarch_runtime::limits::{SESSION_SPACES_MAX, SESSION_TEXT_BYTES_MAX};
 const VERSION: u8 = 1;
 const VERSION_WITH_SPACES: u8 = 2;
 
+/// The length up to which a session is always merged, which saves a copy for each request.
+const LONG_BYTES: usize = 1024;
+
 /// The indices of the groups and the vectors of eventual namespaces, of which the server keeps the
 /// last ones.
 type Seen = (BTreeMap<u64, u64>, Vec<(u64, Vector)>);
@@ -35,6 +38,22 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn get(&self) -> Option<String> {
         self.token.lock().clone()
+    }
+
+    /// Returns the session if it is so long that a response may omit actors of it.
+    pub(super) fn get_if_long(&self) -> Option<String> {
+        self.token.lock().as_ref().filter(|token| token.len() > LONG_BYTES).cloned()
+    }
+
+    /// Takes the session of the response to a request with `sent`. Unless the session has changed since, it is
+    /// replaced: a merge would bring back the actors that the server has omitted.
+    pub(super) fn take_reply(&self, sent: Option<&str>, seen: &str) {
+        if let Some(sent) = sent
+            && let Some(token) = self.token.lock().as_mut().filter(|token| token.as_str() == sent)
+        {
+            return seen.clone_into(token);
+        }
+        self.take(seen);
     }
 
     /// Merges the session of a response.
@@ -130,6 +149,15 @@ mod tests {
         let (groups, spaces) = decode(&session.get().unwrap()).unwrap();
         assert_eq!(groups, [(1, 9)].into());
         assert_eq!((spaces.len(), spaces[0].1.missing(&decode(&of(8)).unwrap().1[0].1)), (1, 1));
+    }
+
+    #[test]
+    fn reply_replaces_only_the_session_that_was_sent() {
+        let (session, sent) = (Session::default(), token(&[(1, 1)]));
+        session.take(&sent);
+        session.take_reply(Some(&sent), &token(&[(2, 2)]));
+        session.take_reply(Some(&sent), &token(&[(3, 3)]));
+        assert_eq!(session.get(), Some(token(&[(2, 2), (3, 3)])));
     }
 
     #[test]

@@ -117,7 +117,10 @@ impl Session {
 
     /// Removes the actors of a namespace of which the session requires no more than `known`.
     pub fn omit(&mut self, namespace: NamespaceId, known: &Vector) {
-        if let Some((_, vector)) = self.vectors.iter_mut().find(|(id, _)| *id == namespace) {
+        if let Some((_, vector)) = self.vectors.iter_mut().find(|(id, _)| *id == namespace)
+            // An old copy of a directory would satisfy an empty vector.
+            && !known.includes(vector)
+        {
             vector.0.retain(|actor, counter| *counter > known.of(*actor));
         }
     }
@@ -244,6 +247,7 @@ mod tests {
         let mut session = Session::default();
         session.note_vector(NamespaceId(4), &vector(&[3, 9]));
         session.omit(NamespaceId(5), &vector(&[9, 9]));
+        session.omit(NamespaceId(4), &vector(&[9, 9]));
         session.omit(NamespaceId(4), &vector(&[2, 9]));
         assert_eq!(session.vector_of(NamespaceId(4)), Some(&vector(&[3])));
     }

@@ -84,7 +84,6 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
         let state = |shard: Shard| {
             let (namespace, stats) = (shard.namespace(), shard.stats());
             let exchange = self.1.namespace_sync(namespace);
-            let omitted = shard.omitted_from_sessions().unwrap_or_default();
             EventualHealth {
                 namespace,
                 lag_ops: shard.lag_ops(),
@@ -92,7 +91,7 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
                 lost: stats.lost,
                 open_losses: stats.marks,
                 siblings: stats.siblings,
-                actors: shard.vector().0.len().saturating_sub(omitted.0.len()),
+                actors: shard.vector().0.len(),
                 is_diverged: shard.is_distrusted()
                     || exchange.is_some_and(|exchange| exchange.diverged()),
             }

@@ -177,9 +177,9 @@ fn many_actors(facts: &Facts) -> Option<Problem> {
         subject: subject(namespace),
         title: format!("The version vector of namespace {} has {} actors", namespace.name, largest.actors),
         since_ms: None,
-        effect: "Restarts add actors, which sessions omit only when links connect all nodes and each has confirmed \
-                 them. A KV-Session holds about 1,200 for all its namespaces. \
-                 Beyond that it drops a namespace, in which its client may then miss its own writes."
+        effect: "Restarts of nodes add actors. A KV-Session holds about 1,200 of them for all its namespaces. \
+                 Unless all nodes have confirmed the earlier ones, it then drops a namespace, in which its client \
+                 may miss its own writes. The Rust client of release 0.3.0 does so in any case."
             .to_owned(),
         remedy: "Use a session for each namespace, or copy the keys into a new namespace with `tetrarch kv \
                  export` and `kv import`."

@@ -122,7 +122,7 @@ pub struct EventualHealth {
     pub siblings: u64,
     /// Whether another node has the same operations but holds different data, or the rows here do not match their digests.
     pub is_diverged: bool,
-    /// The actors that a session names. All nodes have the same, so the number is not sent.
+    /// The actors in its vector. All nodes have the same, so the number is not sent.
     #[serde(skip)]
     pub actors: usize,
 }
