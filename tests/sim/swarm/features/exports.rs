@@ -51,6 +51,7 @@ impl Feature for Exports {
 
     async fn check(&self, user: &User) -> Verdict {
         self.0.rescue(user).await?;
+        user.until_ok(async || catch_up(user).await.map_err(|error| chain(&error))).await?;
         self.0.check_everywhere(user, SOURCE).await?;
         user.until_ok(async || copy(user).await.map_err(|error| chain(&error))).await?;
         self.0.check_everywhere(user, TARGET).await

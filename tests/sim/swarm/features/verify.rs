@@ -28,6 +28,7 @@ impl Feature for Verify {
             ensure!(problem.code != "namespace_diverged", "{problem:?}");
         }
         let (mut request, mut step) = (json!({}), Step::Done);
+        let mut has_compared = false;
         loop {
             let page =
                 match user.try_at(user.node(), &Call::post("/v1/cluster/verify", &request)).await {
@@ -36,12 +37,13 @@ impl Feature for Verify {
                 };
             for group in page["groups"].as_array().unwrap() {
                 ensure!(group["state"] != "diverged", "an alarm: {group}");
+                has_compared |= group["state"] != "incomplete";
                 if group["state"] == "incomplete" && !user.world.activity.lock().has_faults {
                     step = Step::Failed(group.to_string());
                 }
             }
             if page["cursor"].is_null() {
-                return Ok(step);
+                return Ok(if has_compared { step } else { Step::Failed(page.to_string()) });
             }
             request["cursor"] = page["cursor"].clone();
         }
