@@ -13,7 +13,7 @@ use tetrarch_model::rows::{lease_key, split_lease_key};
 use tetrarch_model::{CodecError, LeaseId, LeaseRow, StoredClock};
 use tetrarch_runtime::limits::LEASE_TTL_MIN;
 
-/// Collects the leases of a group, of which there are at most `LEASES_MAX`, and its lease clock, which
+/// Collects the leases of a group, of which there are up to a few million, and its lease clock, which
 /// follows them in the rows.
 #[derive(Debug, Default)]
 pub(super) struct LeaseRows {

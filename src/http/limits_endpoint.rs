@@ -209,7 +209,7 @@ fn counts() -> Vec<LimitEntry> {
         ),
         count("lock_queue", LOCK_QUEUE_MAX, "requests", "Waiting for one lock"),
         ("lease_keys", LEASE_KEYS_MAX, "keys", "Attached to one lease"),
-        ("leases", LEASES_MAX, "leases", "Alive in one group"),
+        ("leases", LEASES_MAX, "leases", "Alive in a group, for each twelfth of all slots"),
         count("lock_waits", limits::LOCK_WAITS_MAX, "requests", "Waiting for locks at a node"),
         count(
             "slow_bodies",

@@ -205,10 +205,10 @@ fn apply_request(
         return Ok(Outcome::unchanged(reply));
     }
     let mut batch = EntryWriteBatch::new(metadata, view, index, request.at_ms);
-    if let Command::RequestV2(RequestV2 { floor, .. }) = command {
+    if let Command::RequestV2(RequestV2 { floor, rules, .. }) = command {
+        batch.rules = *rules;
         batch.count_above(*floor)?;
     }
-    batch.takes_values = !matches!(command, Command::RequestV2(asked) if asked.is_history_full);
     let is_limited = matches!(command, Command::RequestV2(_));
     let result_bytes_max = if is_limited { RESULT_BYTES_MAX } else { usize::MAX };
     let mut reply = match &request.action {

@@ -7,6 +7,8 @@
 //! [`Request`] holds what a client requested, [`Maintenance`] the background work of the leader.
 //! New variants go to the end.
 
+mod rules;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +19,12 @@ use super::id::{NamespaceId, Slot, SlotRange};
 use super::last_backup::LastBackup;
 use super::lease::LeaseId;
 use super::lease_clock::ClockRecord;
+use super::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Patch, Txn, TxnOp, WriteOp};
 use super::reshard::Reshard;
 use super::transaction::{Commit, Prepare, Settle};
+
+pub use rules::{RequestRules, UnknownRules};
 
 /// One log entry of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,9 +97,8 @@ pub struct RequestV2<B = Bytes> {
     pub quoted_key: Option<B>,
     /// The [floor](super::floor) of the namespace; 0 if it has none.
     pub floor: u64,
-    /// Whether the namespace has reached its quota with its history. It then takes no value, also none that
-    /// replaces a longer one, since that one would stay in the history.
-    pub is_history_full: bool,
+    /// The rules by which it is applied.
+    pub rules: RequestRules,
 }
 
 /// The key under which the result of a request is stored.
@@ -243,7 +247,7 @@ impl Command {
                 known_index: asked.known_index,
                 quoted_key: asked.quoted_key.share(bytes),
                 floor: asked.floor,
-                is_history_full: asked.is_history_full,
+                rules: asked.rules,
             }),
         })
     }
@@ -328,6 +332,11 @@ impl Ownership {
         let slots =
             |range: &SlotRange| u64::from(range.last.get().saturating_sub(range.first.get())) + 1;
         self.ranges.iter().map(slots).sum()
+    }
+
+    /// Returns the limit of leases for these slots, without the reserve.
+    pub fn leases_max(&self) -> u64 {
+        LEASES_MAX * self.slots().div_ceil(LEASES_MAX_SLOTS).max(1)
     }
 
     /// Returns the bytes of the ownership row.

@@ -44,7 +44,7 @@ pub use apply::{
 };
 pub use codec::CodecError;
 pub use command::{
-    Action, Command, Maintenance, Ownership, Request, RequestV2, ScopedIdempotencyKey,
+    Action, Command, Maintenance, Ownership, Request, RequestRules, RequestV2, ScopedIdempotencyKey,
 };
 pub use id::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
 pub use last_backup::LastBackup;

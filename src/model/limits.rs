@@ -50,9 +50,13 @@ pub const IDEMPOTENCY_FORGET_AT_ONCE: usize = 1024;
 /// Most keys and lock queue places that depend on one lease: one log entry removes them all.
 pub const LEASE_KEYS_MAX: u64 = 4096;
 
-/// Most leases of a group, including those of keys with a time to live: the leader holds their
-/// deadlines in memory.
+/// Most leases for each [`LEASES_MAX_SLOTS`] slots of a group, including those of keys with a time to live: the
+/// leader holds their deadlines in memory.
 pub const LEASES_MAX: u64 = 262_144;
+
+/// Leases of a group up to which it grants more. Keys with a TTL cannot reach it, even if a split leaves all those
+/// of one group in few slots, so they cannot stop locks.
+pub const LEASES_WITH_RESERVE_MAX: u64 = 13 * LEASES_MAX;
 
 /// Removed keys and lock queue places after which a log entry expires no further lease.
 pub const MAINTENANCE_KEYS_MAX: u64 = 8192;
@@ -105,8 +109,7 @@ pub const ZONE_BYTES_MAX: usize = 64;
 /// Longest reply that an idempotency record takes along in a resharding, in bytes: a value and its metadata.
 pub const MOVED_REPLY_BYTES_MAX: usize = 1024 * 1024 + 8192;
 
-/// The slots for which a group from a resharding may have [`LEASES_MAX`] leases: those of one of twelve groups.
-/// A merge so never lowers the limit of a cluster with that many.
+/// A twelfth of all slots. A cluster with fewer than twelve groups so has room for as many leases.
 pub const LEASES_MAX_SLOTS: u64 = 1366;
 
 /// Longest request through etcd's API, and so its longest value: etcd's default.

@@ -16,6 +16,7 @@ impl Command {
         match self {
             Self::SetOwnership { .. } | Self::Catalog(_) | Self::Maintenance(_) => 1,
             Self::Request(request) => request.action.min_format(),
+            Self::RequestV2(asked) if asked.rules.has_lease_reserve => 4,
             Self::RequestV2(asked) => asked.request.action.min_format().max(3),
             Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
             Self::Reshard(step) => step.min_format(),

@@ -105,6 +105,13 @@ pub enum WriteOp<B = Bytes> {
     },
 }
 
+impl WriteOp {
+    /// Returns whether it gives its key a TTL or a lease.
+    pub const fn sets_expiry(&self) -> bool {
+        matches!(self, Self::Put { expiry: KeyExpiry::Ttl(_) | KeyExpiry::Lease(_), .. })
+    }
+}
+
 /// The expiry of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyExpiry {

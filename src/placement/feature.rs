@@ -64,6 +64,8 @@ pub enum Feature {
     StrictDeadlines,
     /// Removals in eventual namespaces that leave a marker, so that their loss is reported.
     TrackedRemovals,
+    /// Commands 3: a limit of leases by slots, with a reserve for locks.
+    LeaseReserve,
 }
 
 impl Feature {
@@ -91,6 +93,7 @@ impl Feature {
             | Self::OwnMembers
             | Self::LogMarks
             | Self::StrictDeadlines
+            | Self::LeaseReserve
             | Self::TrackedRemovals => 4,
         }
     }

@@ -3,8 +3,8 @@
 //! Why it exists: a leader must know every lease of its group at any moment, and must not read all
 //! of their rows to find the one that has expired. Promises: the table matches the rows at the
 //! applied index, from opening on and after every snapshot; one reader gets the changes without
-//! reading everything ([`LeaseTable::take_changes`]). It is bounded: the leases by `LEASES_MAX` a
-//! group, the changes by [`LEASE_CHANGES_MAX`]. Relies on:
+//! reading everything ([`LeaseTable::take_changes`]). It is bounded: the leases by the limit of a
+//! group, the changes by their number or [`LEASE_CHANGES_MAX`]. Relies on:
 //! [`StateMachine`](crate::raft::state_machine::StateMachine) updates it in log order.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +83,7 @@ impl LeaseTable {
             }
         }
         // No task reads the changes on a follower; the next reader then gets all leases.
-        if changed.as_ref().is_some_and(|ids| ids.len() > LEASE_CHANGES_MAX) {
+        if changed.as_ref().is_some_and(|ids| ids.len() > LEASE_CHANGES_MAX.max(leases.len())) {
             *changed = None;
         }
         drop(inner);

@@ -44,7 +44,7 @@ pub const LEASE_CHECK_BATCH: usize = 4096;
 pub const LEASE_CHECK_MAX: Duration = Duration::from_secs(2);
 
 /// Changed leases that are recorded while no reader takes them; with more, the reader gets all
-/// leases.
+/// leases. A group with more leases records as many changes, or reading all would cause the next overflow.
 pub const LEASE_CHANGES_MAX: usize = 16 * 1024;
 
 /// Minimum time for which the result of a request with an idempotency key is remembered: longer

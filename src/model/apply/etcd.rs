@@ -192,7 +192,7 @@ fn grant(
         return Err(Refusal::LeaseExists.into());
     }
     check_quota(batch, request)?;
-    if let Err(WriteRejection::TooManyLeases { limit }) = batch.check_lease_limit()? {
+    if let Err(WriteRejection::TooManyLeases { limit }) = batch.check_lease_limit(false)? {
         return Err(Refusal::TooManyLeases(limit).into());
     }
     let row = LeaseRow { ttl_ms, granted: index, renewed: index, remote: false, keys: 0 };

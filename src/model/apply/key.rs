@@ -288,7 +288,7 @@ fn check_quota(
     let used = batch.usage(space.id)?.bytes;
     let after = used.saturating_sub(old).saturating_add(new);
     Ok(match space.quota {
-        limit if !batch.takes_values => {
+        limit if batch.rules.is_history_full => {
             Err(WriteRejection::Quota { used, limit: limit.unwrap_or(0) })
         }
         Some(limit) if new > old && after > limit => Err(WriteRejection::Quota { used, limit }),

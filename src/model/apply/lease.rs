@@ -65,7 +65,7 @@ fn grant(
             LeaseReply::Granted { id, ttl_ms, at }
         }
         Some(row) => LeaseReply::Rejected(WriteRejection::LeaseExists { ttl_ms: row.ttl_ms }),
-        None => match batch.check_lease_limit()? {
+        None => match batch.check_lease_limit(false)? {
             Err(rejection) => LeaseReply::Rejected(rejection),
             Ok(()) => {
                 let (granted, renewed) = (at, at);

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use super::{ApplyError, Outcome, View};
 use crate::apply::metadata_cache::MetadataCache;
 use crate::codec;
-use crate::command::Ownership;
+use crate::command::{Ownership, RequestRules};
 use crate::floor::{FLOOR_MIN, IndexOffset};
 use crate::id::{NamespaceId, Slot};
 use crate::lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
-use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX, LEASES_MAX_SLOTS};
+use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX, LEASES_WITH_RESERVE_MAX};
 use crate::op::NamespaceSpec;
 use crate::patch::Budget;
 use crate::rejection::WriteRejection;
@@ -37,8 +37,7 @@ pub(super) struct EntryWriteBatch<'a> {
     floor: u64,
     /// Wall clock of the node that accepted the request.
     pub(super) at_ms: u64,
-    /// Whether keys may get values; if not, they can only be deleted.
-    pub(super) takes_values: bool,
+    pub(super) rules: RequestRules,
     /// Whether the limits of leases and of their keys apply.
     pub(super) limits_leases: bool,
     /// The budget for the entry's patches. Undone changes are not refunded, since they took their
@@ -102,7 +101,7 @@ impl<'a> EntryWriteBatch<'a> {
             index,
             number: index,
             floor: 0,
-            takes_values: true,
+            rules: RequestRules::default(),
             limits_leases: true,
             at_ms,
             patching: Budget::default(),
@@ -271,11 +270,18 @@ impl<'a> EntryWriteBatch<'a> {
         Ok(())
     }
 
-    /// Checks that the group may have one more lease.
-    pub(super) fn check_lease_limit(&mut self) -> Result<Result<(), WriteRejection>, ApplyError> {
+    /// Checks that the group may have one more lease, which may be that of a key with a TTL.
+    pub(super) fn check_lease_limit(
+        &mut self,
+        is_of_key: bool,
+    ) -> Result<Result<(), WriteRejection>, ApplyError> {
         let (leases, mut limit) = (self.totals()?.leases, LEASES_MAX);
-        if leases >= limit && !self.metadata.imports.get(self.view)?.0.is_empty() {
-            limit *= self.owned()?.slots().div_ceil(LEASES_MAX_SLOTS).max(1);
+        let has_reserve = self.rules.has_lease_reserve;
+        if leases >= limit && (has_reserve || !self.metadata.imports.get(self.view)?.0.is_empty()) {
+            limit = self.owned()?.leases_max();
+        }
+        if has_reserve && !is_of_key {
+            limit = LEASES_WITH_RESERVE_MAX;
         }
         let full = self.limits_leases && leases >= limit;
         Ok(if full { Err(WriteRejection::TooManyLeases { limit }) } else { Ok(()) })
@@ -305,7 +311,7 @@ impl<'a> EntryWriteBatch<'a> {
         }
         let index = self.index;
         let row = LeaseRow { ttl_ms: 0, granted: index, renewed: index, remote: true, keys: 0 };
-        Ok(self.check_lease_limit()?.map(|()| LeaseReference { id, row }))
+        Ok(self.check_lease_limit(false)?.map(|()| LeaseReference { id, row }))
     }
 
     /// Creates the lease of one key with a time to live. `at_once` means that the key gives up
@@ -320,7 +326,7 @@ impl<'a> EntryWriteBatch<'a> {
             let reason = "a time to live of nothing".to_owned();
             return Ok(Err(WriteRejection::Invalid { reason }));
         }
-        if !at_once && let Err(rejection) = self.check_lease_limit()? {
+        if !at_once && let Err(rejection) = self.check_lease_limit(true)? {
             return Ok(Err(rejection));
         }
         let number = self.next_key_lease()?;

@@ -195,7 +195,7 @@ fn random_command(
                 known_index: 0,
                 quoted_key,
                 floor: 0,
-                is_history_full: false,
+                rules: tetrarch_model::RequestRules::default(),
             })
         }
         _ => Command::Request(request(random_action(rng, space))),

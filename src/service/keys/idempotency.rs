@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use tetrarch_model::limits::RECORD_USERS_MAX;
 use tetrarch_model::{
-    Action, Command, GroupId, NamespaceId, Request, RequestV2, ScopedIdempotencyKey, Slot,
-    end_of_prefix, idempotency_row_key, records,
+    Action, Command, GroupId, NamespaceId, Request, RequestRules, RequestV2, ScopedIdempotencyKey,
+    Slot, end_of_prefix, idempotency_row_key, records,
 };
 use tetrarch_placement::Feature;
 
@@ -138,11 +138,12 @@ impl Coordinator {
         }
         let floor = routes.catalog.floors.get(&scope).map_or(0, |floor| floor.number);
         let is_history_full = self.usage.full_with_history(scope).is_some();
+        let has_lease_reserve = routes.catalog.allows(Feature::LeaseReserve);
         // Such a write is shorter in version 1, and means the same.
         let is_plain = idempotency_key.is_none()
             && floor == 0
             && !is_history_full
-            && matches!(action, Action::Key(..));
+            && matches!(&action, Action::Key(_, op) if !(has_lease_reserve && op.op.sets_expiry()));
         let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
@@ -162,7 +163,7 @@ impl Coordinator {
             known_index: group.map_or(0, |(group, _)| self.known_index(group)),
             quoted_key: idempotency_key.and_then(|key| key.quoted.clone()),
             floor,
-            is_history_full,
+            rules: RequestRules { is_history_full, has_lease_reserve },
         });
         let request = GroupRequest::Propose(command.encode());
         Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier: None })

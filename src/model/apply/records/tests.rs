@@ -44,7 +44,7 @@ fn without_key(action: Action) -> RequestV2 {
         known_index: u64::MAX,
         quoted_key: None,
         floor: 0,
-        is_history_full: false,
+        rules: crate::RequestRules::default(),
     }
 }
 

@@ -6,7 +6,7 @@ use crate::reply::LockReply;
 
 const FLOOR: u64 = 1_800_000_000_000_000;
 
-fn above(floor: u64, action: Action) -> Command {
+pub(super) fn above(floor: u64, action: Action) -> Command {
     let request = Request { epoch: 1, at_ms: 7, idempotency_key: None, action };
     let (user, quoted_key) = (None, None);
     let asked = RequestV2 {
@@ -16,7 +16,7 @@ fn above(floor: u64, action: Action) -> Command {
         known_index: 0,
         quoted_key,
         floor,
-        is_history_full: false,
+        rules: crate::RequestRules::default(),
     };
     Command::RequestV2(asked)
 }
@@ -107,7 +107,8 @@ fn namespace_with_a_full_history_takes_only_deletions() {
     write(&mut group, 0, space, put("a", "long value"));
     let mut run = |op| {
         let Command::RequestV2(asked) = above(0, Action::Key(space, op)) else { unreachable!() };
-        group.run(&Command::RequestV2(RequestV2 { is_history_full: true, ..asked }))
+        let rules = crate::RequestRules { is_history_full: true, ..asked.rules };
+        group.run(&Command::RequestV2(RequestV2 { rules, ..asked }))
     };
     let refused = format!("{:?}", run(put("a", "1")));
     assert!(refused.contains("Quota"), "{refused}");

@@ -30,7 +30,7 @@ fn with_record(action: Action) -> Command {
         known_index: u64::MAX,
         quoted_key: None,
         floor: 0,
-        is_history_full: false,
+        rules: crate::RequestRules::default(),
     })
 }
 

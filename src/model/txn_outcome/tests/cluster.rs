@@ -160,7 +160,7 @@ impl Cluster {
                 known_index: u64::MAX,
                 quoted_key: None,
                 floor: 0,
-                is_history_full: false,
+                rules: crate::RequestRules::default(),
             }),
         };
         let group = self.group(slot);

@@ -19,7 +19,7 @@ fn puts(space: NamespaceSpec, floor: u64, names: &[u8]) -> Vec<(u64, Command)> {
             known_index: 0,
             quoted_key,
             floor,
-            is_history_full: false,
+            rules: tetrarch_model::RequestRules::default(),
         })
     };
     (2..).zip(names.iter().map(command)).collect()

@@ -15,7 +15,7 @@ fn part(id: TxnId, tested: u8, written: KeyOp) -> TxnPart {
 
 fn version_2(action: Action) -> Command {
     let (request, user, quoted_key) = (request(action), None, None);
-    let (known_index, floor, is_history_full) = (0, 0, false);
+    let (known_index, floor, rules) = (0, 0, tetrarch_model::RequestRules::default());
     Command::RequestV2(RequestV2 {
         request,
         user,
@@ -23,7 +23,7 @@ fn version_2(action: Action) -> Command {
         known_index,
         quoted_key,
         floor,
-        is_history_full,
+        rules,
     })
 }
 

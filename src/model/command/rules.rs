@@ -1,0 +1,53 @@
+//! The rules by which a request is applied, as the last byte of a [`RequestV2`](super::RequestV2).
+//!
+//! They are part of the log entry, so that all replicas decide alike, whichever catalog they have. Commands 2 have
+//! a boolean in this byte.
+
+use serde::{Deserialize, Serialize};
+
+/// The rules by which a request is applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "u8", into = "u8")]
+pub struct RequestRules {
+    /// Whether the namespace has reached its quota with its history. It then takes no value, also none that
+    /// replaces a longer one, since that one would stay in the history.
+    pub is_history_full: bool,
+    /// Whether the group's limit of leases follows its slots, and has a reserve that keys with a TTL cannot
+    /// use. This is commands 3, and needs catalog format 4.
+    pub has_lease_reserve: bool,
+}
+
+/// The byte has a rule that this release does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown rules of a request: {0:#04x}")]
+pub struct UnknownRules(u8);
+
+impl From<RequestRules> for u8 {
+    fn from(rules: RequestRules) -> Self {
+        Self::from(rules.is_history_full) | (Self::from(rules.has_lease_reserve) << 1)
+    }
+}
+
+impl TryFrom<u8> for RequestRules {
+    type Error = UnknownRules;
+
+    fn try_from(bits: u8) -> Result<Self, UnknownRules> {
+        let rules = Self { is_history_full: bits & 1 != 0, has_lease_reserve: bits & 2 != 0 };
+        if u8::from(rules) == bits { Ok(rules) } else { Err(UnknownRules(bits)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::seal;
+
+    #[test]
+    fn rules_of_commands_2_are_a_boolean() {
+        for is_history_full in [false, true] {
+            let rules = RequestRules { is_history_full, has_lease_reserve: false };
+            assert_eq!(seal(&rules, &[]), seal(&is_history_full, &[]));
+        }
+        assert_eq!(RequestRules::try_from(4), Err(UnknownRules(4)));
+    }
+}
