@@ -188,22 +188,37 @@ impl Command {
     }
 
     /// Returns whether a node with a full disk takes the command: it removes data, or may be needed for that.
-    /// Leases do not expire there, since they cannot be renewed.
+    /// Granted leases do not expire there, since they cannot be renewed.
     pub fn frees_space(&self) -> bool {
         let deletes = |op: &KeyOp| op.op == WriteOp::Delete;
         match self {
             Self::SetOwnership { .. } | Self::Catalog(_) | Self::Settle(_) => true,
             Self::Reshard(step) => matches!(step, Reshard::Unseal { .. }),
-            Self::Maintenance(work) => {
-                work.expired_leases.is_empty() && work.remote_expired.is_empty()
-            }
+            Self::Maintenance(work) => work.expired_leases.iter().all(|(id, _)| id.is_own()),
             _ => self.request().is_some_and(|request| match &request.action {
                 Action::Key(_, op) => deletes(op),
                 Action::Many(_, ops) => ops.iter().all(deletes),
                 Action::Etcd(asked) => asked.frees_space(),
-                Action::Catalog(_) | Action::Note(..) | Action::Lease(LeaseOp::Revoke { .. }) => {
-                    true
+                Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => {
+                    let steps = request
+                        .action
+                        .txn()
+                        .into_iter()
+                        .flat_map(|(_, txn)| txn.then.iter().chain(&txn.or_else));
+                    let mut writes = steps
+                        .filter_map(|step| match step {
+                            TxnOp::Write(op) => Some(op),
+                            TxnOp::Get { .. } => None,
+                        })
+                        .peekable();
+                    // Reads must not use up the room of deletions, but one part of a transaction may only compare.
+                    (writes.peek().is_some() || !matches!(request.action, Action::Txn(..)))
+                        && writes.all(deletes)
                 }
+                Action::Catalog(_)
+                | Action::Note(..)
+                | Action::Lease(LeaseOp::Revoke { .. })
+                | Action::Lock(_, LockOp::Release { .. }) => true,
                 _ => false,
             }),
         }

@@ -2,6 +2,7 @@
 //! again. A leader without room transfers its groups, and a single node takes deletions that free the space.
 
 use reqwest::Method;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tetrarch_testkit::disk::Tmpfs;
 
@@ -179,4 +180,38 @@ async fn leader_without_room_for_its_rows_transfers_its_groups() {
 
     disk.resize(MIB_AFTER);
     cluster.wait_leaders_home(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_disk_expires_keys_and_purges_beside_an_overdue_lease() {
+    let started = SmallDisk::start(1, MIB_WITHOUT_CHECKPOINT, one_group(1)).await;
+    let Some(SmallDisk { cluster, .. }) = &started else { return };
+    let (api, url) = (&cluster.api, cluster.url(1));
+    let send = async |method: Method, path: &str, body: Value| {
+        let request = api.request(method, &format!("{url}/v1{path}"));
+        let request = request.header("request-timeout", "1s");
+        api.send(if body.is_null() { request } else { request.json(&body) }).await.unwrap()
+    };
+    send(Method::POST, "/namespaces", json!({"name": "junk"})).await;
+    let value = json!("x".repeat(250_000));
+    for key in 0.. {
+        // The newest lease ends before the key, and both only when the disk is full.
+        send(Method::POST, "/leases", json!({"ttl": "3s"})).await;
+        send(Method::PUT, "/ns/default/keys/session?ttl=4s", json!(1)).await;
+        let answer = send(Method::PUT, &format!("/ns/junk/keys/{key}"), value.clone()).await;
+        if answer.text().contains("takes only deletions") {
+            break;
+        }
+        assert!(key < 4_000, "the disk does not fill: {}", answer.text());
+    }
+    wait_until("the key expires", async || {
+        let answer = send(Method::GET, "/ns/default/keys/session", Value::Null).await;
+        (answer.status == 404).then_some(()).ok_or_else(|| answer.text())
+    })
+    .await;
+    let answer = send(Method::POST, "/ns/junk/txn", json!({"then": [{"delete": "0"}]})).await;
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    put(cluster, "early").await.expect_err("the disk is still full");
+    assert_eq!(send(Method::DELETE, "/namespaces/junk", Value::Null).await.status, 202);
+    wait_until("the node takes writes again", async || put(cluster, "again").await).await;
 }

@@ -30,6 +30,7 @@ use tetrarch_model::{
 };
 use tetrarch_placement::{Catalog, SlotTable};
 use tetrarch_runtime::Moment;
+use tetrarch_storage::log::DiskProblem;
 
 /// Maintains the groups of this node, for ever.
 pub async fn run(groups: Arc<Groups>, owner: Arc<dyn LeaseOwner>) {
@@ -330,6 +331,10 @@ impl<'a> LocalReplica<'a> {
 }
 
 impl ReplicaFacts for LocalReplica<'_> {
+    fn is_disk_full(&self) -> bool {
+        matches!(self.groups.disk_problem(), Some(DiskProblem::Full | DiskProblem::StateFull))
+    }
+
     fn group(&self) -> GroupId {
         self.group.id()
     }

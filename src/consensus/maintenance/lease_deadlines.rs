@@ -137,9 +137,9 @@ impl LeaseDeadlines {
 
     /// Returns the expired leases, the longest overdue first, each with the renewal from which its
     /// deadline follows.
-    pub fn expired(&self, time: Moment, max: usize) -> Vec<(LeaseId, u64)> {
-        let due = self.due.iter().take_while(|(due, _)| *due <= time).take(max);
-        due.filter_map(|(_, id)| self.held.get(id).map(|held| (*id, held.renewed))).collect()
+    pub fn expired(&self, time: Moment) -> impl Iterator<Item = (LeaseId, u64)> {
+        let due = self.due.iter().take_while(move |(due, _)| *due <= time);
+        due.filter_map(|(_, id)| self.held.get(id).map(|held| (*id, held.renewed)))
     }
 
     /// Returns the leases that other groups own.
@@ -193,15 +193,15 @@ mod tests {
         let id = LeaseId(1);
         deadlines.record(at(10), lives(1, 100, 5));
         deadlines.record(at(50), lives(1, 100, 5));
-        assert_eq!(deadlines.expired(at(109), 9), []);
+        assert_eq!(Vec::from_iter(deadlines.expired(at(109))), []);
         assert_eq!(
-            deadlines.expired(at(110), 9),
+            Vec::from_iter(deadlines.expired(at(110))),
             [(id, 5)],
             "an update without a renewal changes nothing"
         );
         deadlines.record(at(110), lives(1, 100, 8));
-        assert_eq!(deadlines.expired(at(209), 9), []);
-        assert_eq!(deadlines.expired(at(210), 9), [(id, 8)]);
+        assert_eq!(Vec::from_iter(deadlines.expired(at(209))), []);
+        assert_eq!(Vec::from_iter(deadlines.expired(at(210))), [(id, 8)]);
         deadlines.record(at(220), LeaseEvent::Ended(id));
         assert!(deadlines.is_empty() && deadlines.due.is_empty());
     }
@@ -211,9 +211,8 @@ mod tests {
         let mut deadlines = LeaseDeadlines::default();
         deadlines.record(at(0), lives(1, 100, 5));
         deadlines.reset(at(90), vec![lease(1, 100, 5), lease(2, 50, 6)], BTreeMap::new());
-        assert_eq!(deadlines.expired(at(139), 9), []);
-        assert_eq!(deadlines.expired(at(200), 9), [(LeaseId(2), 6), (LeaseId(1), 5)]);
-        assert_eq!(deadlines.expired(at(200), 1), [(LeaseId(2), 6)], "at most `max` leases");
+        assert_eq!(Vec::from_iter(deadlines.expired(at(139))), []);
+        assert_eq!(Vec::from_iter(deadlines.expired(at(200))), [(LeaseId(2), 6), (LeaseId(1), 5)]);
     }
 
     #[test]
@@ -221,12 +220,16 @@ mod tests {
         let mut deadlines = LeaseDeadlines::default();
         let remote = LeaseState { remote: true, ..lease(1, 1, 1) };
         deadlines.record(at(0), LeaseEvent::Renewed(remote));
-        assert_eq!(deadlines.expired(at(9999), 9), []);
+        assert_eq!(Vec::from_iter(deadlines.expired(at(9999))), []);
         assert_eq!(deadlines.remote().len(), 1);
         deadlines.replace(at(1), vec![lease(2, 5, 3)]);
         assert_eq!((deadlines.remote().len(), deadlines.len()), (0, 1));
         deadlines.replace(at(3), vec![lease(2, 5, 3)]);
-        assert_eq!(deadlines.expired(at(6), 9), [(LeaseId(2), 3)], "a second update is no renewal");
+        assert_eq!(
+            Vec::from_iter(deadlines.expired(at(6))),
+            [(LeaseId(2), 3)],
+            "a second update is no renewal"
+        );
     }
 
     #[test]
@@ -236,8 +239,8 @@ mod tests {
         deadlines.reset(at(0), leases, BTreeMap::new());
         // A scan of all leases at each of these checks would take minutes.
         for look in 0..10_000 {
-            assert_eq!(deadlines.expired(at(look), 256).len(), 0);
+            assert_eq!(deadlines.expired(at(look)).count(), 0);
         }
-        assert_eq!(deadlines.expired(at(60_255), 1000).len(), 256);
+        assert_eq!(deadlines.expired(at(60_255)).count(), 256);
     }
 }
