@@ -11,7 +11,7 @@ pub struct ListedLease {
     /// Its id and its times.
     #[serde(flatten)]
     pub lease: LeaseView,
-    /// The keys and locks that depend on it in its own group. Other groups may have more.
+    /// The keys and locks that depend on it.
     pub keys: u64,
     /// The user who was granted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

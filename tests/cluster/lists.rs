@@ -62,6 +62,10 @@ async fn pages_have_each_lease_and_lock_once_across_a_resharding() {
             .await;
     }
     ids.sort();
+    let all = cluster.api.get_path(&cluster.url(1), "/v1/leases").await.unwrap().text();
+    let page: Value = serde_json::from_str(&all).unwrap();
+    let leases = page["leases"].as_array().unwrap();
+    assert!(!leases.is_empty() && leases.iter().all(|lease| lease["keys"] == 2), "{all}");
     let lists = [
         ("/v1/leases?limit=7", "id", ids),
         ("/v1/ns/default/locks?prefix=jobs/&limit=7", "name", names),

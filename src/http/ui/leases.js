@@ -36,7 +36,7 @@ function leases() {
     rows?.items.length > 0 && el(rows.failure ? "div.table.old" : "div.table", { key: "rows" }, el("table", {},
       heads("lease", "ends in", "ttl", "keys", ...(hasUsers ? ["user"] : [])), rows.items.map(row))),
     rows?.moreButton(),
-    el("p.small.faint", { key: "scope" }, withCode("The column `keys` counts the keys and locks in the lease's own group. The leases of single keys with `?ttl=` are not listed.")));
+    el("p.small.faint", { key: "scope" }, withCode("The column `keys` counts keys and locks. The leases of single keys with `?ttl=` are not listed.")));
 }
 
 /** Returns the namespaces in which the user may see locks. */

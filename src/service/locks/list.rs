@@ -39,7 +39,7 @@ pub struct ListedLease {
     pub ttl: Duration,
     /// About how long it still lives, if that is known.
     pub remaining: Option<Duration>,
-    /// The keys and places in lock queues that depend on it in its owner group.
+    /// The keys and places in lock queues that depend on it.
     pub keys: u64,
     /// The user who owns it, if there is one, and it still exists.
     pub user: Option<String>,
@@ -141,10 +141,49 @@ impl Service {
         }
         let access = &context.access;
         leases.retain(|lease| access.allows_cluster() || lease.user.as_deref() == access.user());
+        self.add_remote_keys(&routes.catalog, group, &mut leases, context).await?;
         // Any user may learn an id: it gives no right.
         let last = page.items.last().and_then(|item| split_lease_key(&item.key));
         let after = last.and_then(|id| id.0.checked_add(1)).map(LeaseId);
         Ok((leases, after.filter(|_| page.next.is_some()).or(end)))
+    }
+
+    /// Adds the keys in other groups to the leases of one owner group, which are in the order of their ids.
+    async fn add_remote_keys(
+        &self,
+        catalog: &Catalog,
+        owner: GroupId,
+        leases: &mut [ListedLease],
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let Some((first, last)) = leases.first().zip(leases.last()) else { return Ok(()) };
+        let range = &(lease_key(first.id), lease_key(LeaseId(last.id.0 + 1)));
+        let (reader, deadline) = (self.query_context.reader.as_ref(), context.deadline);
+        let others =
+            catalog.groups.iter().filter(|(id, it)| **id != owner && !it.ranges.is_empty());
+        let reads = others.map(|(&group, _)| async move {
+            let at_least = read_index(reader, group, deadline).await.map_err(scan_error)?;
+            let mut pages = Pages::new(reader, group, rows_of(range.clone(), at_least), deadline);
+            let mut counts = BTreeMap::new();
+            while let Some(items) = pages.next().await? {
+                for (id, row) in
+                    items.into_iter().filter_map(|it| split_lease_key(&it.key).zip(it.row))
+                {
+                    let row = LeaseRow::decode(&row)
+                        .map_err(|error| internal(group, &error.to_string()))?;
+                    counts.insert(id, row.keys);
+                }
+            }
+            Ok::<_, ServiceError>(counts)
+        });
+        let mut groups =
+            stream::iter(reads.collect::<Vec<_>>()).buffer_unordered(LEASE_GROUPS_AT_ONCE);
+        while let Some(counts) = groups.try_next().await? {
+            for lease in &mut *leases {
+                lease.keys += counts.get(&lease.id).unwrap_or(&0);
+            }
+        }
+        Ok(())
     }
 
     /// Lists the held locks whose names have a prefix, from a name with that prefix on.
