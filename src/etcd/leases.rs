@@ -27,7 +27,11 @@ pub(crate) async fn grant(
     namespace: &EtcdNamespace,
     request: LeaseGrantRequest,
 ) -> Result<LeaseResponse, Failure> {
-    call.authorize(lacks_write).await?;
+    let lacks = |access: &Access| {
+        let may_write = access.allows_some_keys(Right::Write, namespace.name());
+        (!may_write).then(|| "the right `write` for any key of this namespace".to_owned())
+    };
+    call.authorize(lacks).await?;
     let (revision, id, ttl) = namespace.grant(request.id, request.ttl, &call.context()).await?;
     Ok(LeaseResponse { header: header(call.service(), namespace, revision), id, ttl })
 }

@@ -233,6 +233,11 @@ impl Grant {
         rules.any(|rule| rule.prefix.is_empty())
     }
 
+    /// Returns whether the user has this right for some keys of a namespace.
+    pub fn allows_some_keys(&self, right: Right, namespace: &str) -> bool {
+        self.rules.iter().any(|rule| rule.is_for(right, namespace))
+    }
+
     /// Returns whether the user has any right in a namespace, and so may know that it exists.
     pub fn knows_namespace(&self, namespace: &str) -> bool {
         self.rules.iter().any(|rule| matches_pattern(&rule.namespace, namespace))

@@ -114,6 +114,11 @@ impl Access {
         self.allows_in(namespace, |grant| grant.allows_namespace(right, namespace))
     }
 
+    /// Returns whether the client has this right for some keys of a namespace.
+    pub fn allows_some_keys(&self, right: Right, namespace: &str) -> bool {
+        self.allows_in(namespace, |grant| grant.allows_some_keys(right, namespace))
+    }
+
     /// Returns whether the client may know that a namespace exists.
     pub fn knows_namespace(&self, namespace: &str) -> bool {
         self.allows_in(namespace, |grant| grant.knows_namespace(namespace))

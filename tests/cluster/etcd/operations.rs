@@ -151,6 +151,10 @@ async fn rights_hold_in_every_branch_and_for_watches() {
     run(&["auth", "set-role", "--rule", "one/own/:all", "--endpoint", &at, "clerk"]).await;
     run(&["auth", "set-user", "--role", "clerk", "--endpoint", &at, "ann"]).await;
     let token = run(&["auth", "create-token", "--endpoint", &at, "ann"]).await;
+    run(&["auth", "set-role", "--rule=one:read", "--rule=default:all", "--endpoint", &at, "guest"])
+        .await;
+    run(&["auth", "set-user", "--role", "guest", "--endpoint", &at, "bob"]).await;
+    let reader = run(&["auth", "create-token", "--endpoint", &at, "bob"]).await;
     run(&["auth", "require", "--endpoint", &at]).await;
     assert_eq!(etcd.refusal(prefix("own/")).await, "user name is empty");
     assert!(etcd.0.authenticate("ann", "wrong").await.is_err());
@@ -174,6 +178,9 @@ async fn rights_hold_in_every_branch_and_for_watches() {
     sender.send(&WatchCreateRequest { key: bytes("other"), ..Default::default() }.into()).unwrap();
     let refused = receiver.next().await.unwrap().unwrap();
     assert!(refused.canceled && refused.cancel_reason.contains("permission denied"), "{refused:?}");
+    etcd.call(LeaseGrantRequest { id: 1, ttl: 700 }).await;
+    etcd.0.authenticate("bob", reader.trim()).await.unwrap();
+    assert_eq!(etcd.refusal(LeaseGrantRequest { id: 2, ttl: 700 }).await, "permission denied");
 }
 
 #[tokio::test(flavor = "multi_thread")]
