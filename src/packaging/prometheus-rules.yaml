@@ -277,6 +277,17 @@ groups:
             Writes that need more space will be refused with 507. Delete keys, shorten the history, or raise the quota.
           runbook: docs/monitoring.md#quotas
 
+      - alert: TetrarchLimitNearlyReached
+        expr: max by (job, limit) (tetrarch_limit_used / tetrarch_limit_max) >= 0.8
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.limit }} are at {{ $value | humanizePercentage }} of their limit"
+          description: >-
+            At the limit, new ones are refused for all users. `tetrarch cluster health` names the remedy.
+          runbook: docs/monitoring.md#shared-limits
+
       - alert: TetrarchQuotaUsedUp
         expr: max by (job, namespace) (tetrarch_namespace_quota_used_bytes / tetrarch_namespace_quota_bytes) >= 1
         for: 1m

@@ -301,7 +301,7 @@ impl Catalog {
 
     /// Returns how many namespace ids are in use, or belong to a deleted namespace that is not
     /// purged.
-    pub(super) fn namespace_ids_in_use(&self) -> usize {
+    pub fn namespace_ids_in_use(&self) -> usize {
         self.entries().count() + self.deleted_namespaces.len()
     }
 }

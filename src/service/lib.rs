@@ -210,6 +210,7 @@ struct Coordinator {
     switch_progress: mode_switch::JobProgress,
     transactions: transactions::Transactions,
     etcd: etcd::EtcdState,
+    watches: Arc<watch::WatchHub>,
 }
 
 impl fmt::Debug for Coordinator {
@@ -272,6 +273,7 @@ impl Service {
             switch_progress: mode_switch::JobProgress::default(),
             transactions: transactions::Transactions::default(),
             etcd: etcd::EtcdState::default(),
+            watches: Arc::clone(&query_context.hub),
         };
         Self { coordinator: Arc::new(coordinator), query_context }
     }

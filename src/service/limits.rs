@@ -383,6 +383,9 @@ pub const BACKUP_EVERY_ASSUMED: Duration = Duration::from_secs(86_400);
 /// How far ahead of this node's clock the record of the last backup may be dated.
 pub const BACKUP_FUTURE_MAX_MS: u64 = 5 * 60 * 1_000;
 
+/// The usage of a shared limit from which it is a problem.
+pub const HEALTH_LIMIT_PERCENT: u64 = 80;
+
 /// The time before the end of a certificate in which it is a problem.
 pub const HEALTH_CERTIFICATE: Duration = Duration::from_secs(14 * 86_400);
 

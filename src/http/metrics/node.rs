@@ -26,6 +26,11 @@ pub(crate) fn encode(
     family(encoder, "serves", help, "requests", serves.map(|(kind, can)| (kind, u64::from(can))))?;
     let help = "Open watches; in etcd's API each watched partition counts as one more";
     single(encoder, "watches", help, u64::try_from(service.open_watches()).unwrap_or(u64::MAX))?;
+    let limits = service.limit_usage();
+    let help = "Usage of a limit that all users share; `leases` are those of the fullest group";
+    family(encoder, "limit_used", help, "limit", limits.iter().map(|(name, it)| (name, it.used)))?;
+    let help = "The value at which that limit refuses new work";
+    family(encoder, "limit_max", help, "limit", limits.iter().map(|(name, it)| (name, it.max)))?;
     quotas(service, has_names, encoder)
 }
 

@@ -18,6 +18,7 @@ mod machines;
 mod namespaces;
 mod nodes;
 pub(crate) mod report;
+mod shared_limits;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
@@ -36,6 +37,7 @@ pub use machines::BACKUP_LATE;
 pub(crate) use machines::schedule;
 pub(crate) use namespaces::{eventual, listed_links};
 pub use report::{BackupReport, DescribeMachine, EventualHealth, HealthReport, MachineReport};
+pub use shared_limits::LimitUsage;
 
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,6 +210,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(zones::problems(facts));
     found.extend(machines::problems(facts));
     found.extend(namespaces::problems(facts));
+    found.extend(shared_limits::problems(facts));
     // Stable: problems of equal severity stay in the order in which they are found.
     found.sort_by_key(|problem| problem.severity);
     found

@@ -57,6 +57,9 @@ pub struct HealthReport {
     /// The divergences of its replicas. They follow the members after a version byte; release 0.3.0 sends none.
     #[serde(skip)]
     pub findings: BTreeMap<GroupId, Finding>,
+    /// The usage of shared limits by their names, which follows the divergences.
+    #[serde(skip)]
+    pub limits: BTreeMap<String, super::LimitUsage>,
 }
 
 /// The transactions across groups at a node.
@@ -139,10 +142,8 @@ impl HealthReport {
 
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::seal(&(&self.not_handed_over, self.transactions, &self.members), &[]);
-        codec::seal(
-            self,
-            &[&[u8::from(self.has_token_file)], &lists, &codec::seal(&self.findings, &[])],
-        )
+        let warnings = codec::seal(&(&self.findings, &self.limits), &[]);
+        codec::seal(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
@@ -152,8 +153,11 @@ impl HealthReport {
             0 | 1 => Default::default(),
             _ => codec::open(WHAT, &later_fields.slice(1..))?,
         };
+        let (findings, limits) =
+            if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)?.0 };
         Ok(Self {
-            findings: if rest.is_empty() { BTreeMap::new() } else { codec::open(WHAT, &rest)?.0 },
+            findings,
+            limits,
             has_token_file: later_fields.first() == Some(&1),
             not_handed_over,
             transactions,
@@ -200,6 +204,7 @@ impl Coordinator {
             not_handed_over,
             members: Some(members().collect()),
             findings: self.groups.findings(),
+            limits: self.limit_usage(&routes.catalog),
             transactions: Some(TransactionHealth {
                 committed: self.metrics.transactions.committed.get(),
                 conflicts: self.metrics.transactions.conflicts.get(),

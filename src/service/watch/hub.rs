@@ -160,6 +160,10 @@ impl WatchHub {
         self.closing.cancel();
     }
 
+    pub(crate) fn open_watches(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+
     /// Registers a watch; `None` when there are too many.
     pub(crate) fn register(self: &Arc<Self>) -> Option<WatchRegistration> {
         let more = |count| (count < WATCHES_MAX).then_some(count + 1);

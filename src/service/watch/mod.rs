@@ -219,7 +219,7 @@ impl Service {
 
     /// Returns the number of open watches of this node, as it counts for [`WATCHES_MAX`].
     pub fn open_watches(&self) -> usize {
-        self.query_context.hub.count.load(std::sync::atomic::Ordering::Relaxed)
+        self.query_context.hub.open_watches()
     }
 
     /// Ends all watches of this node, each with its cursor, so that their clients continue at other

@@ -20,7 +20,10 @@ const MARK: &str =
 
 /// The sections of the page, with the beginnings of their names after `tetrarch_`. The longest one decides.
 const SECTIONS: [(&str, &[&str]); 9] = [
-    ("Health", &["ready", "serves", "build_", "node_", "zone_", "backup_", "tls_", "audit_"]),
+    (
+        "Health",
+        &["ready", "serves", "build_", "node_", "zone_", "backup_", "tls_", "limit_", "audit_"],
+    ),
     ("Process and machine", &["process_", "memory_", "disk_", "data_"]),
     ("Requests", &["http_", "namespace_request", "forwards", "waits", "watches", "overviews"]),
     ("Namespaces, leases and transactions", &["namespace", "purged_", "lease", "once_", "txn_"]),

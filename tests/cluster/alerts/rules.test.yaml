@@ -268,6 +268,20 @@ tests:
           - {labels: '{alertname="TetrarchClockAhead", instance="n2"}', value: 1}
           - {labels: '{alertname="TetrarchNamespacesBehind", instance="n1", peer="2"}', value: 1}
 
+  - name: shared limits
+    interval: 1m
+    input_series:
+      - *monitored
+      - {series: 'tetrarch_limit_used{limit="leases"}', values: "80x20"}
+      - {series: 'tetrarch_limit_max{limit="leases"}', values: "100x20"}
+      - {series: 'tetrarch_limit_used{limit="users"}', values: "79x20"}
+      - {series: 'tetrarch_limit_max{limit="users"}', values: "100x20"}
+    promql_expr_test:
+      - expr: count by (alertname, limit) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="TetrarchLimitNearlyReached", limit="leases"}', value: 1}
+
   - name: backups each hour, of which one is missing, and of which none was ever made; certificates
     interval: 1m
     input_series:

@@ -47,6 +47,10 @@ async fn watches_quotas_and_the_process_are_measured() {
     let watch = || api.request(Method::GET, &format!("{url}/v1/ns/default/watch")).send();
     let watches = [watch().await.unwrap(), watch().await.unwrap()];
     wait_for(&cluster, "tetrarch_watches", 2.0).await;
+    wait_for(&cluster, "tetrarch_limit_used{limit=\"watches\"}", 2.0).await;
+    let put = api.request(Method::PUT, &format!("{url}/v1/ns/default/keys/a?ttl=1h"));
+    api.send(put.body("1")).await.unwrap();
+    wait_for(&cluster, "tetrarch_limit_used{limit=\"leases\"}", 1.0).await;
     drop(watches);
     wait_for(&cluster, "tetrarch_watches", 0.0).await;
 
