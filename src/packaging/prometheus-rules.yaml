@@ -401,6 +401,17 @@ groups:
             file: the node reads it without a restart.
           runbook: docs/security.md#new-certificates
 
+      - alert: TetrarchTokenExpires
+        expr: max by (job) (tetrarch_tokens_expiring) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A token that is in use is about to expire"
+          description: >-
+            Afterwards its requests get 401. `tetrarch cluster health` names it: give the application a new one.
+          runbook: docs/access.md#tokens-and-certificates
+
       - alert: TetrarchAuditRecordsLost
         expr: increase(tetrarch_audit_records_lost_total{kind="admin"}[10m]) > 0
         labels:

@@ -10,6 +10,7 @@ pub(crate) mod changes_epoch;
 pub(crate) mod confirmation;
 mod limits;
 pub(crate) mod table;
+pub(crate) mod token_expiry;
 
 use std::sync::Arc;
 
@@ -158,7 +159,18 @@ impl Service {
         credentials: impl FnOnce() -> Credentials<'a>,
     ) -> Option<Result<Admission, Unauthenticated>> {
         let table = self.coordinator.routing_table()?;
-        Some(table.access.admit(credentials, || self.coordinator.env.clock.wall_ms()))
+        let now_ms = || self.coordinator.env.clock.wall_ms();
+        let admitted = table.access.admit(credentials, now_ms);
+        if let Some(hash) = admitted.as_ref().ok().and_then(Admission::token_with_ttl) {
+            self.coordinator.token_expiry.record_use(&table.catalog.access, hash, now_ms());
+        }
+        Some(admitted)
+    }
+
+    /// Returns the number of tokens that are in use at this node and about to expire.
+    pub fn expiring_tokens(&self) -> usize {
+        let (expiry, now_ms) = (&self.coordinator.token_expiry, self.env().clock.wall_ms());
+        self.catalog().map_or(0, |catalog| expiry.expiring(&catalog.access, now_ms).len())
     }
 
     /// Waits until this node knows a catalog.

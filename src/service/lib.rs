@@ -200,6 +200,7 @@ struct Coordinator {
     catalog_refresher: Arc<CatalogRefresher>,
     access_confirmation: AccessConfirmation,
     access_changes: AccessChanges,
+    token_expiry: access::token_expiry::TokenExpiry,
     /// When this node last took a user's keyed write to an eventual namespace. Its first keyed write
     /// counts too, since it may have taken one before it started.
     keyed_by_user_at: parking_lot::Mutex<Option<Moment>>,
@@ -265,6 +266,7 @@ impl Service {
             catalog_refresher: newest,
             access_confirmation: AccessConfirmation::default(),
             access_changes: AccessChanges::default(),
+            token_expiry: access::token_expiry::TokenExpiry::default(),
             keyed_by_user_at: parking_lot::Mutex::default(),
             read_index: ReadIndexBatcher::default(),
             digest_limiter: DigestLimiter::default(),

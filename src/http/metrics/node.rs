@@ -26,10 +26,12 @@ pub(crate) fn encode(
     family(encoder, "serves", help, "requests", serves.map(|(kind, can)| (kind, u64::from(can))))?;
     let help = "Open watches; in etcd's API each watched partition counts as one more";
     single(encoder, "watches", help, u64::try_from(service.open_watches()).unwrap_or(u64::MAX))?;
+    let help = "Tokens that are in use at this node and about to expire";
+    single(encoder, "tokens_expiring", help, service.expiring_tokens() as u64)?;
     let limits = service.limit_usage();
     let help = "Usage of a limit that all users share; `leases` are those of the fullest group";
     family(encoder, "limit_used", help, "limit", limits.iter().map(|(name, it)| (name, it.used)))?;
-    let help = "The value at which that limit refuses new work";
+    let help = "The value at which a shared limit refuses new work";
     family(encoder, "limit_max", help, "limit", limits.iter().map(|(name, it)| (name, it.max)))?;
     quotas(service, has_names, encoder)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use tetrarch_placement::{CatalogCommand, Feature, Grant, Proof};
+use tetrarch_placement::{CatalogCommand, Feature, Grant, Proof, TokenHash};
 
 use super::limits::ACCESS_CATALOG_WAIT_MAX;
 use super::table::AccessTable;
@@ -64,6 +64,13 @@ impl Admission {
         let Basis::User(identity) = &self.0 else { return self };
         let ends_ms = Some(identity.ends_ms.map_or(end_ms, |own| own.min(end_ms)));
         Self::of(Arc::new(Identity { ends_ms, ..Identity::clone(identity) }))
+    }
+
+    /// Returns the client's token, if it has an end.
+    pub(super) fn token_with_ttl(&self) -> Option<TokenHash> {
+        let Basis::User(identity) = &self.0 else { return None };
+        let Proof::Token(hash) = identity.proof else { return None };
+        identity.ends_ms.map(|_| hash)
     }
 
     /// Returns what the client may do.

@@ -1,4 +1,5 @@
-//! The limits of the waits with which a node makes sure that it decides by the newest rights.
+//! The limits of the waits with which a node makes sure that it decides by the newest rights, and of the warning
+//! before a token expires.
 
 use std::time::Duration;
 
@@ -17,3 +18,12 @@ pub(super) const ACCESS_FENCE_ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
 /// Pause before the groups are tried again that do not enforce a change of access yet.
 pub(super) const ACCESS_FENCE_PAUSE: Duration = Duration::from_millis(200);
+
+/// Health warns of a token in this last part of its lifetime.
+pub(super) const TOKEN_WARNING_DIVISOR: u64 = 5;
+
+/// Longest such warning period.
+pub(super) const TOKEN_WARNING_MAX_MS: u64 = 14 * 86_400_000;
+
+/// A token counts as replaced when it was not used for this part of its warning period.
+pub(super) const TOKEN_UNUSED_DIVISOR: u64 = 4;

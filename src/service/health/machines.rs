@@ -1,4 +1,4 @@
-//! Problems of disks, logs, certificates, open transactions and backups.
+//! Problems of disks, logs, certificates, tokens, open transactions and backups.
 
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         found
             .extend(report.transactions.and_then(|open| old_intent(facts, *node, open.oldest_ms?)));
     }
+    found.extend(token(facts));
     found.extend(backup(facts));
     found
 }
@@ -128,6 +129,22 @@ fn certificate(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<P
              the authority or an intermediate certificate that ends, replace that first."
                 .to_owned(),
         command: Some(format!("tetrarch cert node {node} --host {host} DIRECTORY")),
+    })
+}
+
+fn token(facts: &Facts) -> Option<Problem> {
+    let (end, id) =
+        facts.reports.values().filter_map(|report| report.expiring_token.as_ref()).min()?;
+    let left = time(Duration::from_millis(end.saturating_sub(facts.now_ms)));
+    Some(Problem {
+        code: "token_expires",
+        severity: Severity::Warning,
+        subject: Subject::default(),
+        title: format!("Token {id} is in use, and expires in {left}"),
+        since_ms: None,
+        effect: "From then on, its requests get 401.".to_owned(),
+        remedy: "Find its user with `tetrarch auth show`, give the application a new token, and revoke this one.".to_owned(),
+        command: Some("tetrarch auth create-token USER".to_owned()),
     })
 }
 

@@ -60,6 +60,9 @@ pub struct HealthReport {
     /// The usage of shared limits by their names, which follows the divergences.
     #[serde(skip)]
     pub limits: BTreeMap<String, super::LimitUsage>,
+    /// The end and the id of the first token that is in use here and about to expire. It follows the limits.
+    #[serde(skip)]
+    pub expiring_token: Option<(u64, String)>,
 }
 
 /// The transactions across groups at a node.
@@ -142,7 +145,7 @@ impl HealthReport {
 
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::seal(&(&self.not_handed_over, self.transactions, &self.members), &[]);
-        let warnings = codec::seal(&(&self.findings, &self.limits), &[]);
+        let warnings = codec::seal(&(&self.findings, &self.limits, &self.expiring_token), &[]);
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
 
@@ -153,11 +156,12 @@ impl HealthReport {
             0 | 1 => Default::default(),
             _ => codec::open(WHAT, &later_fields.slice(1..))?,
         };
-        let (findings, limits) =
+        let (findings, limits, expiring_token) =
             if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)?.0 };
         Ok(Self {
             findings,
             limits,
+            expiring_token,
             has_token_file: later_fields.first() == Some(&1),
             not_handed_over,
             transactions,
@@ -192,8 +196,11 @@ impl Coordinator {
         let mut not_handed_over =
             if is_leaving { self.shards.not_handed_over() } else { Vec::new() };
         not_handed_over.truncate(WAIT_NAMESPACES_MAX);
+        let wall_ms = self.env.clock.wall_ms();
+        let expiring = self.token_expiry.expiring(&routes.catalog.access, wall_ms);
         HealthReport {
-            wall_ms: self.env.clock.wall_ms(),
+            wall_ms,
+            expiring_token: expiring.into_iter().next(),
             machine: (self.machine)(),
             lost_nodes: lost.map(|node| (node, self.transport.lost_since(node).map(age))).collect(),
             unconfirmed: unconfirmed.collect(),

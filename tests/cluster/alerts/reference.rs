@@ -22,7 +22,10 @@ const MARK: &str =
 const SECTIONS: [(&str, &[&str]); 9] = [
     (
         "Health",
-        &["ready", "serves", "build_", "node_", "zone_", "backup_", "tls_", "limit_", "audit_"],
+        &[
+            "ready", "serves", "build_", "node_", "zone_", "backup_", "tls_", "limit_", "tokens_",
+            "audit_",
+        ],
     ),
     ("Process and machine", &["process_", "memory_", "disk_", "data_"]),
     ("Requests", &["http_", "namespace_request", "forwards", "waits", "watches", "overviews"]),

@@ -294,6 +294,8 @@ tests:
       - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="never"}', values: "0x300"}
       - {series: 'tetrarch_tls_certificate_expiry_timestamp_seconds{job="fine"}', values: "2000000x300"}
       - {series: 'tetrarch_tls_certificate_expiry_timestamp_seconds{job="late"}', values: "600000x300"}
+      - {series: 'tetrarch_tokens_expiring{job="fine"}', values: "0x300"}
+      - {series: 'tetrarch_tokens_expiring{job="late"}', values: "1x300"}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 4h
@@ -301,6 +303,7 @@ tests:
           - {labels: '{alertname="TetrarchBackupTooOld", job="late"}', value: 1}
           - {labels: '{alertname="TetrarchBackupMissing", job="never"}', value: 1}
           - {labels: '{alertname="TetrarchCertificateExpires", job="late"}', value: 1}
+          - {labels: '{alertname="TetrarchTokenExpires", job="late"}', value: 1}
 
   - name: backups without a schedule, by a daily job, an archive, one that has stopped, and by nobody
     interval: 5m
