@@ -332,11 +332,13 @@ async fn perform(
     };
     let repeating = repeat(&clients_api, &pacing, options.rate, own_seed);
     let inject = async |timing: &Timing<'_>| plan.run(cluster, &recorder, &mut own, timing).await;
+    // They change only while no client runs: a request and its retry in a batch are two requests.
+    clients_api.variations().into_iter().for_each(Variations::begin);
     let healed = work_under_faults(options, &mut clients, repeating, inject, &is_covered).await?;
-    clients_api.variations().into_iter().for_each(Variations::end);
     progress.set_phase("healing");
     let healed = if healed.is_ok() { cluster.heal().await } else { healed };
     clients.drain(DRAIN).await?;
+    clients_api.variations().into_iter().for_each(Variations::end);
     progress.set_phase("waiting until every group works again");
     let recovery = recovery(healed, &probes, &api, options.recovery, &mut rng).await;
     progress.set_phase("doing the final reads");
@@ -455,7 +457,6 @@ fn variations(
 /// Repeats writes for as long as the clients work.
 async fn repeat(api: &Api, pacing: &Pacing, rate: f64, seed: u64) -> std::convert::Infallible {
     if let Some(variations) = api.variations() {
-        variations.begin();
         variations.repeat(api, pacing, rate, seed).await;
     }
     std::future::pending().await
