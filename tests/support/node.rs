@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use tetrarch_testkit::process::Process;
 use tetrarch_testkit::server;
 
@@ -134,6 +134,12 @@ impl Node {
     /// Sends a signal to the process.
     pub(crate) fn signal(&self, signal: Signal) {
         self.process.as_ref().expect("the node runs").signal(signal);
+        if signal == Signal::STOP {
+            // The other threads go on until the one that takes the signal is scheduled.
+            let pid = Pid::from_raw(self.pid().cast_signed()).unwrap();
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), options)).unwrap();
+        }
     }
 
     /// Sends SIGKILL, and waits until the process has ended.
