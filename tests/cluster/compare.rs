@@ -71,16 +71,16 @@ fn partitioned_site_serves_only_eventual_requests() {
 }
 
 #[test]
-#[ignore = "long: two benchmark runs with a wrong clock"]
+#[ignore = "long: two benchmark runs with a dead node"]
 fn fault_of_one_run_does_not_reach_the_next() {
     let dir = tempfile::tempdir().unwrap();
     let choice =
-        "--modes lww --workloads ycsb-a --faults clock-off --times 2 --duration 5s --rate 60";
+        "--modes lww --workloads ycsb-a --faults node-down --times 2 --duration 5s --rate 60";
     let report = compare(dir.path(), choice);
     assert_eq!(report.runs.len(), 2);
     for run in &report.runs {
         let failed: Vec<u64> = run.per_second.iter().map(|at| at.sites[&3].failed).collect();
-        assert!(failed.iter().any(|count| *count > 0), "the wrong clock had no effect");
+        assert!(failed.iter().any(|count| *count > 0), "the fault had no effect");
         assert_eq!(failed[0], 0, "{}: writes failed before the fault: {failed:?}", run.name);
     }
 }
