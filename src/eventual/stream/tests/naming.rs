@@ -82,14 +82,20 @@ fn different_writes_with_one_dot_are_refused_or_renamed() {
 #[test]
 fn writes_that_cannot_be_compared_need_a_confirmation() {
     for_seeds(0..1, |seed| async move {
-        let ((_, copy), all) = (released(seed, 0, "k", true).await, cluster(seed + 1, 100).await);
+        let ((_, copy), mut all) =
+            (released(seed, 0, "k", true).await, cluster(seed + 1, 100).await);
         assert!(refusal(&all, &copy, PLAIN).await.is_none());
         all.write(1, "k", KeyChange::Delete).await.unwrap();
+        assert!(refusal(&all, &copy, PLAIN).await.is_none(), "this process knows the source");
+        all.kill(1).await;
+        all.start(1).await;
         for options in [PLAIN, AS_NEW] {
             assert!(matches!(refusal(&all, &copy, options).await, Some(NameConflict::Ambiguous)));
         }
         assert!(refusal(&all, &copy, ImportOptions { is_same: true, ..PLAIN }).await.is_none());
         assert_eq!(all.value(1, "k"), None);
+        all.kill(1).await;
+        all.start(1).await;
         assert!(
             refusal(&all, &copy, ImportOptions { is_different: true, ..PLAIN }).await.is_none()
         );
