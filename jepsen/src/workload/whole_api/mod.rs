@@ -124,7 +124,7 @@ fn takes_key(op: &Op) -> bool {
     }
 }
 
-/// Returns whether all nodes are newer than release 0.2.0, and no upgrade is under way.
+/// Returns whether all nodes are newer than release 0.2.0, and the upgrade from it is finalized.
 async fn is_current(api: &Api) -> Result<bool, ApiError> {
     let mut is_current = true;
     for node in api.nodes() {
@@ -133,7 +133,7 @@ async fn is_current(api: &Api) -> Result<bool, ApiError> {
         let (limits, cluster) = (get("/v1/limits").await?.json(), get("/v1/cluster").await?.json());
         is_current &= limits.pointer("/limits/lease_ttl/value").and_then(Json::as_u64)
             >= Some(YEAR_TTL)
-            && cluster.get("upgrade").is_none_or(Json::is_null);
+            && cluster.pointer("/upgrade/format").and_then(Json::as_u64).is_none_or(|it| it >= 3);
     }
     Ok(is_current)
 }
