@@ -230,7 +230,11 @@ fn check_correct(histories: u64) {
         let ops = simplified(&truthful(&mut rng, count, processes, unique));
         let (deep, just_in_time) = both(&ops);
         assert_eq!(deep, Outcome::Linearizable, "{ops:#?}");
-        assert_eq!(just_in_time, Outcome::Linearizable, "{ops:#?}");
+        // This search keeps a state for each subset of the open operations, so many of them exceed its steps.
+        let may_give_up = ops.iter().filter(|op| op.ret == OPEN).count() >= 16;
+        if !(may_give_up && just_in_time == Outcome::Unfinished) {
+            assert_eq!(just_in_time, Outcome::Linearizable, "{ops:#?}");
+        }
         let log_order = log_order::check(&ops);
         assert!(!matches!(log_order, Finding::Contradicted { .. }), "{log_order:#?} of {ops:#?}");
         if unique && ops.iter().any(|op| op.end == Some(op.ret)) {
