@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use tetrarch_client::BatchOp;
 use tetrarch_model::{LeaseId, LeaseRow, NamespaceId, Row, rows};
+use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_storage::checkpoint::{KeyChange, decode_changes};
 use tetrarch_wire::Op;
 
@@ -86,7 +87,11 @@ fn put(key: &[u8], row: &Row, ttl_ms: Option<u64>) -> BatchOp {
         put64: Some(URL_SAFE_NO_PAD.encode(key)),
         value64: Some(STANDARD.encode(&row.value)),
         content_type: row.content_type.clone(),
-        ttl: ttl_ms.map(|ms| format!("{ms}ms")),
+        // A lease of etcd's API may be longer than a TTL can be. Its key must not expire early.
+        ttl: ttl_ms
+            .map(u128::from)
+            .filter(|ms| *ms <= LEASE_TTL_MAX.as_millis())
+            .map(|ms| format!("{}ms", ms.max(LEASE_TTL_MIN.as_millis()))),
         ..Op::default()
     };
     BatchOp { op, ..BatchOp::default() }

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use tetrarch_model::codec;
-use tetrarch_model::rows::ETCD_LEASE;
+use tetrarch_model::rows::{ETCD_LEASE, TTL_SUMMARY_KEY};
 use tetrarch_model::rows::{lease_key, split_lease_key};
+use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
 use tetrarch_model::{CodecError, LeaseId, LeaseRow, StoredClock};
 use tetrarch_runtime::limits::LEASE_TTL_MIN;
 
-/// Collects the leases of a group, of which there are up to a few million, and its lease clock, which
-/// follows them in the rows.
+/// Collects the leases of a group, and its lease clock, which follows them in the rows. It keeps none of the TTL
+/// index, whose number has no limit.
 #[derive(Debug, Default)]
 pub(super) struct LeaseRows {
     leases: Vec<(LeaseId, LeaseRow)>,
@@ -24,28 +25,38 @@ pub(super) struct LeaseRows {
 }
 
 impl LeaseRows {
-    /// Adds a row of a lease or of the lease clock; ignores a row of another kind.
-    pub(super) fn add(&mut self, key: &[u8], value: &Bytes) -> Result<(), CodecError> {
+    /// Adds a row of a lease or of the lease clock; ignores a row of another kind. Returns the value to store for a
+    /// lease of the TTL index.
+    pub(super) fn add(&mut self, key: &[u8], value: &Bytes) -> Result<Option<Bytes>, CodecError> {
         if let Some(id) = split_lease_key(key) {
-            self.leases.push((id, LeaseRow::decode(value)?));
-        }
-        if key.first() == Some(&ETCD_LEASE) {
+            let lease = LeaseRow::decode(value)?;
+            if TtlEntry::of(id, &lease).is_some() {
+                return Ok(Some(self.with_remaining_time(id, lease)));
+            }
+            self.leases.push((id, lease));
+        } else if key.first() == Some(&ETCD_LEASE) {
             self.named.insert(codec::open_whole("name of a lease", value)?);
+        } else if key == TTL_SUMMARY_KEY {
+            self.clock.reading.time_ms = TtlSummary::decode(value)?.time_ms;
         }
-        self.clock.add_row(key, value)
+        self.clock.add_row(key, value).map(|()| None)
     }
 
-    /// Returns the rows to store, in the order in which they were added.
-    pub(super) fn into_rows(self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let Self { leases, clock, named } = self;
+    /// Returns the other rows to store, in the order in which they were added.
+    pub(super) fn into_rows(mut self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let leases = std::mem::take(&mut self.leases);
+        leases
+            .into_iter()
+            .map(move |(id, lease)| (lease_key(id), self.with_remaining_time(id, lease)))
+    }
+
+    fn with_remaining_time(&self, id: LeaseId, mut lease: LeaseRow) -> Bytes {
         let least_ms = u64::try_from(LEASE_TTL_MIN.as_millis()).unwrap_or(u64::MAX);
-        leases.into_iter().map(move |(id, mut lease)| {
-            if !lease.remote && lease.renewed == lease.granted && !named.contains(&id) {
-                lease.ttl_ms =
-                    lease.ttl_ms.saturating_sub(clock.age_ms(lease.renewed)).max(least_ms);
-            }
-            (lease_key(id), lease.encode())
-        })
+        if !lease.remote && lease.renewed == lease.granted && !self.named.contains(&id) {
+            lease.ttl_ms =
+                lease.ttl_ms.saturating_sub(self.clock.age_ms(lease.renewed)).max(least_ms);
+        }
+        lease.encode()
     }
 }
 
@@ -54,6 +65,22 @@ mod tests {
     use super::*;
     use tetrarch_model::rows::{LEASE_CLOCK_KEY, lease_mark_key};
     use tetrarch_model::{ClockReading, codec};
+
+    #[test]
+    fn keys_of_the_ttl_index_are_not_kept_in_memory() {
+        let id = LeaseId::own(tetrarch_model::Slot::of_hash(0), 1);
+        let renewed = tetrarch_model::lease_clock::renewed_at(10_000);
+        let row = LeaseRow { ttl_ms: 60_000, granted: renewed, renewed, remote: false, keys: 1 };
+        let (mut rows, mut summary) = (LeaseRows::default(), TtlSummary::default());
+        summary.add(&TtlEntry::of(id, &row).unwrap());
+        summary.time_ms = 35_000;
+        rows.add(TTL_SUMMARY_KEY, &summary.row().unwrap()).unwrap();
+        let stored = rows.add(&lease_key(id), &row.encode()).unwrap().unwrap();
+        assert_eq!(
+            (LeaseRow::decode(&stored).unwrap().ttl_ms, rows.into_rows().count()),
+            (35_000, 0)
+        );
+    }
 
     #[test]
     fn backup_stores_the_remaining_time_of_a_ttl() {

@@ -133,7 +133,7 @@ pub fn apply(
         Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) => {
             apply_request(metadata, view, index, command, request)
         }
-        Command::Maintenance(_) | Command::LeaseClock(_)
+        Command::Maintenance(_) | Command::LeaseClock(_) | Command::IndexTtls(_)
             if metadata.seal.get(view)?.sealed_at().is_some() =>
         {
             Ok(Outcome::unchanged(Reply::NotOwner { epoch: metadata.owned(view)?.epoch }))
@@ -150,7 +150,12 @@ pub fn apply(
         }
         Command::LeaseClock(record) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
-            lease_clock::record(&mut batch, record)?;
+            lease_clock::record(&mut batch, record, &[])?;
+            Ok(batch.finish(Reply::None))
+        }
+        Command::IndexTtls(asked) => {
+            let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
+            lease_clock::record(&mut batch, &asked.record, &asked.starts)?;
             Ok(batch.finish(Reply::None))
         }
         Command::Settle(asked) => {

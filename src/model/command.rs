@@ -20,9 +20,10 @@ use super::last_backup::LastBackup;
 use super::lease::LeaseId;
 use super::lease_clock::ClockRecord;
 use super::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
-use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Patch, Txn, TxnOp, WriteOp};
+use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Txn, TxnOp, WriteOp};
 use super::reshard::Reshard;
 use super::transaction::{Commit, Prepare, Settle};
+use super::ttl_index::IndexTtls;
 
 pub use rules::{RequestRules, UnknownRules};
 
@@ -55,6 +56,8 @@ pub enum Command<B = Bytes> {
     Settle(Settle),
     /// A step of a resharding. Needs catalog format 3.
     Reshard(Reshard),
+    /// Records the lease clock, and adds keys to the TTL index. Needs catalog format 4.
+    IndexTtls(IndexTtls),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -217,7 +220,7 @@ impl Command {
                 }
                 Action::Catalog(_)
                 | Action::Note(..)
-                | Action::Lease(LeaseOp::Revoke { .. })
+                | Action::Lease(LeaseOp::Revoke { .. } | LeaseOp::RevokeCounted { .. })
                 | Action::Lock(_, LockOp::Release { .. }) => true,
                 _ => false,
             }),
@@ -229,6 +232,7 @@ impl Command {
         match self {
             Self::SetOwnership { .. } | Self::Settle(_) => 0,
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
+            Self::IndexTtls(asked) => 20 * asked.starts.len(),
             Self::Inherited(change) => change.bytes(),
             Self::Reshard(step) => step.bytes(),
             Self::LastBackup(last) => last.place.len(),
@@ -251,6 +255,7 @@ impl Command {
             Command::Request(request) => Self::Request(request.share(bytes)),
             Command::Maintenance(work) => Self::Maintenance(work),
             Command::LeaseClock(record) => Self::LeaseClock(record),
+            Command::IndexTtls(asked) => Self::IndexTtls(asked),
             Command::Inherited(change) => Self::Inherited(change),
             Command::LastBackup(last) => Self::LastBackup(last),
             Command::Settle(asked) => Self::Settle(asked),
@@ -298,12 +303,7 @@ fn txn_bytes(txn: &Txn) -> usize {
 }
 
 fn op_bytes(op: &KeyOp) -> usize {
-    let value = match &op.op {
-        WriteOp::Put { value, .. } => value.len(),
-        WriteOp::Patch { patch: Patch::Merge(b) | Patch::Json(b) | Patch::Append(b) } => b.len(),
-        WriteOp::Patch { patch: Patch::Number(_) } | WriteOp::Delete => 0,
-    };
-    op.key.len() + value + OP_BYTES_GUESS
+    op.key.len() + op.op.bytes() + OP_BYTES_GUESS
 }
 
 impl IntoShared for Request<&[u8]> {

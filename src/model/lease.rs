@@ -3,11 +3,11 @@
 //! A lease belongs to its *owner group*: the group that owns the slot in its id. Only that group's
 //! leader counts down its time to live. If keys or locks of another group depend on the lease, that
 //! group stores a row for a *remote* lease, which has no time to live. A key with a time to live of
-//! its own has a *single-key* lease, created and removed with it.
+//! its own has a *single-key* lease, created and removed with it, which the [TTL index](crate::ttl_index) keeps
+//! out of memory.
 //!
 //! Promises: no id is given twice; [`LeaseRow::decode`] of [`LeaseRow::encode`] returns the same
-//! row. There is no clock here: the state machine knows only the log index at which a lease was
-//! last renewed.
+//! row. There is no clock here: only leaders measure time.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, CodecError};
 use super::id::Slot;
+use super::ttl_index::TtlEntry;
 
 /// The id of a lease: 14 bits slot, 1 bit for single-key leases, 49 bits to distinguish it from
 /// others.
@@ -83,7 +84,8 @@ pub struct LeaseRow {
     pub ttl_ms: u64,
     /// Log index of the grant; for a remote lease, of the first key or lock that depended on it.
     pub granted: u64,
-    /// Log index of the last grant or renewal.
+    /// Log index of the last grant or renewal, or its [time](crate::lease_clock::renewed_at). It equals `granted`
+    /// until the first renewal.
     pub renewed: u64,
     /// Whether another group owns the lease.
     pub remote: bool,
@@ -132,6 +134,13 @@ pub struct LeaseState {
 }
 
 impl LeaseState {
+    /// Returns the state of a lease that replicas hold in memory. They hold none of the TTL index, and none of a key
+    /// that a resharding has copied before its lease.
+    pub fn in_memory(id: LeaseId, row: &LeaseRow) -> Option<Self> {
+        let is_on_disk = TtlEntry::of(id, row).is_some() || (id.is_own() && row.remote);
+        (!is_on_disk).then(|| Self::of(id, row))
+    }
+
     /// Returns the state that a row describes.
     pub const fn of(id: LeaseId, row: &LeaseRow) -> Self {
         let (ttl_ms, renewed, borrowed) = (row.ttl_ms, row.renewed, row.remote);
@@ -144,7 +153,7 @@ impl LeaseState {
 pub enum LeaseEvent {
     /// The lease exists, with this state.
     Renewed(LeaseState),
-    /// The lease has ended.
+    /// The lease has ended, or is no longer held in memory.
     Ended(LeaseId),
 }
 

@@ -3,7 +3,7 @@
 //! Why it exists: a time to live must survive changes of leader and restarts, and no wall clock can
 //! be trusted. So each group has a clock of its own, which its leader advances and records in the
 //! log. *Marks* tie log indexes to this clock: a lease counts from the first mark at or after its
-//! newest renewal.
+//! newest renewal, unless its row states a time ([`renewed_at`]).
 //!
 //! Promises: the entries up to a mark were committed at least `time_ms` of the reading minus the
 //! time of the mark ago. Relies on leaders never to advance the clock faster than time passes.
@@ -16,6 +16,20 @@ use serde::{Deserialize, Serialize};
 use super::apply::{ApplyError, View};
 use super::codec::{self, CodecError};
 use super::rows::{LEASE_CLOCK_KEY, LEASE_MARK, kind_rows, split_lease_mark_key};
+
+/// No log index is this high.
+const STATED_TIME: u64 = 1 << 55;
+
+/// Returns the value that stands for a time of the clock in place of the log index of a renewal. Needs catalog
+/// format 4. The backup tools of earlier releases read such a lease as one without a mark.
+pub const fn renewed_at(start_ms: u64) -> u64 {
+    STATED_TIME.saturating_add(start_ms)
+}
+
+/// Returns the time in a value of [`renewed_at`]; `None` for a log index.
+pub const fn stated_start_ms(renewed: u64) -> Option<u64> {
+    renewed.checked_sub(STATED_TIME)
+}
 
 /// The command by which a leader records the lease clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,7 +112,8 @@ impl StoredClock {
     /// Returns the time from which a lease counts that was renewed at a log index; `None` if no
     /// mark is that new.
     pub fn start_ms(&self, renewed: u64) -> Option<u64> {
-        self.marks.range(renewed..).next().map(|(_, time_ms)| *time_ms)
+        stated_start_ms(renewed)
+            .or_else(|| self.marks.range(renewed..).next().map(|(_, time_ms)| *time_ms))
     }
 
     /// Returns the least time that had passed at the reading since a renewal at a log index.

@@ -34,6 +34,7 @@ pub mod row;
 pub mod rows;
 pub mod sealed_text;
 pub mod transaction;
+pub mod ttl_index;
 pub mod txn_outcome;
 pub mod usage;
 pub mod zone;

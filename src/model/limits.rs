@@ -50,7 +50,7 @@ pub const IDEMPOTENCY_FORGET_AT_ONCE: usize = 1024;
 /// Most keys and lock queue places that depend on one lease: one log entry removes them all.
 pub const LEASE_KEYS_MAX: u64 = 4096;
 
-/// Most leases for each [`LEASES_MAX_SLOTS`] slots of a group, including those of keys with a time to live: the
+/// Most leases for each [`LEASES_MAX_SLOTS`] slots of a group, without those in the TTL index: the
 /// leader holds their deadlines in memory.
 pub const LEASES_MAX: u64 = 262_144;
 
@@ -60,6 +60,9 @@ pub const LEASES_WITH_RESERVE_MAX: u64 = 13 * LEASES_MAX;
 
 /// Removed keys and lock queue places after which a log entry expires no further lease.
 pub const MAINTENANCE_KEYS_MAX: u64 = 8192;
+
+/// Bytes of removed keys and values after which a log entry expires no further key of the TTL index.
+pub const MAINTENANCE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Most intents of transactions across groups in a group: each command is compared with all of them.
 pub const INTENTS_MAX: usize = 1024;

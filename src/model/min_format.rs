@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::command::{Action, Command};
-use super::op::{LeaseOp, RowTest, Txn};
+use super::op::{KeyExpiry, LeaseOp, RowTest, Txn, TxnOp, WriteOp};
 use super::reshard::{MovedRow, Reshard};
 
 impl Command {
@@ -19,6 +19,7 @@ impl Command {
             Self::RequestV2(asked) if asked.rules.has_lease_reserve => 4,
             Self::RequestV2(asked) => asked.request.action.min_format().max(3),
             Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
+            Self::IndexTtls(_) => 4,
             Self::Reshard(step) => step.min_format(),
         }
     }
@@ -35,19 +36,18 @@ impl Command {
 impl Action {
     fn min_format(&self) -> u64 {
         match self {
-            Self::Key(..)
-            | Self::Many(..)
-            | Self::Catalog(_)
+            Self::Key(_, op) => op.op.min_format(),
+            Self::Many(_, ops) => ops.iter().map(|op| op.op.min_format()).max().unwrap_or(1),
+            Self::Catalog(_)
             | Self::Lock(..)
             | Self::Lease(LeaseOp::Grant { .. } | LeaseOp::Renew { .. } | LeaseOp::Revoke { .. }) => {
                 1
             }
             Self::Txn(_, txn) => txn.min_format(),
-            Self::Lease(LeaseOp::GrantTo { .. })
-            | Self::Prepare(..)
-            | Self::Commit(..)
-            | Self::Etcd(_) => 3,
-            Self::Note(..) => 4,
+            Self::Lease(LeaseOp::GrantTo { .. }) | Self::Etcd(_) => 3,
+            Self::Prepare(_, asked) => asked.part.txn.min_format().max(3),
+            Self::Commit(_, asked) => asked.part.txn.min_format().max(3),
+            Self::Note(..) | Self::Lease(LeaseOp::RevokeCounted { .. }) => 4,
         }
     }
 }
@@ -56,7 +56,7 @@ impl Reshard {
     fn min_format(&self) -> u64 {
         let of_row = |row: &MovedRow| match row {
             MovedRow::Named { .. } | MovedRow::Lease(..) | MovedRow::Record(..) => 3,
-            MovedRow::RecordV3(..) => 4,
+            MovedRow::RecordV3(..) | MovedRow::TimedLease(..) | MovedRow::CopyTime(_) => 4,
         };
         match self {
             Self::Probe | Self::Drain { .. } | Self::Seal { .. } | Self::Unseal { .. } => 3,
@@ -76,6 +76,25 @@ impl Txn {
             | RowTest::Version(..) => 1,
             RowTest::Number(..) => 3,
         };
-        self.compare.iter().map(|compare| of_test(&compare.test)).max().unwrap_or(1)
+        let steps = self.then.iter().chain(&self.or_else).map(|step| match step {
+            TxnOp::Write(op) => op.op.min_format(),
+            TxnOp::Get { .. } => 1,
+        });
+        self.compare.iter().map(|compare| of_test(&compare.test)).chain(steps).max().unwrap_or(1)
+    }
+}
+
+impl WriteOp {
+    /// Returns the first format of the catalog in which every node can apply the write.
+    pub const fn min_format(&self) -> u64 {
+        match self {
+            Self::Put {
+                expiry: KeyExpiry::None | KeyExpiry::Lease(_) | KeyExpiry::Ttl(_), ..
+            }
+            | Self::Delete
+            | Self::Patch { .. } => 1,
+            Self::Put { expiry: KeyExpiry::Keep | KeyExpiry::KeepOrTtl(_), .. }
+            | Self::PatchWithExpiry { .. } => 4,
+        }
     }
 }

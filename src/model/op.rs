@@ -8,10 +8,11 @@
 //!
 //! [`Command::decode`]: super::Command::decode
 
+mod sharing;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::codec::IntoShared;
 use super::id::{NamespaceId, Slot};
 use super::lease::{LeaseId, LeaseUser};
 use super::number::Decimal;
@@ -103,12 +104,55 @@ pub enum WriteOp<B = Bytes> {
         /// The patch.
         patch: Patch<B>,
     },
+    /// Patches the value, and changes the expiry. Needs catalog format 4.
+    PatchWithExpiry {
+        /// The patch.
+        patch: Patch<B>,
+        /// The new expiry of the key.
+        expiry: KeyExpiry,
+    },
 }
 
 impl WriteOp {
-    /// Returns whether it gives its key a TTL or a lease.
+    /// Returns a patch that gives its key this expiry.
+    pub const fn of_patch(patch: Patch, expiry: KeyExpiry) -> Self {
+        match expiry {
+            KeyExpiry::Keep => Self::Patch { patch },
+            _ => Self::PatchWithExpiry { patch, expiry },
+        }
+    }
+
+    /// Returns the patch, if it is one.
+    pub const fn patch(&self) -> Option<&Patch> {
+        match self {
+            Self::Patch { patch } | Self::PatchWithExpiry { patch, .. } => Some(patch),
+            Self::Put { .. } | Self::Delete => None,
+        }
+    }
+
+    /// Returns the expiry that it gives its key.
+    pub const fn expiry(&self) -> KeyExpiry {
+        match self {
+            Self::Put { expiry, .. } | Self::PatchWithExpiry { expiry, .. } => *expiry,
+            Self::Patch { .. } => KeyExpiry::Keep,
+            Self::Delete => KeyExpiry::None,
+        }
+    }
+
+    /// Returns whether it may give its key a new TTL or a lease.
     pub const fn sets_expiry(&self) -> bool {
-        matches!(self, Self::Put { expiry: KeyExpiry::Ttl(_) | KeyExpiry::Lease(_), .. })
+        !matches!(self.expiry(), KeyExpiry::None | KeyExpiry::Keep)
+    }
+
+    /// Returns the bytes of its value or patch.
+    pub fn bytes(&self) -> usize {
+        match (self, self.patch()) {
+            (Self::Put { value, .. }, _)
+            | (_, Some(Patch::Merge(value) | Patch::Json(value) | Patch::Append(value))) => {
+                value.len()
+            }
+            _ => 0,
+        }
     }
 }
 
@@ -122,6 +166,10 @@ pub enum KeyExpiry {
     Lease(LeaseId),
     /// The key has a time to live of its own, in milliseconds.
     Ttl(u64),
+    /// The key keeps its TTL or its lease, if it has one. Needs catalog format 4.
+    Keep,
+    /// As `Keep`, but a key without either gets this TTL. Needs catalog format 4.
+    KeepOrTtl(u64),
 }
 
 /// Computes a new value from the old one. A missing key starts from JSON `null`, 0 or no bytes.
@@ -294,6 +342,13 @@ pub enum LeaseOp {
         /// The user.
         user: LeaseUser,
     },
+    /// Ends the lease as `Revoke` does, and counts the keys of other groups in its reply. Needs catalog format 4.
+    RevokeCounted {
+        /// The lease.
+        id: LeaseId,
+        /// The keys and locks that the sender has found in other groups.
+        remote_keys: u64,
+    },
 }
 
 impl LeaseOp {
@@ -303,6 +358,7 @@ impl LeaseOp {
             Self::Grant { id, .. }
             | Self::Renew { id }
             | Self::Revoke { id }
+            | Self::RevokeCounted { id, .. }
             | Self::GrantTo { id, .. } => *id,
         }
     }
@@ -352,90 +408,4 @@ pub enum HolderProof {
     Token(u64),
     /// By its lease.
     Lease(LeaseId),
-}
-
-impl IntoShared for KeyOp<&[u8]> {
-    type Shared = KeyOp;
-
-    fn share(self, whole: &Bytes) -> KeyOp {
-        let Self { slot, key, precondition, op, return_row } = self;
-        KeyOp { slot, key: key.share(whole), precondition, op: op.share(whole), return_row }
-    }
-}
-
-impl IntoShared for WriteOp<&[u8]> {
-    type Shared = WriteOp;
-
-    fn share(self, whole: &Bytes) -> WriteOp {
-        match self {
-            Self::Put { value, content_type, expiry } => {
-                WriteOp::Put { value: value.share(whole), content_type, expiry }
-            }
-            Self::Delete => WriteOp::Delete,
-            Self::Patch { patch } => WriteOp::Patch {
-                patch: match patch {
-                    Patch::Merge(bytes) => Patch::Merge(bytes.share(whole)),
-                    Patch::Json(bytes) => Patch::Json(bytes.share(whole)),
-                    Patch::Number(op) => Patch::Number(op),
-                    Patch::Append(bytes) => Patch::Append(bytes.share(whole)),
-                },
-            },
-        }
-    }
-}
-
-impl IntoShared for Txn<&[u8]> {
-    type Shared = Txn;
-
-    fn share(self, whole: &Bytes) -> Txn {
-        let Self { compare, then, or_else } = self;
-        Txn {
-            compare: compare.share(whole),
-            then: then.share(whole),
-            or_else: or_else.share(whole),
-        }
-    }
-}
-
-impl IntoShared for Compare<&[u8]> {
-    type Shared = Compare;
-
-    fn share(self, whole: &Bytes) -> Compare {
-        let test = match self.test {
-            RowTest::Exists(exists) => RowTest::Exists(exists),
-            RowTest::Tag(tag) => RowTest::Tag(tag),
-            RowTest::Value(cmp, value) => RowTest::Value(cmp, value.share(whole)),
-            RowTest::Revision(cmp, number) => RowTest::Revision(cmp, number),
-            RowTest::Created(cmp, number) => RowTest::Created(cmp, number),
-            RowTest::Version(cmp, number) => RowTest::Version(cmp, number),
-            RowTest::Number(cmp, number) => RowTest::Number(cmp, number),
-        };
-        Compare { slot: self.slot, key: self.key.share(whole), test }
-    }
-}
-
-impl IntoShared for TxnOp<&[u8]> {
-    type Shared = TxnOp;
-
-    fn share(self, whole: &Bytes) -> TxnOp {
-        match self {
-            Self::Write(op) => TxnOp::Write(op.share(whole)),
-            Self::Get { slot, key } => TxnOp::Get { slot, key: key.share(whole) },
-        }
-    }
-}
-
-impl IntoShared for LockOp<&[u8]> {
-    type Shared = LockOp;
-
-    fn share(self, whole: &Bytes) -> LockOp {
-        match self {
-            Self::Acquire { slot, name, lease, owner, queue } => {
-                LockOp::Acquire { slot, name: name.share(whole), lease, owner, queue }
-            }
-            Self::Release { slot, name, by } => {
-                LockOp::Release { slot, name: name.share(whole), by }
-            }
-        }
-    }
 }

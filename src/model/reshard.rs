@@ -81,6 +81,11 @@ pub enum MovedRow {
     Record(Bytes, Bytes),
     /// An idempotency record of version 3, with its row key. Needs catalog format 4.
     RecordV3(Bytes, Bytes),
+    /// A lease that the parent owns, and at most how many milliseconds after the start of the copy it had its age.
+    /// Needs catalog format 4.
+    TimedLease(LeaseId, MovedLease, u64),
+    /// In the last import: at least how many milliseconds the copy has taken. Needs catalog format 4.
+    CopyTime(u64),
 }
 
 /// A lease, without the indexes and the clock of its parent.
@@ -184,7 +189,7 @@ impl MovedRow {
     pub fn bytes(&self) -> usize {
         match self {
             Self::Named { key, row, .. } => key.len() + row.as_ref().map_or(0, Bytes::len) + 12,
-            Self::Lease(..) => 56,
+            Self::Lease(..) | Self::TimedLease(..) | Self::CopyTime(_) => 56,
             Self::Record(key, row) | Self::RecordV3(key, row) => key.len() + row.len() + 8,
         }
     }

@@ -117,6 +117,12 @@ impl Row {
         Bytes::from(buffer)
     }
 
+    /// Returns the lease of an encoded row, at no cost for a row without one.
+    pub fn lease_of(bytes: &Bytes) -> Option<LeaseId> {
+        bytes.get(1).filter(|flags| *flags & LEASED != 0)?;
+        Self::decode(bytes).ok()?.lease
+    }
+
     /// Decodes a row. The value is a slice of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (&version, rest) = bytes.split_first().ok_or(CodecError::Empty { what: WHAT })?;

@@ -17,6 +17,8 @@
 //! | `0x08` | aborted transactions | |
 //! | `0x09` | seal of a parent in a resharding | |
 //! | `0x0a` | imports of a child in a resharding | |
+//! | `0x0b` | summary of the TTL index | |
+//! | `0x0c` | durations of the copies that have filled a child | |
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
@@ -38,6 +40,7 @@
 //! | `0x2b` | name of a lease there | namespace 8, slot 2, id 8 |
 //! | `0x2c` | event there | namespace 8, slot 2, revision 8, number 4 |
 //! | `0x2d` | past version of a key there | namespace 8, slot 2, escaped key, the revision that replaced it 8 |
+//! | `0x30` | entry of the TTL index | deadline 8, lease 8 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -76,6 +79,12 @@ pub const SEAL_KEY: &[u8] = &[0x09];
 
 /// Row key of the group's [`Imports`](super::reshard::Imports).
 pub const IMPORTS_KEY: &[u8] = &[0x0a];
+
+/// Row key of the group's [`TtlSummary`](super::ttl_index::TtlSummary).
+pub const TTL_SUMMARY_KEY: &[u8] = &[0x0b];
+
+/// Row key of the [`MovedRow::CopyTime`](super::reshard::MovedRow::CopyTime) of each parent.
+pub const COPY_TIMES_KEY: &[u8] = &[0x0c];
 
 /// Kind byte of users' keys.
 pub const DATA: u8 = 0x10;
@@ -119,6 +128,8 @@ pub const ETCD_LEASE: u8 = 0x2b;
 pub const ETCD_EVENT: u8 = 0x2c;
 /// Kind byte of the past versions of their keys.
 pub const ETCD_PAST: u8 = 0x2d;
+/// Kind byte of the entries of the [TTL index](super::ttl_index).
+pub const TTL_INDEX: u8 = 0x30;
 
 pub(crate) fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());

@@ -24,7 +24,7 @@ use crate::codec::{self, CodecError, IntoShared};
 use crate::command::{Action, Command, Request};
 use crate::id::{NamespaceId, NodeId, Slot};
 use crate::lease::LeaseId;
-use crate::op::{KeyExpiry, KeyOp, LeaseOp, NamespaceSpec, Txn, TxnOp, WriteOp};
+use crate::op::{KeyExpiry, KeyOp, LeaseOp, NamespaceSpec, Txn, TxnOp};
 use crate::rejection::WriteRejection;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -212,7 +212,9 @@ impl Footprint {
             ),
             Action::Key(space, op) => all.add_write(space.id, op),
             Action::Many(space, ops) => ops.iter().for_each(|op| all.add_write(space.id, op)),
-            Action::Lease(LeaseOp::Revoke { id }) => all.writes.push(KeyHash::of_lease(*id)),
+            Action::Lease(LeaseOp::Revoke { id } | LeaseOp::RevokeCounted { id, .. }) => {
+                all.writes.push(KeyHash::of_lease(*id))
+            }
             _ => {}
         }
         if let Some((space, txn)) = action.txn() {
@@ -232,7 +234,7 @@ impl Footprint {
 
     fn add_write(&mut self, namespace: NamespaceId, op: &KeyOp) {
         self.writes.push(KeyHash::of(namespace, &op.key));
-        if let WriteOp::Put { expiry: KeyExpiry::Lease(id), .. } = op.op {
+        if let KeyExpiry::Lease(id) = op.op.expiry() {
             self.reads.push(KeyHash::of_lease(id));
         }
     }

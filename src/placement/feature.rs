@@ -66,6 +66,8 @@ pub enum Feature {
     TrackedRemovals,
     /// Commands 3: a limit of leases by slots, with a reserve for locks.
     LeaseReserve,
+    /// The TTL index, writes that keep a TTL, patches that set one, and the remaining time in reads.
+    TtlIndex,
 }
 
 impl Feature {
@@ -94,6 +96,7 @@ impl Feature {
             | Self::LogMarks
             | Self::StrictDeadlines
             | Self::LeaseReserve
+            | Self::TtlIndex
             | Self::TrackedRemovals => 4,
         }
     }

@@ -128,7 +128,10 @@ pub(super) fn refill(
         layouts.get(&id).map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
     };
     let allows_records_v3 = catalog.allows(tetrarch_placement::Feature::RecordsV3);
-    let exporter = Exporter { view: &parent, locate: &locate, allows_records_v3 };
+    // No lease clock runs during a recovery.
+    let copy_clock =
+        catalog.allows(tetrarch_placement::Feature::TtlIndex).then_some::<&dyn Fn() -> u64>(&|| 0);
+    let exporter = Exporter { view: &parent, locate: &locate, allows_records_v3, copy_clock };
     let mut sequence = 0;
     let mut import = |rows: Vec<MovedRow>, summary: Option<Summary>| {
         let import = Import { parent: parent.group, copier: 0, sequence, rows, summary };
@@ -148,7 +151,7 @@ pub(super) fn refill(
         import(moved, None)?;
     }
     import(
-        Vec::new(),
+        Vec::from_iter(copy_clock.map(|_| MovedRow::CopyTime(0))),
         Some(exporter.summary(range, parent.state.applied_index(parent.group.0)).map_err(invalid)?),
     )
 }

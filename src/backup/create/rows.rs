@@ -82,6 +82,7 @@ impl BackupReader<'_> {
     ) -> Result<GroupRows, BackupError> {
         let what = format!("group {group}");
         let lost = |source| BackupError::Rows { group, source };
+        let damaged = |source| BackupError::Row { group, source };
         let mut reader = RowReader::default();
         self.key_counts.remove(&group);
         let mut stored = GroupRows {
@@ -107,19 +108,18 @@ impl BackupReader<'_> {
                     RowPart::Head { applied, .. } => stored.applied = applied,
                     RowPart::Rows(rows) => {
                         for (key, value) in rows {
-                            let noted = lease_rows
-                                .add(&key, &value)
-                                .and_then(|()| highest.add_row(&key, &value))
-                                .and_then(|()| self.note(&key, &value));
-                            let is_kept =
-                                noted.map_err(|source| BackupError::Row { group, source })?;
-                            if !is_kept || key.first() == Some(&LEASE) {
-                                continue;
-                            }
+                            let lease = lease_rows.add(&key, &value).map_err(damaged)?;
+                            highest.add_row(&key, &value).map_err(damaged)?;
+                            let is_kept = self.note(&key, &value).map_err(damaged)?;
+                            let (value, chunker, chunks) = match lease {
+                                Some(lease) => (lease, &mut leases, &mut stored.leases),
+                                None if !is_kept || key.first() == Some(&LEASE) => continue,
+                                None => (value, &mut keys, &mut stored.keys),
+                            };
                             kept.add(&key, &value);
                             self.count(group, &key);
-                            if let Some(chunk) = keys.add(&key, &value) {
-                                stored.keys.push(download.during(self.store(chunk)).await?);
+                            if let Some(chunk) = chunker.add(&key, &value) {
+                                chunks.push(download.during(self.store(chunk)).await?);
                             }
                         }
                     }

@@ -1,11 +1,12 @@
 //! The maintenance task of a node: checks the groups, decides and proposes, and never waits for one
 //! group while another one needs something.
 //!
-//! Promises: per group, at most one step, one record of the lease clock and one request about remote
-//! leases at a time. The state of a group that is no longer here is dropped. While no group has a lease, the task checks
+//! Promises: per group, at most one step, one record of the lease clock, one read of the TTL index and one request about
+//! remote leases at a time. The state of a group that is no longer here is dropped. While no group has a lease, the task checks
 //! once a second. Relies on: `group_tasks` for every decision.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::StreamExt;
@@ -16,6 +17,7 @@ use super::group_tasks::{GroupMaintenance, MaintenanceStep, ReplicaFacts};
 use super::history_retention::NamespaceRetention;
 use super::namespace_purge;
 use super::remote_leases::LeaseOwner;
+use super::ttl_sweep::TtlPage;
 use crate::maintenance::lease_table::LeaseChanges;
 use crate::maintenance::limits::{
     LEASE_CHECK_BATCH, LEASE_CHECK_TICK, MAINTENANCE_PROPOSE_MAX, MAINTENANCE_TICK, PURGE_TICK,
@@ -24,6 +26,7 @@ use crate::maintenance::limits::{
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
+use tetrarch_model::ttl_index::{IndexTtls, TtlEntry, TtlSummary};
 use tetrarch_model::{
     ClockReading, ClockRecord, Command, GroupId, LeaseEvent, LeaseId, LeaseState, MaintenanceReply,
     Ownership, Reply, StoredClock,
@@ -87,6 +90,7 @@ impl TaskSchedule {
 enum FinishedTask {
     Stepped { group: GroupId, step: MaintenanceStep, reply: Option<MaintenanceReply> },
     Recorded { group: GroupId, record: ClockRecord, index: Option<u64> },
+    ReadTtls { group: GroupId, range: Range<TtlEntry>, page: Option<TtlPage> },
     Checked { group: GroupId, expired: Vec<LeaseId> },
     Collected,
 }
@@ -108,6 +112,7 @@ impl MaintenanceDriver {
         let has_deleted = |catalog: &Arc<Catalog>| !catalog.deleted_namespaces.is_empty();
         self.running.is_empty()
             && !self.groups.has_leases()
+            && !self.group_states.values().any(GroupMaintenance::has_indexed_keys)
             && !self.groups.catalog().borrow().as_ref().is_some_and(has_deleted)
     }
 
@@ -157,9 +162,21 @@ impl MaintenanceDriver {
         if let Some(record) = state.next_record(catalog) {
             self.running.push(Box::pin(propose_record(Arc::clone(&self.groups), id, record)));
         }
-        let Some(step) = state.next_step(&facts, catalog, clock.now()) else { return };
-        state.step_started();
-        self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step)));
+        if let Some(step) = state.next_step(&facts, catalog, clock.now()) {
+            state.step_started();
+            self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step)));
+        }
+        if let Some(range) = state.next_ttl_read() {
+            self.running.push(Box::pin(read_ttls(Arc::clone(&self.groups), id, range)));
+        }
+    }
+
+    /// Checks a group at once, because a task of it has made progress.
+    fn continue_group(&mut self, id: GroupId) {
+        let catalog = self.groups.catalog().borrow().clone();
+        if let Some((group, catalog)) = self.groups.group(id).zip(catalog) {
+            self.run_group(&group, &catalog);
+        }
     }
 
     fn end(&mut self, finished: FinishedTask) {
@@ -172,6 +189,18 @@ impl MaintenanceDriver {
                     let facts =
                         LocalReplica { groups: &self.groups, group: &group, is_resharded: false };
                     state.record_finished(&facts, &record, index);
+                }
+                if index.is_some() {
+                    self.continue_group(id);
+                }
+            }
+            FinishedTask::ReadTtls { group, range, page } => {
+                let has_entries = page.as_ref().is_some_and(|page| !page.entries.is_empty());
+                if let Some(state) = self.group_states.get_mut(&group) {
+                    state.ttl_read_finished(&range, page);
+                }
+                if has_entries {
+                    self.continue_group(group);
                 }
             }
             FinishedTask::Checked { group, expired } => {
@@ -191,10 +220,8 @@ impl MaintenanceDriver {
                     // There may be more to expire or purge. A step without effect waits for the
                     // next round, because entries without effect must not follow each other without
                     // a pause.
-                    let progress = reply.expired > 0 || reply.purged > 0 || reply.forgotten > 0;
-                    let catalog = self.groups.catalog().borrow().clone();
-                    if let Some(catalog) = catalog.filter(|_| progress) {
-                        self.run_group(&group, &catalog);
+                    if reply.expired > 0 || reply.purged > 0 || reply.forgotten > 0 {
+                        self.continue_group(id);
                     }
                 }
             }
@@ -299,8 +326,22 @@ async fn propose(groups: Arc<Groups>, group: GroupId, step: MaintenanceStep) -> 
     FinishedTask::Stepped { group, step, reply }
 }
 
-async fn propose_record(groups: Arc<Groups>, group: GroupId, record: ClockRecord) -> FinishedTask {
-    let command = Command::LeaseClock(record.clone());
+async fn read_ttls(groups: Arc<Groups>, group: GroupId, range: Range<TtlEntry>) -> FinishedTask {
+    let (reader, wanted) = (Arc::clone(&groups), range.clone());
+    let page = groups.env().tasks.blocking(move || reader.ttl_page(group, &wanted)).await;
+    let page = page.inspect_err(
+        |error| tracing::debug!(%group, %error, "cannot read the TTL index, retrying"),
+    );
+    FinishedTask::ReadTtls { group, range, page: page.ok() }
+}
+
+async fn propose_record(groups: Arc<Groups>, group: GroupId, due: IndexTtls) -> FinishedTask {
+    let record = due.record.clone();
+    let command = if due.starts.is_empty() {
+        Command::LeaseClock(due.record)
+    } else {
+        Command::IndexTtls(due)
+    };
     let deadline = groups.env().clock.now() + MAINTENANCE_PROPOSE_MAX;
     let index = match groups.propose(group, command.encode(), deadline).await {
         Ok(proposed) => Some(proposed.index),
@@ -377,6 +418,10 @@ impl ReplicaFacts for LocalReplica<'_> {
 
     fn stored_clock(&self) -> Option<StoredClock> {
         StoredClock::read(&self.rows()).ok()
+    }
+
+    fn ttl_summary(&self) -> Option<TtlSummary> {
+        TtlSummary::read(&self.rows()).ok()
     }
 
     fn ownership(&self) -> Option<Ownership> {

@@ -1,21 +1,30 @@
 //! Reads statistics of the groups from the replicas here: leases, usage of namespaces, remaining
 //! rows of deleted namespaces.
 //!
-//! The maintenance drivers and the status use them. Promises: each result is of one applied index;
-//! none waits for other nodes. Relies on: `model` for the meaning of the rows.
+//! The maintenance drivers and the status use them. Promises: none of
+//! them waits for other nodes. Relies on: `model` for the meaning of the rows.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::lease_table::LeaseTable;
+use super::limits::TTL_EXPIRE_MAX;
+use super::ttl_sweep::TtlPage;
 use crate::error::ReadError;
 use crate::limits::NAMESPACE_USAGES_MAX;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
-use tetrarch_model::rows::{FIGURES, kind_rows, split_usage_key};
-use tetrarch_model::{GroupId, LeaseId, NamespaceId, NamespaceUsage, idempotency};
+use tetrarch_model::rows::{
+    DATA, FIGURES, LOCK, attached_key, kind_rows, lease_key, split_lease_key, split_usage_key,
+};
+use tetrarch_model::ttl_index::TtlEntry;
+use tetrarch_model::{
+    ApplyError, GroupId, LeaseId, LeaseRow, LeaseState, NamespaceId, NamespaceUsage, View,
+    idempotency,
+};
+use tetrarch_storage::state::{Page, PageRows};
 
 impl Groups {
     /// Returns the leases of a group with a replica here, as applied here.
@@ -23,12 +32,65 @@ impl Groups {
         self.lease_table(group)
     }
 
-    /// Returns about how long a lease still lives, if its owner group is led here and its leader
-    /// has computed the deadlines.
-    pub fn lease_remaining(&self, group: GroupId, lease: LeaseId) -> Option<Duration> {
-        let lease = self.lease_table(group)?.get(lease).filter(|lease| !lease.remote)?;
-        let group = self.group(group).filter(|group| group.is_leader())?;
-        group.deadlines().lock().remaining(&lease)
+    /// Returns about how long a lease still lives. Only the leader of its owner group knows that, or any replica for
+    /// the lease of a single key.
+    pub fn lease_remaining(&self, group: GroupId, id: LeaseId) -> Option<Duration> {
+        let row = LeaseRow::decode(&self.rows(group).get(&lease_key(id)).ok()??).ok()?;
+        let group = self.group(group).filter(|_| !row.remote)?;
+        let (is_leader, deadlines) = (group.is_leader(), group.deadlines().lock());
+        let is_known = TtlEntry::of(id, &row).is_some()
+            || if is_leader { !deadlines.is_of_follower() } else { id.is_own() };
+        deadlines.remaining(&LeaseState::of(id, &row)).filter(|_| is_known)
+    }
+
+    /// Returns a page of the present rows of leases, in ascending order. It omits those of single keys, of which
+    /// there may be millions between two others. Each row counts exactly its keys and locks. Blocks the thread.
+    ///
+    /// # Errors
+    ///
+    /// When there is no replica here or the rows cannot be read.
+    pub fn granted_leases(&self, group: GroupId, page: &Page) -> Result<PageRows, ReadError> {
+        let (table, view) = (self.lease_table(group).ok_or(ReadError::NotHere)?, self.rows(group));
+        let from = split_lease_key(&page.from).unwrap_or_default();
+        let from =
+            if lease_key(from) < page.from { LeaseId(from.0.saturating_add(1)) } else { from };
+        let mut ids = table.granted(from, page.limit);
+        ids.retain(|id| page.to.as_ref().is_none_or(|to| lease_key(*id) < *to));
+        let counted = |id: LeaseId| -> Result<_, ApplyError> {
+            let Some(row) = view.get(&lease_key(id))? else { return Ok(None) };
+            let (from, to) = (attached_key(id, &[DATA]), attached_key(id, &[LOCK + 1]));
+            let keys = view.scan(&from, &to, usize::MAX)?.len() as u64;
+            Ok(Some((lease_key(id), LeaseRow { keys, ..LeaseRow::decode(&row)? }.encode())))
+        };
+        let rows = ids.iter().filter_map(|id| counted(*id).transpose()).collect::<Result<_, _>>();
+        let rows = rows.map_err(|error| stopped(&error))?;
+        Ok(PageRows {
+            rows,
+            at: self.state().applied_index(group.0),
+            more: ids.len() == page.limit,
+        })
+    }
+
+    /// Returns the first entries of a range of the TTL index. Blocks the thread.
+    pub(super) fn ttl_page(
+        &self,
+        group: GroupId,
+        range: &Range<TtlEntry>,
+    ) -> Result<TtlPage, ReadError> {
+        let page = Page {
+            from: range.start.key(),
+            to: Some(range.end.key()),
+            reverse: false,
+            at: None,
+            limit: TTL_EXPIRE_MAX,
+            bytes_max: usize::MAX,
+            keys_only: false,
+        };
+        let PageRows { rows, more, .. } =
+            self.page(group, page)?.map_err(|error| stopped(&error))?;
+        let entries: Result<_, _> =
+            rows.iter().map(|(key, row)| TtlEntry::decode(key, row)).collect();
+        Ok(TtlPage { entries: entries.map_err(|error| stopped(&error))?, more })
     }
 
     /// Returns how many idempotency records all groups here hold.

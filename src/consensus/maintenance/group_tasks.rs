@@ -6,16 +6,19 @@
 //! There is one proposal at a time, and its effect is read from the state before the next one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::entry_age::EntryAges;
 use super::lease_deadlines::{LeaseDeadlines, SharedLeaseDeadlines};
 use super::lease_timer::LeaseTimer;
+use super::ttl_sweep::{StepResult, TtlPage, TtlSweep};
 use crate::maintenance::limits::{
-    IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, MAINTENANCE_EXPIRE_MAX, MAINTENANCE_PURGE_ROWS_MAX,
-    SAMPLE_TICK,
+    IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, LEASE_RECORD_MIN, MAINTENANCE_EXPIRE_MAX,
+    MAINTENANCE_PURGE_ROWS_MAX, SAMPLE_TICK, TTL_INDEX_DUE, TTL_INDEX_MAX, TTL_INDEX_TICK,
 };
+use tetrarch_model::ttl_index::{IndexTtls, TtlEntry, TtlSummary};
 use tetrarch_model::{
     ClockReading, ClockRecord, GroupId, LeaseEvent, LeaseId, LeaseState, Maintenance,
     MaintenanceReply, NamespaceId, Ownership, SlotRange, StoredClock,
@@ -40,6 +43,8 @@ pub trait ReplicaFacts {
     fn clock_reading(&self) -> Option<ClockReading>;
     /// Returns the lease clock with its marks; `None` when the rows cannot be read.
     fn stored_clock(&self) -> Option<StoredClock>;
+    /// Returns the summary of the TTL index; `None` when the rows cannot be read.
+    fn ttl_summary(&self) -> Option<TtlSummary>;
     /// Returns the slots that the group owns, and the minimum epoch of requests that it accepts.
     fn ownership(&self) -> Option<Ownership>;
     /// Returns the log index of the oldest idempotency record.
@@ -70,6 +75,11 @@ pub struct GroupMaintenance {
     timer: LeaseTimer,
     term: Option<u64>,
     deadlines: SharedLeaseDeadlines,
+    sweep: TtlSweep,
+    /// The earliest deadline of the keys that the record in flight indexes.
+    indexing: Option<u64>,
+    /// Whether the last record had keys to index and has failed, as on a full disk. The next one then has none.
+    has_indexing_failed: bool,
     expired_remote: BTreeSet<LeaseId>,
     entry_ages: EntryAges,
     sampled: Option<Moment>,
@@ -88,6 +98,9 @@ impl GroupMaintenance {
             timer: LeaseTimer::new(now),
             term: None,
             deadlines,
+            sweep: TtlSweep::default(),
+            indexing: None,
+            has_indexing_failed: false,
             expired_remote: BTreeSet::new(),
             entry_ages: EntryAges::default(),
             sampled: None,
@@ -114,13 +127,15 @@ impl GroupMaintenance {
         self.term = term;
         let mut deadlines = self.deadlines.lock();
         if term.is_none() {
-            *deadlines = LeaseDeadlines::default();
+            *deadlines = LeaseDeadlines::of_follower(self.timer.estimate());
+            self.sweep = TtlSweep::default();
             self.expired_remote.clear();
             return;
         }
         match (stored, all, changes) {
             (Some(stored), Some(all), _) => {
                 self.expired_remote.clear();
+                self.sweep.rewind(TtlEntry::default());
                 self.timer.start(&stored, &all);
                 deadlines.reset(self.timer.time(), all, stored.marks);
             }
@@ -184,7 +199,7 @@ impl GroupMaintenance {
             .filter(may_end)
             .take(MAINTENANCE_EXPIRE_MAX)
             .collect();
-        let maintenance = Maintenance {
+        let mut maintenance = Maintenance {
             expired_leases: expire,
             remote_expired: self
                 .expired_remote
@@ -195,6 +210,9 @@ impl GroupMaintenance {
             idempotency_up_to: self.idempotency_trim_index(facts, now),
             purge: purge.map(|namespace| (*namespace, MAINTENANCE_PURGE_ROWS_MAX)),
         };
+        if self.timer.is_current() {
+            maintenance.expired_leases.extend(self.sweep.take_expired(self.timer.time_ms()));
+        }
         (maintenance != Maintenance::default()).then_some(MaintenanceStep::Maintain(maintenance))
     }
 
@@ -220,6 +238,16 @@ impl GroupMaintenance {
     /// Records that the step has finished; `reply` is `None` when its effect is not known.
     pub fn step_finished(&mut self, step: &MaintenanceStep, reply: Option<MaintenanceReply>) {
         self.in_flight = false;
+        if let MaintenanceStep::Maintain(asked) = step {
+            let result = match reply {
+                Some(reply) if reply.expired == asked.expired_leases.len() as u64 => {
+                    StepResult::AllExpired
+                }
+                Some(reply) if !reply.more => StepResult::SomeLeft,
+                _ => StepResult::Unfinished,
+            };
+            self.sweep.step_finished(self.timer.time_ms(), result);
+        }
         let Some(reply) = reply else { return };
         if reply.more {
             // The removal of idempotency records continues at once.
@@ -234,13 +262,42 @@ impl GroupMaintenance {
         }
     }
 
-    /// Returns the record of the lease clock that is due, if this node leads the group and all nodes
-    /// can apply such a record. The next one waits for [`Self::record_finished`].
-    pub fn next_record(&mut self, catalog: &Catalog) -> Option<ClockRecord> {
+    /// Returns the record of the lease clock that is due, with the keys to index, if this node leads the group and all
+    /// nodes can apply such a record. The next one waits for [`Self::record_finished`].
+    pub fn next_record(&mut self, catalog: &Catalog) -> Option<IndexTtls> {
         if self.term.is_none() || !catalog.allows(Feature::LeaseClock) {
             return None;
         }
-        self.timer.next_record(&self.deadlines.lock())
+        let deadlines = self.deadlines.lock();
+        let may_index = catalog.allows(Feature::TtlIndex) && !self.has_indexing_failed;
+        let keys = if may_index { deadlines.unindexed().min(TTL_INDEX_MAX) } else { 0 };
+        let interval_max = match keys {
+            0 if !self.has_indexing_failed => Duration::MAX,
+            0 => LEASE_RECORD_MIN,
+            1..TTL_INDEX_DUE => TTL_INDEX_TICK,
+            _ => Duration::ZERO,
+        };
+        let record = self.timer.next_record(&deadlines, interval_max)?;
+        let (starts, deadlines_ms): (_, Vec<u64>) = deadlines.starts().take(keys).unzip();
+        self.indexing = deadlines_ms.into_iter().min();
+        Some(IndexTtls { record, starts })
+    }
+
+    /// Returns the range of the TTL index to read, if this node leads the group. The next one waits for
+    /// [`Self::ttl_read_finished`].
+    pub fn next_ttl_read(&mut self) -> Option<Range<TtlEntry>> {
+        self.term.filter(|_| self.has_indexed_keys())?;
+        self.sweep.next_read(self.timer.time_ms())
+    }
+
+    /// Takes the result of a read of the TTL index; `None` if it has failed.
+    pub fn ttl_read_finished(&mut self, range: &Range<TtlEntry>, page: Option<TtlPage>) {
+        self.sweep.read_finished(range, page);
+    }
+
+    /// Returns whether the TTL index has keys.
+    pub fn has_indexed_keys(&self) -> bool {
+        self.timer.indexed_keys() > 0
     }
 
     /// Notes that the proposal of a record has finished; `index` is `None` when its effect is not
@@ -251,6 +308,10 @@ impl GroupMaintenance {
         record: &ClockRecord,
         index: Option<u64>,
     ) {
+        self.has_indexing_failed = self.indexing.is_some() && index.is_none();
+        if let Some(deadline_ms) = self.indexing.take() {
+            self.sweep.rewind(TtlEntry::first_at(deadline_ms));
+        }
         if self.timer.finish(facts, record, index) {
             self.deadlines.lock().note_stored(record);
         }
@@ -302,7 +363,8 @@ impl GroupMaintenance {
 
     /// Returns how many leases this node maintains for the group.
     pub fn leases(&self) -> usize {
-        self.deadlines.lock().len()
+        let indexed = self.term.map_or(0, |_| self.timer.indexed_keys());
+        self.deadlines.lock().len().saturating_add(usize::try_from(indexed).unwrap_or(usize::MAX))
     }
 
     /// Returns whether this is the state of the replica with these deadlines, and not of an earlier

@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::lease_marks::LeaseMarks;
+use super::lease_marks::{LeaseMarks, NANOS_PER_MS};
+use tetrarch_model::lease_clock::stated_start_ms;
+use tetrarch_model::ttl_index::TtlStart;
 use tetrarch_model::{ClockRecord, LeaseEvent, LeaseId, LeaseState};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
@@ -23,14 +25,18 @@ pub type SharedLeaseDeadlines = Arc<Mutex<LeaseDeadlines>>;
 /// The deadlines of one group's leases.
 #[derive(Debug, Default)]
 pub struct LeaseDeadlines {
-    held: BTreeMap<LeaseId, LeaseDeadline>,
+    granted: BTreeMap<LeaseId, LeaseDeadline>,
+    /// The leases of single keys that are not in the TTL index yet.
+    of_keys: BTreeMap<LeaseId, LeaseDeadline>,
     due: BTreeSet<(Moment, LeaseId)>,
     remote: BTreeSet<LeaseId>,
     marks: LeaseMarks,
-    /// The number of leases in `held` with each ttl in milliseconds.
+    /// The number of these leases with each ttl in milliseconds.
     ttls: BTreeMap<u64, usize>,
-    /// The time of the newest update; `None` before the first one of this leader.
+    /// The time of the newest update; `None` before the first one.
     time: Option<Moment>,
+    /// Whether this is the state of a follower, which has only an estimate of the time.
+    is_of_follower: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +47,16 @@ struct LeaseDeadline {
 }
 
 impl LeaseDeadlines {
+    /// Returns the state of a follower.
+    pub fn of_follower(estimate: Moment) -> Self {
+        Self { time: Some(estimate), is_of_follower: true, ..Self::default() }
+    }
+
+    /// Returns whether it is the state of a follower, as it still is right after an election.
+    pub fn is_of_follower(&self) -> bool {
+        self.is_of_follower
+    }
+
     /// Computes all deadlines from the stored marks, because this node begins to count as the
     /// leader. A lease without a mark gets its full ttl from now.
     pub fn reset(&mut self, time: Moment, leases: Vec<LeaseState>, marks: BTreeMap<u64, u64>) {
@@ -56,7 +72,7 @@ impl LeaseDeadlines {
     /// Replaces all leases, when it is not known which of them have changed.
     pub fn replace(&mut self, time: Moment, leases: Vec<LeaseState>) {
         let there: BTreeSet<LeaseId> = leases.iter().map(|lease| lease.id).collect();
-        let known = self.held.keys().chain(&self.remote);
+        let known = self.granted.keys().chain(self.of_keys.keys()).chain(&self.remote);
         let ended: Vec<LeaseId> = known.filter(|id| !there.contains(id)).copied().collect();
         for id in ended {
             self.record(time, LeaseEvent::Ended(id));
@@ -83,14 +99,14 @@ impl LeaseDeadlines {
             return;
         }
         self.remote.remove(&id);
-        if self.held.get(&id).is_some_and(|known| known.renewed == lease.renewed) {
+        if self.held(id).is_some_and(|known| known.renewed == lease.renewed) {
             return;
         }
         self.forget(id);
         let LeaseState { renewed, ttl_ms, .. } = lease;
         let due = self.marks.add(renewed, time) + Duration::from_millis(ttl_ms);
         *self.ttls.entry(ttl_ms).or_default() += 1;
-        self.held.insert(id, LeaseDeadline { renewed, ttl_ms, due });
+        self.table_of(id).insert(id, LeaseDeadline { renewed, ttl_ms, due });
         self.due.insert((due, id));
     }
 
@@ -104,9 +120,11 @@ impl LeaseDeadlines {
     /// deadline will be computed. `None` before the first update.
     pub fn remaining(&self, lease: &LeaseState) -> Option<Duration> {
         let time = self.time?;
-        let held = self.held.get(&lease.id).filter(|held| held.renewed == lease.renewed);
+        let held = self.held(lease.id).filter(|held| held.renewed == lease.renewed);
         let ttl = Duration::from_millis(lease.ttl_ms);
-        Some(held.map_or(ttl, |held| held.due.since(time).min(ttl)))
+        let stated = stated_start_ms(lease.renewed)
+            .map(|ms| Moment::default() + Duration::from_millis(ms) + ttl);
+        Some(stated.or(held.map(|held| held.due)).map_or(ttl, |due| due.since(time).min(ttl)))
     }
 
     /// Returns the shortest ttl of the leases that this group owns, in milliseconds.
@@ -124,8 +142,34 @@ impl LeaseDeadlines {
         self.marks.apply(record);
     }
 
+    /// Returns the number of keys that wait for the TTL index.
+    pub fn unindexed(&self) -> usize {
+        self.of_keys.len()
+    }
+
+    /// Returns these keys, each with its deadline in milliseconds.
+    pub fn starts(&self) -> impl Iterator<Item = (TtlStart, u64)> {
+        self.of_keys.iter().map(|(&id, &LeaseDeadline { renewed, ttl_ms, due })| {
+            let deadline_ms = due.0.div_ceil(NANOS_PER_MS);
+            let start_ms = if planted::active(Bug::LeaseEarly) {
+                0
+            } else {
+                deadline_ms.saturating_sub(ttl_ms)
+            };
+            (TtlStart { id, renewed, start_ms }, start_ms + ttl_ms)
+        })
+    }
+
+    fn held(&self, id: LeaseId) -> Option<&LeaseDeadline> {
+        if id.is_own() { self.of_keys.get(&id) } else { self.granted.get(&id) }
+    }
+
+    fn table_of(&mut self, id: LeaseId) -> &mut BTreeMap<LeaseId, LeaseDeadline> {
+        if id.is_own() { &mut self.of_keys } else { &mut self.granted }
+    }
+
     fn forget(&mut self, id: LeaseId) {
-        if let Some(known) = self.held.remove(&id) {
+        if let Some(known) = self.table_of(id).remove(&id) {
             self.due.remove(&(known.due, id));
             self.marks.remove(known.renewed);
             match self.ttls.get_mut(&known.ttl_ms) {
@@ -139,7 +183,7 @@ impl LeaseDeadlines {
     /// deadline follows.
     pub fn expired(&self, time: Moment) -> impl Iterator<Item = (LeaseId, u64)> {
         let due = self.due.iter().take_while(move |(due, _)| *due <= time);
-        due.filter_map(|(_, id)| self.held.get(id).map(|held| (*id, held.renewed)))
+        due.filter_map(|(_, id)| self.held(*id).map(|held| (*id, held.renewed)))
     }
 
     /// Returns the leases that other groups own.
@@ -149,7 +193,7 @@ impl LeaseDeadlines {
 
     /// Returns the number of leases, including the remote ones.
     pub fn len(&self) -> usize {
-        self.held.len() + self.remote.len()
+        self.granted.len() + self.of_keys.len() + self.remote.len()
     }
 
     /// Returns whether there are no leases.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::maintenance::limits::LEASE_MARKS_FORGET_MAX;
 use tetrarch_model::ClockRecord;
+use tetrarch_model::lease_clock::stated_start_ms;
 use tetrarch_runtime::Moment;
 
 /// The stored marks, and the renewals from which the leases count.
@@ -30,6 +31,9 @@ impl LeaseMarks {
 
     /// Adds a lease that is seen at `time`, and returns the time from which it counts.
     pub fn add(&mut self, renewed: u64, time: Moment) -> Moment {
+        if let Some(start_ms) = stated_start_ms(renewed) {
+            return Moment::default() + Duration::from_millis(start_ms);
+        }
         let mut start = time;
         if let Some((index, time_ms)) = self.stored.range(renewed..).next() {
             self.unused.remove(index);

@@ -1,4 +1,4 @@
-//! The leases of one group, as its replica has applied them.
+//! The leases of one group, as its replica has applied them, without those in the TTL index.
 //!
 //! Why it exists: a leader must know every lease of its group at any moment, and must not read all
 //! of their rows to find the one that has expired. Promises: the table matches the rows at the
@@ -105,6 +105,18 @@ impl LeaseTable {
     /// Returns all leases, in the order of their ids.
     pub fn all(&self) -> Vec<LeaseState> {
         self.inner.lock().leases.values().copied().collect()
+    }
+
+    /// Returns the first ids from one on, without those of single keys.
+    pub fn granted(&self, from: LeaseId, limit: usize) -> Vec<LeaseId> {
+        let inner = self.inner.lock();
+        inner
+            .leases
+            .range(from..)
+            .map(|(id, _)| *id)
+            .filter(|id| !id.is_own())
+            .take(limit)
+            .collect()
     }
 
     /// Returns one lease.

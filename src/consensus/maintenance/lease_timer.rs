@@ -21,6 +21,7 @@ use super::lease_deadlines::LeaseDeadlines;
 use super::lease_marks::NANOS_PER_MS;
 use super::pause_aware_clock::PauseAwareClock;
 use crate::maintenance::limits::{LEASE_RECORD_MAX, LEASE_RECORD_MIN, LEASE_RECORDS_PER_TTL};
+use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{ClockReading, ClockRecord, LeaseState, StoredClock};
 use tetrarch_runtime::Moment;
 
@@ -33,6 +34,8 @@ pub struct LeaseTimer {
     applied: Option<u64>,
     /// The newest reading that the replica has applied.
     newest: ClockReading,
+    /// The summary of the TTL index at that applied index.
+    ttl_summary: TtlSummary,
     /// When `newest` was first seen; `None` until the next update of the time.
     newest_seen: Option<Moment>,
     /// The log index of the reading from which this leader counts.
@@ -54,6 +57,7 @@ impl LeaseTimer {
             time: Moment::default(),
             applied: None,
             newest: ClockReading::default(),
+            ttl_summary: TtlSummary::default(),
             newest_seen: None,
             base: 0,
             started: Moment::default(),
@@ -68,13 +72,36 @@ impl LeaseTimer {
         self.time
     }
 
+    /// Returns that time in milliseconds.
+    pub fn time_ms(&self) -> u64 {
+        self.time.0 / NANOS_PER_MS
+    }
+
+    /// Returns what a follower takes for the time of the group.
+    pub fn estimate(&self) -> Moment {
+        let passed = self.newest_seen.map_or(Duration::ZERO, |seen| self.time.since(seen));
+        Moment::default() + Duration::from_millis(self.newest.time_ms) + passed
+    }
+
+    /// Returns the number of keys in the TTL index.
+    pub fn indexed_keys(&self) -> u64 {
+        self.ttl_summary.keys()
+    }
+
+    /// Returns whether this leader counts from the newest reading, so that its time can be compared with the
+    /// deadlines in the TTL index.
+    pub fn is_current(&self) -> bool {
+        self.newest.index == self.base
+    }
+
     /// Reads the newest reading of the replica. The caller updates the time afterwards.
     pub fn read(&mut self, facts: &dyn ReplicaFacts) {
         let applied = facts.applied();
         if applied != self.applied
             && let Some(reading) = facts.clock_reading()
+            && let Some(summary) = facts.ttl_summary()
         {
-            self.applied = applied;
+            (self.applied, self.ttl_summary) = (applied, summary);
             if reading != self.newest {
                 (self.newest, self.newest_seen) = (reading, None);
             }
@@ -97,7 +124,8 @@ impl LeaseTimer {
     pub fn start(&mut self, stored: &StoredClock, leases: &[LeaseState]) {
         let seen = self.newest_seen.filter(|_| stored.reading == self.newest);
         let passed = seen.map_or(Duration::ZERO, |seen| self.time.since(seen));
-        let shortest = leases.iter().filter(|lease| !lease.remote).map(|lease| lease.ttl_ms).min();
+        let ttls = leases.iter().filter(|lease| !lease.remote).map(|lease| lease.ttl_ms);
+        let shortest = ttls.chain(self.ttl_summary.shortest_ttl_ms()).min();
         let credit = passed.min(part_of(shortest.unwrap_or(0)));
         let reading = Moment::default() + Duration::from_millis(stored.reading.time_ms);
         self.time = reading + credit;
@@ -107,16 +135,22 @@ impl LeaseTimer {
         (self.recorded, self.proposed) = (None, None);
     }
 
-    /// Returns the record that the leader must propose now, if one is due.
-    pub fn next_record(&mut self, deadlines: &LeaseDeadlines) -> Option<ClockRecord> {
+    /// Returns the record that the leader must propose now, if one is due. `interval_max` makes it due sooner.
+    pub fn next_record(
+        &mut self,
+        deadlines: &LeaseDeadlines,
+        interval_max: Duration,
+    ) -> Option<ClockRecord> {
         if self.in_flight {
             return None;
         }
-        let (marks, shortest) = (deadlines.marks(), deadlines.shortest_ttl_ms());
+        let marks = deadlines.marks();
+        let shortest =
+            deadlines.shortest_ttl_ms().into_iter().chain(self.ttl_summary.shortest_ttl_ms()).min();
         if let Some(recorded) = self.recorded {
             // The intervals of a new leader double, so that short terms add up too.
             let interval = part_of(shortest.unwrap_or(u64::MAX)).min(recorded.since(self.started));
-            if self.time.since(recorded) < interval.max(LEASE_RECORD_MIN) {
+            if self.time.since(recorded) < interval.max(LEASE_RECORD_MIN).min(interval_max) {
                 return None;
             }
         }
@@ -125,7 +159,7 @@ impl LeaseTimer {
         if shortest.is_none() && unused_marks.is_empty() {
             return None;
         }
-        let time_ms = self.time.0 / NANOS_PER_MS;
+        let time_ms = self.time_ms();
         let record =
             ClockRecord { previous: self.base, time_ms, mark: marks.missing(), unused_marks };
         (self.proposed, self.in_flight) = (Some(record.clone()), true);

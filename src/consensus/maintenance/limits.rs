@@ -14,6 +14,27 @@ pub const MAINTENANCE_LATE: Duration = Duration::from_millis(300);
 /// wait meanwhile.
 pub const MAINTENANCE_EXPIRE_MAX: usize = 256;
 
+/// Keys of the TTL index that one entry expires, and that one read of the index returns.
+pub const TTL_EXPIRE_MAX: usize = 2048;
+
+/// Entries of the TTL index that a leader holds in memory.
+pub const TTL_READ_AHEAD_MAX: usize = 2 * TTL_EXPIRE_MAX;
+
+/// How far a read of the TTL index looks ahead, in milliseconds: an idle leader reads once in this time.
+pub const TTL_READ_AHEAD_MS: u64 = 2000;
+
+/// After how many milliseconds a leader retries the expiry of a key that a transaction has locked.
+pub const TTL_RETRY_MS: u64 = 500;
+
+/// How long new keys with a TTL wait for the entry that adds them to the TTL index.
+pub const TTL_INDEX_TICK: Duration = Duration::from_millis(250);
+
+/// The number of such keys that do not wait.
+pub const TTL_INDEX_DUE: usize = 2048;
+
+/// Keys that one entry adds to the TTL index, in about 300 KiB.
+pub const TTL_INDEX_MAX: usize = 16 * 1024;
+
 /// Rows of a deleted namespace that one entry removes; it bounds how long other writes wait.
 pub const MAINTENANCE_PURGE_ROWS_MAX: u32 = 512;
 

@@ -26,6 +26,9 @@
 //! * *Clocks that run at different rates*: the rates are assumed to be equal, as everywhere in this
 //!   package.
 //!
+//! A key with a TTL counts from the same `n1`, which the leader writes into the
+//! [TTL index](tetrarch_model::ttl_index) together with a reading; [`ttl_sweep`] finds it there.
+//!
 //! **Every lease that is not renewed ends**, unless the group has no leader: each leader continues
 //! the recorded time, a proposal that failed is repeated, and the driver's time always advances.
 //!
@@ -48,6 +51,7 @@ pub mod log_gc;
 pub mod namespace_purge;
 pub mod pause_aware_clock;
 pub mod remote_leases;
+pub mod ttl_sweep;
 pub mod usage_reports;
 
 pub use driver::run;

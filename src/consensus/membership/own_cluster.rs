@@ -125,7 +125,10 @@ fn use_by(node: NodeId, command: Option<&Command>) -> Option<&'static str> {
         return (!is_own).then_some("namespaces, users or settings were changed in it");
     }
     match command {
-        Command::SetOwnership { .. } | Command::Maintenance(_) | Command::LeaseClock(_) => None,
+        Command::SetOwnership { .. }
+        | Command::Maintenance(_)
+        | Command::LeaseClock(_)
+        | Command::IndexTtls(_) => None,
         Command::LastBackup(_) => Some("a backup was made of it"),
         _ => Some("keys, leases or locks were written to it"),
     }

@@ -18,6 +18,7 @@ use super::limits::{
     PORTION_ROWS_MAX, SHORT_ROUND_MAX, SHRINKING_ROUNDS,
 };
 use super::messages::step;
+use crate::maintenance::lease_marks::NANOS_PER_MS;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::proposal_queue::command_bytes_max;
@@ -25,7 +26,8 @@ use crate::raft::state_machine::StoredRows;
 use tetrarch_model::apply::reshard::{Exporter, namespace_of};
 use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardReply, Summary};
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, SlotRange, View};
-use tetrarch_placement::{Catalog, Layout, slot_of};
+use tetrarch_placement::{Catalog, Feature, Layout, slot_of};
+use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::state::Page;
 
@@ -103,6 +105,7 @@ fn start(groups: &Arc<Groups>, order: CopyOrder) -> Option<CopierHandle> {
     let (seal, sealed) = watch::channel(None);
     let mut copier = Copier {
         id: groups.env().rng.next(),
+        began: catalog.allows(Feature::TtlIndex).then(|| groups.env().clock.now()),
         groups: Arc::clone(groups),
         operation: operation.id,
         parent,
@@ -130,6 +133,8 @@ struct Child {
 
 struct Copier {
     id: u64,
+    /// When the copy has begun, if the children can add its time to the ages of leases.
+    began: Option<Moment>,
     groups: Arc<Groups>,
     operation: u64,
     parent: Arc<Group>,
@@ -147,6 +152,11 @@ impl Copier {
     ) -> Result<CopyReport, String> {
         self.walk().await?;
         let seal = self.follow(&mut sealed).await?;
+        // The time after the seal does not count, since nobody can renew a lease in it.
+        let now = self.groups.env().clock.now();
+        let took = self
+            .began
+            .map(|began| MovedRow::CopyTime(now.0.saturating_sub(began.0) / NANOS_PER_MS));
         let (parent, deadline) = (self.parent.id(), self.groups.env().clock.now() + CALL_MAX);
         self.groups
             .wait_applied(parent, seal, deadline)
@@ -156,9 +166,11 @@ impl Copier {
         let ranges: Vec<SlotRange> = self.children.iter().map(|child| child.range).collect();
         let (usage, summaries) = self
             .export(None, move |exporter| {
-                let summaries = ranges
-                    .iter()
-                    .map(|range| exporter.summary(*range, seal).map(|it| (Vec::new(), Some(it))));
+                let summaries = ranges.iter().map(|range| {
+                    exporter
+                        .summary(*range, seal)
+                        .map(|it| (Vec::from_iter(took.clone()), Some(it)))
+                });
                 Ok((exporter.usage()?, summaries.collect::<Result<Vec<_>, _>>()?))
             })
             .await?;
@@ -297,6 +309,7 @@ impl Copier {
         let found = found.ok().and_then(|found| found.ok()?.clone());
         let catalog = found.ok_or("the catalog of its node is behind")?;
         let (groups, group) = (Arc::clone(&self.groups), self.parent.id());
+        let began = self.began;
         let run = move || {
             let layouts: BTreeMap<_, _> =
                 catalog.entries().map(|entry| (entry.id, entry.layout)).collect();
@@ -306,8 +319,12 @@ impl Copier {
                     .map(|layout| (slot_of(id, *layout, key), *layout == Layout::Ordered))
             };
             let view = &StoredRows { state: groups.state(), group };
-            let allows_records_v3 = catalog.allows(tetrarch_placement::Feature::RecordsV3);
-            work(Exporter { view, locate: &locate, allows_records_v3 })
+            let allows_records_v3 = catalog.allows(Feature::RecordsV3);
+            let clock = &groups.env().clock;
+            let passed = began
+                .map(|began| move || clock.now().0.saturating_sub(began.0).div_ceil(NANOS_PER_MS));
+            let copy_clock = passed.as_ref().map(|passed| passed as &dyn Fn() -> u64);
+            work(Exporter { view, locate: &locate, allows_records_v3, copy_clock })
         };
         self.groups.env().tasks.blocking(run).await.map_err(|error| error.to_string())
     }

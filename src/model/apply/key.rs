@@ -69,7 +69,7 @@ pub(super) fn write(
     }
     match &key_op.op {
         WriteOp::Delete => delete(batch, space, key_op, existing, revision),
-        WriteOp::Put { value, content_type, expiry } => {
+        WriteOp::Put { value, content_type, .. } => {
             let length = content_type.as_ref().map_or(0, String::len);
             if let Err(rejection) =
                 check_length(BoundedField::ContentType, length, CONTENT_TYPE_BYTES_MAX)
@@ -77,10 +77,10 @@ pub(super) fn write(
                 return Ok(KeyReply::Rejected(rejection));
             }
             let (value, content_type) = (value.clone(), content_type.clone());
-            let next = NewValue { value, content_type, expiry: Some(*expiry) };
+            let next = NewValue { value, content_type };
             set(batch, space, key_op, existing, revision, next)
         }
-        WriteOp::Patch { patch } => {
+        WriteOp::Patch { patch } | WriteOp::PatchWithExpiry { patch, .. } => {
             let old = existing.row().map(|row| &row.value);
             let value = match patch::apply(patch, old, space.value_bytes_max, &mut batch.patching) {
                 Ok(value) => value,
@@ -90,7 +90,7 @@ pub(super) fn write(
                 Some(row) => row.content_type.clone(),
                 None => default_content_type(patch),
             };
-            let next = NewValue { value, content_type, expiry: None };
+            let next = NewValue { value, content_type };
             set(batch, space, key_op, existing, revision, next)
         }
     }
@@ -100,8 +100,6 @@ pub(super) fn write(
 struct NewValue {
     value: Bytes,
     content_type: Option<String>,
-    /// `None` keeps the lease of the key.
-    expiry: Option<KeyExpiry>,
 }
 
 /// Reads a data row, and returns it as stored and as decoded.
@@ -201,18 +199,15 @@ fn set(
     if let Err(rejection) = check_quota(batch, space, &key_op.key, before.as_ref(), &next.value)? {
         return Ok(KeyReply::Rejected(rejection));
     }
-    let lease = match next.expiry {
-        None => held,
-        Some(expiry) => match lease_change(batch, key_op, expiry, held)? {
-            Err(rejection) => return Ok(KeyReply::Rejected(rejection)),
-            Ok(LeaseChange::AsBefore) => held,
-            Ok(LeaseChange::On(reference)) => {
-                if let Some(held) = held {
-                    batch.detach(held, &row_key)?;
-                }
-                reference.map(|on| batch.attach(on, &row_key, space.ordered)).transpose()?
+    let lease = match lease_change(batch, key_op, held)? {
+        Err(rejection) => return Ok(KeyReply::Rejected(rejection)),
+        Ok(LeaseChange::AsBefore) => held,
+        Ok(LeaseChange::On(reference)) => {
+            if let Some(held) = held {
+                batch.detach(held, &row_key)?;
             }
-        },
+            reference.map(|on| batch.attach(on, &row_key, space.ordered)).transpose()?
+        }
     };
     let mut usage = batch.usage(space.id)?;
     let old = before.as_ref().map_or(0, |row| cost(&key_op.key, &row.value));
@@ -237,18 +232,18 @@ fn set(
     }
     batch.set_usage(space.id, usage);
     let (created, at) = (before.is_none(), batch.number);
-    Ok(match (&key_op.op, key_op.return_row) {
-        (WriteOp::Patch { .. }, ReturnRow::Before) => {
+    Ok(match (key_op.op.patch(), key_op.return_row) {
+        (Some(_), ReturnRow::Before) => {
             KeyReply::Patched { created, at, revision, row: before.unwrap_or(row) }
         }
-        (WriteOp::Patch { .. }, _) => KeyReply::Patched { created, at, revision, row },
+        (Some(_), _) => KeyReply::Patched { created, at, revision, row },
         (_, ReturnRow::Nothing) => KeyReply::Put { created, at, revision, row: None },
         (_, ReturnRow::Before) => KeyReply::Put { created, at, revision, row: before },
         (_, ReturnRow::After) => KeyReply::Put { created, at, revision, row: Some(row) },
     })
 }
 
-/// The change that a put makes to the key's lease.
+/// The change that a write makes to the key's lease.
 enum LeaseChange {
     AsBefore,
     On(Option<LeaseReference>),
@@ -257,15 +252,16 @@ enum LeaseChange {
 fn lease_change(
     batch: &mut EntryWriteBatch<'_>,
     key_op: &KeyOp,
-    expiry: KeyExpiry,
     held: Option<LeaseId>,
 ) -> Result<Result<LeaseChange, WriteRejection>, ApplyError> {
-    Ok(match expiry {
+    Ok(match key_op.op.expiry() {
+        KeyExpiry::Keep => Ok(LeaseChange::AsBefore),
+        KeyExpiry::KeepOrTtl(_) if held.is_some() => Ok(LeaseChange::AsBefore),
         KeyExpiry::None => Ok(LeaseChange::On(None)),
         // A single-key lease ends when its key is written again.
         KeyExpiry::Lease(id) if held == Some(id) && !id.is_own() => Ok(LeaseChange::AsBefore),
         KeyExpiry::Lease(id) => batch.lease_reference(id)?.map(|on| LeaseChange::On(Some(on))),
-        KeyExpiry::Ttl(ttl_ms) => {
+        KeyExpiry::Ttl(ttl_ms) | KeyExpiry::KeepOrTtl(ttl_ms) => {
             let at_once = held.is_some_and(LeaseId::is_own);
             batch.key_lease(key_op.slot, ttl_ms, at_once)?.map(|on| LeaseChange::On(Some(on)))
         }

@@ -31,11 +31,23 @@ pub(super) fn run(batch: &mut EntryWriteBatch<'_>, op: &LeaseOp) -> Result<Lease
             }
             None => LeaseReply::Missing,
         }),
-        LeaseOp::Revoke { id } => Ok(match local_lease(batch, id)? {
-            Some(_) => LeaseReply::Revoked { keys: end(batch, id)?, at },
-            None => LeaseReply::Missing,
-        }),
+        LeaseOp::Revoke { id } => revoke(batch, id, 0),
+        LeaseOp::RevokeCounted { id, remote_keys } => revoke(batch, id, remote_keys),
     }
+}
+
+fn revoke(
+    batch: &mut EntryWriteBatch<'_>,
+    id: LeaseId,
+    remote_keys: u64,
+) -> Result<LeaseReply, ApplyError> {
+    Ok(match local_lease(batch, id)? {
+        Some(_) => LeaseReply::Revoked {
+            keys: end(batch, id)?.saturating_add(remote_keys),
+            at: batch.index,
+        },
+        None => LeaseReply::Missing,
+    })
 }
 
 /// Returns a lease that this group owns. The row of a remote lease does not tell whether it is
@@ -84,7 +96,7 @@ fn grant(
 pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, ApplyError> {
     let (from, to) = attached_rows(id);
     // Prepared transactions may have added some beyond `LEASE_KEYS_MAX`.
-    let rows = batch.view.scan(&from, &to, usize::MAX)?;
+    let rows = batch.view.scan(&from, &to, if id.is_own() { 1 } else { usize::MAX })?;
     let (mut keys, mut expiry) = (0, Expiry::default());
     for (attached, ordered) in rows {
         // An earlier step of this entry may have removed it.

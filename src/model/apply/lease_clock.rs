@@ -1,31 +1,51 @@
-//! Records the lease clock of the group.
+//! Records the lease clock of the group, and adds keys to the TTL index.
 //!
-//! Promises: the readings form one chain, in which each was counted from the one before.
+//! Promises: the readings form one chain, in which each was counted from the one before. All deadlines in the index
+//! are times of that chain.
 
 use bytes::Bytes;
 
 use super::ApplyError;
 use super::write_batch::EntryWriteBatch;
 use crate::codec;
-use crate::lease_clock::{ClockReading, ClockRecord};
-use crate::rows::{LEASE_CLOCK_KEY, lease_mark_key};
+use crate::lease::LeaseRow;
+use crate::lease_clock::{ClockReading, ClockRecord, renewed_at};
+use crate::rows::{LEASE_CLOCK_KEY, TTL_SUMMARY_KEY, lease_mark_key};
+use crate::ttl_index::TtlStart;
 
-/// Stores a reading and changes the marks, unless the record was counted from another reading than
+/// Stores a reading, changes the marks and indexes keys, unless the record was counted from another reading than
 /// the stored one.
 pub(super) fn record(
     batch: &mut EntryWriteBatch<'_>,
     record: &ClockRecord,
+    starts: &[TtlStart],
 ) -> Result<(), ApplyError> {
     if ClockReading::read(batch.view)?.index != record.previous {
         return Ok(());
     }
-    let reading = ClockReading { index: batch.index, time_ms: record.time_ms };
-    batch.put(Bytes::from_static(LEASE_CLOCK_KEY), Some(codec::seal(&reading, &[])));
     for index in &record.unused_marks {
         batch.put(lease_mark_key(*index), None);
     }
     if let Some((index, time_ms)) = record.mark {
         batch.put(lease_mark_key(index), Some(codec::seal(&time_ms, &[])));
+    }
+    for start in starts {
+        let is_named = |row: &LeaseRow| !row.remote && row.renewed == start.renewed;
+        if let Some(row) = batch.lease(start.id)?.filter(is_named) {
+            let renewed = renewed_at(start.start_ms);
+            let granted = if row.granted == row.renewed { renewed } else { 0 };
+            batch.replace_lease(start.id, Some(row), Some(LeaseRow { granted, renewed, ..row }))?;
+        }
+    }
+    set_time(batch, record.time_ms)
+}
+
+/// Stores a reading. The entry adds no key to the TTL index afterwards.
+pub(super) fn set_time(batch: &mut EntryWriteBatch<'_>, time_ms: u64) -> Result<(), ApplyError> {
+    let reading = ClockReading { index: batch.index, time_ms };
+    batch.put(Bytes::from_static(LEASE_CLOCK_KEY), Some(codec::seal(&reading, &[])));
+    if batch.changes_ttl_index() || batch.view.get(TTL_SUMMARY_KEY)?.is_some() {
+        batch.ttl_summary()?.time_ms = time_ms;
     }
     Ok(())
 }

@@ -17,7 +17,9 @@ use crate::command::Maintenance;
 use crate::etcd::rows::named_lease;
 use crate::id::NamespaceId;
 use crate::lease::{LeaseRow, LeaseState};
-use crate::limits::{ETCD_PAGE_EVENTS, MAINTENANCE_KEYS_MAX, PURGE_ROWS_MAX};
+use crate::limits::{
+    ETCD_PAGE_EVENTS, MAINTENANCE_BYTES_MAX, MAINTENANCE_KEYS_MAX, PURGE_ROWS_MAX,
+};
 use crate::lock::LockRow;
 use crate::reply::MaintenanceReply;
 use crate::row::Row;
@@ -25,6 +27,7 @@ use crate::rows::{
     DATA, ETCD_EVENT, ETCD_LEASE, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LARGE_REPLY, LEASE, LOCK,
     RECORD, kind_rows, namespace_rows, purged_to_key, split_data_key, split_lease_key,
 };
+use crate::ttl_index::TtlEntry;
 use crate::usage::NamespaceUsage;
 
 /// Does the requested background work.
@@ -38,7 +41,10 @@ pub(super) fn run(
         if let Some(row) = batch.lease(id)?.filter(over)
             && !postpones_expiry(batch, id, &row)?
         {
-            if reply.keys >= MAINTENANCE_KEYS_MAX {
+            let is_indexed = TtlEntry::of(id, &row).is_some();
+            if reply.keys >= MAINTENANCE_KEYS_MAX
+                || (is_indexed && batch.removed_bytes >= MAINTENANCE_BYTES_MAX)
+            {
                 reply.more = true;
                 break;
             }
@@ -202,7 +208,7 @@ pub(crate) fn namespace_has_rows(
 /// Leases that one scan of the rows returns.
 const LEASES_AT_ONCE: usize = 1024;
 
-/// Returns all leases of a group, from which a new leader sets its deadlines.
+/// Returns the leases that a replica holds in memory, from which a new leader sets its deadlines.
 ///
 /// # Errors
 ///
@@ -214,7 +220,7 @@ pub fn leases(view: &dyn View) -> Result<Vec<LeaseState>, ApplyError> {
         let rows = view.scan(&from, &to, LEASES_AT_ONCE)?;
         for (key, row) in &rows {
             if let Some(id) = split_lease_key(key) {
-                leases.push(LeaseState::of(id, &LeaseRow::decode(row)?));
+                leases.extend(LeaseState::in_memory(id, &LeaseRow::decode(row)?));
             }
         }
         match rows.last() {

@@ -1,13 +1,16 @@
 //! Applies the commands of a resharding: seals a parent, and fills a child.
 //!
 //! Promises: a child with all imports has the keys, locks, leases and idempotency records of its slots as the
-//! sealed parents have them. Imports leave no history, and ignore quotas and limits. A lease ends no earlier
-//! than it would have in its parent.
+//! sealed parents have them. Imports leave no history, and ignore quotas and limits. No lease ends early, and the
+//! time of the copy counts for each.
 
 mod export;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
+use super::lease_clock::set_time;
 use super::write_batch::{EntryWriteBatch, cost};
 use super::{ApplyError, MetadataCache, Outcome, View, records};
 use crate::codec;
@@ -15,8 +18,9 @@ use crate::command::Ownership;
 use crate::etcd::Partition;
 use crate::etcd::rows::{history_bytes, named_lease, partition_of_row};
 use crate::floor::IndexOffset;
+use crate::id::GroupId;
 use crate::lease::{LeaseId, LeaseRow};
-use crate::lease_clock::ClockReading;
+use crate::lease_clock::renewed_at;
 use crate::lock::LockRow;
 use crate::reply::Reply;
 use crate::reshard::{
@@ -24,13 +28,17 @@ use crate::reshard::{
     Summary,
 };
 use crate::row::Row;
+use crate::rows::{COPY_TIMES_KEY, OWNED_KEY, lease_mark_key, lease_user_key, split_data_key};
 use crate::rows::{ETCD_LEASE, ETCD_PARTITION};
-use crate::rows::{LEASE_CLOCK_KEY, OWNED_KEY, lease_mark_key, lease_user_key, split_data_key};
+use crate::transaction::decode_table;
 
 pub use export::{Exporter, Locate, is_moved, namespace_of};
 
 /// The step in which a child keeps the ages of leases. The indexes below its base stand for these steps.
 const AGE_STEP_MS: u64 = 100;
+
+/// The time of a child's lease clock at which the copy has begun.
+const COPY_START_MS: u64 = BASE_DISTANCE * AGE_STEP_MS;
 
 /// Applies a command.
 pub(super) fn apply(
@@ -133,7 +141,15 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
             MovedRow::Named { key, row, is_ordered } => {
                 import_named(batch, key, row.as_ref(), *is_ordered)?;
             }
-            MovedRow::Lease(id, lease) => import_lease(batch, *id, lease.as_ref())?,
+            MovedRow::Lease(id, lease) => import_lease(batch, *id, lease.as_ref(), None)?,
+            MovedRow::TimedLease(id, lease, at_ms) => {
+                import_lease(batch, *id, Some(lease), Some(*at_ms))?
+            }
+            MovedRow::CopyTime(ms) => {
+                let mut times = copy_times(batch)?;
+                times.insert(asked.parent, *ms);
+                batch.put(Bytes::from_static(COPY_TIMES_KEY), Some(codec::seal(&times, &[])));
+            }
             MovedRow::Record(key, row) | MovedRow::RecordV3(key, row) => {
                 moved_records.push((key, row));
             }
@@ -142,6 +158,7 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
     records::import(batch, &moved_records)?;
     if let Some(summary) = &asked.summary {
         import_summary(batch, summary)?;
+        add_copy_time(batch)?;
     }
     Ok(ReshardReply::Done)
 }
@@ -211,6 +228,7 @@ fn import_lease(
     batch: &mut EntryWriteBatch<'_>,
     id: LeaseId,
     lease: Option<&MovedLease>,
+    copied_at_ms: Option<u64>,
 ) -> Result<(), ApplyError> {
     let (keys, index) = (batch.lease(id)?.map_or(0, |row| row.keys), batch.index);
     if !id.is_own() {
@@ -220,15 +238,35 @@ fn import_lease(
         let remote = LeaseRow { ttl_ms: 0, granted: index, renewed: index, remote: true, keys };
         return batch.set_lease(id, (keys > 0).then_some(remote));
     };
-    let renewed = BASE_DISTANCE.saturating_sub(lease.age_ms / AGE_STEP_MS).max(1);
-    let reading = ClockReading { index, time_ms: BASE_DISTANCE * AGE_STEP_MS };
-    batch.put(Bytes::from_static(LEASE_CLOCK_KEY), Some(codec::seal(&reading, &[])));
-    batch.put(lease_mark_key(renewed), Some(codec::seal(&(renewed * AGE_STEP_MS), &[])));
+    let renewed = if let Some(at_ms) = copied_at_ms {
+        renewed_at(COPY_START_MS.saturating_add(at_ms).saturating_sub(lease.age_ms))
+    } else {
+        let mark = BASE_DISTANCE.saturating_sub(lease.age_ms / AGE_STEP_MS).max(1);
+        set_time(batch, COPY_START_MS)?;
+        batch.put(lease_mark_key(mark), Some(codec::seal(&(mark * AGE_STEP_MS), &[])));
+        mark
+    };
     let granted = if lease.is_renewed { 0 } else { renewed };
     batch.set_lease(
         id,
         Some(LeaseRow { ttl_ms: lease.ttl_ms, granted, renewed, remote: false, keys }),
     )
+}
+
+fn copy_times(batch: &EntryWriteBatch<'_>) -> Result<BTreeMap<GroupId, u64>, ApplyError> {
+    Ok(decode_table(batch.get(COPY_TIMES_KEY)?.as_ref())?)
+}
+
+/// Advances the lease clock by the time that has passed in the copies of all parents. A copier that began before
+/// the upgrade was finalized reports none.
+fn add_copy_time(batch: &mut EntryWriteBatch<'_>) -> Result<(), ApplyError> {
+    let times = copy_times(batch)?;
+    if times.is_empty() {
+        return Ok(());
+    }
+    let parents = batch.metadata.imports.get(batch.view)?.0.keys();
+    let shortest = parents.map(|parent| times.get(parent).copied()).min().flatten();
+    set_time(batch, COPY_START_MS.saturating_add(shortest.unwrap_or(0)))
 }
 
 fn import_summary(batch: &mut EntryWriteBatch<'_>, summary: &Summary) -> Result<(), ApplyError> {

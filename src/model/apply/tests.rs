@@ -6,6 +6,7 @@ mod leases;
 mod model;
 mod prefetch;
 mod scenarios;
+pub(super) mod ttl_index;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -21,7 +21,8 @@ use crate::patch::Budget;
 use crate::rejection::WriteRejection;
 use crate::reply::Reply;
 use crate::row::Row;
-use crate::rows::{attached_key, lease_key};
+use crate::rows::{TTL_SUMMARY_KEY, attached_key, lease_key};
+use crate::ttl_index::{TtlEntry, TtlSummary};
 use crate::usage::{GroupTotals, NamespaceUsage};
 use tetrarch_runtime::{Effect, Recorded};
 
@@ -43,6 +44,8 @@ pub(super) struct EntryWriteBatch<'a> {
     /// The budget for the entry's patches. Undone changes are not refunded, since they took their
     /// time.
     pub(super) patching: Budget,
+    /// The bytes of the keys and values that the entry has removed.
+    pub(super) removed_bytes: u64,
     changes: Changes,
 }
 
@@ -55,6 +58,9 @@ struct Changes {
     leases: BTreeMap<LeaseId, Option<LeaseRow>>,
     usage: BTreeMap<NamespaceId, NamespaceUsage>,
     totals: Option<GroupTotals>,
+    ttl_summary: Option<TtlSummary>,
+    /// The changed rows of the TTL index, which no entry reads: the new TTL by deadline and lease.
+    ttl_index: BTreeMap<(u64, LeaseId), Option<u64>>,
 }
 
 /// Most effects of an entry that are searched one by one: most entries change one or two rows, and
@@ -105,6 +111,7 @@ impl<'a> EntryWriteBatch<'a> {
             limits_leases: true,
             at_ms,
             patching: Budget::default(),
+            removed_bytes: 0,
             changes: Changes::default(),
         }
     }
@@ -142,14 +149,20 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns the outcome with all changes.
     pub(super) fn finish(self, reply: Reply) -> Outcome {
-        let Changes { mut effects, leases, usage, totals, .. } = self.changes;
+        let Changes { mut effects, leases, usage, totals, ttl_summary, ttl_index, .. } =
+            self.changes;
+        effects.extend(
+            ttl_summary.map(|it| Effect::plain(Bytes::from_static(TTL_SUMMARY_KEY), it.row())),
+        );
+        effects.extend(ttl_index.into_iter().map(|((deadline_ms, id), ttl_ms)| {
+            let entry = TtlEntry { deadline_ms, id, ttl_ms: ttl_ms.unwrap_or(0) };
+            Effect::plain(entry.key(), ttl_ms.map(|_| entry.value()))
+        }));
         let mut events = Vec::with_capacity(leases.len());
         for (id, row) in leases {
             effects.push(Effect::plain(lease_key(id), row.map(|row| row.encode())));
-            events.push(match row {
-                Some(row) => LeaseEvent::Renewed(LeaseState::of(id, &row)),
-                None => LeaseEvent::Ended(id),
-            });
+            let held = row.and_then(|row| LeaseState::in_memory(id, &row));
+            events.push(held.map_or(LeaseEvent::Ended(id), LeaseEvent::Renewed));
         }
         for (namespace, usage) in usage {
             self.metadata.set_usage(namespace, usage);
@@ -260,7 +273,25 @@ impl<'a> EntryWriteBatch<'a> {
         id: LeaseId,
         row: Option<LeaseRow>,
     ) -> Result<(), ApplyError> {
-        let existed = self.lease(id)?.is_some();
+        self.replace_lease(id, self.lease(id)?, row)
+    }
+
+    /// Does what [`Self::set_lease`] does, for a caller that knows the present row.
+    pub(super) fn replace_lease(
+        &mut self,
+        id: LeaseId,
+        before: Option<LeaseRow>,
+        row: Option<LeaseRow>,
+    ) -> Result<(), ApplyError> {
+        if let Some(entry) = before.and_then(|row| TtlEntry::of(id, &row)) {
+            self.ttl_summary()?.remove(&entry);
+            self.changes.ttl_index.insert((entry.deadline_ms, id), None);
+        }
+        if let Some(entry) = row.and_then(|row| TtlEntry::of(id, &row)) {
+            self.ttl_summary()?.add(&entry);
+            self.changes.ttl_index.insert((entry.deadline_ms, id), Some(entry.ttl_ms));
+        }
+        let existed = before.is_some();
         if existed != row.is_some() {
             let mut totals = self.totals()?;
             totals.leases = if existed { totals.leases - 1 } else { totals.leases + 1 };
@@ -270,12 +301,36 @@ impl<'a> EntryWriteBatch<'a> {
         Ok(())
     }
 
+    /// Returns whether the entry has changed the TTL index.
+    pub(super) const fn changes_ttl_index(&self) -> bool {
+        self.changes.ttl_summary.is_some()
+    }
+
+    /// Returns the summary of the TTL index, for a change.
+    pub(super) fn ttl_summary(&mut self) -> Result<&mut TtlSummary, ApplyError> {
+        if !self.changes_ttl_index() {
+            self.changes.ttl_summary = Some(TtlSummary::read(self.view)?);
+        }
+        Ok(self.changes.ttl_summary.get_or_insert_default())
+    }
+
+    /// Returns the number of leases that count for the limits, or more if these are far away: all but those in the
+    /// TTL index.
+    fn leases_in_memory(&mut self) -> Result<u64, ApplyError> {
+        let all = self.totals()?.leases;
+        Ok(all.saturating_sub(match &self.changes.ttl_summary {
+            Some(summary) => summary.keys(),
+            None if all < LEASES_MAX => 0,
+            None => TtlSummary::read(self.view)?.keys(),
+        }))
+    }
+
     /// Checks that the group may have one more lease, which may be that of a key with a TTL.
     pub(super) fn check_lease_limit(
         &mut self,
         is_of_key: bool,
     ) -> Result<Result<(), WriteRejection>, ApplyError> {
-        let (leases, mut limit) = (self.totals()?.leases, LEASES_MAX);
+        let (leases, mut limit) = (self.leases_in_memory()?, LEASES_MAX);
         let has_reserve = self.rules.has_lease_reserve;
         if leases >= limit && (has_reserve || !self.metadata.imports.get(self.view)?.0.is_empty()) {
             limit = self.owned()?.leases_max();
@@ -357,7 +412,9 @@ impl<'a> EntryWriteBatch<'a> {
             self.set_totals(totals);
         }
         row.keys += 1;
-        self.set_lease(id, Some(row))?;
+        // The id of a single-key lease is new.
+        let before = if id.is_own() { None } else { self.lease(id)? };
+        self.replace_lease(id, before, Some(row))?;
         self.put(attached_key(id, row_key), Some(codec::seal(&ordered, &[])));
         Ok(id)
     }
@@ -382,10 +439,10 @@ impl<'a> EntryWriteBatch<'a> {
     /// its last dependent.
     pub(super) fn detach(&mut self, id: LeaseId, row_key: &[u8]) -> Result<(), ApplyError> {
         self.put(attached_key(id, row_key), None);
-        let Some(mut row) = self.lease(id)? else { return Ok(()) };
-        row.keys = row.keys.saturating_sub(1);
+        let Some(before) = self.lease(id)? else { return Ok(()) };
+        let row = LeaseRow { keys: before.keys.saturating_sub(1), ..before };
         let over = id.is_own() || (row.remote && row.keys == 0);
-        self.set_lease(id, (!over).then_some(row))
+        self.replace_lease(id, Some(before), (!over).then_some(row))
     }
 
     /// Adds or subtracts the [`Row::extra_dependents`] of a row that is attached.
@@ -413,6 +470,7 @@ impl<'a> EntryWriteBatch<'a> {
         }
         let mut usage = self.usage(namespace)?;
         usage.bytes = usage.bytes.saturating_sub(cost(key, &row.value));
+        self.removed_bytes += cost(key, &row.value);
         usage.keys = usage.keys.saturating_sub(1);
         self.set_usage(namespace, usage);
         Ok(())

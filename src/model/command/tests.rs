@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::codec::VERSION;
 use crate::op::{
-    Cmp, Compare, HolderProof, KeyExpiry, NumberOp, Precondition, ReturnRow, RowTest as Check,
-    WriteIndex,
+    Cmp, Compare, HolderProof, KeyExpiry, NumberOp, Patch, Precondition, ReturnRow,
+    RowTest as Check, WriteIndex,
 };
 
 fn any_slot() -> impl Strategy<Value = Slot> {
@@ -44,6 +44,8 @@ fn any_write_op() -> impl Strategy<Value = WriteOp> {
         Just(KeyExpiry::None),
         any_lease().prop_map(KeyExpiry::Lease),
         any::<u64>().prop_map(KeyExpiry::Ttl),
+        Just(KeyExpiry::Keep),
+        any::<u64>().prop_map(KeyExpiry::KeepOrTtl),
     ];
     let number = any::<i64>().prop_map(|n| n.to_string().parse().unwrap());
     let patch = prop_oneof![
@@ -56,7 +58,10 @@ fn any_write_op() -> impl Strategy<Value = WriteOp> {
         (any_bytes(), any::<Option<String>>(), expiry)
             .prop_map(|(value, content_type, expiry)| WriteOp::Put { value, content_type, expiry }),
         Just(WriteOp::Delete),
-        patch.prop_map(|patch| WriteOp::Patch { patch }),
+        (patch, any::<Option<u64>>()).prop_map(|(patch, ttl)| WriteOp::of_patch(
+            patch,
+            ttl.map_or(KeyExpiry::Keep, KeyExpiry::Ttl)
+        )),
     ]
 }
 

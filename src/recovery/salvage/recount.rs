@@ -14,6 +14,8 @@ use super::ranges::of_kind;
 use super::rows::{GroupRows, invalid};
 use tetrarch_model::etcd::rows::named_lease;
 use tetrarch_model::etcd::{Partition, PartitionId};
+use tetrarch_model::lease_clock::{ClockReading, stated_start_ms};
+use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
 use tetrarch_model::{
     GroupTotals, LeaseId, LeaseRow, LockRow, NamespaceId, NamespaceUsage, Ownership, Row, codec,
     rows,
@@ -50,6 +52,7 @@ pub(super) fn recount(
     let highest = count.keys(context, doubts)?;
     count.locks(doubts)?;
     count.lease_names()?;
+    count.index_ttls()?;
     count.store_leases(doubts)?;
     Ok(highest)
 }
@@ -146,6 +149,25 @@ impl Recount<'_> {
             doubts.doubt(Bytes::copy_from_slice(&key));
             group.put(&key, (!queue.is_empty()).then(|| LockRow { queue }.encode()))
         })
+    }
+
+    /// Builds the TTL index again. A lost lease clock continues from the latest time that a row states.
+    fn index_ttls(&self) -> Result<(), StorageError> {
+        let (group, mut summary) = (self.group, TtlSummary::default());
+        let mut reading = ClockReading::read(&group).map_err(invalid)?;
+        let starts = self.leases.values().filter_map(|lease| stated_start_ms(lease.renewed));
+        if let Some(latest_ms) = starts.max().filter(|_| reading == ClockReading::default()) {
+            reading.time_ms = TtlSummary::read(&group).map_err(invalid)?.time_ms.max(latest_ms);
+            group.put(rows::LEASE_CLOCK_KEY, Some(codec::seal(&reading, &[])))?;
+        }
+        summary.time_ms = reading.time_ms;
+        group.remove(&of_kind(rows::TTL_INDEX))?;
+        let used = self.leases.iter().filter(|(_, lease)| lease.keys > 0);
+        for entry in used.filter_map(|(id, lease)| TtlEntry::of(*id, lease)) {
+            summary.add(&entry);
+            group.put(&entry.key(), Some(entry.value()))?;
+        }
+        group.put(rows::TTL_SUMMARY_KEY, summary.row())
     }
 
     fn store_leases(self, doubts: &mut Doubts) -> Result<(), StorageError> {

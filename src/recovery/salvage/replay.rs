@@ -171,7 +171,9 @@ impl<'a> Replay<'a> {
                     (_, certainty) => certainty.min(Uncertain),
                 };
                 targets.insert(rows::lease_key(id), certainty);
-                if matches!(op, LeaseOp::Revoke { .. }) && certainty.max(least) != Known {
+                if matches!(op, LeaseOp::Revoke { .. } | LeaseOp::RevokeCounted { .. })
+                    && certainty.max(least) != Known
+                {
                     targets.extend(self.dependents(id)?.into_iter().map(|key| (key, Uncertain)));
                 }
             }
@@ -238,11 +240,13 @@ impl<'a> Replay<'a> {
 
     fn write(&self, space: &NamespaceSpec, op: &KeyOp) -> Certainty {
         let key = self.doubts.of(&rows::data_key(space.id, &op.key));
-        let reads = op.precondition != Precondition::None || matches!(op.op, WriteOp::Patch { .. });
-        let lease = match op.op {
-            WriteOp::Put { expiry: KeyExpiry::Lease(id), .. } => self.lease(id),
-            WriteOp::Put { expiry: KeyExpiry::Ttl(_), .. } => self.doubts.of(rows::TOTALS_KEY),
-            _ => Known,
+        let reads = op.precondition != Precondition::None || op.op.patch().is_some();
+        let lease = match op.op.expiry() {
+            KeyExpiry::Lease(id) => self.lease(id),
+            KeyExpiry::Ttl(_) => self.doubts.of(rows::TOTALS_KEY),
+            KeyExpiry::KeepOrTtl(_) => self.doubts.of(rows::TOTALS_KEY).max(key),
+            KeyExpiry::Keep => key,
+            KeyExpiry::None => Known,
         };
         let is_limited = space.quota.is_some() && op.op != WriteOp::Delete;
         let quota =
@@ -323,9 +327,10 @@ impl<'a> Replay<'a> {
         for (id, renewed) in &work.expired_leases {
             let key = rows::lease_key(*id);
             let Some(lease) = self.group.decoded(&key, LeaseRow::decode)? else { continue };
-            // A lock that passes to its next holder renews a lease.
+            // A lock that passes to its next holder renews a lease. Without the clock, no key enters the TTL index.
             let locks = of_kind(rows::LOCK);
             let may_lack_renewal = self.doubts.touches(&locks)
+                || !self.doubts.is_known(rows::LEASE_CLOCK_KEY)
                 || self.doubts.marks.range(locks).next().is_some()
                 || self.doubts.is_in_lost(&key);
             if self.intents.are_doubtful
@@ -384,9 +389,9 @@ fn writes_of(txn: &Txn) -> impl Iterator<Item = &KeyOp> {
 }
 
 const fn has_ttl(op: &KeyOp) -> bool {
-    matches!(op.op, WriteOp::Put { expiry: KeyExpiry::Ttl(_), .. })
+    matches!(op.op.expiry(), KeyExpiry::Ttl(_) | KeyExpiry::KeepOrTtl(_))
 }
 
 fn returns_row(op: &KeyOp) -> bool {
-    op.return_row != ReturnRow::Nothing || matches!(op.op, WriteOp::Patch { .. })
+    op.return_row != ReturnRow::Nothing || op.op.patch().is_some()
 }

@@ -7,10 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
+use tetrarch_model::ttl_index::{IndexTtls, TtlStart, TtlSummary};
 use tetrarch_model::{
-    Action, ClusterId, Command, Compare, HolderProof, Incarnation, KeyExpiry, KeyOp, LeaseId,
-    LeaseOp, LockOp, LockRow, Maintenance, MetadataCache, NamespaceSpec, Patch, Precondition,
-    Request, RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Slot, Txn, TxnOp, WriteOp,
+    Action, ClockReading, ClockRecord, ClusterId, Command, Compare, HolderProof, Incarnation,
+    KeyExpiry, KeyOp, LeaseId, LeaseOp, LeaseState, LockOp, LockRow, Maintenance, MetadataCache,
+    NamespaceSpec, Patch, Precondition, Request, RequestV2, ReturnRow, RowTest,
+    ScopedIdempotencyKey, Slot, Txn, TxnOp, WriteOp,
 };
 use tetrarch_placement::CatalogCommand;
 use tetrarch_runtime::metrics::Metrics;
@@ -126,7 +128,10 @@ fn random_write(rng: &Rng, key: u8) -> KeyOp {
         0 => WriteOp::Delete,
         1..=3 => append(),
         4 => put(&value, KeyExpiry::Lease(random_lease(rng))),
-        5 => put(&value, KeyExpiry::Ttl(9)),
+        5 => put(
+            &value,
+            [KeyExpiry::Ttl(9), KeyExpiry::KeepOrTtl(9), KeyExpiry::Keep][below(rng, 3)],
+        ),
         _ => put(&value, KeyExpiry::None),
     };
     let precondition = match rng.below(8) {
@@ -176,10 +181,25 @@ fn random_command(
     match (rng.below(16), repeated) {
         (0, Some((_, command))) => command.clone(),
         (1, _) => {
-            let leases = tetrarch_model::leases(&whole.rows()).unwrap();
+            let leases = all_leases(whole);
             let expired_leases =
                 pick(rng, leases).map(|it| (it.id, it.renewed)).into_iter().collect();
             Command::Maintenance(Maintenance { expired_leases, ..Maintenance::default() })
+        }
+        (6, _) => {
+            let (previous, time_ms) =
+                (ClockReading::read(&whole.rows()).unwrap().index, log.len() as u64);
+            let own = tetrarch_model::leases(&whole.rows())
+                .unwrap()
+                .into_iter()
+                .filter(|it| it.single_key);
+            let starts = own
+                .map(|it| TtlStart { id: it.id, renewed: it.renewed, start_ms: time_ms })
+                .collect();
+            Command::IndexTtls(IndexTtls {
+                record: ClockRecord { previous, time_ms, ..ClockRecord::default() },
+                starts,
+            })
         }
         (2, _) => Command::Request(Request { epoch: 3, ..request(random_action(rng, space)) }),
         (3..=5, _) => {
@@ -200,6 +220,13 @@ fn random_command(
         }
         _ => Command::Request(request(random_action(rng, space))),
     }
+}
+
+fn all_leases(replica: &Replica) -> Vec<LeaseState> {
+    let lease = |(key, row): (Bytes, Bytes)| {
+        Some(LeaseState::of(keys::split_lease_key(&key)?, &LeaseRow::decode(&row).unwrap()))
+    };
+    replica.all().into_iter().filter_map(lease).collect()
 }
 
 fn random_range(rng: &Rng, replica: &Replica) -> KeyRange {
@@ -228,7 +255,7 @@ fn check_consistent(replica: &Replica, namespace: NamespaceId) {
         all.keys().filter_map(|key| keys::split_attached_key(key)).collect::<BTreeSet<_>>(),
         attached
     );
-    let leases = tetrarch_model::leases(&replica.rows()).unwrap();
+    let leases = all_leases(replica);
     assert!(attached.iter().all(|(id, _)| leases.iter().any(|lease| lease.id == *id)));
     for lease in &leases {
         let count = attached.iter().filter(|(id, _)| *id == lease.id).count();
@@ -236,6 +263,9 @@ fn check_consistent(replica: &Replica, namespace: NamespaceId) {
     }
     let totals = replica.rows().decoded(keys::TOTALS_KEY, GroupTotals::decode).unwrap();
     assert_eq!(totals.unwrap_or_default().leases, leases.len() as u64);
+    let indexed = (leases.len() - tetrarch_model::leases(&replica.rows()).unwrap().len()) as u64;
+    assert_eq!(all.keys().filter(|key| key[0] == keys::TTL_INDEX).count() as u64, indexed);
+    assert_eq!(TtlSummary::read(&replica.rows()).unwrap().keys(), indexed);
 }
 
 /// Checks that every key and lock that is called known is right; returns how many keys are.

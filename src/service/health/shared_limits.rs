@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::limits::LEASES_MAX;
-use tetrarch_model::rows::{IMPORTS_KEY, TOTALS_KEY};
+use tetrarch_model::rows::{IMPORTS_KEY, TOTALS_KEY, TTL_SUMMARY_KEY};
+use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{GroupTotals, Ownership};
 use tetrarch_placement::limits::{NAMESPACES_MAX, ROLES_MAX, TOKENS_MAX, USERS_MAX};
 use tetrarch_placement::{Catalog, Feature};
@@ -62,7 +63,12 @@ impl Coordinator {
                 catalog.allows(Feature::LeaseReserve) || row(IMPORTS_KEY)?.is_some();
             let owned = Ownership { ranges: entry.ranges.clone(), epoch: catalog.epoch };
             let max = if follows_slots { owned.leases_max() } else { LEASES_MAX };
-            Some(LimitUsage { used: totals.unwrap_or_default().leases, max })
+            let indexed = row(TTL_SUMMARY_KEY)?.and_then(|row| TtlSummary::decode(&row).ok());
+            let used = totals
+                .unwrap_or_default()
+                .leases
+                .saturating_sub(indexed.unwrap_or_default().keys());
+            Some(LimitUsage { used, max })
         });
         hosted.max_by_key(|usage| (usage.percent(), usage.used))
     }

@@ -33,7 +33,6 @@ use tetrarch_model::{
 use tetrarch_placement::{NamespaceEntry, slot_of};
 use tetrarch_runtime::clock::Moment;
 
-use super::write::op_bytes;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::memory::ReadAllowance;
 use crate::request::{BatchOp, Context, KeyRequest, ReadMode, Step};
@@ -348,7 +347,7 @@ impl BatchStage {
 
 fn op_size(op: &BatchOp) -> usize {
     let value = match &op.step.step {
-        Step::Write(write) => op_bytes(&write.op),
+        Step::Write(write) => write.op.bytes(),
         Step::Get => 0,
     };
     op.step.key.len() + value

@@ -17,7 +17,7 @@ use tetrarch_model::txn_outcome::{StepKind, TxnShape};
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp, WriteOp};
 use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
 
-use super::write::{ProposalResult, op_bytes};
+use super::write::ProposalResult;
 use crate::error::{ErrorKind, ServiceError};
 use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest};
 use crate::response::TxnResult;
@@ -315,7 +315,7 @@ fn check_bounds(request: &TxnRequest) -> Result<(), ServiceError> {
         _ => 0,
     });
     let steps = request.then.iter().chain(&request.or_else).map(|step| match &step.step {
-        Step::Write(write) => op_bytes(&write.op),
+        Step::Write(write) => write.op.bytes(),
         Step::Get => 0,
     });
     let bytes: usize = keys(request).map(Bytes::len).chain(compared).chain(steps).sum();

@@ -10,9 +10,9 @@ use futures_util::FutureExt;
 
 use tetrarch_model::txn_outcome::Evidence;
 use tetrarch_model::{
-    Action, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceSpec, NodeId, Patch, Reply, WriteOp,
+    Action, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceSpec, NodeId, Reply, WriteOp,
 };
-use tetrarch_placement::{NamespaceEntry, NamespaceLimits, slot_of};
+use tetrarch_placement::{Feature, NamespaceEntry, NamespaceLimits, slot_of};
 
 use super::rejection::rejection_kind;
 use crate::error::{ErrorKind, ServiceError};
@@ -157,6 +157,10 @@ impl Coordinator {
         let entry = routes.writable(namespace)?;
         check_key(key, entry.limits)?;
         check_op(&request.op, entry.limits)?;
+        if request.op.min_format() > 1 && !routes.catalog.allows(Feature::TtlIndex) {
+            let reason = "`keep` as a ttl, and a ttl on a patch, need a finalized upgrade: run `tetrarch cluster finalize`";
+            return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
+        }
         if let WriteOp::Put { expiry: KeyExpiry::Ttl(ttl_ms), .. } = request.op {
             check_ttl_is_known(routes, ttl_ms)?;
         }
@@ -221,21 +225,9 @@ pub(crate) fn check_reply(
     }
 }
 
-/// Returns the bytes of the key's new value or patch in a write.
-pub(crate) fn op_bytes(op: &WriteOp) -> usize {
-    match op {
-        WriteOp::Put { value, .. } => value.len(),
-        WriteOp::Delete => 0,
-        WriteOp::Patch { patch } => match patch {
-            Patch::Merge(bytes) | Patch::Json(bytes) | Patch::Append(bytes) => bytes.len(),
-            Patch::Number(_) => 0,
-        },
-    }
-}
-
 fn check_op(op: &WriteOp, limits: NamespaceLimits) -> Result<(), ServiceError> {
     let limit = limits.value_bytes_max;
-    if u64::try_from(op_bytes(op)).unwrap_or(u64::MAX) > limit {
+    if u64::try_from(op.bytes()).unwrap_or(u64::MAX) > limit {
         return Err(ErrorKind::TooLarge { limit }.into());
     }
     Ok(())

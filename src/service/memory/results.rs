@@ -20,8 +20,8 @@ use crate::request::{KeyRequest, KeyStep, Step, TxnRequest};
 fn write_result_bytes(op: &WriteOp, return_row: ReturnRow) -> usize {
     match (op, return_row) {
         (_, ReturnRow::Before) => VALUE_BYTES_MAX,
-        (WriteOp::Patch { patch: Patch::Number(_) }, _) => 0,
-        (WriteOp::Patch { .. }, _) => VALUE_BYTES_MAX,
+        _ if matches!(op.patch(), Some(Patch::Number(_))) => 0,
+        _ if op.patch().is_some() => VALUE_BYTES_MAX,
         (WriteOp::Put { value, .. }, ReturnRow::After) => value.len(),
         _ => 0,
     }

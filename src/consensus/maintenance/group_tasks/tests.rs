@@ -69,6 +69,9 @@ impl ReplicaFacts for NodeView<'_> {
     fn stored_clock(&self) -> Option<StoredClock> {
         Some(self.0.clock.clone())
     }
+    fn ttl_summary(&self) -> Option<TtlSummary> {
+        Some(TtlSummary::default())
+    }
     fn ownership(&self) -> Option<Ownership> {
         Some(Ownership { ranges: Vec::new(), epoch: self.0.epoch })
     }
@@ -156,7 +159,7 @@ impl Group {
         let seen = NodeView(&self.world, node);
         let mut maintenance = node.maintenance.borrow_mut();
         maintenance.observe(&seen, &self.clock);
-        self.records.extend(maintenance.next_record(&self.catalog).map(|record| (number, record)));
+        self.records.extend(maintenance.next_record(&self.catalog).map(|due| (number, due.record)));
         if let Some(step) = maintenance.next_step(&seen, &self.catalog, self.now()) {
             maintenance.step_started();
             let term =
@@ -395,6 +398,9 @@ impl ReplicaFacts for Slow<'_> {
     }
     fn stored_clock(&self) -> Option<StoredClock> {
         None
+    }
+    fn ttl_summary(&self) -> Option<TtlSummary> {
+        Some(TtlSummary::default())
     }
     fn ownership(&self) -> Option<Ownership> {
         None

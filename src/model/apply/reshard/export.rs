@@ -10,7 +10,7 @@ use crate::etcd::rows::partition_of_row;
 use crate::floor::IndexOffset;
 use crate::id::{NamespaceId, Slot, SlotRange};
 use crate::lease::{LeaseId, LeaseRow};
-use crate::lease_clock::ClockReading;
+use crate::lease_clock::{ClockReading, stated_start_ms};
 use crate::reshard::{GroupUsage, MovedLease, MovedRow, Summary};
 use crate::rows::{
     DATA, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LEASE, LEASE_MARK, LOCK, RECORD, kind_rows,
@@ -44,6 +44,9 @@ pub struct Exporter<'a> {
     pub locate: Locate<'a>,
     /// Whether every node can read idempotency records of version 3.
     pub allows_records_v3: bool,
+    /// Returns the milliseconds since the start of the copy, rounded up; `None` before catalog format 4. With it, the
+    /// last import must have a [`MovedRow::CopyTime`].
+    pub copy_clock: Option<&'a dyn Fn() -> u64>,
 }
 
 impl std::fmt::Debug for Exporter<'_> {
@@ -77,7 +80,12 @@ impl Exporter<'_> {
             if self.owns(id)? {
                 let lease = lease.filter(|lease| !lease.remote);
                 let moved = lease.map(|lease| self.lease(id, &lease)).transpose()?;
-                return Ok(send(id.slot(), MovedRow::Lease(id, moved)));
+                // The clock is read after the age.
+                let moved = match (moved, self.copy_clock) {
+                    (Some(lease), Some(clock)) => MovedRow::TimedLease(id, lease, clock()),
+                    (lease, _) => MovedRow::Lease(id, lease),
+                };
+                return Ok(send(id.slot(), moved));
             }
             return Ok(0);
         }
@@ -139,10 +147,15 @@ impl Exporter<'_> {
 
     fn lease(&self, id: LeaseId, row: &LeaseRow) -> Result<MovedLease, ApplyError> {
         let reading = ClockReading::read(self.view)?;
-        let marks = self.view.scan(&lease_mark_key(row.renewed), &kind_rows(LEASE_MARK).1, 1)?;
-        let start =
-            marks.first().map(|(_, time)| codec::open_whole("mark of the lease clock", time));
-        let age_ms = start.transpose()?.map_or(0, |start| reading.time_ms.saturating_sub(start));
+        let mut start = stated_start_ms(row.renewed);
+        if start.is_none() {
+            let marks =
+                self.view.scan(&lease_mark_key(row.renewed), &kind_rows(LEASE_MARK).1, 1)?;
+            let time =
+                marks.first().map(|(_, time)| codec::open_whole("mark of the lease clock", time));
+            start = time.transpose()?;
+        }
+        let age_ms = start.map_or(0, |start| reading.time_ms.saturating_sub(start));
         let user = if id.is_own() { None } else { self.view.get(&lease_user_key(id))? };
         Ok(MovedLease { ttl_ms: row.ttl_ms, age_ms, is_renewed: row.renewed != row.granted, user })
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::apply::tests::ttl_index::{check_index, index_all};
 use crate::command::{Action, Command, Maintenance, Request};
 use crate::id::{GroupId, NamespaceId, Slot, SlotRange};
 use crate::op::{KeyExpiry, KeyOp, LeaseOp, NamespaceSpec, Precondition, ReturnRow, WriteOp};
@@ -170,19 +171,25 @@ struct Copy {
     parents: Vec<(SlotRange, Group)>,
     children: Vec<(SlotRange, Group)>,
     sequences: [u64; 3],
+    /// The time of each copy; `None` for a copier of catalog format 3.
+    times_ms: [Option<u64>; 3],
 }
 
 impl Copy {
     fn send(&mut self, parent: usize, keys: &[Bytes], is_last: bool) {
         let locate = |_, key: &[u8]| Some((slot(key.first().copied().unwrap_or(0).into()), false));
         let view = &self.parents[parent].1;
-        let exporter = Exporter { view, locate: &locate, allows_records_v3: true };
+        let time_ms = self.times_ms[parent];
+        let clock = || time_ms.unwrap();
+        let copy_clock = time_ms.map(|_| &clock as &dyn Fn() -> u64);
+        let exporter = Exporter { view, locate: &locate, allows_records_v3: true, copy_clock };
         let mut lists: Vec<_> =
             self.children.iter().map(|(range, _)| (*range, Vec::new())).collect();
         for key in keys {
             exporter.add(key, view.rows.get(key), &mut lists).unwrap();
         }
-        for ((range, child), (_, rows)) in self.children.iter_mut().zip(lists) {
+        for ((range, child), (_, mut rows)) in self.children.iter_mut().zip(lists) {
+            rows.extend(time_ms.filter(|_| is_last).map(MovedRow::CopyTime));
             let summary = is_last.then(|| exporter.summary(*range, 0).unwrap());
             let import = Import {
                 parent: GroupId(parent as u64),
@@ -223,13 +230,21 @@ fn children_get_the_rows_of_parents_that_change_meanwhile() {
             [range(0, 3), range(4, 7), range(8, 11)].map(|range| (range, Group::owning(range)));
         let children = [range(0, 5), range(6, 11)]
             .map(|range| (range, Group { index: BASE, ..Group::default() }));
-        let mut copy =
-            Copy { parents: parents.into(), children: children.into(), sequences: [0; 3] };
+        let mut copy = Copy {
+            parents: parents.into(),
+            children: children.into(),
+            sequences: [0; 3],
+            times_ms: [0; 3].map(|_| rng.below(3).checked_sub(1)),
+        };
         let mut changed: [Vec<Bytes>; 3] = Default::default();
         for _ in 0..120 {
             let (slot, command) = any_command(&rng);
             let at = copy.parents.iter().position(|(range, _)| range.contains(slot)).unwrap();
             changed[at].extend(copy.parents[at].1.run(&command).1);
+            if rng.below(8) == 0 {
+                let parent = &mut copy.parents[at].1;
+                changed[at].extend(parent.run(&index_all(parent, parent.index)).1);
+            }
             // A copier sends a row as it is by then, and in any order.
             let keys: Vec<Bytes> = changed[at].extract_if(.., |_| rng.below(4) == 0).collect();
             copy.send(at, &keys, false);
@@ -240,6 +255,28 @@ fn children_get_the_rows_of_parents_that_change_meanwhile() {
         }
         check_rows(&copy, seed);
         check_leases(&mut copy, seed);
+    }
+}
+
+#[test]
+fn time_of_the_shortest_copy_counts_for_a_ttl() {
+    for (other_ms, remaining_ms) in [(Some(30_000), 7_000), (Some(19_000), 8_000), (None, 27_000)] {
+        let mut parents = [range(0, 5), range(6, 11)].map(|range| (range, Group::owning(range)));
+        let first = &mut parents[0].1;
+        first.run(&put([0, 0], 1, KeyExpiry::Ttl(30_000)));
+        first.run(&index_all(first, 500));
+        first.run(&index_all(first, 4_500));
+        let keys: Vec<Bytes> = first.rows.keys().cloned().collect();
+        let children = vec![(range(0, 11), Group { index: BASE, ..Group::default() })];
+        let times_ms = [Some(1_000), other_ms, None];
+        let mut copy = Copy { parents: parents.into(), children, sequences: [0; 3], times_ms };
+        copy.send(0, &keys, false);
+        copy.times_ms[0] = Some(20_000);
+        copy.send(0, &[], true);
+        copy.send(1, &[], true);
+        let child = &copy.children[0].1;
+        let time_ms = crate::ClockReading::read(child).unwrap().time_ms;
+        assert_eq!(check_index(child)[0].deadline_ms - time_ms, remaining_ms);
     }
 }
 
@@ -275,9 +312,14 @@ fn check_rows(copy: &Copy, seed: u64) {
 }
 
 fn check_leases(copy: &mut Copy, seed: u64) {
-    let owned = |groups: &[(SlotRange, Group)]| -> Vec<(LeaseId, u64)> {
+    let owned = |groups: &[(SlotRange, Group)]| -> BTreeMap<LeaseId, u64> {
         let all = groups.iter().flat_map(|(_, group)| crate::leases(group).unwrap());
-        all.filter(|lease| !lease.remote).map(|lease| (lease.id, lease.ttl_ms)).collect()
+        let indexed =
+            groups.iter().flat_map(|(_, group)| check_index(group)).map(|it| (it.id, it.ttl_ms));
+        all.filter(|lease| !lease.remote)
+            .map(|lease| (lease.id, lease.ttl_ms))
+            .chain(indexed)
+            .collect()
     };
     assert_eq!(owned(&copy.parents), owned(&copy.children), "seed {seed}");
     for (range, child) in &mut copy.children {

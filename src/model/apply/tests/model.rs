@@ -35,10 +35,12 @@ fn any_key_op() -> impl Strategy<Value = KeyOp> {
     let key = prop::sample::select(vec!["a", "b", "c", "d"]);
     let value = prop::sample::select(vec!["", "1", "12345", "x"]);
     let expiry = prop_oneof![
-        3 => Just(KeyExpiry::None),
-        3 => any_lease().prop_map(KeyExpiry::Lease),
-        2 => (0u64..3).prop_map(KeyExpiry::Ttl),
-    ];
+            3 => Just(KeyExpiry::None),
+            3 => any_lease().prop_map(KeyExpiry::Lease),
+            2 => (0u64..3).prop_map(KeyExpiry::Ttl),
+    1 => Just(KeyExpiry::Keep),
+    1 => (0u64..3).prop_map(KeyExpiry::KeepOrTtl),
+        ];
     let op = prop_oneof![
         5 => (value.clone(), expiry).prop_map(|(value, expiry)| WriteOp::Put {
             value: value.into(),
@@ -117,6 +119,7 @@ fn any_command() -> impl Strategy<Value = Command> {
 /// Checks the invariants of the rows after every entry.
 fn check(group: &Group) {
     let rows = &group.rows;
+    ttl_index::check_index(rows);
     let all = |kind: u8| {
         let (from, to) = kind_rows(kind);
         rows.scan(&from, &to, usize::MAX).unwrap()
@@ -199,6 +202,9 @@ proptest! {
         let mut remembered = BTreeMap::<(Bytes, [u8; 16]), (u64, Reply)>::new();
         let mut kept = BTreeSet::new();
         for command in &commands {
+            if group.index.is_multiple_of(5) {
+                group.run(&ttl_index::index_all(&group.rows, group.index));
+            }
             if matches!(command, Command::Maintenance(_)) {
                 // The entry may remove any of the records.
                 kept.clear();

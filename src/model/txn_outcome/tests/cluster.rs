@@ -273,7 +273,12 @@ impl Cluster {
         parents.sort_by_cached_key(|_| order());
         let locate = |id, key: &[u8]| (id == self.space().id).then(|| (self.slot(key), false));
         for (parent, (_, view)) in (0..).zip(&parents) {
-            let exporter = Exporter { view, locate: &locate, allows_records_v3: self.format >= 4 };
+            let exporter = Exporter {
+                view,
+                locate: &locate,
+                allows_records_v3: self.format >= 4,
+                copy_clock: None,
+            };
             for sequence in 0..=order() % 2 {
                 let mut lists: Vec<_> = children.iter().map(|(it, _)| (*it, Vec::new())).collect();
                 for (key, row) in &view.rows {

@@ -188,7 +188,9 @@ fn first_entry<'a>(routes: &RoutingTable, writes: &'a [IndexedWrite]) -> &'a [In
         return writes;
     }
     let returns_value = |request: &KeyRequest| match &request.op {
-        WriteOp::Patch { patch } => !matches!(patch, Patch::Number(_)),
+        WriteOp::Patch { patch } | WriteOp::PatchWithExpiry { patch, .. } => {
+            !matches!(patch, Patch::Number(_))
+        }
         WriteOp::Put { .. } | WriteOp::Delete => request.return_row != ReturnRow::Nothing,
     };
     let mut large = writes.iter().enumerate().filter(|(_, write)| returns_value(&write.request));
