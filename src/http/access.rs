@@ -341,7 +341,7 @@ pub(super) fn rights_of(step: &Step) -> &'static [Right] {
     match step {
         Step::Get => &[Right::Read],
         Step::Write(KeyRequest { op: WriteOp::Delete, .. }) => &[Right::Delete],
-        Step::Write(KeyRequest { op: WriteOp::Patch { .. }, .. }) => &[Right::Read, Right::Write],
+        Step::Write(KeyRequest { op, .. }) if op.patch().is_some() => &[Right::Read, Right::Write],
         Step::Write(_) => &[Right::Write],
     }
 }

@@ -11,8 +11,7 @@ use tetrarch_wire::{self as wire, Op};
 
 use super::exact::Exact;
 use super::keys::patch::{json_patch, no_sets, one_of};
-use super::parse::time::duration_of;
-use super::parse::{base64_any, base64url, etag, lease_id, media_type, ttl_ms};
+use super::parse::{base64_any, base64url, etag, key_ttl, lease_id, media_type};
 use super::server::error::HttpError;
 
 /// The kinds of operations.
@@ -54,7 +53,10 @@ pub(super) fn parse_op(
         Verb::Get => Step::Get,
         Verb::Delete => write(WriteOp::Delete, ReturnRow::Nothing),
         Verb::Put => write(put(op)?, ReturnRow::Nothing),
-        Verb::Patch => write(WriteOp::Patch { patch: patch(op, exact)? }, ReturnRow::After),
+        Verb::Patch => {
+            let expiry = op.ttl.as_deref().map_or(Ok(KeyExpiry::Keep), key_ttl)?;
+            write(WriteOp::of_patch(patch(op, exact)?, expiry), ReturnRow::After)
+        }
     };
     Ok((verb, KeyStep { key, step }))
 }
@@ -88,7 +90,7 @@ pub(super) fn reject_foreign_members(verb: Verb, op: &Op) -> Result<(), HttpErro
         || op.value64.is_some()
         || op.content_type.is_some()
         || op.lease.is_some()
-        || op.ttl.is_some();
+        || (op.ttl.is_some() && verb != Verb::Patch);
     let of_patch = op.merge.is_some()
         || op.json.is_some()
         || op.add.is_some()
@@ -120,7 +122,7 @@ fn put(op: Op) -> Result<WriteOp, HttpError> {
     let content_type = op.content_type.as_deref().map(media_type).transpose()?;
     let expiry = match (op.ttl, op.lease) {
         (None, None) => KeyExpiry::None,
-        (Some(ttl), None) => KeyExpiry::Ttl(ttl_ms("ttl", duration_of("ttl", &ttl)?)?),
+        (Some(ttl), None) => key_ttl(&ttl)?,
         (None, Some(lease)) => KeyExpiry::Lease(lease_id(&lease)?),
         (Some(_), Some(_)) => return Err(HttpError::invalid("a put takes ttl or lease, not both")),
     };

@@ -60,6 +60,13 @@ pub(super) async fn get(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
+    check_may_read(request_ctx)?;
+    let lease = state.service.lease_get(id(&parts.uri, "")?, request_ctx.context()).await?;
+    Ok(lease_view(&lease, state, request_ctx))
+}
+
+/// Refuses a user who may not read leases.
+pub(super) fn check_may_read(request_ctx: &RequestContext) -> Result<(), HttpError> {
     // A user who is shown the lease of a key or a lock may learn when it ends.
     if !request_ctx.access.has_any(&[Right::Read, Right::Watch, Right::Write, Right::Lock]) {
         let detail = format!(
@@ -69,8 +76,7 @@ pub(super) async fn get(
         );
         return Err(HttpError::refused(ErrorCode::Forbidden, detail));
     }
-    let lease = state.service.lease_get(id(&parts.uri, "")?, request_ctx.context()).await?;
-    Ok(lease_view(&lease, state, request_ctx))
+    Ok(())
 }
 
 /// Renews a lease: its full time to live begins again.
@@ -107,7 +113,11 @@ pub(super) async fn end(
 /// Returns the lease id in the path.
 fn id(uri: &Uri, behind: &str) -> Result<LeaseId, HttpError> {
     refuse_query(uri.query())?;
-    let path = uri.path();
+    id_in(uri.path(), behind)
+}
+
+/// Returns the lease id in a path, whatever the query is.
+pub(super) fn id_in(path: &str, behind: &str) -> Result<LeaseId, HttpError> {
     let rest = path.strip_prefix(LEASES_PATH).and_then(|rest| rest.strip_prefix('/'));
     let raw = rest.and_then(|rest| rest.strip_suffix(behind)).unwrap_or_default();
     lease_id(&segment(raw)?)

@@ -6,11 +6,16 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 
+use tetrarch_model::rows::{DATA, LOCK};
 use tetrarch_model::{LeaseId, LockRow};
 use tetrarch_service::{ErrorCode, ceil_ms};
-use tetrarch_wire::{LeaseList, LeaseView, ListedLease, LockHolder, LockList, LockView};
+use tetrarch_wire::{
+    LeaseKey, LeaseKeys, LeaseList, LeaseView, ListedLease, LockHolder, LockList, LockView,
+};
 
 use super::admin::answer;
+use super::keys::envelope::text_or_64;
+use super::leases::{check_may_read, id_in};
 use super::parse::{Query, namespace_path};
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
@@ -44,6 +49,33 @@ pub(super) async fn leases(
     });
     let list = LeaseList { leases: leases.collect(), next: next.map(|id| id.to_string()) };
     Ok(answer(state, request_ctx, list))
+}
+
+/// Lists the keys and locks that end with a lease.
+#[utoipa::path(get, path = "/v1/leases/{id}/keys", operation_id = "list_lease_keys", tag = "leases",
+    responses((status = 200, description = "A page of keys and locks", body = LeaseKeys)))]
+pub(super) async fn lease_keys(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (parts, _) = request.into_parts();
+    check_may_read(request_ctx)?;
+    let id = id_in(parts.uri.path(), "/keys")?;
+    let query = Query::of(parts.uri.query(), sets::LIST_LEASE_KEYS.names())?;
+    let limit = query.get(&LIMIT)?.unwrap_or(SCAN_LIMIT_DEFAULT);
+    let from = URL_SAFE_NO_PAD.decode(query.get(&CURSOR)?.unwrap_or_default()).ok();
+    let from = from
+        .filter(|from| matches!(from.first(), None | Some(&(DATA | LOCK))))
+        .ok_or_else(invalid_cursor)?;
+    let page = state.service.lease_keys(id, &from, limit, &request_ctx.context()).await?;
+    let keys = page.items.into_values().map(|it| {
+        let (key, key64) = if it.is_lock { (None, None) } else { text_or_64(&it.name) };
+        let lock = it.is_lock.then(|| String::from_utf8_lossy(&it.name).into_owned());
+        LeaseKey { ns: it.namespace, key, key64, lock }
+    });
+    let next = page.next.map(|it| URL_SAFE_NO_PAD.encode(it));
+    Ok(answer(state, request_ctx, LeaseKeys { keys: keys.collect(), total: page.total, next }))
 }
 
 /// Lists the locks that are held.

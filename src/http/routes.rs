@@ -292,6 +292,7 @@ table! {
         get leases::get => Need::Body, [GROUP, LEASE];
         delete leases::end => Need::Lease, [GROUP, LEASE, IDEMPOTENCY];
     }
+    "/v1/leases/{id}/keys" => Request { get lists::lease_keys => Need::Body, [GROUP, LEASE; InvalidCursor]; }
     "/v1/leases/{id}/renew" => Request { post leases::renew => Need::Lease, [GROUP, LEASE]; }
     LIMITS_PATH => Request { get limits_endpoint::limits => Need::Status, []; }
     OPENAPI_PATH => Request { get openapi::openapi => Need::Nothing, []; }

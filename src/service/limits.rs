@@ -409,6 +409,12 @@ pub const HEALTH_QUOTA_PERCENT: u64 = 90;
 /// The groups that are asked at the same time what is attached to a lease.
 pub const LEASE_GROUPS_AT_ONCE: usize = 32;
 
+/// How often a read looks for the remaining time of a key that is written meanwhile.
+pub(crate) const TTL_LOOKUPS_MAX: usize = 4;
+
+/// How long the revocation of a lease waits for the number of its keys in other groups.
+pub(crate) const LEASE_COUNT_MAX: Duration = Duration::from_millis(500);
+
 /// The approximate bytes of attached keys in one response of such a group.
 pub const LEASE_PAGE_BYTES: usize = 64 * 1024;
 

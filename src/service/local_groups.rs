@@ -21,7 +21,7 @@ use tetrarch_consensus::{
 use tetrarch_model::{GroupId, LeaseId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Moment;
-use tetrarch_storage::state::Digest;
+use tetrarch_storage::state::{Digest, HistoryTrimmed, Page, PageRows};
 use tetrarch_storage::{Checkpoint, StorageError};
 
 use super::replica_read::LocalReader;
@@ -66,6 +66,15 @@ pub trait LocalGroups: LocalReader {
     /// Returns about how long a lease still lives; `None` where its owner group has no leader or
     /// the lease has ended.
     fn lease_remaining(&self, group: GroupId, lease: LeaseId) -> Option<Duration>;
+
+    /// Returns a page of the rows of leases, which may omit those of single keys. Blocks the thread.
+    fn granted_leases(
+        &self,
+        group: GroupId,
+        page: Page,
+    ) -> Result<Result<PageRows, HistoryTrimmed>, ReadError> {
+        self.page(group, page)
+    }
 
     /// Reads a row of the local replica.
     fn get(&self, group: GroupId, key: &[u8]) -> Result<LocalRow, ReadError>;
@@ -166,6 +175,14 @@ impl LocalGroups for Groups {
 
     fn lease_remaining(&self, group: GroupId, lease: LeaseId) -> Option<Duration> {
         Self::lease_remaining(self, group, lease)
+    }
+
+    fn granted_leases(
+        &self,
+        group: GroupId,
+        page: Page,
+    ) -> Result<Result<PageRows, HistoryTrimmed>, ReadError> {
+        Self::granted_leases(self, group, &page).map(Ok)
     }
 
     fn get(&self, group: GroupId, key: &[u8]) -> Result<LocalRow, ReadError> {

@@ -16,6 +16,8 @@ use super::request::ReadMode;
 pub struct ReadResult {
     /// The key's row; `None` when there is no such key.
     pub row: Option<Row>,
+    /// About how many milliseconds the key still lives, if it has a TTL.
+    pub expires_in_ms: Option<u64>,
     /// The key's group.
     pub group: GroupId,
     /// The group that the key's ETags name.

@@ -65,7 +65,7 @@ pub use leases::{
     LockView,
 };
 pub use limits::{LimitView, LimitsView};
-pub use lists::{LeaseList, ListedLease, LockList};
+pub use lists::{LeaseKey, LeaseKeys, LeaseList, ListedLease, LockList};
 pub use members::{KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
@@ -125,6 +125,8 @@ pub const KV_REVISION: &str = "kv-revision";
 pub const KV_VERSION: &str = "kv-version";
 /// The lease that a key is attached to: set by a PUT, returned with a value.
 pub const KV_LEASE: &str = "kv-lease";
+/// About how many milliseconds a key with a TTL still lives.
+pub const KV_EXPIRES_IN: &str = "kv-expires-in-ms";
 /// The cursor to resume a watch from, if the response has no body that contains it.
 pub const KV_CURSOR: &str = "kv-cursor";
 /// `prefix` confirms that all keys with a prefix are to be deleted.

@@ -28,6 +28,33 @@ pub struct LeaseList {
     pub next: Option<String>,
 }
 
+/// A key or a lock that depends on a lease: it has one of `key`, `key64` and `lock`.
+#[serde_with::skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LeaseKey {
+    /// Its namespace.
+    pub ns: String,
+    /// The key, if it is text.
+    pub key: Option<String>,
+    /// Any other key, in base64url.
+    pub key64: Option<String>,
+    /// The name of a lock that the lease holds or waits for.
+    pub lock: Option<String>,
+}
+
+/// The response to `GET /v1/leases/{id}/keys`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LeaseKeys {
+    /// Keys, then locks, as far as the user has permission to see them.
+    pub keys: Vec<LeaseKey>,
+    /// The number of all keys and locks of the lease.
+    pub total: u64,
+    /// The cursor of the next page; `null` after the last one.
+    pub next: Option<String>,
+}
+
 /// The response to `GET /v1/ns/{ns}/locks`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -149,9 +149,13 @@ pub struct Op {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$"))]
     pub lease: Option<String>,
-    /// For a put: how long the key lives unless it is written again, such as `30s`.
+    /// For a put or a patch: how long the key lives, such as `30s`. `keep` keeps its TTL or lease, and `keep,30s`
+    /// also gives a TTL to a key without either.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
+    #[cfg_attr(
+        feature = "openapi",
+        schema(nullable = false, pattern = "^(keep|(keep,)?[0-9]{1,15}(ms|s|m|h))$")
+    )]
     pub ttl: Option<String>,
     /// For a patch: a JSON Merge Patch.
     #[serde(default, deserialize_with = "present")]

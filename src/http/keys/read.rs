@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use tetrarch_service::{EntityTag, ErrorCode, ReadResult};
+use tetrarch_wire::KV_EXPIRES_IN;
 
 use super::envelope::{content_type, row_headers, row_response, tag};
 use crate::parameters::query::TARGET_KEY64;
@@ -23,6 +24,7 @@ use crate::parse::etag::{Comparison, Tags, envelope_value, listed};
 use crate::parse::time::http_seconds;
 use crate::parse::{Query, key_path, names_key, namespace_text, single_header, special_headers};
 use crate::server::error::{ErrorExtras, HttpError};
+use crate::server::header_text::number;
 use crate::server::memory::{hold, read_within};
 use crate::server::middleware::record_group;
 use crate::server::response_headers::KvHeaders;
@@ -96,7 +98,17 @@ pub(crate) async fn get_key(
     let bytes_of = |got: &ReadResult| got.row.as_ref().map_or(0, |row| row.value.len());
     let (got, memory) = read_within(state, request_ctx, read, bytes_of).await?;
     record_group(got.group);
-    let ReadResult { row, group, tag_group, index, read, staleness, served_by, leader } = got;
+    let ReadResult {
+        row,
+        expires_in_ms,
+        group,
+        tag_group,
+        index,
+        read,
+        staleness,
+        served_by,
+        leader,
+    } = got;
     let kv_headers = KvHeaders {
         group: Some(group),
         index: Some(index),
@@ -125,6 +137,9 @@ pub(crate) async fn get_key(
         }
     };
     tag_form(&mut response, tag, form);
+    if let Some(ms) = expires_in_ms {
+        response.headers_mut().insert(KV_EXPIRES_IN, number(ms));
+    }
     kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }

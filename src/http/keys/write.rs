@@ -192,7 +192,8 @@ pub(crate) async fn patch_key(
     if let Some(eventual) = eventual {
         return eventual::keys::patch(&eventual, Request::from_parts(parts, body)).boxed().await;
     }
-    let KeyTarget { namespace, key, .. } = key_address(&parts.uri, sets::PATCH_KEY.names())?;
+    let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PATCH_KEY.names())?;
+    let expiry = query.get(&TTL)?.unwrap_or(KeyExpiry::Keep);
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
     let precondition = etag::condition(&parts.headers)?;
@@ -202,8 +203,11 @@ pub(crate) async fn patch_key(
     let body = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
     let patch = kind.parse_within(state, request_ctx, &body, || kind.read(&body)).await?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let request =
-        KeyRequest { precondition, op: WriteOp::Patch { patch }, return_row: ReturnRow::After };
+    let request = KeyRequest {
+        precondition,
+        op: WriteOp::of_patch(patch, expiry),
+        return_row: ReturnRow::After,
+    };
     let memory = reserve_result(state, request_ctx, result_bytes(&request)).await?;
     let result = state.service.write(&namespace, key.clone(), request, context).await?;
     let KeyReply::Patched { revision, row, .. } = result.reply.clone() else {
@@ -287,7 +291,7 @@ fn changed(
 fn expiry(query: &Query<'_>, headers: &HeaderMap) -> Result<KeyExpiry, HttpError> {
     match (query.get(&TTL)?, text_header(headers, KV_LEASE)?) {
         (None, None) => Ok(KeyExpiry::None),
-        (Some(ttl), None) => parse::ttl_ms("ttl", ttl).map(KeyExpiry::Ttl),
+        (Some(expiry), None) => Ok(expiry),
         (None, Some(lease)) => lease_id(lease).map(KeyExpiry::Lease),
         (Some(_), Some(_)) => Err(HttpError::invalid("a key takes ttl= or KV-Lease, not both")),
     }

@@ -367,6 +367,7 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
         add("ETag", text("Identifies the key's newest write."));
         add("Last-Modified", text("When the newest write was accepted, by the node's clock."));
         add("KV-Version", number("Writes of the key since it was created."));
+        add("KV-Expires-In-Ms", number("Reads: about how long a key with a TTL still lives."));
         add("KV-Lease", text("The lease that the key is attached to."));
         add("KV-Receipt", text("Eventual namespaces: the id of the write."));
         add("KV-Context", text("Eventual namespaces: what is shown, for the next write."));

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use tetrarch_model::LeaseId;
 use tetrarch_model::eventual::Vector;
+use tetrarch_model::{KeyExpiry, LeaseId};
 use tetrarch_placement::Mode;
 use tetrarch_runtime::limits::{KEY_BYTES_MAX, TRACE_RECORDS_MAX};
 use tetrarch_service::Kinds;
@@ -15,7 +15,7 @@ use super::path::{LEASE_PATTERN, NAMESPACE_PATTERN};
 use super::{Location, Parameter, Parser, QueryParameter};
 use crate::limits::DELIMITER_BYTES_MAX;
 use crate::parse::time::duration_of;
-use crate::parse::{base64url, form_decoded, form_text, lease_id, parse_u64};
+use crate::parse::{base64url, form_decoded, form_text, key_ttl, lease_id, parse_u64};
 use crate::server::error::HttpError;
 
 /// The longest cursor that is described.
@@ -52,8 +52,12 @@ pub(crate) const MIN_VECTOR: QueryParameter<Vector> = vector("min_vector")
     .eventual_only();
 
 // Writes.
-pub(crate) const TTL: QueryParameter<Duration> =
-    duration("ttl").describe("How long the key lives unless it is written again.");
+pub(crate) const TTL: QueryParameter<KeyExpiry> = custom("ttl", |_, raw| key_ttl(&form_text(raw)?))
+    .describe(
+        "How long the key lives, such as `30s`. `keep` keeps its TTL or lease, and `keep,30s` also gives a TTL \
+         to a key without either.",
+    )
+    .pattern("^(keep|(keep,)?[0-9]{1,15}(ms|s|m|h))$");
 pub(crate) const PREV: QueryParameter<bool> =
     flag("prev").describe("`1`: returns the previous value.");
 pub(crate) const ACK: QueryParameter<u64> = number("ack")

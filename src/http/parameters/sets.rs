@@ -46,6 +46,7 @@ sets! {
         headers::CONTEXT,
     ];
     PATCH_KEY for "patch_key" => [
+        query::TTL,
         query::ACK,
         headers::IF_MATCH,
         headers::IF_NONE_MATCH,
@@ -101,6 +102,7 @@ sets! {
             .describe("`wait=30`: a long poll, which is answered after at most this many seconds."),
     ];
     TRACE for "trace" => [query::DURATION, query::RECORDS, query::SALT];
+    LIST_LEASE_KEYS for "list_lease_keys" => [query::LIMIT, query::CURSOR];
     LIST_LEASES for "list_leases" => [query::LIMIT, query::CURSOR];
     LIST_LOCKS for "list_locks" => [
         query::PREFIX.describe("Only locks whose names have this prefix."),

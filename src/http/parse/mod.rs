@@ -20,8 +20,8 @@ use bytes::Bytes;
 use percent_encoding::percent_decode;
 
 use crate::limits::{REQUEST_ID_BYTES_MAX, REQUEST_TIMEOUT_DEFAULT};
-use tetrarch_model::LeaseId;
 use tetrarch_model::limits::CONTENT_TYPE_BYTES_MAX;
+use tetrarch_model::{KeyExpiry, LeaseId};
 use tetrarch_placement::catalog::DEFAULT_NAMESPACE;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
@@ -329,6 +329,16 @@ pub(super) fn ttl_ms(name: &str, ttl: Duration) -> Result<u64, HttpError> {
         return Err(HttpError::invalid(format!("{name} is between {least} and {max}")));
     }
     Ok(ceil_ms(ttl))
+}
+
+/// Parses the `ttl` of a write: `30s`, `keep` or `keep,30s`.
+pub(super) fn key_ttl(text: &str) -> Result<KeyExpiry, HttpError> {
+    let ms = |text| ttl_ms("ttl", time::duration_of("ttl", text)?);
+    match text.strip_prefix("keep,") {
+        Some(first) => ms(first).map(KeyExpiry::KeepOrTtl),
+        None if text == "keep" => Ok(KeyExpiry::Keep),
+        None => ms(text).map(KeyExpiry::Ttl),
+    }
 }
 
 /// Parses the id of a lease: 16 hexadecimal digits.

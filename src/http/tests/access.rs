@@ -78,7 +78,15 @@ const DECISIONS: [(Who, &[&str]); 7] = [
     ),
     (
         Who::Known,
-        &["get_namespace", "get_switch", "get_convergence", "get_vector", "get_route", "get_lease"],
+        &[
+            "get_namespace",
+            "get_switch",
+            "get_convergence",
+            "get_vector",
+            "get_route",
+            "get_lease",
+            "list_lease_keys",
+        ],
     ),
     (
         Who::Reader,

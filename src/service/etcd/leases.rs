@@ -6,17 +6,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 
 use tetrarch_model::etcd::{Done, EtcdOp, Grant, GrantKind, Refusal, Wanted};
-use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_PAGE_ROWS};
-use tetrarch_model::rows::{attached_rows, split_attached_key};
+use tetrarch_model::limits::ETCD_PAGE_ROWS;
 use tetrarch_model::{GroupId, LeaseId, split_data_key};
 
 use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
 use crate::limits::{ETCD_TTL_MAX_S, ETCD_TTL_MIN_S};
 use crate::locks::lease_access::{LeaseCheck, LeaseUse, lease_user};
-use crate::replica_read::{PageQuery, Pages, read_index, scan_error};
 use crate::resharding::across_resharding;
 use crate::routing::epoch_fence::holders_of;
 use crate::{Context, ErrorKind, ServiceError, internal};
@@ -134,7 +133,7 @@ impl EtcdNamespace {
     /// When the lease has ended already, or is not the client's.
     pub async fn revoke(&self, id: i64, context: &Context) -> Result<u64, EtcdError> {
         let native = self.find(id, context).await?.1.ok_or(Refusal::LeaseNotFound)?;
-        let revoked = unless_ended(self.service.lease_revoke(native, context.clone()).await)?;
+        let revoked = unless_ended(self.service.revoke(native, 0, context.clone()).await)?;
         revoked.ok_or(Refusal::LeaseNotFound)?;
         self.revision(context).await.map_err(|error| {
             let reason = format!("the lease is revoked, but the revision cannot be read: {error}");
@@ -175,24 +174,14 @@ impl EtcdNamespace {
 
     async fn keys_of(&self, lease: LeaseId, context: &Context) -> Result<Vec<Bytes>, ServiceError> {
         let routes = self.service.coordinator.wait_for_catalog(context).await?;
-        let (reader, mut keys) = (self.service.query_context.reader.as_ref(), Vec::new());
-        for group in holders_of(&routes.catalog, self.entry(&routes)?) {
-            let at_least = read_index(reader, group, context.deadline).await.map_err(scan_error)?;
-            let first = PageQuery {
-                limit: ETCD_PAGE_ROWS,
-                bytes_max: ETCD_PAGE_BYTES,
-                ..PageQuery::of_keys(attached_rows(lease), at_least)
-            };
-            let mut pages = Pages::new(reader, group, first, context.deadline);
-            while let Some(items) = pages.next().await? {
-                let found = items
-                    .iter()
-                    .filter_map(|item| split_data_key(split_attached_key(&item.key)?.1));
-                let own = found.filter(|(namespace, _)| *namespace == self.id);
-                keys.extend(own.map(|(_, key)| Bytes::copy_from_slice(key)));
-            }
-        }
-        Ok(keys)
+        let holders = holders_of(&routes.catalog, self.entry(&routes)?).into_iter().collect();
+        let mut rows = self.service.dependents(lease, holders, context).try_concat().await?;
+        rows.sort();
+        let own = rows
+            .iter()
+            .filter_map(|row| split_data_key(row))
+            .filter(|(namespace, _)| *namespace == self.id);
+        Ok(own.map(|(_, key)| Bytes::copy_from_slice(key)).collect())
     }
 
     /// Returns the revision, and the ids of all leases.

@@ -51,7 +51,7 @@ impl Service {
         let result = self.read_row(&row_read_for, &context).await?;
         let GroupResult { group, node: by, response, .. } = result;
         let leader = self.coordinator.groups.leader(group);
-        let GroupResponse::Read { index, row, age } = response else {
+        let GroupResponse::Read { index, row, age, expires_in_ms } = response else {
             return Err(internal(group, "a read got a response of another kind"));
         };
         let row = row
@@ -59,7 +59,17 @@ impl Service {
             .transpose()
             .map_err(|error| internal(group, &error.to_string()))?;
         let tag_group = self.coordinator.tag_group(namespace, &key, group);
-        Ok(ReadResult { row, group, tag_group, index, read, staleness: age, served_by: by, leader })
+        Ok(ReadResult {
+            row,
+            expires_in_ms,
+            group,
+            tag_group,
+            index,
+            read,
+            staleness: age,
+            served_by: by,
+            leader,
+        })
     }
 
     /// Reads a row, from the local replica if its state meets the requested consistency.

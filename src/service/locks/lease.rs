@@ -147,8 +147,24 @@ impl Service {
         id: LeaseId,
         context: Context,
     ) -> Result<LeaseRevoked, ServiceError> {
+        let routes = self.coordinator.wait_for_catalog(&context).await?;
+        let mut remote_keys = 0;
+        if routes.catalog.allows(Feature::TtlIndex) {
+            remote_keys = self.remote_dependents(&routes, id, &context).boxed().await;
+        }
+        self.revoke(id, remote_keys, context).await
+    }
+
+    /// Revokes a lease, and adds `remote_keys` to the number of the keys in its owner group.
+    pub(crate) async fn revoke(
+        &self,
+        id: LeaseId,
+        remote_keys: u64,
+        context: Context,
+    ) -> Result<LeaseRevoked, ServiceError> {
         let idempotency_key = self.coordinator.idempotency_key(&context);
         let op = match self.check_lease_use(id, LeaseUse::End, &context).boxed().await? {
+            LeaseCheck::Allowed if remote_keys > 0 => LeaseOp::RevokeCounted { id, remote_keys },
             LeaseCheck::Allowed => LeaseOp::Revoke { id },
             // No lease ever has this id: the request ends nothing, but a repetition gets its stored
             // response.

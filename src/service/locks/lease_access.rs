@@ -25,19 +25,17 @@ use futures_util::future::try_join;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use tetrarch_model::limits::LEASE_KEYS_MAX;
-use tetrarch_model::rows::{attached_rows, lease_user_key, split_attached_key, split_lock_key};
+use tetrarch_model::rows::{lease_user_key, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
 use tetrarch_placement::Right;
 use tetrarch_runtime::Moment;
 
 use super::lease::living_lease;
+use super::lease_keys::{attachments_of, groups_of};
 use crate::access::{Access, token_hash};
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
-use crate::limits::{
-    LEASE_APPROVAL_KEEP, LEASE_APPROVALS_MAX, LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES,
-};
-use crate::replica_read::{PageQuery, Pages, read_index, scan_error};
+use crate::limits::{LEASE_APPROVAL_KEEP, LEASE_APPROVALS_MAX, LEASE_GROUPS_AT_ONCE};
+use crate::replica_read::{Pages, read_index, scan_error};
 use crate::request::Context;
 use crate::resharding::across_resharding;
 use crate::routing::forward::{GroupResponse, RowRead, StalenessBound};
@@ -278,13 +276,8 @@ impl Service {
         let names = catalog.namespaces.iter().map(|(name, entry)| (entry.id, name.as_str()));
         let test =
             AttachmentTest { id, context, names: names.collect(), key_rights, decisive, is_newest };
-        let groups: Vec<GroupId> = if id.is_own() {
-            routes.group(id.slot()).into_iter().collect()
-        } else {
-            catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect()
-        };
         let tests: Vec<_> =
-            groups.into_iter().map(|group| self.attached_in(group, &test)).collect();
+            groups_of(routes, id).into_iter().map(|group| self.attached_in(group, &test)).collect();
         let mut results = stream::iter(tests).buffer_unordered(LEASE_GROUPS_AT_ONCE);
         let mut found = Attached::Nothing;
         while found != decisive
@@ -308,11 +301,7 @@ impl Service {
         } else {
             0
         };
-        let first = PageQuery {
-            limit: usize::try_from(LEASE_KEYS_MAX).unwrap_or(usize::MAX),
-            bytes_max: LEASE_PAGE_BYTES,
-            ..PageQuery::of_keys(attached_rows(test.id), at_least)
-        };
+        let first = attachments_of(test.id, at_least);
         let (mut pages, mut found) =
             (Pages::new(reader, group, first, deadline), Attached::Nothing);
         while let Some(items) = pages.next().await? {

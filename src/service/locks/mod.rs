@@ -2,6 +2,7 @@
 
 pub(crate) mod lease;
 pub(crate) mod lease_access;
+pub(crate) mod lease_keys;
 pub(crate) mod list;
 pub(crate) mod lock;
 pub(crate) mod waiter;

@@ -84,6 +84,9 @@ async fn rows(
                 query.bytes_max = SCAN_PAGE_BYTES_MAX;
             }
             let mut found = page(&query, |page| {
+                if query.from.first() == Some(&tetrarch_model::rows::LEASE) {
+                    return here.granted_leases(group, page);
+                }
                 let mut read = here.page(group, page)?;
                 if let (Ok(page), RowFields::Heads) = (&mut read, query.fields) {
                     strip_values(&mut page.rows);

@@ -131,8 +131,9 @@ pub(crate) struct Forwarded {
 pub(crate) enum GroupResponse {
     /// The command is applied, with this encoded reply.
     Applied { index: u64, reply: Bytes },
-    /// The encoded row, the index that it reflects, and its greatest possible age.
-    Read { index: u64, row: Option<Bytes>, age: Option<Duration> },
+    /// The encoded row, the index that it reflects, its greatest possible age, and from catalog format 4 on
+    /// the remaining time of a key with a TTL.
+    Read { index: u64, row: Option<Bytes>, age: Option<Duration>, expires_in_ms: Option<u64> },
     /// The index that a linearizable read must reflect.
     ReadIndex { index: u64 },
     /// The encoded row of a lease, and its approximate remaining time.
@@ -237,6 +238,7 @@ enum ResponseHeader {
     IsCoordinated(bool),
     Etcd(Box<EtcdAnswer>),
     Clock(ProcessTime),
+    Expiring { index: u64, age_ms: Option<u64>, in_ms: u64 },
 }
 
 const WHAT_REQUEST: &str = "forwarded request";
@@ -357,11 +359,14 @@ pub(crate) fn encode_response(response: &Result<GroupResponse, ForwardError>) ->
         Ok(GroupResponse::Applied { index, reply }) => {
             (ResponseHeader::Proposed { index: *index }, reply)
         }
-        Ok(GroupResponse::Read { index, row, age }) => {
+        Ok(GroupResponse::Read { index, row, age, expires_in_ms }) => {
             let (index, age_ms) = (*index, age.map(ceil_ms));
-            match row {
-                Some(row) => (ResponseHeader::Found { index, age_ms }, row),
-                None => (ResponseHeader::Missing { index, age_ms }, &[]),
+            match (row, *expires_in_ms) {
+                (Some(row), None) => (ResponseHeader::Found { index, age_ms }, row),
+                (Some(row), Some(in_ms)) => {
+                    (ResponseHeader::Expiring { index, age_ms, in_ms }, row)
+                }
+                (None, _) => (ResponseHeader::Missing { index, age_ms }, &[]),
             }
         }
         Ok(GroupResponse::ReadIndex { index }) => {
@@ -386,17 +391,25 @@ pub(crate) fn decode_response(
     bytes: &Bytes,
 ) -> Result<Result<GroupResponse, ForwardError>, CodecError> {
     let (header, tail) = codec::open(WHAT_RESPONSE, bytes)?;
+    let read = |index, row, age_ms: Option<u64>, expires_in_ms| {
+        Ok(GroupResponse::Read {
+            index,
+            row,
+            age: age_ms.map(Duration::from_millis),
+            expires_in_ms,
+        })
+    };
     let response = match header {
         ResponseHeader::Proposed { index } => {
             return Ok(Ok(GroupResponse::Applied { index, reply: tail }));
         }
         ResponseHeader::Found { index, age_ms } => {
-            let age = age_ms.map(Duration::from_millis);
-            return Ok(Ok(GroupResponse::Read { index, row: Some(tail), age }));
+            return Ok(read(index, Some(tail), age_ms, None));
         }
-        ResponseHeader::Missing { index, age_ms } => {
-            Ok(GroupResponse::Read { index, row: None, age: age_ms.map(Duration::from_millis) })
+        ResponseHeader::Expiring { index, age_ms, in_ms } => {
+            return Ok(read(index, Some(tail), age_ms, Some(in_ms)));
         }
+        ResponseHeader::Missing { index, age_ms } => read(index, None, age_ms, None),
         ResponseHeader::Lease { index, found, remaining_ms } => {
             let remaining = remaining_ms.map(Duration::from_millis);
             if found {

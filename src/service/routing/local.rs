@@ -11,14 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use crate::limits::{LOCK_WAIT_STEP, SESSION_WAIT_MAX};
+use crate::limits::{LOCK_WAIT_STEP, SESSION_WAIT_MAX, TTL_LOOKUPS_MAX};
 use tetrarch_consensus::{ProposeError, ReadError};
-use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Slot, lease_key};
+use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Row, Slot, lease_key, split_data_key};
+use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::forward::{
-    ForwardError, GroupRequest, GroupResponse, LockWaitRequest, RowRead, StalenessBound,
+    ForwardError, GroupRequest, GroupResponse, LockWaitRequest, RowRead, StalenessBound, ceil_ms,
 };
 use super::peer_memory::PeerMemory;
 use crate::Coordinator;
@@ -147,7 +148,31 @@ impl LocalExecution<'_> {
         // Checked after the row was read: a group that has lost the slot since then has lost the
         // row with it.
         self.check_ownership(row_read.slot)?;
-        Ok(GroupResponse::Read { index: row.index, row: row.value, age })
+        let of_key = row.value.as_ref().filter(|_| split_data_key(&row_read.key).is_some());
+        let expires_in_ms = of_key.and_then(|row| self.expires_in_ms(&row_read.key, row));
+        Ok(GroupResponse::Read { index: row.index, row: row.value, age, expires_in_ms })
+    }
+
+    /// Returns the remaining time of a key with a TTL.
+    fn expires_in_ms(&self, row_key: &[u8], row: &Bytes) -> Option<u64> {
+        let lease_of = |row: &Bytes| Row::lease_of(row).filter(|id| id.is_own());
+        let (mut id, groups) = (lease_of(row)?, &self.coordinator.groups);
+        self.coordinator
+            .routing_table()
+            .filter(|routes| routes.catalog.allows(Feature::TtlIndex))?;
+        // A write since the read has ended the lease. The time is then that of the newer row, or over.
+        for _ in 0..TTL_LOOKUPS_MAX {
+            if let Some(remaining) = groups.lease_remaining(self.group, id) {
+                return Some(ceil_ms(remaining));
+            }
+            let Some(newer) =
+                groups.get(self.group, row_key).ok()?.value.as_ref().and_then(lease_of)
+            else {
+                return Some(0);
+            };
+            id = newer;
+        }
+        None
     }
 
     /// Refuses a slot that the group does not own, and an old catalog. Returns the index of the replica.
@@ -228,9 +253,12 @@ fn is_waiting(lock: Option<&LockRow>, token: u64) -> bool {
 
 fn add_elapsed(response: GroupResponse, spent: Duration) -> GroupResponse {
     match response {
-        GroupResponse::Read { index, row, age } => {
-            GroupResponse::Read { index, row, age: age.map(|age| age.saturating_add(spent)) }
-        }
+        GroupResponse::Read { index, row, age, expires_in_ms } => GroupResponse::Read {
+            index,
+            row,
+            age: age.map(|age| age.saturating_add(spent)),
+            expires_in_ms,
+        },
         other => other,
     }
 }

@@ -42,8 +42,9 @@ fn responses_read_back_as_written() {
     let age = Some(Duration::from_millis(5));
     for response in [
         Ok(GroupResponse::Applied { index: 9, reply: Bytes::from_static(b"r") }),
-        Ok(GroupResponse::Read { index: 9, row: Some(Bytes::new()), age }),
-        Ok(GroupResponse::Read { index: 9, row: None, age: None }),
+        Ok(GroupResponse::Read { index: 9, row: Some(Bytes::new()), age, expires_in_ms: None }),
+        Ok(GroupResponse::Read { index: 9, row: Some(Bytes::new()), age, expires_in_ms: Some(7) }),
+        Ok(GroupResponse::Read { index: 9, row: None, age: None, expires_in_ms: None }),
         Ok(GroupResponse::ReadIndex { index: 4 }),
         Ok(GroupResponse::Lease { index: 4, row: Some(Bytes::new()), remaining: age }),
         Ok(GroupResponse::Lease { index: 4, row: None, remaining: None }),

@@ -1,4 +1,4 @@
-//! A key with a TTL or a lease never expires early, and does expire.
+//! A key with a TTL or a lease never expires early, and does expire, also if later writes keep its TTL.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -45,8 +45,11 @@ impl Feature for Ttls {
         let key = user.fresh(if ttl == LONG { "long" } else { "short" });
         let (path, end) = (format!("/v1/ns/sessions/keys/{key}"), user.now() + ttl);
         let ttl = duration_text(ttl);
-        let put = if user.rng().bool() {
+        let kind = user.rng().u8(..3);
+        let put = if kind == 0 {
             Call::put(&format!("{path}?ttl={ttl}"), "v")
+        } else if kind == 1 {
+            Call::patch(&format!("{path}?ttl=keep,{ttl}"), &json!({"add": 1}))
         } else {
             let lease = user.decide(&Call::post("/v1/leases", &json!({"ttl": ttl}))).await?.json();
             Call::put(&path, "v").header("kv-lease", lease["id"].as_str().unwrap())
@@ -58,6 +61,10 @@ impl Feature for Ttls {
             written => drop(written?),
         }
         self.ends.borrow_mut().insert(key, end);
+        if user.rng().bool() {
+            // A key that has expired meanwhile gets the short TTL.
+            user.decide(&Call::put(&format!("{path}?ttl=keep,1s"), "w")).await?;
+        }
         self.read(user).await.map(|_| Step::Done)
     }
 

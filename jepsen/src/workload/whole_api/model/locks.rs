@@ -44,7 +44,8 @@ impl State {
     pub(super) fn revoke(&mut self, is_merged: bool, cx: &Context<'_>) -> Expected {
         let lease = self.leases.remove(&cx.lease.id).ok_or_else(no_lease)?;
         let keys = if lease.is_local || is_merged { self.remove_attached(&cx.lease.id) } else { 0 };
-        Ok(success(200, json!({ "keys": keys })))
+        // The keys of another group are counted before the lease ends, if that group responds in time.
+        Ok(success(200, json!({ "keys": if lease.is_local { json!(keys) } else { json!(ANY) } })))
     }
 
     /// Removes the keys and the places in queues that have this lease; returns their number.
