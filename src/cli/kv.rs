@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::key::KeyArgs;
 use super::{CommandError, print, quote};
 use tetrarch_client::{
-    Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
+    Expiry, Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
 };
 use tetrarch_runtime::Env;
 use tetrarch_wire::{JSON_PATCH, MERGE_PATCH};
@@ -54,6 +54,17 @@ struct WriteArgs {
     ack: Option<u64>,
 }
 
+/// The TTL of a write.
+#[derive(Debug, Args)]
+struct TtlArgs {
+    /// Removes the key after this time.
+    #[arg(long, value_parser = super::duration)]
+    ttl: Option<Duration>,
+    /// Keeps the key's TTL or lease. `--ttl` then applies only to a key without either.
+    #[arg(long)]
+    keep_ttl: bool,
+}
+
 #[derive(Debug, Args)]
 pub(super) struct PutArgs {
     #[command(flatten)]
@@ -66,11 +77,10 @@ pub(super) struct PutArgs {
     /// Reads the value from a file.
     #[arg(long, conflicts_with = "value")]
     file: Option<PathBuf>,
-    /// Removes the key after this time.
-    #[arg(long, value_parser = super::duration)]
-    ttl: Option<Duration>,
+    #[command(flatten)]
+    expiry: TtlArgs,
     /// Removes the key when this lease ends.
-    #[arg(long, conflicts_with = "ttl", value_name = "ID")]
+    #[arg(long, conflicts_with_all = ["ttl", "keep_ttl"], value_name = "ID")]
     lease: Option<String>,
     /// The media type of the value.
     #[arg(long, value_name = "TYPE")]
@@ -98,6 +108,8 @@ pub(super) struct PatchArgs {
     target: KeyArgs,
     #[command(flatten)]
     write: WriteArgs,
+    #[command(flatten)]
+    expiry: TtlArgs,
     /// Adds N to a number.
     #[arg(long, group = "how", value_name = "N", allow_hyphen_values = true)]
     add: Option<String>,
@@ -170,6 +182,24 @@ pub(super) async fn get(args: GetArgs, env: &Env) -> Result<(), CommandError> {
     Ok(())
 }
 
+pub(super) async fn ttl(target: KeyArgs, env: &Env) -> Result<(), CommandError> {
+    let (namespace, key) = (&target.namespace, target.bytes()?);
+    let expiry = namespace.connection.client(env)?.expiry(&namespace.ns, &key).await;
+    let ms = match expiry
+        .map_err(|error| CommandError::read(&error))?
+        .ok_or_else(|| target.missing())?
+    {
+        Expiry::Never => None,
+        Expiry::In(time) => u64::try_from(time.as_millis()).ok(),
+    };
+    if namespace.json {
+        print::json(&json!({"expires_in_ms": ms}));
+    } else {
+        print::line(ms.map_or_else(|| "never".to_owned(), super::namespaces::seconds));
+    }
+    Ok(())
+}
+
 /// Rejects a misspelt flag, which would become the value: values may begin with `-`.
 fn check_value(text: &str) -> Result<(), CommandError> {
     let name = text.strip_prefix("--").map(|rest| rest.split('=').next().unwrap_or_default());
@@ -200,13 +230,17 @@ pub(super) async fn put(args: PutArgs, env: &Env) -> Result<(), CommandError> {
         (text, None) => text.unwrap_or_default().into_bytes(),
     };
     let options = WriteOptions {
-        ttl: args.ttl,
+        ttl: args.expiry.ttl,
         lease: args.lease,
         content_type: args.content_type,
         ..args.write.options()
     };
     let client = namespace.connection.client(env)?;
-    let response = client.put_with(&namespace.ns, &key, Bytes::from(value), &options).await;
+    let response = if args.expiry.keep_ttl {
+        client.put_keep_ttl(&namespace.ns, &key, Bytes::from(value), &options).await
+    } else {
+        client.put_with(&namespace.ns, &key, Bytes::from(value), &options).await
+    };
     let response = response.map_err(|error| CommandError::write(&error))?;
     if namespace.json {
         show(&args.target, &response, "created", !response.existed);
@@ -269,8 +303,14 @@ pub(super) async fn patch(args: PatchArgs, env: &Env) -> Result<(), CommandError
     let change = args.change()?;
     let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
     let client = namespace.connection.client(env)?;
-    let options = args.write.options();
+    let options = WriteOptions { ttl: args.expiry.ttl, ..args.write.options() };
     let response = match change {
+        PatchBody::Typed(patch) if args.expiry.keep_ttl => {
+            client.patch_keep_ttl(&namespace.ns, &key, &patch, &options).await
+        }
+        PatchBody::Text(media_type, text) if args.expiry.keep_ttl => {
+            client.patch_as_keep_ttl(&namespace.ns, &key, media_type, text, &options).await
+        }
         PatchBody::Typed(patch) => client.patch_with(&namespace.ns, &key, &patch, &options).await,
         PatchBody::Text(media_type, text) => {
             client.patch_as(&namespace.ns, &key, media_type, text, &options).await

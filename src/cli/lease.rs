@@ -26,8 +26,15 @@ pub(super) enum LeaseCommand {
     },
     /// Lists the leases, without those of single keys. A user who does not administer the cluster sees its own.
     ///
-    /// `keys` counts only the keys and locks in the group of the lease. `left` is `?` if its leader did not say in time.
+    /// `keys` counts keys and locks. `left` is `?` if its leader did not say in time.
     List(ClusterArgs),
+    /// Lists the keys and locks that end with a lease.
+    Keys {
+        #[command(flatten)]
+        cluster: ClusterArgs,
+        /// The lease.
+        id: String,
+    },
     /// Shows the state of a lease.
     Get {
         #[command(flatten)]
@@ -58,7 +65,7 @@ pub(super) enum LeaseCommand {
     },
 }
 
-fn failure(error: &ClientError) -> CommandError {
+pub(super) fn failure(error: &ClientError) -> CommandError {
     if error.is_missing_lease() {
         return CommandError::not_found("there is no such lease, or it has ended");
     }
@@ -78,6 +85,7 @@ pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandE
             }
         }
         LeaseCommand::List(cluster) => super::lists::leases(cluster, env).await?,
+        LeaseCommand::Keys { cluster, id } => super::lists::lease_keys(cluster, &id, env).await?,
         LeaseCommand::Get { cluster, id } => {
             let lease = cluster.connection.client(env)?.lease(&id).await;
             show(&lease.map_err(|error| failure(&error))?, cluster.json);

@@ -147,6 +147,8 @@ enum Command {
 enum KvCommand {
     /// Reads a key and writes its value to standard output.
     Get(kv::GetArgs),
+    /// Prints about how long a key still lives, or `never`.
+    Ttl(key::KeyArgs),
     /// Writes a key.
     Put(kv::PutArgs),
     /// Deletes a key.
@@ -281,6 +283,7 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
 async fn run_kv(command: KvCommand, env: &Env) -> Result<(), CommandError> {
     match command {
         KvCommand::Get(args) => kv::get(args, env).await,
+        KvCommand::Ttl(args) => kv::ttl(args, env).await,
         KvCommand::Put(args) => kv::put(args, env).await,
         KvCommand::Delete(args) => kv::delete(args, env).await,
         KvCommand::Patch(args) => kv::patch(args, env).await,

@@ -1,10 +1,10 @@
-//! `tetrarch lease list` and `tetrarch locks`. Both print each page as it arrives, one item a line.
+//! `tetrarch lease list`, `lease keys` and `locks`. They print each page as it arrives, one item a line.
 
 use clap::Args;
 use serde_json::json;
 
 use super::namespaces::{ClusterArgs, seconds};
-use super::{CommandError, print};
+use super::{CommandError, print, quote};
 use tetrarch_client::ClientError;
 use tetrarch_runtime::Env;
 
@@ -23,8 +23,9 @@ pub(super) struct LocksArgs {
 fn failure(error: &ClientError) -> CommandError {
     match error.code() {
         Some("not_found" | "method_not_allowed") => CommandError::failed(
-            "this node runs a release before 0.3.0, which has no such list: ask an upgraded node",
+            "this node runs an earlier release, which has no such list: ask an upgraded node",
         ),
+        _ if error.is_missing_lease() => super::lease::failure(error),
         _ => CommandError::read(error),
     }
 }
@@ -53,6 +54,39 @@ pub(super) async fn leases(cluster: ClusterArgs, env: &Env) -> Result<(), Comman
         }
         cursor = page.next;
         if cursor.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+pub(super) async fn lease_keys(
+    cluster: ClusterArgs,
+    id: &str,
+    env: &Env,
+) -> Result<(), CommandError> {
+    let (client, mut cursor, mut shown) = (cluster.connection.client(env)?, None, 0);
+    loop {
+        let page =
+            client.lease_keys_page(id, cursor.as_deref()).await.map_err(|error| failure(&error))?;
+        shown += page.keys.len() as u64;
+        for item in page.keys {
+            let names = [("key", &item.key), ("key64", &item.key64), ("lock", &item.lock)];
+            let named = names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)));
+            match named.filter(|_| !cluster.json) {
+                Some((kind, name)) => {
+                    print::line(format!("{}\t{kind}\t{}", item.ns, quote::value(name.as_bytes())))
+                }
+                None => print::json(&json!(item)),
+            }
+        }
+        cursor = page.next;
+        if cursor.is_none() {
+            if shown < page.total {
+                print::note(format!(
+                    "{} more are not shown: you lack permission to read them",
+                    page.total - shown
+                ));
+            }
             return Ok(());
         }
     }

@@ -33,6 +33,7 @@ use super::encoding::{Query, duration_text, key_path};
 use super::patch::Patch;
 use super::retry::Answer;
 use super::row::{Fields, Row};
+use super::ttl::OldTtl;
 use super::{Client, ClientError, LogPosition};
 use tetrarch_wire as wire;
 
@@ -243,15 +244,25 @@ impl Client {
         key: &[u8],
         mode: ReadMode,
     ) -> Result<Option<Row>, ClientError> {
-        let mut query = Query::after(key_path(ns, key));
-        mode.add_to(&mut query);
-        let mut call = Call::read(query.path()).target(ns, key);
-        call.session = mode == ReadMode::Session;
+        let call = Self::read_call(Method::GET, ns, key, mode);
         match self.call(call.header("accept", "application/json")).await {
             Ok(answer) => answer.json::<Fields>()?.row().map(Some).ok_or_else(|| invalid(&answer)),
             Err(error) if error.is_missing_key() => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    pub(super) fn read_call<'a>(
+        method: Method,
+        ns: &'a str,
+        key: &'a [u8],
+        mode: ReadMode,
+    ) -> Call<'a> {
+        let mut query = Query::after(key_path(ns, key));
+        mode.add_to(&mut query);
+        let mut call = Call::new(method, query.path(), Repeat::Free).target(ns, key);
+        call.session = mode == ReadMode::Session;
+        call
     }
 
     async fn read(
@@ -262,10 +273,7 @@ impl Client {
         mode: ReadMode,
         known: Option<&str>,
     ) -> Result<Fetched, ClientError> {
-        let mut query = Query::after(key_path(ns, key));
-        mode.add_to(&mut query);
-        let mut call = Call::new(method, query.path(), Repeat::Free).target(ns, key);
-        call.session = mode == ReadMode::Session;
+        let call = Self::read_call(method, ns, key, mode);
         match self.call(call.header_if("if-none-match", known)).await {
             Ok(answer) if answer.status == 304 => Ok(Fetched::Unchanged),
             Ok(answer) => Ok(Fetched::Found(get_response(answer)?)),
@@ -301,7 +309,18 @@ impl Client {
         value: Bytes,
         options: &WriteOptions,
     ) -> Result<WriteResponse, ClientError> {
-        let call = self.write(Method::PUT, ns, key, options).body(value);
+        self.send_put(
+            self.write(Method::PUT, ns, key, options, OldTtl::Replace).body(value),
+            options,
+        )
+        .await
+    }
+
+    pub(super) async fn send_put(
+        &self,
+        call: Call<'_>,
+        options: &WriteOptions,
+    ) -> Result<WriteResponse, ClientError> {
         let call = call
             .header_if("content-type", options.content_type.as_deref())
             .header_if(wire::KV_LEASE, options.lease.as_deref());
@@ -331,7 +350,7 @@ impl Client {
         key: &[u8],
         options: &WriteOptions,
     ) -> Result<WriteResponse, ClientError> {
-        match self.call(self.write(Method::DELETE, ns, key, options)).await {
+        match self.call(self.write(Method::DELETE, ns, key, options, OldTtl::Replace)).await {
             Ok(answer) => {
                 let previous = previous(&answer, options)?;
                 Ok(WriteResponse { existed: true, etag: None, previous, ..write_response(&answer) })
@@ -387,22 +406,34 @@ impl Client {
         patch: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<WriteResponse, ClientError> {
-        let call = Call { has_patch: true, ..self.write(Method::PATCH, ns, key, options) };
-        let call = call.body(patch.into()).header("content-type", media_type);
+        let call = self.write(Method::PATCH, ns, key, options, OldTtl::Replace);
+        self.send_patch(call.body(patch.into()), media_type).await
+    }
+
+    pub(super) async fn send_patch(
+        &self,
+        call: Call<'_>,
+        media_type: &str,
+    ) -> Result<WriteResponse, ClientError> {
+        let call = Call { has_patch: true, ..call }.header("content-type", media_type);
         let answer = self.call(call).await?;
         Ok(WriteResponse { value: Some(answer.body.clone()), ..write_response(&answer) })
     }
 
-    fn write<'a>(
+    pub(super) fn write<'a>(
         &self,
         method: Method,
         ns: &'a str,
         key: &'a [u8],
         options: &WriteOptions,
+        old_ttl: OldTtl,
     ) -> Call<'a> {
         let mut query = Query::after(key_path(ns, key));
-        if let Some(ttl) = options.ttl {
-            query.add("ttl", duration_text(ttl));
+        match (old_ttl, options.ttl.map(duration_text)) {
+            (OldTtl::Replace, None) => {}
+            (OldTtl::Replace, Some(ttl)) => query.add("ttl", ttl),
+            (OldTtl::Keep, None) => query.add("ttl", "keep"),
+            (OldTtl::Keep, Some(ttl)) => query.add("ttl", format!("keep,{ttl}")),
         }
         if options.previous {
             query.add("prev", "1");

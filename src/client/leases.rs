@@ -293,6 +293,6 @@ impl LeaseKeeper {
     }
 }
 
-fn lease_path(id: &str) -> String {
+pub(super) fn lease_path(id: &str) -> String {
     format!("{LEASES_PATH}/{}", segment(id))
 }

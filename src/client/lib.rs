@@ -96,6 +96,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod ttl;
 pub(crate) mod txn;
 mod watch;
 
@@ -128,6 +129,7 @@ pub use scan::{Page, ScanRequest};
 pub use second_write::PossibleDuplicate;
 use session::Session;
 pub use trace::TraceRequest;
+pub use ttl::Expiry;
 pub use txn::{Txn, ops};
 pub use watch::{Change, ChangeKind, Event, Since, WatchRequest};
 

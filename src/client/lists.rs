@@ -2,8 +2,9 @@
 
 use super::call::Call;
 use super::encoding::{Query, space_path};
+use super::leases::lease_path;
 use super::{Client, ClientError};
-use tetrarch_wire::{LEASES_PATH, LeaseList, LockList};
+use tetrarch_wire::{LEASES_PATH, LeaseKeys, LeaseList, LockList};
 
 impl Client {
     /// Returns a page of the leases: the first, or that of a cursor. A user who does not administer the cluster gets
@@ -14,6 +15,21 @@ impl Client {
     /// When no endpoint answered.
     pub async fn leases_page(&self, cursor: Option<&str>) -> Result<LeaseList, ClientError> {
         let mut query = Query::after(LEASES_PATH.to_owned());
+        cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
+        self.call(Call::read(query.path())).await?.json()
+    }
+
+    /// Returns a page of the keys and locks of a lease: the first, or that of a cursor.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered, or the lease has ended.
+    pub async fn lease_keys_page(
+        &self,
+        id: &str,
+        cursor: Option<&str>,
+    ) -> Result<LeaseKeys, ClientError> {
+        let mut query = Query::after(format!("{}/keys", lease_path(id)));
         cursor.into_iter().for_each(|cursor| query.add("cursor", cursor));
         self.call(Call::read(query.path())).await?.json()
     }

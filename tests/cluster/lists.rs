@@ -27,7 +27,8 @@ async fn pages(
         let text =
             cluster.api.get_path(&cluster.url(1), &format!("{path}{query}")).await.unwrap().text();
         let page: Value = serde_json::from_str(&text).unwrap();
-        let items = page["leases"].as_array().or(page["locks"].as_array()).expect(&text);
+        let items =
+            ["leases", "locks", "keys"].iter().find_map(|list| page[list].as_array()).expect(&text);
         assert!(items.len() <= 7, "{text}");
         found.extend(items.iter().map(|it| it[member].as_str().unwrap().to_owned()));
         cursor = page["next"].clone();
@@ -95,6 +96,26 @@ async fn pages_have_each_lease_and_lock_once_across_a_resharding() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lease_lists_and_counts_its_keys_in_all_groups() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let id = ask(&cluster, Method::POST, "/v1/leases", &json!({"ttl": "1h"})).await["id"].clone();
+    let keys: Vec<String> = (10..30).map(|number| number.to_string()).collect();
+    let puts: Vec<_> =
+        keys.iter().map(|key| json!({"put": key, "value": "v", "lease": id})).collect();
+    ask(&cluster, Method::POST, "/v1/ns/default/txn", &json!({"then": puts})).await;
+    let path = format!("/v1/leases/{}", id.as_str().unwrap());
+    assert_eq!(
+        pages(&cluster, &format!("{path}/keys?limit=7"), "key", Value::Null, 3).await,
+        (keys, Value::Null)
+    );
+    for _ in 0..2 {
+        let request = cluster.api.request(Method::DELETE, &format!("{}{path}", cluster.url(1)));
+        let ended = cluster.api.send(request.header("idempotency-key", "end")).await.unwrap();
+        assert_eq!(ended.text().trim(), r#"{"keys":20}"#);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_user_lists_its_own_leases_and_the_locks_of_its_prefix() {
     let cluster = Cluster::start(&Shape::one_node()).await;
     let at = cluster.url(1);
@@ -131,6 +152,12 @@ async fn a_user_lists_its_own_leases_and_the_locks_of_its_prefix() {
     );
     let all = by(1, &["lease", "list"]).await.stdout;
     assert_eq!((all.lines().count(), all.matches(" ann").count()), (1 + 3, 1), "{all}");
+    for key in ["own/key", "secret"] {
+        assert!(by(1, &["kv", "put", key, "v", "--lease", id.trim()]).await.success);
+    }
+    let keys = by(0, &["lease", "keys", id.trim()]).await;
+    assert_eq!(keys.stdout, "default\tkey\town/key\n");
+    assert!(keys.stderr.contains("1 more"), "{}", keys.stderr);
     assert!(by(0, &["locks"]).await.stderr.contains("lacks the right `lock`"));
     let locks = by(0, &["locks", "--prefix", "own/"]).await.stdout;
     assert!(

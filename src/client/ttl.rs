@@ -1,0 +1,99 @@
+//! Reads the remaining time of a key, and writes a key without changing that time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use reqwest::Method;
+
+use super::{Client, ClientError, Patch, ReadMode, WriteOptions, WriteResponse};
+use tetrarch_wire as wire;
+
+/// What a write does with the TTL or lease that its key has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OldTtl {
+    Replace,
+    Keep,
+}
+
+/// When a key expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// The key has no TTL and no lease.
+    Never,
+    /// The key expires in about this time, unless it is written or its lease is renewed.
+    In(Duration),
+}
+
+impl Client {
+    /// Returns when a key expires; `None` if there is no such key.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::get`].
+    pub async fn expiry(&self, ns: &str, key: &[u8]) -> Result<Option<Expiry>, ClientError> {
+        let answer =
+            match self.call(Self::read_call(Method::GET, ns, key, ReadMode::default())).await {
+                Err(error) if error.is_missing_key() => return Ok(None),
+                answer => answer?,
+            };
+        let ms = match (answer.number(wire::KV_EXPIRES_IN), answer.header(wire::KV_LEASE)) {
+            (Some(ms), _) => ms,
+            (None, None) => return Ok(Some(Expiry::Never)),
+            (None, Some(lease)) => match self.lease(&lease).await {
+                Err(error) if error.is_missing_lease() => 0,
+                lease => lease.map(|lease| lease.expires_in_ms.unwrap_or(lease.ttl_ms))?,
+            },
+        };
+        Ok(Some(Expiry::In(Duration::from_millis(ms))))
+    }
+
+    /// Writes a key and keeps its TTL or lease. [`WriteOptions::ttl`] applies only to a key without either.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn put_keep_ttl(
+        &self,
+        ns: &str,
+        key: &[u8],
+        value: Bytes,
+        options: &WriteOptions,
+    ) -> Result<WriteResponse, ClientError> {
+        self.send_put(self.write(Method::PUT, ns, key, options, OldTtl::Keep).body(value), options)
+            .await
+    }
+
+    /// Patches a value. [`WriteOptions::ttl`] applies only to a key without a TTL or lease, so that a counter
+    /// becomes a rate limiter with a fixed window.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::patch`].
+    pub async fn patch_keep_ttl(
+        &self,
+        ns: &str,
+        key: &[u8],
+        patch: &Patch,
+        options: &WriteOptions,
+    ) -> Result<WriteResponse, ClientError> {
+        let (media_type, body) = patch.parts();
+        self.patch_as_keep_ttl(ns, key, media_type, body.to_string(), options).await
+    }
+
+    /// Does what [`Client::patch_keep_ttl`] does, with the text of a patch as [`Client::patch_as`] takes it.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::patch`].
+    pub async fn patch_as_keep_ttl(
+        &self,
+        ns: &str,
+        key: &[u8],
+        media_type: &str,
+        patch: impl Into<Bytes>,
+        options: &WriteOptions,
+    ) -> Result<WriteResponse, ClientError> {
+        let call = self.write(Method::PATCH, ns, key, options, OldTtl::Keep);
+        self.send_patch(call.body(patch.into()), media_type).await
+    }
+}
