@@ -100,7 +100,7 @@ impl ResourceCounters {
 }
 
 /// Returns the sum of all metrics whose name contains `part` and ends with `suffix`.
-fn count(metrics: &str, part: &str, suffix: &str) -> Option<u64> {
+pub(crate) fn count(metrics: &str, part: &str, suffix: &str) -> Option<u64> {
     let mut sum = None;
     for line in metrics.lines().filter(|line| !line.starts_with('#')) {
         let (name, value) = line.rsplit_once(' ')?;

@@ -87,5 +87,6 @@ mod switching;
 mod tls;
 mod tls_hostile;
 mod transactions;
+mod ttls;
 mod upgrade;
 mod watchers;

@@ -7,6 +7,7 @@ mod clients;
 mod keyed_additions;
 mod losses;
 mod merged;
+mod ttls;
 
 use std::path::{Path, PathBuf};
 

@@ -12,3 +12,4 @@ pub mod scale;
 pub mod security;
 pub mod storage;
 pub mod trace_file;
+pub mod ttl;

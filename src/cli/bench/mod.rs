@@ -18,6 +18,7 @@ pub(super) mod report;
 pub(super) mod scale;
 pub(super) mod security;
 mod table;
+mod ttl;
 
 use clap::Subcommand;
 use progress::RunProgressBar;
@@ -46,6 +47,8 @@ pub(super) enum BenchCommand {
     Elections(elections::ElectionsArgs),
     /// Measures scaling by groups, value size, connections and keys, on nodes that it starts.
     Growth(growth::GrowthArgs),
+    /// Measures the memory, the CPU time and the expiry of keys with a TTL, on nodes that it starts.
+    Ttl(ttl::TtlArgs),
     /// Measures what a write costs the busiest of 3, 6 and 9 nodes, beside etcd.
     Scale(scale::ScaleArgs),
     /// Measures what tokens and TLS cost, on nodes that it starts.
@@ -67,6 +70,7 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
         BenchCommand::Peer(command) => peer::run(command, env).await,
         BenchCommand::Elections(args) => elections::run(args, env).await,
         BenchCommand::Growth(args) => growth::run(args, env).await,
+        BenchCommand::Ttl(args) => ttl::run(args, env).await,
         BenchCommand::Scale(args) => scale::run(args, env).await,
         BenchCommand::Security(args) => security::run(args, env).await,
         BenchCommand::Record(args) => record::run(args, env).await,

@@ -1,0 +1,57 @@
+//! `tetrarch bench ttl`: measures what keys with a TTL cost.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde_json::json;
+
+use super::super::{CommandError, print};
+use super::flags::ReportFormat;
+use super::progress::RunProgressBar;
+use super::{finish, note_debug_build};
+use tetrarch_bench::suites::ttl::{Settings, TtlReport, measure};
+use tetrarch_runtime::Env;
+
+#[derive(Debug, Args)]
+pub(crate) struct TtlArgs {
+    /// The keys of each node. A tenth as many expire together.
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
+    keys: u64,
+    /// The data directory of the nodes: use the disk to be measured.
+    #[arg(long, default_value = "./bench-ttl", value_name = "DIR")]
+    data: PathBuf,
+    #[command(flatten)]
+    format: ReportFormat,
+}
+
+pub(crate) async fn run(args: TtlArgs, env: &Env) -> Result<(), CommandError> {
+    note_debug_build();
+    let (settings, progress_bar) =
+        (Settings { keys: args.keys, root: args.data }, RunProgressBar::new());
+    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
+    if args.format.json {
+        print::json(&json!(report));
+        return Ok(());
+    }
+    let TtlReport { plain, with_ttl, expiry, .. } = report;
+    print::line(format!(
+        "{:32}{:>10}{:>10}{:>8}",
+        format!("{} keys", args.keys),
+        "no TTL",
+        "TTL",
+        "ratio"
+    ));
+    for (name, plain, with_ttl) in [
+        ("peak memory, MiB", plain.peak_mib, with_ttl.peak_mib),
+        ("CPU of a key in a batch, us", plain.fill_cpu_us, with_ttl.fill_cpu_us),
+        ("CPU of a PUT of a new key, us", plain.create_cpu_us, with_ttl.create_cpu_us),
+        ("CPU of a PUT of an old key, us", plain.replace_cpu_us, with_ttl.replace_cpu_us),
+    ] {
+        print::line(format!("{name:32}{plain:10.1}{with_ttl:10.1}{:8.2}", with_ttl / plain));
+    }
+    print::line(format!(
+        "{} keys were gone {:.1} s after their deadline; {} PUTs meanwhile, with a p99 of {:.1} ms",
+        expiry.keys, expiry.seconds, expiry.puts, expiry.put_p99_ms
+    ));
+    Ok(())
+}
