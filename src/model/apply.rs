@@ -28,6 +28,7 @@ pub mod inherited;
 mod key;
 mod lease;
 mod lease_clock;
+mod lease_reserve;
 mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;

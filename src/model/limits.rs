@@ -21,6 +21,9 @@ pub const NAMESPACE_RECORDS_MIN: u64 = 20_000_000;
 /// than [`NAMESPACE_RECORDS_MIN`]. So fewer groups do not lower the sum below 268 million.
 pub const NAMESPACE_RECORDS_PER_SLOT: u64 = 16_384;
 
+/// Idempotency records beyond these limits, from catalog format 4 on, of which no user gets more than half.
+pub const NAMESPACE_RECORDS_RESERVE: u64 = 4_000_000;
+
 /// Longest reply with values that is stored in its idempotency record, in bytes.
 pub const RECORD_REPLY_BYTES_MAX: usize = 512;
 
@@ -54,9 +57,12 @@ pub const LEASE_KEYS_MAX: u64 = 4096;
 /// leader holds their deadlines in memory.
 pub const LEASES_MAX: u64 = 262_144;
 
-/// Leases of a group up to which it grants more. Keys with a TTL cannot reach it, even if a split leaves all those
-/// of one group in few slots, so they cannot stop locks.
-pub const LEASES_WITH_RESERVE_MAX: u64 = 13 * LEASES_MAX;
+/// Leases up to which a group of any size grants more to anybody, from catalog format 4 on: those of the twelve
+/// groups of release 0.2.0.
+pub const GRANTED_LEASES_MAX: u64 = 12 * LEASES_MAX;
+
+/// Leases beyond [`GRANTED_LEASES_MAX`], of which no tenant gets more than half.
+pub const GRANTED_LEASES_RESERVE: u64 = 262_144;
 
 /// Removed keys and lock queue places after which a log entry expires no further lease.
 pub const MAINTENANCE_KEYS_MAX: u64 = 8192;

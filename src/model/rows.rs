@@ -41,6 +41,8 @@
 //! | `0x2c` | event there | namespace 8, slot 2, revision 8, number 4 |
 //! | `0x2d` | past version of a key there | namespace 8, slot 2, escaped key, the revision that replaced it 8 |
 //! | `0x30` | entry of the TTL index | deadline 8, lease 8 |
+//! | `0x31` | reserve of leases | none, id 8, or tenant 16 |
+//! | `0x32` | idempotency records that a user has taken from their reserve | hash of the user 8 |
 //!
 //! Kinds are never reused. Kinds from `0x80` on belong to `storage`.
 
@@ -130,6 +132,10 @@ pub const ETCD_EVENT: u8 = 0x2c;
 pub const ETCD_PAST: u8 = 0x2d;
 /// Kind byte of the entries of the [TTL index](super::ttl_index).
 pub const TTL_INDEX: u8 = 0x30;
+/// Kind byte of the rows that count the leases which were granted from the reserve.
+pub const LEASE_RESERVE: u8 = 0x31;
+/// Kind byte of the rows that count the idempotency records which users have taken from the reserve.
+pub const RECORD_RESERVE: u8 = 0x32;
 
 pub(crate) fn numbered(kind: u8, number: u64, rest: &[u8]) -> Bytes {
     let mut row_key = Vec::with_capacity(1 + 8 + rest.len());

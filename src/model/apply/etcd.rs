@@ -10,7 +10,7 @@ mod txn;
 pub(super) use revision::Expiry;
 
 use super::write_batch::{EntryWriteBatch, cost};
-use super::{ApplyError, CHANGE_DELETE, CHANGE_PUT, key};
+use super::{ApplyError, CHANGE_DELETE, CHANGE_PUT, key, lease_reserve};
 use crate::codec;
 use crate::etcd::rows::named_lease;
 use crate::etcd::{
@@ -47,6 +47,10 @@ pub(super) fn run(
     request: &EtcdRequest,
 ) -> Result<EtcdReply, ApplyError> {
     let before = state(batch, request.partition)?;
+    // The limits count in each group, and the cluster of a backup may have had more groups.
+    let is_restore =
+        matches!(request.op, EtcdOp::Load(_) | EtcdOp::Grant(Grant { kind: GrantKind::Any, .. }));
+    batch.limits_leases = !(is_restore && batch.rules.has_lease_reserve);
     let done = match &request.op {
         EtcdOp::Txn(asked) => txn::run(batch, request, before, asked),
         EtcdOp::Put(asked) => txn::put(batch, request, before, asked),
@@ -133,7 +137,9 @@ fn replace(
             batch.attach_unchecked(lease, &row_key, false)?;
             batch.count_extra(row, u64::saturating_add)?;
             // The name of the lease depends on it too.
-            if batch.lease(lease)?.is_some_and(|lease| lease.keys > ETCD_CHANGES_MAX + 1) {
+            if batch.limits_leases
+                && batch.lease(lease)?.is_some_and(|lease| lease.keys > ETCD_CHANGES_MAX + 1)
+            {
                 return Err(Refusal::TooManyLeaseKeys.into());
             }
         }
@@ -192,7 +198,8 @@ fn grant(
         return Err(Refusal::LeaseExists.into());
     }
     check_quota(batch, request)?;
-    if let Err(WriteRejection::TooManyLeases { limit }) = batch.check_lease_limit(false)? {
+    let admitted = lease_reserve::admit(batch, native, user, Some(request.partition.namespace))?;
+    if let Err(WriteRejection::TooManyLeases { limit }) = admitted {
         return Err(Refusal::TooManyLeases(limit).into());
     }
     let row = LeaseRow { ttl_ms, granted: index, renewed: index, remote: false, keys: 0 };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::etcd::Expiry;
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, CHANGE_EXPIRE, key, lock};
+use super::{ApplyError, CHANGE_EXPIRE, key, lease_reserve, lock};
 use crate::codec;
 use crate::etcd::PartitionId;
 use crate::lease::{LeaseId, LeaseRow, LeaseUser};
@@ -60,14 +60,14 @@ fn grant(
     batch: &mut EntryWriteBatch<'_>,
     id: LeaseId,
     ttl_ms: u64,
-    user: Option<LeaseUser>,
+    owner: Option<LeaseUser>,
 ) -> Result<LeaseReply, ApplyError> {
     let at = batch.index;
     if ttl_ms == 0 || id.is_own() {
         let reason = "a lease lives longer than nothing, and its id is not of a key".to_owned();
         return Ok(LeaseReply::Rejected(WriteRejection::Invalid { reason }));
     }
-    let user = user.map(|user| user.encode());
+    let user = owner.map(|user| user.encode());
     Ok(match batch.lease(id)? {
         // A user does not get the lease of another user by a grant with the same id.
         Some(row)
@@ -77,7 +77,7 @@ fn grant(
             LeaseReply::Granted { id, ttl_ms, at }
         }
         Some(row) => LeaseReply::Rejected(WriteRejection::LeaseExists { ttl_ms: row.ttl_ms }),
-        None => match batch.check_lease_limit(false)? {
+        None => match lease_reserve::admit(batch, id, owner, None)? {
             Err(rejection) => LeaseReply::Rejected(rejection),
             Ok(()) => {
                 let (granted, renewed) = (at, at);
@@ -114,6 +114,7 @@ pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
     }
     expiry.finish(batch)?;
     batch.set_lease(id, None)?;
+    lease_reserve::release(batch, id)?;
     if !id.is_own() && batch.get(&lease_user_key(id))?.is_some() {
         batch.put(lease_user_key(id), None);
     }

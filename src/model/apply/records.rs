@@ -20,6 +20,7 @@
 mod format;
 mod moved;
 mod removal;
+mod reserve;
 
 use bytes::Bytes;
 
@@ -38,8 +39,8 @@ use crate::reply::{KeyReply, Reply};
 use crate::rows::end_of_prefix;
 use crate::txn_outcome::StoredPart;
 
-pub use format::GROUP_COUNTS_KEY;
 pub(super) use format::{CountsCache, displaced_hash};
+pub use format::{GROUP_COUNTS_KEY, stored_count};
 pub(super) use moved::{convert, expired, export, import, raise_expired};
 pub(super) use removal::{expire, oldest, purge};
 
@@ -78,11 +79,13 @@ pub fn check(
     }
     let records = metadata.records.namespace(view, key.space)?.records;
     let limit = records_max(metadata.owned(view)?);
-    Ok((records >= limit).then_some(Reply::RecordsFull { limit }))
+    let is_full =
+        records >= limit && !reserve::admits(view, asked, records - limit, counts.expired)?;
+    Ok(is_full.then_some(Reply::RecordsFull { limit }))
 }
 
 /// Returns the most records that a namespace may have in a group.
-fn records_max(owned: &Ownership) -> u64 {
+pub fn records_max(owned: &Ownership) -> u64 {
     NAMESPACE_RECORDS_MIN.max(NAMESPACE_RECORDS_PER_SLOT * owned.slots())
 }
 
@@ -267,6 +270,7 @@ pub(super) fn retain(
     } else {
         batch.put(id.row_key(), Some(record.encode(&bytes)));
     }
+    reserve::count(batch, asked, key.space)?;
     add_to_list(batch, &ListEntry { index, id, large_bytes })
 }
 

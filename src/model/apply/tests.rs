@@ -2,6 +2,7 @@
 
 mod bounds;
 mod floors;
+mod lease_reserve;
 mod leases;
 mod model;
 mod prefetch;

@@ -15,7 +15,7 @@ use crate::command::{Ownership, RequestRules};
 use crate::floor::{FLOOR_MIN, IndexOffset};
 use crate::id::{NamespaceId, Slot};
 use crate::lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
-use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX, LEASES_WITH_RESERVE_MAX};
+use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX};
 use crate::op::NamespaceSpec;
 use crate::patch::Budget;
 use crate::rejection::WriteRejection;
@@ -316,7 +316,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns the number of leases that count for the limits, or more if these are far away: all but those in the
     /// TTL index.
-    fn leases_in_memory(&mut self) -> Result<u64, ApplyError> {
+    pub(super) fn leases_in_memory(&mut self) -> Result<u64, ApplyError> {
         let all = self.totals()?.leases;
         Ok(all.saturating_sub(match &self.changes.ttl_summary {
             Some(summary) => summary.keys(),
@@ -336,7 +336,8 @@ impl<'a> EntryWriteBatch<'a> {
             limit = self.owned()?.leases_max();
         }
         if has_reserve && !is_of_key {
-            limit = LEASES_WITH_RESERVE_MAX;
+            // The owner group of a remote lease has admitted it.
+            return Ok(Ok(()));
         }
         let full = self.limits_leases && leases >= limit;
         Ok(if full { Err(WriteRejection::TooManyLeases { limit }) } else { Ok(()) })

@@ -47,6 +47,8 @@ pub(super) fn recount(
         Ok(())
     })?;
     group.remove(&of_kind(rows::ATTACHED))?;
+    // Lost leases would keep their places for ever.
+    group.remove(&of_kind(rows::LEASE_RESERVE))?;
     // The history of etcd's API may have gaps, and the new cluster compacts it anyway.
     group.remove(&(of_kind(rows::ETCD_EVENT).start..of_kind(rows::ETCD_PAST).end))?;
     let highest = count.keys(context, doubts)?;

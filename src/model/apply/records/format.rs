@@ -216,6 +216,14 @@ fn namespace_counts_key(namespace: NamespaceId) -> Bytes {
     numbered(RECORD_COUNTS, namespace.0, &[])
 }
 
+/// Returns the number of records of a namespace in a group, or of all namespaces, for monitoring. `get` reads
+/// a row of the group.
+pub fn stored_count(namespace: Option<NamespaceId>, get: impl Fn(&[u8]) -> Option<Bytes>) -> u64 {
+    let key = namespace.map_or(Bytes::from_static(GROUP_COUNTS_KEY), namespace_counts_key);
+    // Both kinds of counts begin with this number.
+    get(&key).and_then(|row| codec::open(WHAT_COUNTS, &row).ok()).map_or(0, |(records, _)| records)
+}
+
 impl CountsCache {
     pub(super) fn group(&mut self, view: &dyn View) -> Result<&mut GroupCounts, ApplyError> {
         let cached = match self.group.take() {

@@ -217,6 +217,25 @@ fn full_namespace_refuses_new_keys_and_keeps_the_old() {
 }
 
 #[test]
+fn user_of_a_full_namespace_gets_half_of_the_free_reserve() {
+    let mut group = Group::new();
+    group.ask(keyed("first", add()));
+    group.set_records(1, NAMESPACE_RECORDS_MIN + crate::limits::NAMESPACE_RECORDS_RESERVE - 8);
+    let accepted = |group: &mut Group, user, has_reserve| {
+        let is_accepted = |_: &u8| {
+            let mut asked = by(user, keyed(&group.index.to_string(), add()));
+            asked.rules.has_lease_reserve = has_reserve;
+            matches!(group.ask(asked), Reply::Key(_))
+        };
+        (0..10).filter(is_accepted).count()
+    };
+    assert_eq!(accepted(&mut group, "ann", false), 0);
+    assert_eq!(["ann", "bob", "ann"].map(|user| accepted(&mut group, user, true)), [4, 2, 0]);
+    group.expire(group.index);
+    assert_eq!(accepted(&mut group, "ann", true), 5);
+}
+
+#[test]
 fn limit_lasts_for_the_promised_rate_with_any_number_of_groups() {
     for groups in [1, 4, 16, 1024, 16_384] {
         let Command::SetOwnership { ranges, epoch } = own(0, 16_384 / groups - 1, 1) else {

@@ -98,7 +98,7 @@ fn leases_per_group_are_limited() {
 }
 
 #[test]
-fn one_group_takes_the_ttls_of_twelve_and_keeps_a_reserve() {
+fn one_group_takes_the_ttls_of_twelve() {
     let run = |leases, action| {
         let mut group = Group::new();
         group.run(&own(0, 16_383, 2));
@@ -111,10 +111,7 @@ fn one_group_takes_the_ttls_of_twelve_and_keeps_a_reserve() {
         totals(&group).leases - leases
     };
     let put = Action::Key(spread(), put_on("a", "1", KeyExpiry::Ttl(9)));
-    let grant = Action::Lease(LeaseOp::Grant { id: LeaseId::new(slot(3), 2), ttl_ms: 5 });
-    for (limit, action) in [(3_145_728, put), (3_407_872, grant)] {
-        assert_eq!((run(limit - 1, action.clone()), run(limit, action)), (1, 0));
-    }
+    assert_eq!((run(3_145_727, put.clone()), run(3_145_728, put)), (1, 0));
 }
 
 #[test]
