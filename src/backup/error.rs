@@ -195,6 +195,19 @@ pub enum BackupError {
         command = emptying_command(.0)
     )]
     NotEmpty(String),
+    /// A node lacks the disk space for a restore.
+    #[error(
+        "node {node} has {free_mib} MiB of free disk space, and the restore needs about {needed_mib} MiB there, so \
+         nothing was written: enlarge the disk, restore fewer namespaces (--ns), or try it with --skip-disk-check"
+    )]
+    NoDiskSpace {
+        /// The node.
+        node: u64,
+        /// The estimated need.
+        needed_mib: u64,
+        /// The free space.
+        free_mib: u64,
+    },
     /// The target has a part of other data.
     #[error(
         "the namespace {namespace} has an unfinished restore of other data, from the backup {backup}: continue \

@@ -33,6 +33,9 @@ pub const READ_PARALLEL_MAX: usize = 8;
 /// Chunks that a restore writes into the cluster at the same time.
 pub const RESTORE_PARALLEL_MAX: usize = 4;
 
+/// Bytes of disk that a restore needs for each byte of a row: the row is in the log, and in a checkpoint.
+pub const RESTORE_DISK_FACTOR: u64 = 2;
+
 /// Operations that a restore sends in one try.
 pub const RESTORE_BATCH_OPS_MAX: usize = 1_024;
 
@@ -182,6 +185,9 @@ pub const SCHEDULE_CALL_CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// How often a node looks for the newest backup, if backups are not made more often.
 pub const SCHEDULE_CHECK_EVERY: Duration = Duration::from_secs(60);
+
+/// By how much the record of a backup may be later than the date in its id: another clock may have dated that.
+pub const SCHEDULE_RECORD_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Pause after a scheduled backup that failed, if backups are not made more often.
 pub const SCHEDULE_RETRY: Duration = Duration::from_secs(300);

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions, ReadMode};
 use tetrarch::runtime::Env;
 use tetrarch_backup::{BackupError, Place, Repository, Restored, Selection, Wanted};
+use tetrarch_testkit::disk::Tmpfs;
 use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -301,4 +302,26 @@ async fn late_batch_of_a_restore_undoes_no_later_change() {
     for key in 0..KEYS {
         assert_eq!(value_of(&client, "default", &format!("k{key}")).await.unwrap(), "second");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_without_disk_space_is_refused_before_it_writes() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let Some(disk) = Tmpfs::mount(root.path(), "small", 96) else { return };
+    let (old, dir) = (filled().await, root.path().join("backups").display().to_string());
+    run(&old.url(1), &["ns", "create", "large"]).await;
+    let writer = client(&old.url(1));
+    for key in 0..48 {
+        writer.put("large", &[key], vec![7; 1 << 20].into()).await.unwrap();
+    }
+    run(&old.url(1), &["backup", "create", &dir]).await;
+    drop(old);
+    let data_dirs = [(1, disk.at.join("data"))].into();
+    let new = Cluster::start(&Shape { data_dirs, groups: None, ..Shape::one_node() }).await;
+    let at = new.url(1);
+    let (success, said) = try_run(&at, &["backup", "restore", &dir]).await;
+    assert!(!success && said.contains("nothing was written: enlarge the disk"), "{said}");
+    assert_eq!(value_of(&client(&at), "default", "k1").await, None);
+    run(&at, &["backup", "restore", "--ns", "default,visits", &dir]).await;
+    assert_eq!(value_of(&client(&at), "default", "k1").await.unwrap(), "first");
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_client::{Client, ScanRequest};
 use tetrarch_wire::{
     NamespaceChange, NamespaceCreate, NamespaceView, RestoreProgress, RestoreSource, RestoreTarget,
-    RestoresView,
+    RestoresView, UnfinishedRestore,
 };
 
 use super::{Part, failed, steps};
@@ -46,14 +46,15 @@ pub(super) async fn find<'a>(
     let existing = existing.map_err(failed("cannot list the namespaces".to_owned()))?;
     let existing: BTreeMap<_, _> = existing.iter().map(|one| (&one.name, one)).collect();
     let filling = known.unfinished.iter().filter(|one| one.filling);
-    let filling: BTreeMap<_, _> = filling.map(|one| (&one.progress.name, &one.source)).collect();
+    let filling: BTreeMap<_, _> = filling.map(|one| (&one.progress.name, one)).collect();
     for target in all.iter_mut().flatten() {
-        if let Some(source) = filling.get(&target.progress.name) {
-            if **source != target.source {
+        if let Some(UnfinishedRestore { source, progress, .. }) = filling.get(&target.progress.name)
+        {
+            if *source != target.source {
                 let (namespace, backup) = (target.progress.name.clone(), source.backup.clone());
                 return Err(BackupError::OtherSource { namespace, backup });
             }
-            target.is_continued = true;
+            (target.is_continued, target.progress) = (true, progress.clone());
         } else if let Some(found) = existing.get(&target.progress.name) {
             target.check_existing(found, client, known.supported).await?;
             target.exists = true;

@@ -12,7 +12,7 @@ use super::{Progress, existing, failed, warn_about};
 use crate::connection::ConnectionArgs;
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
-use tetrarch_backup::{Selection, Wanted, restore, restore_warning, unfinished};
+use tetrarch_backup::{Selection, Wanted, check_disk_space, restore, restore_warning, unfinished};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -33,6 +33,9 @@ pub(crate) struct RestoreArgs {
     /// The cluster whose backups are used, if the place has several: its id, or the beginning of it.
     #[arg(long = "cluster", value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     source_cluster: Option<String>,
+    /// Restores also if a node seems to lack the disk space.
+    #[arg(long)]
+    skip_disk_check: bool,
     #[command(flatten)]
     access: AccessArgs,
     /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
@@ -53,8 +56,17 @@ impl RestoreArgs {
 
 pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError> {
     let connection = args.connection();
-    let RestoreArgs { cluster, namespaces, at, one_moment, source_cluster, access, place, id } =
-        args;
+    let RestoreArgs {
+        cluster,
+        namespaces,
+        at,
+        one_moment,
+        source_cluster,
+        skip_disk_check,
+        access,
+        place,
+        id,
+    } = args;
     let selection = selection(&namespaces)?;
     let (_, repository) = existing(&place, env).await?;
     let client = connection.client(env)?;
@@ -70,6 +82,9 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     }
     if let Some(warning) = restore_warning(&client).await.map_err(failed)? {
         print::note(format!("warning: {warning}"));
+    }
+    if !skip_disk_check {
+        check_disk_space(&repository, &choice.parts(), &client).await.map_err(failed)?;
     }
     let progress = Progress::new();
     let on_progress = |bytes, what: &str| progress.set(bytes, what);

@@ -1,0 +1,142 @@
+//! Checks before a restore that the nodes have the disk space for it.
+//!
+//! Why it exists: a node whose disk fills up refuses the writes of all namespaces. Promises: it changes nothing, and
+//! reads no chunk if each node has room for the whole backup. The need is an estimate, so the caller may skip it.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use tetrarch_client::Client;
+use tetrarch_model::{Row, Slot, rows};
+use tetrarch_wire::GroupView;
+
+use super::steps::{self, Step};
+use super::targets::{self, Target};
+use super::{Part, failed, read_rows, restores};
+use crate::apply::read_changes;
+use crate::error::BackupError;
+use crate::limits::{READ_PARALLEL_MAX, RESTORE_DISK_FACTOR};
+use crate::manifest::Manifest;
+use crate::repository::Repository;
+
+const MIB: u64 = 1024 * 1024;
+
+/// The bytes that a restore has yet to write.
+#[derive(Debug, Default)]
+struct Sizes {
+    linearizable: u64,
+    /// Those of the largest namespace that may be in a single group.
+    undivided: u64,
+    eventual: u64,
+}
+
+impl Sizes {
+    /// Returns the free space that a node needs if it has replicas of so many slots.
+    fn needed(&self, slots: u64) -> u64 {
+        let share = self.linearizable.saturating_mul(slots) / u64::from(Slot::COUNT);
+        let linearizable = if slots == 0 { 0 } else { share.max(self.undivided) };
+        (linearizable + self.eventual) * RESTORE_DISK_FACTOR
+    }
+
+    async fn add(
+        &mut self,
+        repository: &Repository,
+        manifest: &Manifest,
+        targets: &[Target<'_>],
+    ) -> Result<(), BackupError> {
+        let mut missing: BTreeMap<u64, (&Target<'_>, u64)> =
+            targets.iter().map(|target| (target.namespace.id, (target, 0))).collect();
+        let mut read = stream::iter(steps::rounds(manifest).concat())
+            .map(|step| async move { new_rows(repository, step).await.map(|rows| (step, rows)) })
+            .buffer_unordered(READ_PARALLEL_MAX);
+        while let Some((step, rows)) = read.try_next().await? {
+            for (namespace, bytes) in rows {
+                if let Some((target, sum)) = missing.get_mut(&namespace)
+                    && target.progress.steps <= step.number
+                {
+                    *sum += bytes;
+                }
+            }
+        }
+        for (target, bytes) in missing.into_values() {
+            self.linearizable += bytes;
+            if target.namespace.layout != "spread" {
+                self.undivided = self.undivided.max(bytes);
+            }
+            if target.is_eventual() && target.progress.steps == 0 {
+                let exports =
+                    manifest.eventual.iter().filter(|it| it.namespace == target.namespace.name);
+                self.eventual += exports.flat_map(|it| &it.parts).map(|it| it.bytes).sum::<u64>();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the namespace and the bytes of each key that a step creates.
+async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<(u64, u64)>, BackupError> {
+    let created = if step.has_changes {
+        let changes = read_changes(repository, step.chunk).await?.into_iter();
+        let puts = changes.filter_map(|change| Some((change.key, change.value?)));
+        puts.filter(|(_, row)| Row::decode(row).is_ok_and(|row| row.version == 1)).collect()
+    } else {
+        read_rows(repository, step.chunk).await?
+    };
+    let sizes = created.iter().filter_map(|(key, row)| {
+        Some((rows::split_data_key(key)?.0.0, (key.len() + row.len()) as u64))
+    });
+    Ok(sizes.collect())
+}
+
+/// Returns the number of slots of which a node has a replica.
+fn slots_of(node: u64, groups: &[GroupView]) -> u64 {
+    let hosted =
+        groups.iter().filter(|it| it.voters.contains(&node) || it.learners.contains(&node));
+    hosted.flat_map(|it| &it.slots).map(|[first, last]| u64::from(last.abs_diff(*first)) + 1).sum()
+}
+
+/// Checks that each node that reports its free disk space has enough for its part of a restore.
+///
+/// # Errors
+///
+/// `NoDiskSpace`, or why the restore would be refused anyway.
+pub async fn check_disk_space(
+    repository: &Repository,
+    parts: &[Part<'_>],
+    client: &Client,
+) -> Result<(), BackupError> {
+    let overview = client.cluster_overview().await;
+    let overview = overview.map_err(failed("cannot read the free disk space".to_owned()))?;
+    let overview = overview.unwrap_or_default();
+    let nodes = overview.load.iter().filter_map(|it| Some((it.node, it.disk_free_bytes?)));
+    let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
+    if nodes.clone().all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole) {
+        return Ok(());
+    }
+    let targets = targets::find(parts, client, &restores(client).await?).await?;
+    let mut sizes = Sizes::default();
+    for (part, targets) in parts.iter().zip(&targets) {
+        sizes.add(repository, part.manifest, targets).await?;
+    }
+    for (node, free) in nodes {
+        let needed = sizes.needed(slots_of(node, &overview.status.view.groups));
+        if needed > free {
+            let (needed_mib, free_mib) = (needed.div_ceil(MIB), free / MIB);
+            return Err(BackupError::NoDiskSpace { node, needed_mib, free_mib });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_needs_its_share_and_all_eventual_data() {
+        let sizes = Sizes { linearizable: 1_000, undivided: 300, eventual: 7 };
+        let rows = [0, 4_096, 8_192, 16_384].map(|slots| sizes.needed(slots) / RESTORE_DISK_FACTOR);
+        assert_eq!(rows, [7, 307, 507, 1_007]);
+    }
+}
