@@ -80,7 +80,10 @@ impl Backups {
         let groups = std::sync::Arc::clone(&node.groups);
         let is_chosen =
             move || groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
+        let service = node.service.clone();
         let host = Host {
+            last_backup: Box::new(move || service.last_backup()),
+            data_dir: config.data_dir.clone(),
             cluster: Box::new(cluster),
             is_chosen: Box::new(is_chosen),
             client: Box::new(client),

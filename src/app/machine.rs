@@ -7,7 +7,7 @@ use super::backups::Backups;
 use tetrarch_backup::ScheduleStatus;
 use tetrarch_consensus::Groups;
 use tetrarch_runtime::machine::{disk_space, memory_bytes};
-use tetrarch_service::health::{BackupReport, DescribeMachine, MachineReport};
+use tetrarch_service::health::{BackupPlace, BackupReport, DescribeMachine, MachineReport};
 use tetrarch_tls::NodeTls;
 
 /// Returns the function that describes this node. `root` is the data directory; without one, nothing is
@@ -53,5 +53,9 @@ fn backup_report(status: &ScheduleStatus) -> BackupReport {
         place: status.place().to_string(),
         last_success_ms: status.last_success().map(|seconds| seconds.saturating_mul(1_000)),
         failure: status.failure(),
+        found: BackupPlace {
+            lacks_backup: status.lacks_backup(),
+            is_on_data_disk: status.is_on_data_disk(),
+        },
     }
 }

@@ -115,6 +115,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     let node = built?;
     watch_for_panics(&env);
     abort_if_stop_hangs(&env);
+    server.listeners.connections.report_to(&node.service);
     for (listener, service) in etcd.start(&config, &node) {
         // The first listener waits for the connections of all.
         drop(server.listeners.serve(listener, service, &env));

@@ -5,12 +5,14 @@
 //!
 //! Promises: only the backups of the node's own cluster are counted and removed. A node that is no longer the one
 //! to make them gives up the backup that it makes. Whatever the place does, the node goes on and reports it
-//! (`thread`). Relies on: a place that all nodes share.
+//! (`thread`). Relies on: a place that all nodes share, which each of them checks (`sharing`).
 
 mod newest;
+mod sharing;
 mod thread;
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +32,9 @@ use super::repository::{Change, Repository};
 use super::restore::unfinished;
 use super::retention::{KeptFor, Removal};
 use newest::Known;
+use sharing::{Recorded, is_on_disk_of};
 use tetrarch_client::{Client, ClientError};
+use tetrarch_model::LastBackup;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 use tetrarch_runtime::{Env, causes};
 
@@ -56,6 +60,10 @@ pub struct Host {
     pub is_chosen: Box<dyn Fn() -> bool + Send + Sync>,
     /// Returns a client of the node, which is bound to the node's cluster.
     pub client: NewClient,
+    /// Returns the last backup that the cluster has recorded.
+    pub last_backup: Box<dyn Fn() -> Option<LastBackup> + Send + Sync>,
+    /// The data directory of the node.
+    pub data_dir: PathBuf,
 }
 
 impl Host {
@@ -77,6 +85,7 @@ impl fmt::Debug for Host {
 #[derive(Clone, Debug)]
 pub struct ScheduleStatus {
     last_success: Gauge,
+    lacks_backup: Gauge,
     every: Duration,
     place: Place,
     last_check: Arc<Mutex<LastCheck>>,
@@ -93,10 +102,11 @@ struct LastCheck {
     prune_failure: Option<String>,
     /// Whether a call on the place has not returned for too long.
     hangs: bool,
+    is_on_data_disk: bool,
 }
 
 impl ScheduleStatus {
-    /// Registers the metric of the interval.
+    /// Registers the metrics of the schedule.
     pub fn register(schedule: &Schedule, metrics: &Metrics) -> Self {
         let help = "Time from one scheduled backup to the next";
         let interval: Gauge = metrics.register(|registry| {
@@ -104,7 +114,17 @@ impl ScheduleStatus {
         });
         interval.set(i64::try_from(schedule.every.as_secs()).unwrap_or(i64::MAX));
         let (every, place) = (schedule.every, schedule.place.clone());
-        Self { last_success: Gauge::default(), every, place, last_check: Arc::default() }
+        let help =
+            "1 while this node does not find the last recorded backup in the place of its schedule";
+        let lacks_backup =
+            metrics.register(|registry| registry.add("backup_not_found", help, Gauge::default()));
+        Self {
+            last_success: Gauge::default(),
+            lacks_backup,
+            every,
+            place,
+            last_check: Arc::default(),
+        }
     }
 
     /// Returns the time from one backup to the next.
@@ -129,6 +149,16 @@ impl ScheduleStatus {
         let last = self.last_check.lock();
         let hangs = last.hangs.then(|| BackupError::Hangs(self.place.to_string()).to_string());
         hangs.or_else(|| last.failure.clone()).or_else(|| last.prune_failure.clone())
+    }
+
+    /// Returns whether the node does not find the backup that the cluster has recorded for the place.
+    pub fn lacks_backup(&self) -> bool {
+        self.lacks_backup.get() > 0
+    }
+
+    /// Returns whether the place is on the file system of the node's data directory.
+    pub fn is_on_data_disk(&self) -> bool {
+        self.last_check.lock().is_on_data_disk
     }
 
     fn found(&self, newest: i64) {
@@ -179,29 +209,38 @@ pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus
 
 /// Looks at the place again and again, on the threads of the schedule.
 async fn run_checks(schedule: &Schedule, host: &Host, status: &ScheduleStatus, env: &Env) {
-    let mut known = Known::default();
+    let (mut known, mut recorded) = (Known::default(), Recorded::default());
     while !env.tasks.are_waits_ended() {
         let Some(cluster) = (host.cluster)() else {
             tokio::time::sleep(SCHEDULE_CHOSEN_CHECK_EVERY).await;
             continue;
         };
-        let check = Box::pin(schedule.check(&cluster, &mut known, host, status, env));
+        recorded.update((host.last_backup)(), &schedule.place);
+        let check = Box::pin(schedule.check(&cluster, &mut known, recorded, host, status, env));
         let checked = thread::contain(check).await;
         let failure = checked.as_ref().err().filter(|error| !error.is_locked());
         status.last_check.lock().failure = failure.map(|error| causes(error));
-        let pause = match checked {
+        let pause = match &checked {
             Ok(()) => SCHEDULE_CHECK_EVERY,
             Err(error) if error.is_locked() => {
-                tracing::info!(reason = causes(&error), "a scheduled backup waits");
+                tracing::info!(reason = causes(error), "a scheduled backup waits");
                 SCHEDULE_CHECK_EVERY
             }
             Err(error) => {
-                let (place, error) = (schedule.place.to_string(), causes(&error));
+                let (place, error) = (schedule.place.to_string(), causes(error));
                 tracing::error!(place, error, "a scheduled backup failed, and is tried again");
                 SCHEDULE_RETRY
             }
         };
-        tokio::time::sleep(pause.min(schedule.every)).await;
+        let new_record = async {
+            while !recorded.update((host.last_backup)(), &schedule.place) {
+                tokio::time::sleep(SCHEDULE_CHOSEN_CHECK_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = tokio::time::sleep(pause.min(schedule.every)) => {}
+            () = new_record, if checked.is_ok() => {}
+        }
     }
 }
 
@@ -223,12 +262,16 @@ impl Schedule {
         &self,
         cluster: &str,
         known: &mut Known,
+        recorded: Recorded,
         host: &Host,
         status: &ScheduleStatus,
         env: &Env,
     ) -> Result<(), BackupError> {
         let newest = self.newest(cluster, known, env).await?;
         status.found(newest);
+        status.lacks_backup.set(recorded.is_missing(newest).into());
+        let is_on_data_disk = is_on_disk_of(&self.place, &host.data_dir);
+        status.last_check.lock().is_on_data_disk = is_on_data_disk;
         let now = i64::try_from(env.clock.wall_ms() / 1_000).unwrap_or(i64::MAX);
         let every = i64::try_from(self.every.as_secs()).unwrap_or(i64::MAX);
         if now.saturating_sub(newest) < every || !(host.is_chosen)() {

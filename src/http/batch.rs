@@ -42,14 +42,13 @@ use crate::limits::{
     BATCH_UNREAD_MAX,
 };
 use tetrarch_runtime::Tasks;
-use tetrarch_service::ErrorCode;
 use tetrarch_service::memory::Purpose;
+use tetrarch_service::{ErrorCode, Place};
 use tetrarch_wire::{BatchEnd, BatchLine, BatchResult, NDJSON};
 
 use super::access::check_known;
 use super::idempotency;
 use super::parse::{content_type, namespace_path, refuse_query};
-use super::server::concurrency_limits::Place;
 use super::server::error::HttpError;
 use super::server::json_text::JsonText;
 use super::server::response_headers::KvHeaders;

@@ -190,6 +190,7 @@ pub fn router(
         audit: options.audit,
         candidates: options.candidates,
     }));
+    state.permits.report_to(&state.service);
     let router = routes::router()
         .layer(from_fn_with_state(state.clone(), server::middleware::gate))
         .with_state(state.clone())

@@ -50,6 +50,10 @@ pub const JSON_PIECE_BYTES: usize = 32 * 1024;
 /// Requests served at the same time; one more gets 503.
 pub const HTTP_REQUESTS_MAX: usize = 4 * 1024;
 
+/// The limits of requests, waits for locks, overviews and imports have this part on top, as a reserve for
+/// users that hold few.
+pub const RESERVE_DIVISOR: usize = 4;
+
 /// Batches of one user served at the same time; one more gets 503. All users together have twice as
 /// many places.
 pub const BATCHES_MAX: usize = 64;

@@ -15,10 +15,10 @@ use tetrarch_model::eventual::limits::{
     FIELD_BYTES_MAX, OP_CELLS_MAX, OPAQUE_TEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX,
 };
 use tetrarch_model::limits::{
-    CONTENT_TYPE_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX, JSON_DEPTH_MAX,
-    LARGE_REPLIES_BYTES_MAX, LEASE_KEYS_MAX, LEASES_MAX, LOCK_OWNER_BYTES_MAX, LOCK_QUEUE_MAX,
-    NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX, PATCH_WORK_MAX,
-    RECORD_REPLY_BYTES_MAX, RESULT_BYTES_MAX,
+    CONTENT_TYPE_BYTES_MAX, GRANTED_LEASES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX,
+    JSON_DEPTH_MAX, LARGE_REPLIES_BYTES_MAX, LEASE_KEYS_MAX, LEASES_MAX, LOCK_OWNER_BYTES_MAX,
+    LOCK_QUEUE_MAX, NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, PATCH_STEPS_MAX,
+    PATCH_WORK_MAX, RECORD_REPLY_BYTES_MAX, RESULT_BYTES_MAX,
 };
 use tetrarch_placement::Feature;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
@@ -48,9 +48,8 @@ pub(super) async fn limits(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let is_finalized =
-        state.service.catalog().is_some_and(|catalog| catalog.allows(Feature::RequestsV2));
-    let mut response = json(StatusCode::OK, &view(state.service.memory().limit(), is_finalized));
+    let allows = |feature| state.service.catalog().is_some_and(|catalog| catalog.allows(feature));
+    let mut response = json(StatusCode::OK, &view(state.service.memory().limit(), allows));
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }
@@ -58,7 +57,8 @@ pub(super) async fn limits(
 /// Name, value, unit, meaning.
 type LimitEntry = (&'static str, u64, &'static str, &'static str);
 
-fn view(memory_budget: usize, is_finalized: bool) -> LimitsView {
+fn view(memory_budget: usize, allows: impl Fn(Feature) -> bool) -> LimitsView {
+    let leases = if allows(Feature::LeaseReserve) { GRANTED_LEASES_MAX } else { LEASES_MAX };
     let what =
         "For bodies, results and unsent events at this node; beyond it requests wait or get 503";
     let memory = ("memory_budget", u64::try_from(memory_budget).unwrap_or(u64::MAX), "bytes", what);
@@ -67,9 +67,9 @@ fn view(memory_budget: usize, is_finalized: bool) -> LimitsView {
     };
     let limits = sizes()
         .into_iter()
-        .chain([memory])
+        .chain([memory, ("leases", leases, "leases", "Granted and alive, in any group")])
         .chain(counts())
-        .chain(records(is_finalized))
+        .chain(records(allows(Feature::RequestsV2)))
         .chain([overviews()])
         .chain(http2())
         .chain(times())
@@ -209,7 +209,7 @@ fn counts() -> Vec<LimitEntry> {
         ),
         count("lock_queue", LOCK_QUEUE_MAX, "requests", "Waiting for one lock"),
         ("lease_keys", LEASE_KEYS_MAX, "keys", "Attached to one lease"),
-        ("leases", LEASES_MAX, "leases", "Alive in a group, for each twelfth of all slots"),
+        count("imports", limits::IMPORTS_MAX, "imports", "Of eventual namespaces, at a node"),
         count("lock_waits", limits::LOCK_WAITS_MAX, "requests", "Waiting for locks at a node"),
         count(
             "slow_bodies",

@@ -45,7 +45,9 @@ pub(super) async fn acquire(
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     let requested = parse_acquire(requested)?;
     let mut context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let waits = (!requested.wait.is_zero()).then(|| state.permits.lock_wait()).transpose()?;
+    let waits = (!requested.wait.is_zero())
+        .then(|| state.permits.lock_wait(&request_ctx.access))
+        .transpose()?;
     let client = parts.extensions.get::<MayWait>().filter(|_| waits.is_some());
     let _stream_permit = client.map(MayWait::waits).transpose()?;
     // The client requested the wait, so it is added to the timeout of the request.

@@ -5,6 +5,7 @@ pub(super) mod node;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::http::StatusCode;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -12,7 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
-use tetrarch_service::Outcome;
+use tetrarch_service::{ErrorCode, Outcome};
 
 use super::audit::RefusedCertificates;
 use super::routes::KEY_ROUTE;
@@ -36,6 +37,12 @@ struct TimeLabels {
     method: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct RefusalLabels {
+    route: &'static str,
+    reason: &'static str,
+}
+
 /// The method and status of the responses about one key that are most of a node's. Their metrics
 /// are found once, not by their labels for each request.
 const FREQUENT: [(&str, u16); 3] = [("GET", 200), ("PUT", 201), ("PUT", 204)];
@@ -44,6 +51,7 @@ const FREQUENT: [(&str, u16); 3] = [("GET", 200), ("PUT", 201), ("PUT", 204)];
 #[derive(Clone, Debug)]
 pub struct HttpMetrics {
     requests: Family<RequestLabels, Counter>,
+    refusals: Family<RefusalLabels, Counter>,
     seconds: Family<TimeLabels, Histogram, fn() -> Histogram>,
     frequent: Arc<[OnceLock<(Counter, Histogram)>; FREQUENT.len()]>,
     running: Gauge,
@@ -55,7 +63,15 @@ pub struct HttpMetrics {
 impl HttpMetrics {
     /// Registers the metrics.
     pub fn new(metrics: &Metrics) -> Self {
+        let refusals = Family::<RefusalLabels, Counter>::default();
+        // A family without a sample is not shown.
+        drop(refusals.get_or_create(&RefusalLabels { route: KEY_ROUTE, reason: "limit" }));
         metrics.register(|r| Self {
+            refusals: r.add(
+                "http_refusals",
+                "Requests refused as `unauthenticated` or `forbidden`, or at a `limit`",
+                refusals,
+            ),
             requests: r.add(
                 "http_requests",
                 "Requests by route, method, status and outcome",
@@ -80,6 +96,33 @@ impl HttpMetrics {
     /// Counts a connection that was refused because of the limit.
     pub(super) fn refused_connection(&self) {
         self.connections_refused.inc();
+    }
+
+    /// Counts a response if it keeps a client from working. A missing key, a failed condition and a held lock
+    /// are ordinary results. Responses of etcd's API have no code.
+    pub(super) fn count_refusal(
+        &self,
+        route: &'static str,
+        status: StatusCode,
+        code: Option<ErrorCode>,
+    ) {
+        use ErrorCode::{
+            LeaseKeysExceeded, LeasesExceeded, LockQueueFull, Overloaded, TooManyWatches,
+        };
+        let reason = match (status, code) {
+            (StatusCode::UNAUTHORIZED, _) => "unauthenticated",
+            (StatusCode::FORBIDDEN, _) => "forbidden",
+            (StatusCode::TOO_MANY_REQUESTS, _)
+            | (
+                _,
+                Some(
+                    LeaseKeysExceeded | LeasesExceeded | LockQueueFull | Overloaded
+                    | TooManyWatches,
+                ),
+            ) => "limit",
+            _ => return,
+        };
+        self.refusals.get_or_create(&RefusalLabels { route, reason }).inc();
     }
 
     pub(super) fn began(&self) -> Running<'_> {

@@ -123,7 +123,7 @@ impl OtherRequest<'_> {
     ///
     /// # Errors
     ///
-    /// When the client is unknown, or lacks a right by the newest catalog.
+    /// When the client is unknown, lacks a right by the newest catalog, or has its share of the requests.
     pub async fn authorize(
         &mut self,
         head: &Parts,
@@ -131,6 +131,7 @@ impl OtherRequest<'_> {
     ) -> Result<(), Refused> {
         let decided = authorize_by(self.state, head.into(), &mut self.request_ctx, lacks).await;
         self.handling.identify_other(&self.request_ctx, decided.is_ok());
+        let decided = decided.and_then(|()| self.handling.confirm_permit(&self.request_ctx));
         decided.map_err(|error| self.refused(error))
     }
 

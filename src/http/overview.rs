@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 
 use tetrarch_placement::Mode;
 use tetrarch_runtime::clock::sleep_until;
-use tetrarch_service::Access;
 use tetrarch_service::health::{BACKUP_LATE, NamespaceFacts, Problem};
 use tetrarch_service::overview::{Overview, health};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
+use tetrarch_service::{Access, Place};
 use tetrarch_wire::{
     ClusterOverview, EventualSummary, LatencyView, NDJSON, NamespaceLoad, NamespaceSummary,
     NodeLoad, OverviewDocument, ProblemView, TransactionLoad,
@@ -28,7 +28,6 @@ use tetrarch_wire::{
 
 use super::parse::Query;
 use super::scan::line;
-use super::server::concurrency_limits::Permit;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext, cluster_json, last_backup, tolerance};
@@ -49,7 +48,7 @@ pub(super) async fn overview(
     request: Request,
 ) -> Result<Response, HttpError> {
     let query = Query::of(request.uri().query(), sets::OVERVIEW.names())?;
-    let permit = state.permits.overview()?;
+    let permit = state.permits.overview(&request_ctx.access)?;
     let mut response = if query.flag(&FOLLOW)? {
         let documents = follow(state.clone(), request_ctx.access.clone(), permit);
         let mut response = Response::new(Body::from_stream(documents));
@@ -119,7 +118,7 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
 fn follow(
     state: ApiState,
     access: Access,
-    permit: Permit,
+    permit: Place,
 ) -> impl futures_util::Stream<Item = Result<Bytes, std::convert::Infallible>> {
     async_stream::stream! {
         let env = state.service.env().clone();

@@ -17,8 +17,8 @@ use serde::Serialize;
 
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use tetrarch_service::{
-    CursorRoom, ErrorCode, Item, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session,
-    SessionOrigin,
+    CursorRoom, ErrorCode, Item, KeyRange, Place, ReadMode, RowFields, ScanRequest, ScanStream,
+    Session, SessionOrigin,
 };
 use tetrarch_wire::{
     ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage,
@@ -28,7 +28,6 @@ use tetrarch_wire::{
 use super::keys::envelope::{envelope, json, text_or_64};
 use super::parse::accept::Accept;
 use super::parse::{Query, namespace_path, text_header};
-use super::server::concurrency_limits::Place;
 use super::server::error::HttpError;
 use super::server::json_text::JsonText;
 use super::server::memory::hold;

@@ -27,6 +27,7 @@ mod proxies;
 mod restore_alias;
 mod revocation;
 mod sessions;
+mod shared_limits;
 pub(crate) mod sockets;
 
 pub(super) struct TestApi {

@@ -67,7 +67,7 @@ pub(super) async fn watch(
     let wait = Prefer::of(&parts.headers)?.wait;
     let offers: &[&str] = if wait.is_some() { &["application/json"] } else { &[SSE, NDJSON] };
     let form = Accept::of(&parts.headers).best(offers)?;
-    let permit = state.permits.watch()?;
+    let permit = state.permits.watch(&request_ctx.access)?;
     let watch = state.service.watch(&namespace, request, request_ctx.context()).await?;
     let mut response = if let Some(wait) = wait {
         poll::respond(state, watch, wait.min(REQUEST_TIMEOUT_MAX), permit).await?

@@ -252,6 +252,22 @@ groups:
             logs of the nodes say why.
           runbook: docs/operations.md#troubleshooting
 
+      - alert: TetrarchRequestsRefused
+        # By route, so that many reads do not hide that all locks are refused.
+        expr: >-
+          sum by (job, route, reason) (rate(tetrarch_http_refusals_total[5m]))
+          / on (job, route) group_left () sum by (job, route) (rate(tetrarch_http_requests_total[5m])) > 0.05
+          and sum by (job, route, reason) (rate(tetrarch_http_refusals_total{route!="unmatched"}[5m])) > 0.1
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} refuses {{ $value | humanizePercentage }} of the requests to {{ $labels.route }}: {{ $labels.reason }}"
+          description: >-
+            An application has an expired token, lacks a right, or has reached a limit. The audit log names the
+            client, and `tetrarch cluster health` a shared limit.
+          runbook: docs/monitoring.md#refused-requests
+
       - alert: TetrarchRequestsSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, namespace, kind, le) (rate(tetrarch_namespace_request_seconds_bucket[5m]))) > 1
@@ -283,9 +299,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The {{ $labels.limit }} are at {{ $value | humanizePercentage }} of their limit"
+          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}"
           description: >-
-            At the limit, new ones are refused for all users. `tetrarch cluster health` names the remedy.
+            At the limit, new work can be refused. `tetrarch cluster health` names the remedy.
           runbook: docs/monitoring.md#shared-limits
 
       - alert: TetrarchQuotaUsedUp
@@ -389,6 +405,18 @@ groups:
             The cluster knows of no complete backup of itself. Run `tetrarch backup create PLACE`. If backups are
             scheduled, the log of the node that leads group 0 says why none was made.
           runbook: docs/backups.md#the-last-backup
+
+      - alert: TetrarchBackupNotShared
+        expr: max by (job) (tetrarch_backup_not_found) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A node of {{ $labels.job }} does not find the newest backup"
+          description: >-
+            The backup exists only on the local disk of one machine, or was removed. Mount one network file system
+            at all nodes, or use an object store.
+          runbook: docs/backups.md#scheduled-backups
 
       - alert: TetrarchCertificateExpires
         expr: tetrarch_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400

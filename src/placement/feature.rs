@@ -68,6 +68,8 @@ pub enum Feature {
     LeaseReserve,
     /// The TTL index, writes that keep a TTL, patches that set one, and the remaining time in reads.
     TtlIndex,
+    /// A reserve beyond the limit of namespaces.
+    NamespaceReserve,
 }
 
 impl Feature {
@@ -97,6 +99,7 @@ impl Feature {
             | Self::StrictDeadlines
             | Self::LeaseReserve
             | Self::TtlIndex
+            | Self::NamespaceReserve
             | Self::TrackedRemovals => 4,
         }
     }

@@ -32,7 +32,10 @@ pub const SWITCH_REASON_BYTES_MAX: usize = 2048;
 /// change of the catalog writes it whole, and ten thousand entries are about a megabyte.
 pub const NAMESPACES_MAX: usize = 10_000;
 
-/// Most ids of namespaces, including deleted ones. Only a restore goes beyond [`NAMESPACES_MAX`]: it
+/// Namespaces beyond [`NAMESPACES_MAX`], from catalog format 4 on, for users that administer few.
+pub const NAMESPACES_RESERVE: usize = 500;
+
+/// Most ids of namespaces, including deleted ones. Only a restore goes beyond the reserve: it
 /// replaces each namespace that exists by a new one.
 pub const NAMESPACE_IDS_MAX: usize = 3 * NAMESPACES_MAX;
 

@@ -27,10 +27,11 @@ use super::catalog::{
 };
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
+use super::feature::Feature;
 use super::topology::Topology;
 use crate::limits::{
     HISTORY_KEPT_MIN_MS, HISTORY_MS_MAX, NAMESPACE_IDS_MAX, NAMESPACE_NAME_BYTES_MAX,
-    NAMESPACES_MAX,
+    NAMESPACES_MAX, NAMESPACES_RESERVE,
 };
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::DataType;
@@ -61,6 +62,11 @@ pub(super) struct NamespaceSettingsChange {
 }
 
 impl Catalog {
+    /// Returns the most namespaces, with the reserve. The service decides who may use that.
+    pub(crate) fn namespaces_max(&self) -> usize {
+        NAMESPACES_MAX + if self.allows(Feature::NamespaceReserve) { NAMESPACES_RESERVE } else { 0 }
+    }
+
     /// Returns the longest time for which any namespace keeps its change history. It is at least
     /// `HISTORY_KEPT_MIN_MS`, since locks are always recorded for the clients that wait for them.
     pub fn longest_history(&self) -> Duration {
@@ -96,11 +102,12 @@ impl Catalog {
                 ),
             );
         }
-        if self.namespace_ids_in_use() >= NAMESPACES_MAX {
+        let max = self.namespaces_max();
+        if self.namespace_ids_in_use() >= max {
             return refuse(
                 RejectionCode::TooManyNamespaces,
                 format!(
-                    "a cluster has at most {NAMESPACES_MAX} namespaces, those included whose rows \
+                    "a cluster has at most {max} namespaces, those included whose rows \
                      are still being removed; delete one, or put keys under a prefix of their own"
                 ),
             );
@@ -302,8 +309,9 @@ impl Catalog {
                 self.epoch
             ));
         }
-        if self.entries().count() > NAMESPACES_MAX || ids.len() > NAMESPACE_IDS_MAX {
-            return Err(format!("there are {} namespaces, more than {NAMESPACES_MAX}", ids.len()));
+        let max = self.namespaces_max();
+        if self.entries().count() > max || ids.len() > NAMESPACE_IDS_MAX {
+            return Err(format!("there are {} namespaces, more than {max}", ids.len()));
         }
         if self.is_founded() && !self.namespaces.contains_key(DEFAULT_NAMESPACE) {
             return Err(format!("there is no namespace {DEFAULT_NAMESPACE}"));

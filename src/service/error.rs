@@ -239,7 +239,9 @@ pub enum ErrorKind {
         name: String,
     },
     /// This node serves the greatest allowed number of watches.
-    #[error("this node serves {limit} watches already")]
+    #[error(
+        "this node serves {limit} watches already, and this user has its share: use another node"
+    )]
     TooManyWatches {
         /// That number.
         limit: usize,

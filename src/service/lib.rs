@@ -55,6 +55,7 @@ mod routing;
 mod rpc_channels;
 mod scan;
 mod session;
+mod shared_places;
 mod strict_deadline;
 pub mod transactions;
 mod upgrade;
@@ -112,6 +113,7 @@ pub use scan::{
     CountResult, CursorRoom, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
 };
 pub use session::{Session, SessionError, SessionOrigin};
+pub use shared_places::{Place, SharedPlaces};
 pub use upgrade::UpgradeInfo;
 pub use usage::Usage;
 pub use waits::ChangeWait;
@@ -212,7 +214,10 @@ struct Coordinator {
     switch_progress: mode_switch::JobProgress,
     transactions: transactions::Transactions,
     etcd: etcd::EtcdState,
-    watches: Arc<watch::WatchHub>,
+    watches: SharedPlaces,
+    reported_limits: health::ReportedLimits,
+    /// Held from the check of a user's share of the namespaces until its namespace is in the catalog.
+    namespace_creation: tokio::sync::Mutex<()>,
 }
 
 impl fmt::Debug for Coordinator {
@@ -276,7 +281,9 @@ impl Service {
             switch_progress: mode_switch::JobProgress::default(),
             transactions: transactions::Transactions::default(),
             etcd: etcd::EtcdState::default(),
-            watches: Arc::clone(&query_context.hub),
+            watches: query_context.hub.places.clone(),
+            reported_limits: health::ReportedLimits::default(),
+            namespace_creation: tokio::sync::Mutex::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }
     }

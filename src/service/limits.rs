@@ -5,9 +5,12 @@ use std::time::Duration;
 /// The longest timeout of a request: a client that needs longer repeats the request.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// The most watches that a node serves at a time; one more gets 503. They wait most of the time, so
+/// The most watches that a node serves for one user; one more gets 503. They wait most of the time, so
 /// they do not count as requests.
 pub const WATCHES_MAX: usize = 20_000;
+
+/// The watches beyond [`WATCHES_MAX`], for users that hold few.
+pub const WATCHES_RESERVE: usize = 4_000;
 
 /// The memory budget of a node whose memory is unknown, or between 1 and 8 GiB.
 pub const MEMORY_BUDGET_BYTES_DEFAULT: usize = 256 * 1024 * 1024;

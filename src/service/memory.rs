@@ -25,6 +25,7 @@ use tokio::sync::oneshot;
 use tetrarch_runtime::metrics::AddMetric;
 
 use crate::error::{ErrorKind, ServiceError};
+use crate::health::LimitUsage;
 use crate::limits::{MEMORY_BUDGET_BYTES_DEFAULT, MEMORY_BUDGET_BYTES_MIN, MEMORY_SMALL_BYTES};
 
 pub(crate) use results::command_result_bytes;
@@ -142,12 +143,20 @@ impl Account {
         self.reserved.get_mut(purpose as usize).expect("each purpose has a number of bytes")
     }
 
-    fn fits(&mut self, purpose: Purpose, bytes: usize) -> bool {
-        let kept_free = self.limit / 4 / (PURPOSES - 1);
-        let own = *self.of(purpose);
+    fn kept_free(&self) -> usize {
+        self.limit / 4 / (PURPOSES - 1)
+    }
+
+    /// Returns the most bytes of a purpose that now holds `own`.
+    fn room(&self, own: usize) -> usize {
+        let kept_free = self.kept_free();
         let all: usize = self.reserved.iter().map(|reserved| kept_free.max(*reserved)).sum();
-        let room = self.limit.saturating_sub(all - kept_free.max(own)).max(kept_free);
-        own.saturating_add(bytes) <= room || own <= kept_free / 8
+        self.limit.saturating_sub(all - kept_free.max(own)).max(kept_free)
+    }
+
+    fn fits(&mut self, purpose: Purpose, bytes: usize) -> bool {
+        let own = *self.of(purpose);
+        own.saturating_add(bytes) <= self.room(own) || own <= self.kept_free() / 8
     }
 
     /// Returns the first waiter of a purpose, and the bytes that it needs.
@@ -232,6 +241,13 @@ impl MemoryBudget {
     /// Returns the bytes that are reserved.
     pub fn reserved(&self) -> usize {
         self.0.account.lock().reserved.iter().sum()
+    }
+
+    /// Returns the bytes of the purpose that holds most, and those from which it would wait.
+    pub(crate) fn usage(&self) -> LimitUsage {
+        let account = self.0.account.lock();
+        let most = account.reserved.into_iter().max().unwrap_or(0);
+        LimitUsage::of(most, account.room(most))
     }
 
     /// Returns whether these purposes hold half of the budget, so that their holders should not keep

@@ -10,17 +10,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::MutexGuard;
+
 use crate::limits::USAGE_FIRST_MAX;
 use tetrarch_model::NamespaceId;
-use tetrarch_placement::{CatalogCommand, Layout, Mode, NamespaceEntry, RejectionCode};
+use tetrarch_placement::limits::{NAMESPACES_MAX, NAMESPACES_RESERVE};
+use tetrarch_placement::{CatalogCommand, Layout, Mode, NamespaceEntry, RejectionCode, Right};
 
 use super::catalog_change::CatalogChange;
-use super::error::{ErrorKind, ServiceError};
+use super::error::{ErrorCode, ErrorKind, ServiceError};
 use super::request::{Context, NamespaceChange, NamespaceRequest};
 use super::response::{NamespaceChangeResult, NamespaceRemoved, NamespaceView};
 use super::restore::{missing_namespace, restoring};
 use super::routing::epoch_fence::{groups_with_keys, holders_of};
 use super::routing::route::RoutingTable;
+use super::shared_places::has_share;
 use super::{Service, ceil_ms};
 
 impl Service {
@@ -80,8 +84,10 @@ impl Service {
             data_type,
             topology,
         };
+        let turn = self.check_namespace_share(&name, &context).await?;
         let change = self.apply_namespace_command(&name, &command, &context).await?;
         let routes = self.routes_at_epoch(change.epoch, &context).await?;
+        drop(turn);
         // The groups may also hold keys of an earlier namespace of this name, whose deletion was
         // never acknowledged.
         let groups = groups_with_keys(&routes.catalog);
@@ -89,6 +95,35 @@ impl Service {
             .raise_epoch(groups, routes.catalog.last_deletion_epoch(), &context)
             .await?;
         self.change_result(&routes, &name, change, &context).await
+    }
+
+    /// Refuses a new namespace beyond the limit, unless its user administers few or the whole cluster. The caller
+    /// holds the guard until the catalog has the namespace, so that concurrent requests cannot use up the reserve.
+    async fn check_namespace_share(
+        &self,
+        name: &str,
+        context: &Context,
+    ) -> Result<Option<MutexGuard<'_, ()>>, ServiceError> {
+        if context.access.allows_cluster() {
+            return Ok(None);
+        }
+        let wait = context.deadline.since(self.env().clock.now());
+        let turn = tokio::time::timeout(wait, self.coordinator.namespace_creation.lock()).await;
+        let turn = turn.map_err(|_elapsed| ErrorKind::Overloaded {
+            reason: "this node is creating other namespaces: try again".to_owned(),
+        })?;
+        let routes = self.coordinator.wait_for_catalog(context).await?;
+        let (all, used) = (&routes.catalog.namespaces, routes.catalog.namespace_ids_in_use());
+        let held =
+            all.keys().filter(|it| context.access.allows_namespace(Right::Admin, it)).count();
+        if all.contains_key(name) || has_share(held, used, NAMESPACES_MAX, NAMESPACES_RESERVE) {
+            return Ok(Some(turn));
+        }
+        let reason = format!(
+            "the cluster has reached its limit of {NAMESPACES_MAX} namespaces, and this user administers {held} \
+             of them; delete some, or put keys under a prefix of their own"
+        );
+        Err(ErrorKind::Rejected { code: ErrorCode::Refused, reason }.into())
     }
 
     /// Changes a namespace's settings.

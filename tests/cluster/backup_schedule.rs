@@ -244,3 +244,35 @@ async fn commands_say_that_a_directory_hangs_and_end_on_a_signal() {
         hangs(&["verify"], &read),
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_directory_that_nodes_do_not_share_is_a_warning() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;
+    cluster.kill_all();
+    let home = |id: u64| root.path().join(id.to_string());
+    for id in cluster.ids() {
+        std::fs::create_dir(home(id)).unwrap();
+        let node = cluster.node_mut(id);
+        node.working_dir = Some(home(id));
+        let flags = ["--backup-to", "/proc/self/cwd/backups", "--backup-every", "2s"];
+        node.set_flags(flags.map(String::from).into());
+    }
+    cluster.restart_all();
+    let wait_for = async |cluster: &Cluster, code: &str| {
+        wait_until(code, async || {
+            let answer = cluster.api.get_path(&cluster.url(1), "/v1/cluster/overview").await;
+            let text = answer.map_err(|no_response| format!("{no_response:?}"))?.text();
+            if text.contains(code) { Ok(()) } else { Err(text) }
+        })
+        .await;
+    };
+    wait_for(&cluster, "backup_not_shared").await;
+    cluster.kill_all();
+    for id in cluster.ids() {
+        cluster.node_mut(id).working_dir = Some(home(1));
+    }
+    cluster.restart_all();
+    maker(&cluster, &cluster.ids()).await;
+    wait_for(&cluster, "backup_on_data_disk").await;
+}

@@ -61,6 +61,8 @@ pub(crate) struct Node {
     pub(crate) open_files: Option<u32>,
     /// The limit of its writable memory in MiB; an allocation beyond it ends the process.
     pub(crate) memory_mib: Option<u64>,
+    /// Its working directory; `None` for that of the test.
+    pub(crate) working_dir: Option<PathBuf>,
     /// Whether it was started before.
     is_known: bool,
 }
@@ -85,6 +87,7 @@ impl Node {
             program: None,
             open_files: None,
             memory_mib: None,
+            working_dir: None,
             is_known: false,
         }
     }
@@ -114,6 +117,9 @@ impl Node {
             command = self::command("sh".as_ref());
             let script = format!("{limits}exec \"$0\" \"$@\"");
             command.args(["-c", &script]).arg(program);
+        }
+        if let Some(directory) = &self.working_dir {
+            command.current_dir(directory);
         }
         self.is_known = true;
         server::add_serve(&mut command, self.id, &self.address(), &self.data_dir);

@@ -106,7 +106,7 @@ pub(in super::super) async fn import(
         is_same: query.flag(&SAME)? || is_restore,
     };
     check_export_type(content_type(&parts.headers)?.as_deref())?;
-    let permit = eventual.state.permits.copy()?;
+    let permit = eventual.state.permits.import(&eventual.request_ctx.access)?;
     let summary = import_body(&eventual, options, body).await?;
     drop(permit);
     let view = ImportView {

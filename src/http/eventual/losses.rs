@@ -16,7 +16,7 @@ use crate::limits::{LOSSES_BOOKMARK_TICKS, LOSSES_FOLLOW_TICK, SCAN_LIMIT_DEFAUL
 use tetrarch_eventual::WriteFate;
 use tetrarch_model::eventual::{Content, Dot, Fate, LostRecord, Vector};
 use tetrarch_service::memory::Purpose;
-use tetrarch_service::{Context, ServiceError};
+use tetrarch_service::{Context, Place, ServiceError};
 use tetrarch_wire::{
     Conflict, ConflictBookmark, ConflictPage, Duplicate, DuplicatePage, LossTotals, NDJSON,
     ReceiptView, Restored, StreamError,
@@ -26,7 +26,6 @@ use super::super::keys::envelope::{json, text_or_64};
 use super::super::parse::accept::Accept;
 use super::super::parse::{Query, segment};
 use super::super::scan::short_line;
-use super::super::server::concurrency_limits::Permit;
 use super::super::server::error::HttpError;
 use super::super::{ApiState, RequestContext};
 use super::EventualRequest;
@@ -79,7 +78,7 @@ pub(in super::super) async fn conflicts(
         if limit.is_some() {
             return Err(HttpError::invalid("a stream returns everything: it takes no limit"));
         }
-        let permit = eventual.state.permits.watch()?;
+        let permit = eventual.state.permits.watch(&eventual.request_ctx.access)?;
         let losses = ConflictStream { eventual: eventual.clone(), prefix, cursor, follow, permit };
         let mut response = Response::new(Body::from_stream(losses.lines()));
         let headers = response.headers_mut();
@@ -220,7 +219,7 @@ struct ConflictStream {
     prefix: Bytes,
     cursor: Option<String>,
     follow: bool,
-    permit: Permit,
+    permit: Place,
 }
 
 impl ConflictStream {

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::Vector;
-use tetrarch_service::Session;
 use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
+use tetrarch_service::{Place, Session};
 use tetrarch_wire::{
     ENTRY_TYPE, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError,
 };
@@ -26,7 +26,6 @@ use super::super::keys::envelope::{json, text_or_64};
 use super::super::parse::Query;
 use super::super::parse::accept::Accept;
 use super::super::scan::{link, prefix_to_delete, range_of, room_in_link, short_line};
-use super::super::server::concurrency_limits::Place;
 use super::super::server::error::HttpError;
 use super::{EventualRequest, read_query, render};
 use crate::parameters::query::{CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SNAPSHOT};

@@ -25,13 +25,13 @@ pub(crate) fn encode(
     let serves = [("linearizable", linearizable), ("stale", stale), ("eventual", eventual)];
     family(encoder, "serves", help, "requests", serves.map(|(kind, can)| (kind, u64::from(can))))?;
     let help = "Open watches; in etcd's API each watched partition counts as one more";
-    single(encoder, "watches", help, u64::try_from(service.open_watches()).unwrap_or(u64::MAX))?;
+    single(encoder, "watches", help, service.open_watches())?;
     let help = "Tokens that are in use at this node and about to expire";
     single(encoder, "tokens_expiring", help, service.expiring_tokens() as u64)?;
     let limits = service.limit_usage();
-    let help = "Usage of a limit that all users share; `leases` are those of the fullest group";
+    let help = "Usage of a limit that all users share; `leases` and `once_records` are those of the fullest group";
     family(encoder, "limit_used", help, "limit", limits.iter().map(|(name, it)| (name, it.used)))?;
-    let help = "The value at which a shared limit refuses new work";
+    let help = "The value from which a shared limit refuses new work, except from its reserve";
     family(encoder, "limit_max", help, "limit", limits.iter().map(|(name, it)| (name, it.max)))?;
     quotas(service, has_names, encoder)
 }

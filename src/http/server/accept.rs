@@ -42,6 +42,8 @@ use crate::limits::{
 };
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
 use tetrarch_runtime::{Env, Tasks};
+use tetrarch_service::Service;
+use tetrarch_service::health::LimitUsage;
 
 use super::client_certificate::ClientIdentity;
 use super::client_stream::ClientStream;
@@ -119,6 +121,14 @@ pub struct ClientConnections {
 }
 
 impl ClientConnections {
+    /// Lets the service warn before the limit is reached.
+    pub fn report_to(&self, service: &Service) {
+        let (permits, max) = (Arc::clone(&self.permits), self.limits.connections);
+        service.report_limit("connections", move || {
+            LimitUsage::of(max - permits.available_permits(), max)
+        });
+    }
+
     fn within(limits: ConnectionLimits) -> Self {
         Self {
             limits,

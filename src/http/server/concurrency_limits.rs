@@ -5,22 +5,21 @@
 //! of their response is sent. A request that waits for a lock holds a permit here and a request
 //! permit.
 //! Promises: a permit is held until it is dropped; getting one never waits. No user gets all
-//! places for batches or for streamed scans.
+//! places of a kind that users share ([`SharedPlaces`]).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::{
-    BATCHES_MAX, HTTP_SLOW_BODIES_MAX, IMPORTS_MAX, LOCK_WAITS_MAX, OVERVIEWS_MAX, ROW_STREAMS_MAX,
-    SCAN_STREAMS_MAX,
+    BATCHES_MAX, HTTP_SLOW_BODIES_MAX, IMPORTS_MAX, LOCK_WAITS_MAX, OVERVIEWS_MAX, RESERVE_DIVISOR,
+    ROW_STREAMS_MAX, SCAN_STREAMS_MAX,
 };
 use tetrarch_runtime::descriptors::Descriptors;
-use tetrarch_service::limits::WATCHES_MAX;
-use tetrarch_service::{Access, ErrorCode};
+use tetrarch_service::health::LimitUsage;
+use tetrarch_service::limits::{WATCHES_MAX, WATCHES_RESERVE};
+use tetrarch_service::{Access, ErrorCode, Place, Service, SharedPlaces};
 
 use super::body::SlowBodies;
 use super::error::HttpError;
@@ -38,156 +37,148 @@ pub(crate) enum LimitClass {
     Own,
 }
 
-/// Permission to serve one request; dropping it frees it.
-pub(crate) type Permit = OwnedSemaphorePermit;
+const TOO_MANY_REQUESTS: &str = "this node serves as many requests as it can";
 
-/// Permission to serve one request of [`LimitClass::Request`]. Nobody waits for one, so a counter
-/// is enough, which costs less than a semaphore.
+/// Permission to serve one request of [`LimitClass::Request`]. Below the limit a counter is enough,
+/// which costs less than a place of a user.
 #[derive(Debug)]
-pub(crate) struct RequestPermit<'a>(&'a AtomicUsize);
+pub(crate) struct RequestPermit<'a> {
+    limits: &'a ConcurrencyLimits,
+    is_beyond_limit: bool,
+    in_reserve: Option<Place>,
+}
+
+impl RequestPermit<'_> {
+    /// Refuses a request beyond the limit, unless its user gets a place in the reserve.
+    pub(crate) fn confirm(&mut self, access: &Access) -> Result<(), HttpError> {
+        if self.is_beyond_limit && self.in_reserve.is_none() {
+            let place = access.user().and_then(|_| self.limits.request_reserve.take(access));
+            self.in_reserve = Some(place.ok_or_else(|| HttpError::overloaded(TOO_MANY_REQUESTS))?);
+        }
+        Ok(())
+    }
+}
 
 impl Drop for RequestPermit<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-/// Places that users share. A user gets another one only while it holds fewer than are free: the
-/// first user at most half of them, the next one half of the rest.
-#[derive(Clone, Debug)]
-struct SharedPlaces {
-    all: usize,
-    /// The places of each user that holds some. Clients of a cluster without users count as one.
-    held: Arc<Mutex<BTreeMap<String, usize>>>,
-}
-
-impl SharedPlaces {
-    fn new(of_one_user: usize) -> Self {
-        Self { all: 2 * of_one_user, held: Arc::default() }
-    }
-
-    fn take(&self, access: &Access) -> Option<Place> {
-        let user = access.user().unwrap_or_default().to_owned();
-        let mut held = self.held.lock();
-        let free = self.all - held.values().sum::<usize>();
-        if held.get(&user).copied().unwrap_or(0) >= free {
-            return None;
-        }
-        *held.entry(user.clone()).or_default() += 1;
-        Some(Place { places: self.clone(), user })
-    }
-}
-
-/// A user's place for a batch or a streamed scan; dropping it frees it.
-#[derive(Debug)]
-pub(crate) struct Place {
-    places: SharedPlaces,
-    user: String,
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut held = self.places.held.lock();
-        match held.get_mut(&self.user) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => drop(held.remove(&self.user)),
-        }
+        self.limits.requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// The permits of the HTTP server.
 #[derive(Clone, Debug)]
 pub(crate) struct ConcurrencyLimits {
-    /// The number of requests being served, and its maximum.
+    /// The number of requests being served, and its maximum without the reserve.
     requests: Arc<AtomicUsize>,
     requests_max: usize,
-    watches: Arc<Semaphore>,
+    request_reserve: SharedPlaces,
+    watches: SharedPlaces,
     batches: SharedPlaces,
     scans: SharedPlaces,
+    /// Only administrators of the cluster read rows.
     rows: Arc<Semaphore>,
-    overviews: Arc<Semaphore>,
-    lock_waits: Arc<Semaphore>,
-    copies: Arc<Semaphore>,
+    overviews: SharedPlaces,
+    lock_waits: SharedPlaces,
+    imports: SharedPlaces,
     pub(crate) slow_bodies: SlowBodies,
 }
 
 impl ConcurrencyLimits {
     pub(crate) fn new(options: &HttpOptions) -> Self {
-        let of = |count| Arc::new(Semaphore::new(count));
+        let with_reserve = |limit| SharedPlaces::new(limit, limit / RESERVE_DIVISOR);
+        let connections = Descriptors::now().clients();
         Self {
             requests: Arc::default(),
             requests_max: options.requests_max,
+            request_reserve: SharedPlaces::new(0, options.requests_max / RESERVE_DIVISOR),
             // Watches are long: some connections must stay free for short requests.
-            watches: of(WATCHES_MAX.min(Descriptors::now().clients().div_ceil(4) * 3)),
-            batches: SharedPlaces::new(BATCHES_MAX),
-            scans: SharedPlaces::new(SCAN_STREAMS_MAX),
-            rows: of(ROW_STREAMS_MAX),
-            overviews: of(OVERVIEWS_MAX),
-            lock_waits: of(LOCK_WAITS_MAX),
-            copies: of(IMPORTS_MAX),
+            watches: SharedPlaces::new(
+                WATCHES_MAX.min(connections.div_ceil(4) * 3),
+                WATCHES_RESERVE.min(connections / 8),
+            ),
+            batches: SharedPlaces::new(BATCHES_MAX, BATCHES_MAX),
+            scans: SharedPlaces::new(SCAN_STREAMS_MAX, SCAN_STREAMS_MAX),
+            rows: Arc::new(Semaphore::new(ROW_STREAMS_MAX)),
+            overviews: with_reserve(OVERVIEWS_MAX),
+            lock_waits: with_reserve(LOCK_WAITS_MAX),
+            imports: with_reserve(IMPORTS_MAX),
             slow_bodies: SlowBodies::new(HTTP_SLOW_BODIES_MAX.min(options.requests_max)),
         }
     }
 
-    /// Returns the permit that the middleware holds for a request, or the reason why there is none.
-    pub(crate) fn of(&self, class: LimitClass) -> Result<Option<RequestPermit<'_>>, &'static str> {
-        match class {
-            LimitClass::Probe | LimitClass::Own => Ok(None),
-            LimitClass::Request => {
-                let more = |running: usize| (running < self.requests_max).then_some(running + 1);
-                match self.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more) {
-                    Ok(_) => Ok(Some(RequestPermit(&self.requests))),
-                    Err(_) => Err("this node serves as many requests as it can"),
-                }
-            }
+    /// Lets the service warn before one of the limits is reached.
+    pub(crate) fn report_to(&self, service: &Service) {
+        let (running, max) = (Arc::clone(&self.requests), self.requests_max);
+        service
+            .report_limit("requests", move || LimitUsage::of(running.load(Ordering::Relaxed), max));
+        for (name, places) in [
+            ("batches", &self.batches),
+            ("imports", &self.imports),
+            ("lock_waits", &self.lock_waits),
+            ("overviews", &self.overviews),
+            ("scan_streams", &self.scans),
+            ("watches", &self.watches),
+        ] {
+            let places = places.clone();
+            service.report_limit(name, move || places.usage());
         }
     }
 
-    /// Returns a permit for a watch.
-    pub(crate) fn watch(&self) -> Result<Permit, HttpError> {
-        try_permit(&self.watches).ok_or_else(|| {
-            let detail = "this node serves as many watches as it can";
-            HttpError::refused(ErrorCode::TooManyWatches, detail)
-        })
+    /// Returns the permit that the middleware holds for a request, or the reason why there is none. The
+    /// caller must confirm it once it knows the user.
+    pub(crate) fn of(&self, class: LimitClass) -> Result<Option<RequestPermit<'_>>, &'static str> {
+        if class != LimitClass::Request {
+            return Ok(None);
+        }
+        let all = self.requests_max + self.requests_max / RESERVE_DIVISOR;
+        let more = |running: usize| (running < all).then_some(running + 1);
+        let running = self.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let is_beyond_limit = running.map_err(|_all| TOO_MANY_REQUESTS)? >= self.requests_max;
+        Ok(Some(RequestPermit { limits: self, is_beyond_limit, in_reserve: None }))
+    }
+
+    /// Returns a place for a watch.
+    pub(crate) fn watch(&self, access: &Access) -> Result<Place, HttpError> {
+        take(&self.watches, access, "watches")
+            .map_err(|error| HttpError { code: ErrorCode::TooManyWatches, ..error })
     }
 
     /// Returns a place for a batch.
     pub(crate) fn batch(&self, access: &Access) -> Result<Place, HttpError> {
-        let detail = "this node serves as many batches of this user as it can";
-        self.batches.take(access).ok_or_else(|| HttpError::overloaded(detail))
+        take(&self.batches, access, "batches")
     }
 
     /// Returns a place for a streamed scan.
     pub(crate) fn scan(&self, access: &Access) -> Result<Place, HttpError> {
-        let detail = "this node streams as many scans of this user as it can";
-        self.scans.take(access).ok_or_else(|| HttpError::overloaded(detail))
+        take(&self.scans, access, "scans")
     }
 
     /// Returns a permit for the rows of a group.
-    pub(crate) fn rows(&self) -> Result<Permit, HttpError> {
-        try_permit(&self.rows)
-            .ok_or_else(|| HttpError::overloaded("this node serves as many backups as it can"))
+    pub(crate) fn rows(&self) -> Result<OwnedSemaphorePermit, HttpError> {
+        let permit = Arc::clone(&self.rows).try_acquire_owned().ok();
+        permit.ok_or_else(|| HttpError::overloaded("this node serves as many backups as it can"))
     }
 
-    /// Returns a permit for an overview of the cluster.
-    pub(crate) fn overview(&self) -> Result<Permit, HttpError> {
-        try_permit(&self.overviews)
-            .ok_or_else(|| HttpError::overloaded("this node shows as many overviews as it can"))
+    /// Returns a place for an overview of the cluster.
+    pub(crate) fn overview(&self, access: &Access) -> Result<Place, HttpError> {
+        take(&self.overviews, access, "overviews")
     }
 
-    /// Returns a permit for an import.
-    pub(crate) fn copy(&self) -> Result<Permit, HttpError> {
-        try_permit(&self.copies)
-            .ok_or_else(|| HttpError::overloaded("this node runs as many imports as it can"))
+    /// Returns a place for an import.
+    pub(crate) fn import(&self, access: &Access) -> Result<Place, HttpError> {
+        take(&self.imports, access, "imports")
     }
 
-    /// Returns a permit for a request that waits for a lock.
-    pub(crate) fn lock_wait(&self) -> Result<Permit, HttpError> {
-        try_permit(&self.lock_waits)
-            .ok_or_else(|| HttpError::overloaded("too many requests wait for locks at this node"))
+    /// Returns a place for a request that waits for a lock.
+    pub(crate) fn lock_wait(&self, access: &Access) -> Result<Place, HttpError> {
+        take(&self.lock_waits, access, "waits for locks")
     }
 }
 
-fn try_permit(semaphore: &Arc<Semaphore>) -> Option<Permit> {
-    Arc::clone(semaphore).try_acquire_owned().ok()
+fn take(places: &SharedPlaces, access: &Access, what: &str) -> Result<Place, HttpError> {
+    places.take(access).ok_or_else(|| {
+        HttpError::overloaded(format!(
+            "this node serves as many {what} of this user as it can: try again later, or at another node"
+        ))
+    })
 }

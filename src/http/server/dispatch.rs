@@ -112,14 +112,16 @@ impl HttpService {
                 adapt(response.headers_mut(), &proxy);
                 return response;
             };
-            let (handling, admitted) = RequestInProgress::begin(state, Some(entry), &mut request);
+            let (mut handling, admitted) =
+                RequestInProgress::begin(state, Some(entry), &mut request);
             let response = match admitted {
                 Err(refusal) => refusal,
                 Ok(mut request_ctx) => {
                     let admitted =
                         authorize(state, Some(entry), (&request).into(), &mut request_ctx).await;
                     handling.identify(&request_ctx, admitted.is_ok(), &mut request);
-                    let result = match admitted {
+                    let result = match admitted.and_then(|()| handling.confirm_permit(&request_ctx))
+                    {
                         Err(refusal) => Err(refusal),
                         Ok(()) if request.method() == Method::GET => {
                             let read = read::get_key(state, &request_ctx, request).await;

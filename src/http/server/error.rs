@@ -144,6 +144,7 @@ impl HttpError {
         }
         self.kv_headers.insert_headers(headers, state, request_ctx);
         response.extensions_mut().insert(self.outcome);
+        response.extensions_mut().insert(self.code);
         response
     }
 

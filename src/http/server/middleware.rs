@@ -146,13 +146,13 @@ pub(crate) async fn handle_with_limits<F: Future<Output = Response>>(
     mut request: Request,
     serve: impl FnOnce(RequestContext, Request) -> F,
 ) -> Response {
-    let (handling, admitted) = RequestInProgress::begin(state, entry, &mut request);
+    let (mut handling, admitted) = RequestInProgress::begin(state, entry, &mut request);
     let response = match admitted {
         Err(refusal) => refusal,
         Ok(mut request_ctx) => {
             let admitted = authorize(state, entry, (&request).into(), &mut request_ctx).await;
             handling.identify(&request_ctx, admitted.is_ok(), &mut request);
-            if let Err(refusal) = admitted {
+            if let Err(refusal) = admitted.and_then(|()| handling.confirm_permit(&request_ctx)) {
                 return handling.finish(refusal.response(state, &request_ctx));
             }
             if let Some(audited) = &handling.audited {
@@ -201,7 +201,7 @@ pub(crate) struct RequestInProgress<'a> {
     cors: Option<Box<HeaderValue>>,
     /// Whether the request names a cluster; the response then names that of this node.
     names_cluster: bool,
-    _permit: Option<RequestPermit<'a>>,
+    permit: Option<RequestPermit<'a>>,
     _running: Running<'a>,
 }
 
@@ -265,7 +265,7 @@ impl<'a> RequestInProgress<'a> {
             audited,
             cors,
             names_cluster,
-            _permit: permit,
+            permit,
             _running: running,
         };
         if trace::is_on() {
@@ -283,6 +283,11 @@ impl<'a> RequestInProgress<'a> {
         };
         let admitted = response.map_or(Ok(request_ctx), Err);
         (handling, admitted)
+    }
+
+    /// Refuses an authorized request if the node is at its limit, and the user has its share.
+    pub(crate) fn confirm_permit(&mut self, request_ctx: &RequestContext) -> Result<(), HttpError> {
+        self.permit.as_mut().map_or(Ok(()), |permit| permit.confirm(&request_ctx.access))
     }
 
     /// Records who the client is, for the audit log.
@@ -341,6 +346,9 @@ impl<'a> RequestInProgress<'a> {
         let ended = state.service.env().clock.now();
         let time = ended.since(began);
         state.metrics.answered(route, method, status.as_u16(), outcome, time);
+        if !status.is_success() {
+            state.metrics.count_refusal(route, status, response.extensions().get().copied());
+        }
         if let Some((namespace, kind)) = counted {
             let counts = state.service.request_counts();
             counts.count(namespace, kind, time, status.is_server_error());

@@ -15,11 +15,10 @@ use super::encoding::EncodedEvent;
 use super::sender::{FrameSender, Unsent, body_of};
 use crate::ApiState;
 use crate::limits::{WATCH_POLL_BYTES, WATCH_POLL_EVENTS};
-use crate::server::concurrency_limits::Permit;
 use crate::server::error::HttpError;
 use tetrarch_model::Row;
 use tetrarch_service::memory::MemoryExhausted;
-use tetrarch_service::{ServiceError, Watch, WatchEvent, WatchReservation, WatchShare};
+use tetrarch_service::{Place, ServiceError, Watch, WatchEvent, WatchReservation, WatchShare};
 use tetrarch_wire::KV_CURSOR;
 
 /// The content of a response.
@@ -34,7 +33,7 @@ pub(super) async fn respond(
     state: &ApiState,
     watch: Watch,
     wait: Duration,
-    permit: Permit,
+    permit: Place,
 ) -> Result<Response, HttpError> {
     let polled = poll(state, watch, wait).await.map_err(ServiceError::from)?;
     let mut response = Response::new(Body::empty());

@@ -12,8 +12,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::limits::{WATCH_FRAME_BYTES, WATCH_FRAME_BYTES_MIN};
-use crate::server::concurrency_limits::Permit;
-use tetrarch_service::{Service, WatchMemory, WatchReservation, WatchShare};
+use tetrarch_service::{Place, Service, WatchMemory, WatchReservation, WatchShare};
 
 /// The reason why a body was not sent completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +53,7 @@ impl Drop for Frame {
 /// Returns the body that a task sends. If the task fails, the body breaks off.
 pub(super) fn body_of<F>(
     service: &Service,
-    permit: Permit,
+    permit: Place,
     send: impl FnOnce(FrameSender) -> F,
 ) -> Body
 where

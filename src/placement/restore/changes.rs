@@ -8,7 +8,7 @@ use super::{Restore, RestoreCommand, RestoreProgress, RestoreTarget};
 use crate::catalog::{Catalog, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
-use crate::limits::{NAMESPACE_IDS_MAX, NAMESPACES_MAX, RESTORE_SOURCE_BYTES_MAX};
+use crate::limits::{NAMESPACE_IDS_MAX, RESTORE_SOURCE_BYTES_MAX};
 use crate::namespaces::{NamespaceSettings, check_history, check_limits, check_name};
 use crate::topology::Topology;
 use tetrarch_model::{GroupId, NamespaceId};
@@ -100,9 +100,10 @@ impl Catalog {
             self.check_target(name, target)?;
         }
         let missing = targets.keys().filter(|name| !self.namespaces.contains_key(*name)).count();
-        if self.entries().count() + missing > NAMESPACES_MAX {
+        let max = self.namespaces_max();
+        if self.entries().count() + missing > max {
             let reason =
-                format!("a cluster has at most {NAMESPACES_MAX} namespaces; restore fewer");
+                format!("a cluster has at most {max} namespaces; delete some, or restore fewer");
             return refuse(RejectionCode::TooManyNamespaces, reason);
         }
         self.check_room_for_ids(targets.len())?;

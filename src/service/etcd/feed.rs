@@ -20,11 +20,11 @@ use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
 use crate::limits::{
     CHANGE_BUFFER_BYTES_MAX, ETCD_FEED_FAILING_MAX, ETCD_FEED_POLL_EVERY, REPLICA_READ_RETRY,
-    WATCH_BOOKMARK_EVERY, WATCHES_MAX,
+    WATCH_BOOKMARK_EVERY,
 };
 use crate::routing::retry::wait_until;
 use crate::watch::{Wakeup, WatchIndex};
-use crate::{Context, ErrorKind, WatchReservation, WatchShare};
+use crate::{Context, WatchReservation, WatchShare};
 
 /// Why the watches of a stream must go on at another node, or later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,15 +107,20 @@ impl FeedState {
 
 impl EtcdNamespace {
     /// Returns the feed of the keys with a prefix. A new one begins after `revision`, which the partition has reached.
-    pub(super) fn feed(&self, prefix: Bytes, revision: u64) -> Result<Arc<Feed>, EtcdError> {
+    pub(super) fn feed(
+        &self,
+        prefix: Bytes,
+        revision: u64,
+        context: &Context,
+    ) -> Result<Arc<Feed>, EtcdError> {
         let key = (self.partition(self.slot_of(&prefix)), prefix);
         let mut feeds = self.service.coordinator.etcd.feeds.0.lock();
         let known = feeds.get(&key).and_then(Weak::upgrade);
         if let Some(feed) = known.filter(|feed| feed.state.read().end.is_none()) {
             return Ok(feed);
         }
-        let wakeup = Wakeup::new(&self.service.query_context.hub, self.id, key.1.clone());
-        let wakeup = wakeup.ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
+        let wakeup =
+            Wakeup::new(&self.service.query_context.hub, self.id, key.1.clone(), &context.access)?;
         let state = FeedState {
             revision,
             floor: revision,

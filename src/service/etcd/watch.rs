@@ -16,9 +16,9 @@ use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
 use super::feed::{Feed, ReadyWatches, Subscriber, WatchEnd};
 use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
-use crate::limits::{WATCH_READ_BYTES, WATCHES_MAX};
+use crate::limits::WATCH_READ_BYTES;
 use crate::watch::WatchRegistration;
-use crate::{Context, ErrorKind, KeyRange, WatchShare};
+use crate::{Context, KeyRange, WatchShare};
 
 /// What a client wants to watch.
 #[derive(Clone, Debug, Default)]
@@ -118,12 +118,11 @@ impl EtcdWatches {
     ) -> Result<u64, EtcdError> {
         let namespace = &self.namespace;
         let partition = namespace.partition_prefix(&spec.span)?;
-        let registration = namespace.service.query_context.hub.register();
-        let registration = registration.ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
+        let registration = namespace.service.query_context.hub.register(&context.access)?;
         let slot = namespace.slot_of(&partition);
         let state =
             namespace.read(slot, &Wanted::State, Freshness::Linearizable, context).await?.0.state;
-        let feed = namespace.feed(partition, state.revision)?;
+        let feed = namespace.feed(partition, state.revision, context)?;
         let next = if spec.start == 0 { state.revision + 1 } else { spec.start };
         let subscriber = Arc::new(Subscriber {
             id,

@@ -8,6 +8,7 @@
 //! is reported with the time of the event that began it, or without a time. A command that is shown
 //! exists.
 
+mod backup_place;
 mod backup_record;
 mod changes;
 mod clocks;
@@ -32,12 +33,14 @@ use tetrarch_placement::{Layout, Mode};
 
 use crate::ClusterView;
 use crate::cluster::NodeInfo;
+pub use backup_place::BackupPlace;
 pub use backup_record::BackupTimes;
 pub use machines::BACKUP_LATE;
 pub(crate) use machines::schedule;
 pub(crate) use namespaces::{eventual, listed_links};
 pub use report::{BackupReport, DescribeMachine, EventualHealth, HealthReport, MachineReport};
 pub use shared_limits::LimitUsage;
+pub(crate) use shared_limits::ReportedLimits;
 
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -209,6 +212,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(changes::problems(facts));
     found.extend(zones::problems(facts));
     found.extend(machines::problems(facts));
+    found.extend(backup_place::problem(facts));
     found.extend(namespaces::problems(facts));
     found.extend(shared_limits::problems(facts));
     // Stable: problems of equal severity stay in the order in which they are found.

@@ -109,6 +109,9 @@ pub struct BackupReport {
     pub last_success_ms: Option<u64>,
     /// Why the last attempt failed.
     pub failure: Option<String>,
+    /// What the node has found out about the place. It is sent after the expiring token.
+    #[serde(skip)]
+    pub found: super::BackupPlace,
 }
 
 /// The state of an eventual namespace on a node.
@@ -145,19 +148,24 @@ impl HealthReport {
 
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::seal(&(&self.not_handed_over, self.transactions, &self.members), &[]);
-        let warnings = codec::seal(&(&self.findings, &self.limits, &self.expiring_token), &[]);
+        let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
+        let warnings =
+            codec::seal(&(&self.findings, &self.limits, &self.expiring_token, place), &[]);
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
-        let (report, later_fields) = codec::open(WHAT, bytes)?;
+        let (mut report, later_fields): (Self, _) = codec::open(WHAT, bytes)?;
         let ((not_handed_over, transactions, members), rest) = match later_fields.len() {
             0 | 1 => Default::default(),
             _ => codec::open(WHAT, &later_fields.slice(1..))?,
         };
-        let (findings, limits, expiring_token) =
+        let (findings, limits, expiring_token, place) =
             if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)?.0 };
+        if let Some(backups) = &mut report.machine.backups {
+            backups.found = place;
+        }
         Ok(Self {
             findings,
             limits,

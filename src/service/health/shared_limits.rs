@@ -1,20 +1,22 @@
 //! The usage of the limits that users and namespaces share, and the warning before one is reached.
 //!
-//! A limit in [`Coordinator::limit_usage`] gets its problem, its metric and its alert without further code.
+//! A limit in [`Coordinator::limit_usage`] or [`Service::report_limit`] gets its problem, its metric and its alert
+//! without further code.
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_model::limits::LEASES_MAX;
+use tetrarch_model::limits::{GRANTED_LEASES_MAX, LEASES_MAX};
 use tetrarch_model::rows::{IMPORTS_KEY, TOTALS_KEY, TTL_SUMMARY_KEY};
 use tetrarch_model::ttl_index::TtlSummary;
-use tetrarch_model::{GroupTotals, Ownership};
+use tetrarch_model::{GroupId, GroupTotals, NamespaceId, NodeId, Ownership, records};
 use tetrarch_placement::limits::{NAMESPACES_MAX, ROLES_MAX, TOKENS_MAX, USERS_MAX};
 use tetrarch_placement::{Catalog, Feature};
 
 use super::{Facts, Problem, Severity, Subject};
-use crate::limits::{HEALTH_LIMIT_PERCENT, WATCHES_MAX};
+use crate::limits::HEALTH_LIMIT_PERCENT;
 use crate::{Coordinator, Service};
 
 /// How much of a limit is used.
@@ -22,55 +24,149 @@ use crate::{Coordinator, Service};
 pub struct LimitUsage {
     /// What counts against it.
     pub used: u64,
-    /// The limit.
+    /// The limit, without its reserve.
     pub max: u64,
 }
 
 impl LimitUsage {
+    /// Returns the usage of a limit of this process.
+    pub const fn of(used: usize, max: usize) -> Self {
+        Self { used: used as u64, max: max as u64 }
+    }
+
     fn percent(self) -> u64 {
         self.used.saturating_mul(100) / self.max.max(1)
     }
+
+    /// Returns what orders usages from the emptiest to the fullest.
+    fn fullness(self) -> (u64, u64) {
+        (self.percent(), self.used)
+    }
 }
+
+type ReadUsage = Box<dyn Fn() -> LimitUsage + Send>;
+
+/// The limits that the layers above the service enforce.
+#[derive(Default)]
+pub(crate) struct ReportedLimits(Mutex<BTreeMap<&'static str, ReadUsage>>);
 
 impl Service {
     /// Returns the usage of the shared limits by their names, as this node knows it.
     pub fn limit_usage(&self) -> BTreeMap<String, LimitUsage> {
         self.catalog().map(|catalog| self.coordinator.limit_usage(&catalog)).unwrap_or_default()
     }
+
+    /// Adds a limit of this node that a layer above enforces. If the service has one of this name too, the
+    /// fuller one counts.
+    pub fn report_limit(
+        &self,
+        name: &'static str,
+        usage: impl Fn() -> LimitUsage + Send + 'static,
+    ) {
+        self.coordinator.reported_limits.0.lock().insert(name, Box::new(usage));
+    }
+}
+
+/// Returns the groups that own slots.
+fn serving_groups(catalog: &Catalog) -> impl Iterator<Item = (GroupId, Ownership)> {
+    let serving = catalog.groups.iter().filter(|(_, entry)| !entry.ranges.is_empty());
+    serving.map(|(id, it)| (*id, Ownership { ranges: it.ranges.clone(), epoch: catalog.epoch }))
 }
 
 impl Coordinator {
     pub(super) fn limit_usage(&self, catalog: &Catalog) -> BTreeMap<String, LimitUsage> {
-        let count =
-            |used: usize, max: usize| Some(LimitUsage { used: used as u64, max: max as u64 });
-        let all = [
-            ("leases", self.leases_of_fullest_group(catalog)),
-            ("namespaces", count(catalog.namespace_ids_in_use(), NAMESPACES_MAX)),
-            ("roles", count(catalog.access.roles.len(), ROLES_MAX)),
-            ("tokens", count(catalog.access.tokens.len(), TOKENS_MAX)),
-            ("users", count(catalog.access.users.len(), USERS_MAX)),
-            ("watches", count(self.watches.open_watches(), WATCHES_MAX)),
+        let mut all = vec![
+            ("memory_budget", self.memory.usage()),
+            ("namespaces", LimitUsage::of(catalog.namespace_ids_in_use(), NAMESPACES_MAX)),
+            ("roles", LimitUsage::of(catalog.access.roles.len(), ROLES_MAX)),
+            ("tokens", LimitUsage::of(catalog.access.tokens.len(), TOKENS_MAX)),
+            ("users", LimitUsage::of(catalog.access.users.len(), USERS_MAX)),
+            ("watches", self.watches.usage()),
         ];
-        all.into_iter().filter_map(|(name, usage)| Some((name.to_owned(), usage?))).collect()
+        all.extend(self.leases_of_groups(catalog).map(|usage| ("leases", usage)));
+        all.extend(self.records_of_groups(catalog).map(|usage| ("once_records", usage)));
+        all.extend(self.reported_limits.0.lock().iter().map(|(name, usage)| (*name, usage())));
+        // The map keeps the last one of each name.
+        all.sort_by_key(|(_, usage)| usage.fullness());
+        all.into_iter().map(|(name, usage)| (name.to_owned(), usage)).collect()
     }
 
-    fn leases_of_fullest_group(&self, catalog: &Catalog) -> Option<LimitUsage> {
-        let serving = catalog.groups.iter().filter(|(_, entry)| !entry.ranges.is_empty());
-        let hosted = serving.filter_map(|(group, entry)| {
-            let row = |key| self.groups.get(*group, key).ok().map(|row| row.value);
+    fn leases_of_groups(&self, catalog: &Catalog) -> impl Iterator<Item = LimitUsage> {
+        serving_groups(catalog).filter_map(move |(group, owned)| {
+            let row = |key| self.groups.get(group, key).ok().map(|row| row.value);
             let totals = row(TOTALS_KEY)?.and_then(|row| GroupTotals::decode(&row).ok());
-            let follows_slots =
-                catalog.allows(Feature::LeaseReserve) || row(IMPORTS_KEY)?.is_some();
-            let owned = Ownership { ranges: entry.ranges.clone(), epoch: catalog.epoch };
-            let max = if follows_slots { owned.leases_max() } else { LEASES_MAX };
+            let max = match catalog.allows(Feature::LeaseReserve) {
+                true => GRANTED_LEASES_MAX,
+                false => row(IMPORTS_KEY)?.map_or(LEASES_MAX, |_| owned.leases_max()),
+            };
             let indexed = row(TTL_SUMMARY_KEY)?.and_then(|row| TtlSummary::decode(&row).ok());
-            let used = totals
-                .unwrap_or_default()
-                .leases
-                .saturating_sub(indexed.unwrap_or_default().keys());
+            let indexed = indexed.unwrap_or_default().keys();
+            let used = totals.unwrap_or_default().leases.saturating_sub(indexed);
             Some(LimitUsage { used, max })
-        });
-        hosted.max_by_key(|usage| (usage.percent(), usage.used))
+        })
+    }
+
+    /// Returns the idempotency records of the fullest namespace of some groups. That takes a read for each
+    /// namespace, so they are only the group with the most records, and those with enough for a warning.
+    fn records_of_groups(&self, catalog: &Catalog) -> impl Iterator<Item = LimitUsage> {
+        let count = move |group, namespace| {
+            records::stored_count(namespace, |key| self.groups.get(group, key).ok()?.value)
+        };
+        let mut groups = Vec::from_iter(serving_groups(catalog).map(|(group, owned)| {
+            (group, LimitUsage { used: count(group, None), max: records::records_max(&owned) })
+        }));
+        groups.sort_by_key(|(_, all)| all.fullness());
+        let fullest = groups.pop();
+        groups.retain(|(_, all)| all.percent() >= HEALTH_LIMIT_PERCENT);
+        groups.into_iter().chain(fullest).map(move |(group, all)| {
+            let (mut most, mut rest) = (0, all.used);
+            // The records of requests for leases belong to no namespace.
+            let ids = catalog.namespaces.values().map(|entry| entry.id);
+            for id in std::iter::once(NamespaceId(0)).chain(ids) {
+                if rest <= most {
+                    break;
+                }
+                let used = count(group, Some(id));
+                (most, rest) = (most.max(used), rest.saturating_sub(used));
+            }
+            LimitUsage { used: most, ..all }
+        })
+    }
+}
+
+/// Returns whom a limit is about, what it counts, and the remedy.
+fn describe(name: &str, node: NodeId) -> (Subject, String, &'static str) {
+    let of_cluster = |what: &str, remedy| (Subject::default(), what.to_owned(), remedy);
+    let of_node = |what: &str, remedy| (node.into(), format!("{what} of node {node}"), remedy);
+    match name {
+        "leases" => of_cluster(
+            "leases of a group",
+            "Find their owner with `tetrarch lease list`, and revoke them or use shorter TTLs. Keys with a TTL \
+             count too until an upgrade is finalized.",
+        ),
+        "once_records" => of_cluster(
+            "idempotency records of a namespace",
+            "Send fewer writes with an Idempotency-Key, or spread them over more namespaces.",
+        ),
+        "namespaces" | "roles" | "tokens" | "users" => {
+            of_cluster(name, "Delete those that are no longer needed.")
+        }
+        "watches" => of_node(
+            name,
+            "Spread the clients over more nodes, or watch prefixes instead of single keys.",
+        ),
+        "connections" => of_node(
+            name,
+            "Let the clients reuse their connections, or raise the limit of open files.",
+        ),
+        "memory_budget" => of_node(
+            "buffered bytes",
+            "Spread the clients over more nodes, or raise --memory-budget-mib.",
+        ),
+        _ => of_node(
+            &format!("concurrent {}", name.replace('_', " ")),
+            "Spread the clients over more nodes, or lower their concurrency.",
+        ),
     }
 }
 
@@ -87,26 +183,17 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     }
     highest.retain(|_, (_, usage)| usage.percent() >= HEALTH_LIMIT_PERCENT);
     let problems = highest.into_iter().map(|(name, (node, usage))| {
-        let (subject, what, remedy) = match name {
-            "leases" => (
-                Subject::default(),
-                "keys with a TTL and leases of a group".to_owned(),
-                "Use shorter TTLs, or delete such keys. An ordered namespace has all of its keys in one group.",
-            ),
-            "watches" => (
-                node.into(),
-                format!("watches of node {node}"),
-                "Spread the clients over more nodes, or watch prefixes instead of single keys.",
-            ),
-            _ => (Subject::default(), name.to_owned(), "Delete those that are no longer needed."),
-        };
+        let (subject, what, remedy) = describe(name, node);
         Problem {
             code: "limit_nearly_reached",
             severity: Severity::Warning,
             subject,
             title: format!("The {what} are at {} % of their limit", usage.percent()),
             since_ms: None,
-            effect: format!("There are {} of {}. At the limit, new ones are refused for all users.", usage.used, usage.max),
+            effect: format!(
+                "There are {} of {}. At the limit, new ones can be refused.",
+                usage.used, usage.max
+            ),
             remedy: remedy.to_owned(),
             command: None,
         }

@@ -60,6 +60,7 @@ fn group(id: u64, slots: Option<(u16, u16)>) -> GroupInfo {
 /// Three nodes and three groups without any problem.
 pub(super) fn healthy() -> Facts {
     let backups = BackupReport {
+        found: BackupPlace::default(),
         every_s: 86_400,
         place: "/backups".to_owned(),
         last_success_ms: Some(NOW - DAY / 2),

@@ -24,13 +24,14 @@ use crate::access::changes_epoch::EpochReader;
 use crate::cursor::Vector;
 use crate::limits::{
     CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY, WATCH_TICK_PHASES,
-    WATCHES_MAX,
+    WATCHES_MAX, WATCHES_RESERVE,
 };
 use crate::local_groups::LocalGroups;
 use crate::replica_read::ChangesResponse;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::resharding::sealed_at;
 use crate::routing::retry::wait_until;
+use crate::{Access, ErrorKind, Place, ServiceError, SharedPlaces};
 use tetrarch_consensus::ConfirmedCommit;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::Catalog;
@@ -55,8 +56,7 @@ pub(crate) struct WatchHub {
     pub(super) index: RwLock<WatchIndex>,
     /// The followed groups.
     groups: Mutex<BTreeMap<GroupId, Arc<FollowedGroup>>>,
-    /// The number of watches.
-    pub(super) count: AtomicUsize,
+    pub(crate) places: SharedPlaces,
     next_id: AtomicU64,
     pub(super) closing: CancellationToken,
     ticks: Vec<watch::Sender<Option<Arc<IdleBookmark>>>>,
@@ -147,7 +147,7 @@ impl WatchHub {
             memory,
             index: RwLock::default(),
             groups: Mutex::default(),
-            count: AtomicUsize::new(0),
+            places: SharedPlaces::new(WATCHES_MAX, WATCHES_RESERVE),
             next_id: AtomicU64::new(0),
             closing: CancellationToken::new(),
             ticks: (0..WATCH_TICK_PHASES).map(|_| watch::channel(None).0).collect(),
@@ -160,17 +160,16 @@ impl WatchHub {
         self.closing.cancel();
     }
 
-    pub(crate) fn open_watches(&self) -> usize {
-        self.count.load(Ordering::Relaxed)
-    }
-
-    /// Registers a watch; `None` when there are too many.
-    pub(crate) fn register(self: &Arc<Self>) -> Option<WatchRegistration> {
-        let more = |count| (count < WATCHES_MAX).then_some(count + 1);
-        self.count.fetch_update(Ordering::SeqCst, Ordering::SeqCst, more).ok()?;
+    /// Registers a watch, unless its user has its share of them.
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        access: &Access,
+    ) -> Result<WatchRegistration, ServiceError> {
+        let place =
+            self.places.take(access).ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
         self.start_ticking();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        Some(WatchRegistration { hub: Arc::clone(self), id, groups: Vec::new() })
+        Ok(WatchRegistration { hub: Arc::clone(self), id, groups: Vec::new(), _place: place })
     }
 
     /// Returns the receiver of bookmarks for a watch.
@@ -327,6 +326,7 @@ pub(crate) struct WatchRegistration {
     pub(super) hub: Arc<WatchHub>,
     pub(crate) id: u64,
     pub(super) groups: Vec<Arc<FollowedGroup>>,
+    _place: Place,
 }
 
 impl WatchRegistration {
@@ -407,6 +407,5 @@ impl Drop for WatchRegistration {
         for followed in &self.groups {
             followed.users.fetch_sub(1, Ordering::SeqCst);
         }
-        self.hub.count.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -35,7 +35,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
-use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX, WATCHES_MAX};
+use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX};
 use tetrarch_model::GroupId;
 
 use super::cursor::{Vector, WatchCursor};
@@ -123,8 +123,7 @@ impl Service {
         if hub.closing.is_cancelled() {
             return Err(ErrorKind::Unavailable { reason: "the node is stopping".into() }.into());
         }
-        let mut registration =
-            hub.register().ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
+        let mut registration = hub.register(&context.access)?;
         let now =
             registration.follow(&namespace.groups, context.deadline).await.map_err(|group| {
                 let reason = format!(
@@ -217,9 +216,9 @@ impl Service {
         })
     }
 
-    /// Returns the number of open watches of this node, as it counts for [`WATCHES_MAX`].
-    pub fn open_watches(&self) -> usize {
-        self.query_context.hub.open_watches()
+    /// Returns the number of open watches of this node, as it counts for their limit.
+    pub fn open_watches(&self) -> u64 {
+        self.query_context.hub.places.usage().used
     }
 
     /// Ends all watches of this node, each with its cursor, so that their clients continue at other

@@ -294,3 +294,19 @@ async fn watch_gets_bookmarks_and_an_end_reason() {
     drop((first, second));
     assert!(service.query_context.hub.index.read().is_empty(), "nothing is left of them");
 }
+
+#[tokio::test(start_paused = true)]
+async fn watches_of_one_user_do_not_stop_another() {
+    let service = World::new().service(1, true);
+    let of = |name: &str| {
+        let mut state = tetrarch_placement::AccessState::default();
+        state.users.insert(name.to_owned(), ["admin".to_owned()].into());
+        Context { access: crate::Access::Of(state.grant(name).unwrap().into()), ..context() }
+    };
+    let (hub, ann) = (&service.query_context.hub, of("ann"));
+    let held = Vec::from_iter(std::iter::from_fn(|| hub.register(&ann.access).ok()));
+    assert_eq!((held.len(), service.limit_usage()["watches"].used), (20_000, 20_000));
+    let watch = |context| service.watch("default", request("", Since::Now), context);
+    assert_eq!(watch(ann).await.unwrap_err().error_code(), crate::ErrorCode::TooManyWatches);
+    watch(of("bob")).await.unwrap();
+}

@@ -11,6 +11,7 @@ use tetrarch_runtime::Moment;
 
 use super::change_notifier::ChangeNotifier;
 use super::hub::{WatchHub, WatchRegistration};
+use crate::{Access, ServiceError};
 
 /// A place in the hub, which counts as a watch.
 #[derive(Debug)]
@@ -22,11 +23,16 @@ pub(crate) struct Wakeup {
 }
 
 impl Wakeup {
-    /// Registers at the hub; `None` when it has too many watches.
-    pub(crate) fn new(hub: &Arc<WatchHub>, namespace: NamespaceId, prefix: Bytes) -> Option<Self> {
-        let (registration, notifier) = (hub.register()?, Arc::new(ChangeNotifier::default()));
+    /// Registers at the hub, unless the user has its share of watches.
+    pub(crate) fn new(
+        hub: &Arc<WatchHub>,
+        namespace: NamespaceId,
+        prefix: Bytes,
+        access: &Access,
+    ) -> Result<Self, ServiceError> {
+        let (registration, notifier) = (hub.register(access)?, Arc::new(ChangeNotifier::default()));
         hub.index.write().add(namespace, &prefix, registration.id, Arc::clone(&notifier));
-        Some(Self { registration, namespace, prefix, notifier })
+        Ok(Self { registration, namespace, prefix, notifier })
     }
 
     /// Follows this group and no other. Returns whether its leader has confirmed in time that this node has its

@@ -268,6 +268,23 @@ tests:
           - {labels: '{alertname="TetrarchClockAhead", instance="n2"}', value: 1}
           - {labels: '{alertname="TetrarchNamespacesBehind", instance="n1", peer="2"}', value: 1}
 
+  - name: all locks are refused beside many reads; rare refusals, a short burst, and unknown paths
+    interval: 1m
+    input_series:
+      - *monitored
+      - {series: 'tetrarch_http_requests_total{route="locks"}', values: "0+60x20"}
+      - {series: 'tetrarch_http_refusals_total{route="locks", reason="limit"}', values: "0+60x20"}
+      - {series: 'tetrarch_http_requests_total{route="keys"}', values: "0+60000x20"}
+      - {series: 'tetrarch_http_refusals_total{route="keys", reason="forbidden"}', values: "0+600x20"}
+      - {series: 'tetrarch_http_refusals_total{route="keys", reason="limit"}', values: "0x12 50000x7"}
+      - {series: 'tetrarch_http_requests_total{route="unmatched"}', values: "0+60x20"}
+      - {series: 'tetrarch_http_refusals_total{route="unmatched", reason="unauthenticated"}', values: "0+60x20"}
+    promql_expr_test:
+      - expr: count by (alertname, route) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="TetrarchRequestsRefused", route="locks"}', value: 1}
+
   - name: shared limits
     interval: 1m
     input_series:
@@ -294,6 +311,8 @@ tests:
       - {series: 'tetrarch_backup_last_success_timestamp_seconds{job="never"}', values: "0x300"}
       - {series: 'tetrarch_tls_certificate_expiry_timestamp_seconds{job="fine"}', values: "2000000x300"}
       - {series: 'tetrarch_tls_certificate_expiry_timestamp_seconds{job="late"}', values: "600000x300"}
+      - {series: 'tetrarch_backup_not_found{job="fine"}', values: "0x300"}
+      - {series: 'tetrarch_backup_not_found{job="late"}', values: "1x300"}
       - {series: 'tetrarch_tokens_expiring{job="fine"}', values: "0x300"}
       - {series: 'tetrarch_tokens_expiring{job="late"}', values: "1x300"}
     promql_expr_test:
@@ -303,6 +322,7 @@ tests:
           - {labels: '{alertname="TetrarchBackupTooOld", job="late"}', value: 1}
           - {labels: '{alertname="TetrarchBackupMissing", job="never"}', value: 1}
           - {labels: '{alertname="TetrarchCertificateExpires", job="late"}', value: 1}
+          - {labels: '{alertname="TetrarchBackupNotShared", job="late"}', value: 1}
           - {labels: '{alertname="TetrarchTokenExpires", job="late"}', value: 1}
 
   - name: backups without a schedule, by a daily job, an archive, one that has stopped, and by nobody

@@ -48,8 +48,10 @@ async fn watches_quotas_and_the_process_are_measured() {
     let watches = [watch().await.unwrap(), watch().await.unwrap()];
     wait_for(&cluster, "tetrarch_watches", 2.0).await;
     wait_for(&cluster, "tetrarch_limit_used{limit=\"watches\"}", 2.0).await;
-    let put = api.request(Method::PUT, &format!("{url}/v1/ns/default/keys/a?ttl=1h"));
-    api.send(put.body("1")).await.unwrap();
+    let scrape = Scrape::of(&cluster, 1).await.unwrap();
+    assert!(scrape.sum("tetrarch_limit_used{limit=\"connections\"}").unwrap() >= 1.0);
+    let grant = api.request(Method::POST, &format!("{url}/v1/leases"));
+    api.send(grant.body(r#"{"ttl":"1h"}"#)).await.unwrap();
     wait_for(&cluster, "tetrarch_limit_used{limit=\"leases\"}", 1.0).await;
     drop(watches);
     wait_for(&cluster, "tetrarch_watches", 0.0).await;

@@ -1,0 +1,66 @@
+//! Finds out whether the backups of a schedule depend on the disk of one node.
+//!
+//! Promises: a backup counts as missing only by a listing that began after the cluster had recorded it.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use tetrarch_model::LastBackup;
+use tetrarch_wire::public_place;
+
+use crate::limits::SCHEDULE_RECORD_DELAY_MAX;
+use crate::place::Place;
+
+/// The time at which the cluster last recorded a backup in the place, in seconds since 1970; 0 if never.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Recorded(u64);
+
+impl Recorded {
+    /// Takes the cluster's record if it is of a backup in this place; returns whether it is new.
+    pub(super) fn update(&mut self, last: Option<LastBackup>, place: &Place) -> bool {
+        let is_here = |last: &LastBackup| match place {
+            Place::Directory(path) => Path::new(&last.place) == path,
+            Place::Bucket(_) => last.place == public_place(&place.to_string()),
+        };
+        // An archive names its interval, and records moments that are no backups.
+        let last = last.filter(|last| last.every_s.is_none() && is_here(last));
+        last.map(|last| last.at_ms / 1_000)
+            .is_some_and(|at| std::mem::replace(&mut self.0, at) != at)
+    }
+
+    /// Returns whether a place lacks the backup, if its newest one has this time.
+    pub(super) fn is_missing(self, newest: i64) -> bool {
+        self.0.saturating_sub(newest.unsigned_abs()) > SCHEDULE_RECORD_DELAY_MAX.as_secs()
+    }
+}
+
+/// Returns whether a place is on the file system of a directory. Blocks.
+pub(super) fn is_on_disk_of(place: &Place, directory: &Path) -> bool {
+    let Place::Directory(place) = place else { return false };
+    matches!((place.metadata(), directory.metadata()), (Ok(one), Ok(other)) if one.dev() == other.dev())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_backup_in_the_same_place_is_missed() {
+        for (own, every_s, newest, expected) in [
+            ("/mnt/backups", None, 0, true),
+            ("/mnt/backups", None, 5_000, true),
+            ("/mnt/backups/", None, 0, true),
+            ("/mnt/backups", None, 8_990, false),
+            ("/mnt/backups", None, 20_000, false),
+            ("/mnt/backups", Some(60), 0, false),
+            ("/backups", None, 0, false),
+        ] {
+            let (cluster, place) = (tetrarch_model::ClusterId(1), "/mnt/backups".to_owned());
+            let last = Some(LastBackup { cluster, at_ms: 9_000_000, place, every_s });
+            let (mut recorded, place) = (Recorded::default(), Place::Directory(own.into()));
+            recorded.update(last.clone(), &place);
+            assert!(!recorded.update(last, &place));
+            assert_eq!(recorded.is_missing(newest), expected, "{own}, {newest}");
+        }
+    }
+}

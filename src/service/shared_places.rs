@@ -1,0 +1,75 @@
+//! Divides a limit between users, so that none of them can take all of it.
+//!
+//! Up to the limit every user gets a place. A reserve follows, in which a user gets another place only while it
+//! holds fewer than are free.
+//!
+//! Promises: a single user gets the whole limit. A place is held until it is dropped; getting one never waits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::Access;
+use crate::health::LimitUsage;
+
+/// Returns whether a user that holds `held` of the `used` places gets another one.
+pub(crate) const fn has_share(held: usize, used: usize, limit: usize, reserve: usize) -> bool {
+    used < limit || held + used < limit + reserve
+}
+
+/// Places that users share. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct SharedPlaces(Arc<Mutex<Account>>);
+
+#[derive(Debug, Default)]
+struct Account {
+    limit: usize,
+    reserve: usize,
+    used: usize,
+    /// The places of each user that holds some. Clients of a cluster without users count as one.
+    held: BTreeMap<String, usize>,
+}
+
+impl SharedPlaces {
+    /// Creates `limit` places for anybody, and `reserve` more for users that hold few.
+    pub fn new(limit: usize, reserve: usize) -> Self {
+        Self(Arc::new(Mutex::new(Account { limit, reserve, ..Account::default() })))
+    }
+
+    /// Returns a place; `None` if the user has its share.
+    pub fn take(&self, access: &Access) -> Option<Place> {
+        let user = access.user().unwrap_or_default();
+        let Account { limit, reserve, used, held } = &mut *self.0.lock();
+        if !has_share(held.get(user).copied().unwrap_or(0), *used, *limit, *reserve) {
+            return None;
+        }
+        *used += 1;
+        *held.entry(user.to_owned()).or_default() += 1;
+        Some(Place { places: self.clone(), access: access.clone() })
+    }
+
+    /// Returns the places in use, and the limit without the reserve.
+    pub fn usage(&self) -> LimitUsage {
+        let account = self.0.lock();
+        LimitUsage::of(account.used, account.limit)
+    }
+}
+
+/// A user's place; dropping it frees it.
+#[derive(Debug)]
+pub struct Place {
+    places: SharedPlaces,
+    access: Access,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let (user, mut account) = (self.access.user().unwrap_or_default(), self.places.0.lock());
+        account.used -= 1;
+        match account.held.get_mut(user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(account.held.remove(user)),
+        }
+    }
+}
