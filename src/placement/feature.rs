@@ -64,7 +64,7 @@ pub enum Feature {
     StrictDeadlines,
     /// Removals in eventual namespaces that leave a marker, so that their loss is reported.
     TrackedRemovals,
-    /// Commands 3: a limit of leases by slots, with a reserve for locks.
+    /// Commands 3: one limit of leases for groups of any size; reserves of leases and idempotency records.
     LeaseReserve,
     /// The TTL index, writes that keep a TTL, patches that set one, and the remaining time in reads.
     TtlIndex,

@@ -35,7 +35,7 @@ pub(super) fn admit(
     namespace: Option<NamespaceId>,
 ) -> Result<Result<(), WriteRejection>, ApplyError> {
     if !batch.rules.has_lease_reserve {
-        return batch.check_lease_limit(false);
+        return batch.check_lease_limit();
     }
     if !batch.limits_leases || batch.leases_in_memory()? < GRANTED_LEASES_MAX {
         return Ok(Ok(()));

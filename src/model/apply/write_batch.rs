@@ -325,19 +325,15 @@ impl<'a> EntryWriteBatch<'a> {
         }))
     }
 
-    /// Checks that the group may have one more lease, which may be that of a key with a TTL.
-    pub(super) fn check_lease_limit(
-        &mut self,
-        is_of_key: bool,
-    ) -> Result<Result<(), WriteRejection>, ApplyError> {
-        let (leases, mut limit) = (self.leases_in_memory()?, LEASES_MAX);
-        let has_reserve = self.rules.has_lease_reserve;
-        if leases >= limit && (has_reserve || !self.metadata.imports.get(self.view)?.0.is_empty()) {
-            limit = self.owned()?.leases_max();
-        }
-        if has_reserve && !is_of_key {
-            // The owner group of a remote lease has admitted it.
+    /// Checks that the group may have one more lease of any kind. From catalog format 4 on, only grants are limited
+    /// (`lease_reserve`): a remote lease has passed that in its owner group, and a key's TTL soon leaves the memory.
+    pub(super) fn check_lease_limit(&mut self) -> Result<Result<(), WriteRejection>, ApplyError> {
+        if self.rules.has_lease_reserve {
             return Ok(Ok(()));
+        }
+        let (leases, mut limit) = (self.leases_in_memory()?, LEASES_MAX);
+        if leases >= limit && !self.metadata.imports.get(self.view)?.0.is_empty() {
+            limit = self.owned()?.leases_max();
         }
         let full = self.limits_leases && leases >= limit;
         Ok(if full { Err(WriteRejection::TooManyLeases { limit }) } else { Ok(()) })
@@ -367,7 +363,7 @@ impl<'a> EntryWriteBatch<'a> {
         }
         let index = self.index;
         let row = LeaseRow { ttl_ms: 0, granted: index, renewed: index, remote: true, keys: 0 };
-        Ok(self.check_lease_limit(false)?.map(|()| LeaseReference { id, row }))
+        Ok(self.check_lease_limit()?.map(|()| LeaseReference { id, row }))
     }
 
     /// Creates the lease of one key with a time to live. `at_once` means that the key gives up
@@ -382,7 +378,7 @@ impl<'a> EntryWriteBatch<'a> {
             let reason = "a time to live of nothing".to_owned();
             return Ok(Err(WriteRejection::Invalid { reason }));
         }
-        if !at_once && let Err(rejection) = self.check_lease_limit(true)? {
+        if !at_once && let Err(rejection) = self.check_lease_limit()? {
             return Ok(Err(rejection));
         }
         let number = self.next_key_lease()?;

@@ -12,8 +12,8 @@ pub struct RequestRules {
     /// Whether the namespace has reached its quota with its history. It then takes no value, also none that
     /// replaces a longer one, since that one would stay in the history.
     pub is_history_full: bool,
-    /// Whether the group's limit of leases follows its slots, and has a reserve that keys with a TTL cannot
-    /// use. This is commands 3, and needs catalog format 4.
+    /// Whether only grants count against the limit of leases, and that limit and the one of idempotency records
+    /// have reserves. This is commands 3, and needs catalog format 4.
     pub has_lease_reserve: bool,
 }
 

@@ -98,23 +98,6 @@ fn leases_per_group_are_limited() {
 }
 
 #[test]
-fn one_group_takes_the_ttls_of_twelve() {
-    let run = |leases, action| {
-        let mut group = Group::new();
-        group.run(&own(0, 16_383, 2));
-        set_totals(&mut group, GroupTotals { leases, ..GroupTotals::default() });
-        let Command::RequestV2(mut asked) = floors::above(0, action) else { panic!("version 1") };
-        (asked.request.epoch, asked.rules.has_lease_reserve) = (2, true);
-        let command = Command::RequestV2(asked);
-        assert_eq!(command.min_format(), 4);
-        group.run(&command);
-        totals(&group).leases - leases
-    };
-    let put = Action::Key(spread(), put_on("a", "1", KeyExpiry::Ttl(9)));
-    assert_eq!((run(3_145_727, put.clone()), run(3_145_728, put)), (1, 0));
-}
-
-#[test]
 fn lock_queue_is_limited() {
     let mut group = Group::new();
     for number in 0..LOCK_QUEUE_MAX {

@@ -19,7 +19,9 @@ fn group_with(leases: u64, free: u64) -> Group {
 fn run(group: &mut Group, action: Action) {
     let Command::RequestV2(mut asked) = floors::above(0, action) else { panic!("version 1") };
     asked.rules.has_lease_reserve = true;
-    group.run(&Command::RequestV2(asked));
+    let command = Command::RequestV2(asked);
+    assert_eq!(command.min_format(), 4);
+    group.run(&command);
 }
 
 /// Asks for twenty leases; returns those that were granted.
@@ -67,10 +69,11 @@ fn each_tenant_gets_half_of_the_free_reserve() {
 }
 
 #[test]
-fn full_group_takes_keys_of_a_remote_lease() {
+fn full_group_takes_keys_with_a_ttl_or_a_remote_lease() {
     let (mut group, id) = (group_with(2 * GRANTED_LEASES_MAX, 0), LeaseId::new(slot(7000), 1));
     run(&mut group, Action::Key(spread(), put_on("a", "1", KeyExpiry::Lease(id))));
-    assert!(group.rows.rows.contains_key(&lease_key(id)));
+    run(&mut group, Action::Key(spread(), put_on("b", "1", KeyExpiry::Ttl(9))));
+    assert!(["a", "b"].iter().all(|key| group.value(&spread(), key).is_some()));
 }
 
 #[test]
