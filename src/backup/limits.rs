@@ -33,8 +33,15 @@ pub const READ_PARALLEL_MAX: usize = 8;
 /// Chunks that a restore writes into the cluster at the same time.
 pub const RESTORE_PARALLEL_MAX: usize = 4;
 
-/// Bytes of disk that a restore needs for each byte of a row: the row is in the log, and in a checkpoint.
+/// Bytes of disk that a restore needs for each byte of a row: the row is in a checkpoint, and in the log or
+/// the output of a compaction.
 pub const RESTORE_DISK_FACTOR: u64 = 2;
+
+/// Bytes of the further rows of a key with a TTL, besides a second copy of the key.
+pub const RESTORE_TTL_BYTES: usize = 80;
+
+/// With these rows, the shortest key takes so many times its bytes in the backup.
+pub const RESTORE_TTL_FACTOR_MAX: u64 = 5;
 
 /// Operations that a restore sends in one try.
 pub const RESTORE_BATCH_OPS_MAX: usize = 1_024;

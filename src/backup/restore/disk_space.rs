@@ -1,7 +1,7 @@
 //! Checks before a restore that the nodes have the disk space for it.
 //!
 //! Why it exists: a node whose disk fills up refuses the writes of all namespaces. Promises: it changes nothing, and
-//! reads no chunk if each node has room for the whole backup. The need is an estimate, so the caller may skip it.
+//! reads no chunk if each node has ample room for the whole backup. The need is an estimate, so the caller may skip it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,9 @@ use super::targets::{self, Target};
 use super::{Part, failed, read_rows, restores};
 use crate::apply::read_changes;
 use crate::error::BackupError;
-use crate::limits::{READ_PARALLEL_MAX, RESTORE_DISK_FACTOR};
+use crate::limits::{
+    READ_PARALLEL_MAX, RESTORE_DISK_FACTOR, RESTORE_TTL_BYTES, RESTORE_TTL_FACTOR_MAX,
+};
 use crate::manifest::Manifest;
 use crate::repository::Repository;
 
@@ -84,7 +86,9 @@ async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<(u64, u
         read_rows(repository, step.chunk).await?
     };
     let sizes = created.iter().filter_map(|(key, row)| {
-        Some((rows::split_data_key(key)?.0.0, (key.len() + row.len()) as u64))
+        let lease = Row::decode(row).ok().and_then(|row| row.lease);
+        let of_ttl = lease.map_or(0, |_| key.len() + RESTORE_TTL_BYTES);
+        Some((rows::split_data_key(key)?.0.0, (key.len() + row.len() + of_ttl) as u64))
     });
     Ok(sizes.collect())
 }
@@ -111,7 +115,7 @@ pub async fn check_disk_space(
     let overview = overview.unwrap_or_default();
     let nodes = overview.load.iter().filter_map(|it| Some((it.node, it.disk_free_bytes?)));
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
-    if nodes.clone().all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole) {
+    if nodes.clone().all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX) {
         return Ok(());
     }
     let targets = targets::find(parts, client, &restores(client).await?).await?;
