@@ -80,10 +80,12 @@ impl Backups {
         let groups = std::sync::Arc::clone(&node.groups);
         let is_chosen =
             move || groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
+        let state = node.groups.state().clone();
         let service = node.service.clone();
         let host = Host {
             last_backup: Box::new(move || service.last_backup()),
             data_dir: config.data_dir.clone(),
+            lacks_room: Box::new(move || state.disk_budget().available_for_copies() == 0),
             cluster: Box::new(cluster),
             is_chosen: Box::new(is_chosen),
             client: Box::new(client),

@@ -15,7 +15,7 @@ pub(super) fn with_remedy(error: StorageError) -> AppError {
     }
 }
 
-/// Fails unless other nodes can supply every damaged checkpoint.
+/// Fails unless other nodes can supply every damaged checkpoint that has present keys.
 pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
     let stored = state.get(GroupId::SYSTEM.0, CATALOG_KEY)?.value;
     let catalog = stored.and_then(|bytes| Catalog::decode(&bytes).ok());
@@ -26,7 +26,7 @@ pub(super) fn check(state: &State, node: NodeId) -> Result<(), AppError> {
         tracing::error!(
             group,
             reason,
-            "the checkpoint is damaged: the replica will be rebuilt from another one; check the disk"
+            "the checkpoint is damaged: the replica will be rebuilt from another one, or dropped if it is the only one of a retired group; check the disk"
         );
     }
     Ok(())
@@ -40,6 +40,7 @@ fn may_pass(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
         && catalog.replicas > 1
         && catalog.present_nodes().count() > 1;
     rebuild::is_possible(catalog, group, node)
+        || catalog.retired(group).is_some()
         || catalog.is_dropped(group)
         || (is_later && has_other_replicas)
 }

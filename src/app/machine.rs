@@ -21,12 +21,11 @@ pub(super) fn describe(
     let (backups, groups) = (backups.map(|backups| backups.status().clone()), Arc::clone(groups));
     Box::new(move || {
         let space = root.as_deref().and_then(disk_space);
-        let state = groups.state().stats();
-        let data_bytes =
-            groups.log().disk_bytes() + state.index_disk_bytes + state.checkpoint_bytes;
+        let usage = groups.disk_usage();
         MachineReport {
             memory_bytes: memory_bytes().filter(|_| root.is_some()),
-            data_bytes: Some(data_bytes),
+            data_bytes: Some(usage.files().iter().map(|(_, bytes)| bytes).sum()),
+            disk_usage: Some(usage),
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),
             disk_trouble: disk_trouble(&groups),

@@ -38,7 +38,7 @@ use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{DirectoryLock, Env, causes};
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
 use tetrarch_storage::StorageError;
-use tetrarch_storage::limits::RESERVE_SEGMENTS;
+use tetrarch_storage::limits::HEADROOM_SEGMENTS;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions, segment_bytes_for};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 
@@ -393,7 +393,7 @@ fn open_files<'a>(
         log.set_provisional(!planted::active(Bug::OfflineBatchesCount));
         let state_options = StateOptions {
             opens_without_damaged: true,
-            reserve_bytes: RESERVE_SEGMENTS * log.segment_bytes(),
+            headroom_bytes: HEADROOM_SEGMENTS * log.segment_bytes(),
             log: log.durable_entries(),
             ..state_options
         };

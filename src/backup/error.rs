@@ -10,6 +10,11 @@ use super::prune::PruneError;
 /// Why a backup was not made, read or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
+    /// A scheduled backup would take space that its node needs.
+    #[error(
+        "the place is on the disk of the data directory, and the node needs the rest of that disk: remove old backups, or set `backup-to` to another disk"
+    )]
+    NodeNeedsRoom,
     /// An address has an unknown form.
     #[error(
         "{0:?} is no place for backups: give a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \

@@ -246,3 +246,6 @@ pub const ETCD_CALLS_PARALLEL_MAX: usize = 32;
 
 /// How long a copy waits for one response of an etcd.
 pub const ETCD_CALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often a scheduled backup to the disk of its node checks that the node can spare the space.
+pub const SCHEDULE_ROOM_CHECK_EVERY: Duration = Duration::from_millis(50);

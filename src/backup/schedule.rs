@@ -54,6 +54,8 @@ type NewClient = Box<dyn Fn() -> Result<Client, ClientError> + Send + Sync>;
 
 /// What a schedule asks its node.
 pub struct Host {
+    /// Returns whether the node needs the rest of its disk.
+    pub lacks_room: Box<dyn Fn() -> bool + Send + Sync>,
     /// Returns the id of the node's cluster, once it is founded.
     pub cluster: Box<dyn Fn() -> Option<String> + Send + Sync>,
     /// Returns whether this node makes the backups.
@@ -359,7 +361,15 @@ impl Schedule {
                 tokio::time::sleep(SCHEDULE_CHOSEN_CHECK_EVERY).await;
             }
         };
+        let out_of_room = async {
+            let shares_disk = is_on_disk_of(&self.place, &host.data_dir);
+            while !(shares_disk && (host.lacks_room)()) {
+                tokio::time::sleep(crate::limits::SCHEDULE_ROOM_CHECK_EVERY).await;
+            }
+        };
         let made = tokio::select! {
+            biased;
+            () = out_of_room => Err(BackupError::NodeNeedsRoom),
             made = create(&repository, source, env) => made.map(Some),
             () = no_longer_chosen => Ok(None),
             () = env.tasks.waits_ended() => Ok(None),

@@ -1,6 +1,7 @@
 //! `tetrarch cluster`: the state of nodes and groups, and what operators do with them.
 
 mod departures;
+mod disks;
 mod health;
 mod last_backup;
 mod problems;
@@ -298,6 +299,7 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
     }
     let tolerance = document.fault_tolerance.as_ref().map(tolerance::draw).unwrap_or_default();
     let resharding = document.resharding.as_ref().map(resharding::draw).unwrap_or_default();
+    let disks = disks::draw(&document.disks);
     let name = document.name.map(|name| format!("{name}: ")).unwrap_or_default();
     let overview = document.overview;
     let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
@@ -306,7 +308,7 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
         cluster_grid::draw(&overview.status, document.fault_tolerance.as_ref(), scheme, width());
     let problems = problems::draw(&overview, width());
     let backup = backup.unwrap_or_default();
-    Ok(format!("{name}{}\n{resharding}{tolerance}{backup}{problems}", grid.trim_end())
+    Ok(format!("{name}{}\n{resharding}{tolerance}{backup}{disks}{problems}", grid.trim_end())
         .trim_end()
         .to_owned())
 }

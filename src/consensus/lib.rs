@@ -20,6 +20,7 @@
 //! `model` and `placement` for deterministic commands. It does not know HTTP, the names of
 //! namespaces or the eventual module.
 
+mod disk_space;
 pub mod divergence;
 pub mod error;
 mod group_collector;

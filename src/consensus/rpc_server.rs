@@ -33,7 +33,7 @@ use super::rpc_channels::{
     REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE, SNAPSHOT,
     TAKEOVER, WRITE_HOLD,
 };
-use super::{quiesce, resharding, takeover};
+use super::{disk_space, quiesce, resharding, takeover};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
 use tetrarch_placement::ReplicaMove;
@@ -104,7 +104,13 @@ impl ConsensusRpcServer {
         let mut receiver = tasks.blocking(move || state.receive(id.0)).await.map_err(failed)?;
         while let Some(chunk) = body.recv().await {
             let chunk = chunk.map_err(failed)?;
-            let written = tasks.blocking(move || receiver.write(&chunk).map(|()| receiver)).await;
+            let state = groups.state().clone();
+            let written = tasks
+                .blocking(move || {
+                    state.check_room_for(chunk.len() as u64)?;
+                    receiver.write(&chunk).map(|()| receiver)
+                })
+                .await;
             receiver = written.map_err(failed)?;
         }
         tasks.blocking(move || receiver.finish()).await.map_err(failed)
@@ -148,7 +154,10 @@ impl ConsensusRpcServer {
         let PeerStream { send, recv, .. } = stream;
         let (groups, checked) = (Arc::clone(self.groups()?), Arc::clone(&group));
         let results = group.raft().stream_append(requests(recv).take_while(move |request| {
-            std::future::ready(log_check::check_append(&groups, &checked, request).is_ok())
+            let is_valid = log_check::check_append(&groups, &checked, request).is_ok();
+            let (groups, id, bytes) =
+                (Arc::clone(&groups), checked.id(), disk_space::command_bytes(request));
+            async move { is_valid && disk_space::check_append(&groups, id, bytes).await.is_ok() }
         }));
         let mut results = std::pin::pin!(results);
         while let Some(result) = results.next().await {
@@ -199,6 +208,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             RAFT_APPEND((id, request)) => {
                 let group = self.group(id)?;
                 log_check::check_append(groups()?, &group, &request)?;
+                disk_space::check_append(groups()?, id, disk_space::command_bytes(&request)).await?;
                 self.flushed(group.raft().append_entries(request).await)?
             },
             RAFT_VOTE((id, request)) => self.flushed(self.voter(id)?.raft().vote(request).await)?,

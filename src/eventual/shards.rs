@@ -31,6 +31,7 @@ use tetrarch_placement::links::{connects_all, holders, readers};
 use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeEntry, NodeState};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::{Env, Moment};
+use tetrarch_storage::budget::DiskPressure;
 use tetrarch_storage::{GroupId, State, log::Log};
 
 /// The components that all shards use.
@@ -399,7 +400,11 @@ impl Shards {
         let live = self.config.log.stats().live_bytes;
         let due: BTreeSet<GroupId> = self.config.state.checkpoints_due().into_iter().collect();
         let each = EVENTUAL_LOGS_BYTES / u64::try_from(shards.len()).unwrap_or(u64::MAX);
-        let each = each.max(EVENTUAL_LOG_BYTES_MIN).min(self.config.log_bytes);
+        let mut each = each.max(EVENTUAL_LOG_BYTES_MIN).min(self.config.log_bytes);
+        if self.config.state.disk_pressure(&self.config.log) >= DiskPressure::Scarce {
+            // Nodes that are away then get rows instead.
+            each = each.min(self.config.state.negligible_bytes() / shards.len() as u64);
+        }
         for shard in shards {
             // The lock keeps the group from being dropped meanwhile: it would have no state for a
             // checkpoint.
@@ -410,10 +415,10 @@ impl Shards {
             let group = storage_group_id(shard.namespace());
             let bytes = live.get(&group).copied().unwrap_or(0);
             shard.inner.counts.log_bytes.store(bytes, Ordering::Relaxed);
-            let (state, is_due) = (self.config.state.clone(), due.contains(&group));
+            let is_due = due.contains(&group);
             let kept = self.config.env.tasks.blocking(move || {
                 if is_due {
-                    state.checkpoint(group)?;
+                    shard.checkpoint_if_room()?;
                 }
                 shard.trim(bytes, each)
             });

@@ -25,7 +25,12 @@ pub(super) struct NamespaceCollector(Service, NamesShown);
 
 type MachineGauge = (&'static str, &'static str, fn(&MachineReport) -> Option<u64>);
 
-const MACHINE: [MachineGauge; 4] = [
+const MACHINE: [MachineGauge; 5] = [
+    (
+        "disk_available_bytes",
+        "Free bytes of the disk beyond its reserve, which writes may take",
+        |m| Some(m.disk_usage?.available),
+    ),
     ("disk_free_bytes", "Bytes that can still be written to the disk", |m| m.disk_free_bytes),
     ("disk_total_bytes", "Size of the disk", |m| m.disk_total_bytes),
     ("data_bytes", "Bytes of the node's files", |m| m.data_bytes),

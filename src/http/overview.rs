@@ -22,8 +22,8 @@ use tetrarch_service::overview::{Overview, health};
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
 use tetrarch_service::{Access, Place};
 use tetrarch_wire::{
-    ClusterOverview, EventualSummary, LatencyView, NDJSON, NamespaceLoad, NamespaceSummary,
-    NodeLoad, OverviewDocument, ProblemView, TransactionLoad,
+    ClusterOverview, DiskView, EventualSummary, LatencyView, NDJSON, NamespaceLoad,
+    NamespaceSummary, NodeLoad, OverviewDocument, ProblemView, TransactionLoad,
 };
 
 use super::parse::Query;
@@ -106,6 +106,19 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
         let open = report.transactions?;
         let (committed, conflicts) = (open.committed, open.conflicts);
         Some(TransactionLoad { node: node.0, committed, conflicts, oldest_ms: open.oldest_ms })
+    }));
+    whole.disks.extend(overview.facts.reports.iter().filter_map(|(node, report)| {
+        let usage = report.machine.disk_usage?;
+        Some(DiskView {
+            node: node.0,
+            keys_bytes: usage.keys,
+            history_bytes: usage.history,
+            log_bytes: usage.log,
+            retired_bytes: usage.retired,
+            resharding_bytes: usage.resharding,
+            reserved_bytes: usage.reserved,
+            available_bytes: usage.available,
+        })
     }));
     let placement = overview.facts.view.placement.as_ref();
     whole.resharding = placement.map(|info| super::resharding::view(&info.resharding));

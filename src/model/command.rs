@@ -24,6 +24,7 @@ use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Txn, TxnOp, WriteOp};
 use super::reshard::Reshard;
 use super::transaction::{Commit, Prepare, Settle};
 use super::ttl_index::IndexTtls;
+use tetrarch_runtime::planted::{self, Bug};
 
 pub use rules::{RequestRules, UnknownRules};
 
@@ -190,14 +191,25 @@ impl Command {
         }
     }
 
-    /// Returns whether a node with a full disk takes the command: it removes data, or may be needed for that.
-    /// Granted leases do not expire there, since they cannot be renewed.
+    /// Returns whether the command renews a lease, or records the time of leases. A full disk takes it.
+    pub fn keeps_leases(&self) -> bool {
+        let renews =
+            |request: &Request| matches!(request.action, Action::Lease(LeaseOp::Renew { .. }));
+        matches!(self, Self::LeaseClock(_))
+            || (self.request().is_some_and(renews) && !planted::active(Bug::RenewalNeedsRoom))
+    }
+
+    /// Returns whether the command removes data, or may be needed before that. A full disk takes it.
     pub fn frees_space(&self) -> bool {
         let deletes = |op: &KeyOp| op.op == WriteOp::Delete;
         match self {
-            Self::SetOwnership { .. } | Self::Catalog(_) | Self::Settle(_) => true,
-            Self::Reshard(step) => matches!(step, Reshard::Unseal { .. }),
-            Self::Maintenance(work) => work.expired_leases.iter().all(|(id, _)| id.is_own()),
+            Self::SetOwnership { .. }
+            | Self::Catalog(_)
+            | Self::Settle(_)
+            | Self::Maintenance(_)
+            | Self::LastBackup(_)
+            | Self::Inherited(InheritedChange::Remove { .. })
+            | Self::Reshard(Reshard::Unseal { .. } | Reshard::Purge(_)) => true,
             _ => self.request().is_some_and(|request| match &request.action {
                 Action::Key(_, op) => deletes(op),
                 Action::Many(_, ops) => ops.iter().all(deletes),

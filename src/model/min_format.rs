@@ -60,6 +60,7 @@ impl Reshard {
         };
         match self {
             Self::Probe | Self::Drain { .. } | Self::Seal { .. } | Self::Unseal { .. } => 3,
+            Self::Purge(_) => 4,
             Self::Import(import) => import.rows.iter().map(of_row).max().unwrap_or(3),
         }
     }

@@ -46,6 +46,8 @@ pub enum Reshard {
     },
     /// Stores rows of a parent in a child.
     Import(Box<Import>),
+    /// Removes some rows of a namespace from a parent. Only a commit in the catalog permits this. Needs catalog format 4.
+    Purge(NamespaceId),
 }
 
 /// Rows of a parent, for one child.
@@ -132,6 +134,8 @@ pub enum ReshardReply {
     Imported(GroupUsage),
     /// The operation cannot succeed, for this reason.
     Refused(String),
+    /// The parent still has rows of the purged namespace.
+    HasRows,
 }
 
 /// The row that says how far the newest resharding of a parent has come.

@@ -15,7 +15,7 @@
 //! | `0x06` | locks of all intents | |
 //! | `0x07` | decisions of transactions across groups | |
 //! | `0x08` | aborted transactions | |
-//! | `0x09` | seal of a parent in a resharding | |
+//! | `0x09` | seal of a parent in a resharding; mark of a namespace that was purged from it | none, or namespace 8 |
 //! | `0x0a` | imports of a child in a resharding | |
 //! | `0x0b` | summary of the TTL index | |
 //! | `0x0c` | durations of the copies that have filled a child | |
@@ -185,6 +185,11 @@ pub fn namespace_rows(kind: u8, namespace: NamespaceId) -> (Bytes, Bytes) {
 /// Returns the range `[from, to)` of all rows of a kind.
 pub fn kind_rows(kind: u8) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(&[kind]), Bytes::copy_from_slice(&[kind + 1]))
+}
+
+/// Returns the row key of the mark that a retired parent lacks rows of a namespace. It follows [`SEAL_KEY`].
+pub fn purged_from_parent_key(namespace: NamespaceId) -> Bytes {
+    [SEAL_KEY, &namespace.0.to_be_bytes()].concat().into()
 }
 
 /// Returns the row key of a namespace's usage.

@@ -210,15 +210,15 @@ groups:
           runbook: docs/operations.md#data-directory-and-disk-space
 
       - alert: TetrarchDiskNearlyFull
-        expr: tetrarch_disk_free_bytes / tetrarch_disk_total_bytes < 0.1
+        expr: (tetrarch_disk_available_bytes or tetrarch_disk_free_bytes) / tetrarch_disk_total_bytes < 0.1
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are free"
+          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are left for writes"
           description: >-
-            A node whose disk is full stops. Free disk space, enlarge the disk, or add nodes, which take over a part
-            of the data.
+            A node whose disk is full gives up histories, and takes only deletions and renewals. Delete keys or
+            namespaces, shorten histories, or enlarge the disk.
           runbook: docs/operations.md#data-directory-and-disk-space
 
       - alert: TetrarchDiskSlow

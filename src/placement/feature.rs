@@ -64,6 +64,8 @@ pub enum Feature {
     StrictDeadlines,
     /// Removals in eventual namespaces that leave a marker, so that their loss is reported.
     TrackedRemovals,
+    /// The removal of a namespace from a retired group.
+    RetiredPurge,
     /// Commands 3: one limit of leases for groups of any size; reserves of leases and idempotency records.
     LeaseReserve,
     /// The TTL index, writes that keep a TTL, patches that set one, and the remaining time in reads.
@@ -96,6 +98,7 @@ impl Feature {
             | Self::Verification
             | Self::OwnMembers
             | Self::LogMarks
+            | Self::RetiredPurge
             | Self::StrictDeadlines
             | Self::LeaseReserve
             | Self::TtlIndex

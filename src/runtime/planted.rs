@@ -127,6 +127,8 @@ pub enum Bug {
     SnapshotUnvalidated,
     /// A cut may lie between the decision of a transaction and its end.
     CutAcceptsIntents,
+    /// A full disk refuses the renewal of a lease.
+    RenewalNeedsRoom,
     /// A fence gives a sealed parent its slots again.
     FenceUnseals,
     /// A group that does not own a lease reports it as ended.

@@ -101,17 +101,13 @@ impl Service {
     ///
     /// # Errors
     ///
-    /// `Refused` if the replica is elsewhere, `Unavailable` if the group has no majority in time, or the
-    /// disk has no room for a copy of the rows.
+    /// `Refused` if the replica is elsewhere, `Unavailable` if the group has no majority in time.
     pub async fn group_rows(
         &self,
         group: GroupId,
         context: &Context,
     ) -> Result<GroupRows, ServiceError> {
         self.wait_for_newest(group, context).await?;
-        let groups = Arc::clone(&self.coordinator.groups);
-        let room = self.env().tasks.blocking(move || groups.check_room(group)).await;
-        room.map_err(|error| ErrorKind::Unavailable { reason: error.to_string() })?;
         Ok(GroupRows { coordinator: Arc::clone(&self.coordinator), group })
     }
 

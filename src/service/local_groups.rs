@@ -21,8 +21,7 @@ use tetrarch_consensus::{
 use tetrarch_model::{GroupId, LeaseId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Moment;
-use tetrarch_storage::state::{Digest, HistoryTrimmed, Page, PageRows};
-use tetrarch_storage::{Checkpoint, StorageError};
+use tetrarch_storage::state::{CheckpointRows, Digest, HistoryTrimmed, Page, PageRows};
 
 use super::replica_read::LocalReader;
 
@@ -137,11 +136,8 @@ pub trait LocalGroups: LocalReader {
     /// Returns the divergences that this node knows of its replicas.
     fn findings(&self) -> BTreeMap<GroupId, Finding>;
 
-    /// Checks whether the disk has room for a checkpoint of the local replica. Blocks.
-    fn check_room(&self, group: GroupId) -> Result<(), StorageError>;
-
-    /// Makes a checkpoint of the local replica. Blocks.
-    fn checkpoint(&self, group: GroupId) -> Result<Checkpoint, ReadError>;
+    /// Returns the present rows of the local replica. Blocks.
+    fn checkpoint(&self, group: GroupId) -> Result<CheckpointRows, ReadError>;
 }
 
 #[async_trait]
@@ -264,11 +260,7 @@ impl LocalGroups for Groups {
         Self::findings(self)
     }
 
-    fn check_room(&self, group: GroupId) -> Result<(), StorageError> {
-        self.state().check_room(group.0)
-    }
-
-    fn checkpoint(&self, group: GroupId) -> Result<Checkpoint, ReadError> {
+    fn checkpoint(&self, group: GroupId) -> Result<CheckpointRows, ReadError> {
         Self::checkpoint(self, group)
     }
 }

@@ -19,6 +19,7 @@
 //! Relies on: a disk whose syncs are durable, and callers that purge the log only up to a
 //! checkpoint. `docs/data-layout.md` has the byte formats and the order of syncs.
 
+pub mod budget;
 mod changed_row;
 pub mod checkpoint;
 pub mod disk;

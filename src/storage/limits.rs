@@ -93,6 +93,12 @@ pub const MERGE_ROOM_RETRY: Duration = Duration::from_secs(10);
 /// at most one byte for each byte that it frees.
 pub const GARBAGE_PERCENT: u64 = 50;
 
+/// Replaces `GARBAGE_PERCENT` while the disk is short.
+pub const GARBAGE_SHORT_PERCENT: u64 = 12;
+
+/// The part of a group's files by which the reserve allows for a wrong estimate of their garbage.
+pub const GARBAGE_ERROR_PART: u64 = 16;
+
 /// Bytes of a group's files below which their garbage stays.
 pub const GARBAGE_BYTES_MIN: u64 = 256 * 1024;
 
@@ -154,8 +160,7 @@ pub const INDEX_DISK_PERCENT: u64 = 60;
 /// Size up to which the working index is never too large.
 pub const INDEX_DISK_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
-/// Free bytes that must remain beside a checkpoint that a client has asked for. The log and the
-/// checkpoints that the node itself needs grow meanwhile.
+/// Most free bytes that must remain beside a checkpoint or a merge. The log grows meanwhile.
 pub const CHECKPOINT_SPARE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Replaces `CHECKPOINT_DUE_PERCENT` while the working index is too large.
@@ -218,8 +223,18 @@ pub const LINK_UNUSED_PART: u64 = 4;
 /// segments that it can reuse.
 pub const LINK_FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
 
-/// Segments of the log for which histories leave room on the disk.
-pub const RESERVE_SEGMENTS: u64 = 4;
+/// Segments of the log that lie between two levels of the disk's pressure.
+pub const HEADROOM_SEGMENTS: u64 = 2;
+
+/// A disk is short while copies may take less than the headroom and this part of the largest group.
+pub const SHORT_GROUP_PART: u64 = 4;
+
+/// The disk is measured again when rows of this part of the available space were applied. A row takes space in the
+/// log, a checkpoint, the history and the reserve.
+pub const MEASURE_AFTER_PART: u64 = 8;
+
+/// A log or a history of less than this part of a segment is not given up for room.
+pub const NEGLIGIBLE_SEGMENT_PART: u64 = 16;
 
 /// What is added to the time of a history when only the wall clock tells the age of its files.
 pub const HISTORY_CLOCK_MARGIN_MS: u64 = 60_000;

@@ -95,7 +95,7 @@ pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,
     WatchRow,
 };
-pub use tolerance::{OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
+pub use tolerance::{DiskView, OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
 pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
 pub use verify::{
     GroupComparison, ReplicaDifference, UncomparedReplica, VERIFY_PATH, VerifyPage, VerifyRequest,

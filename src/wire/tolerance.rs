@@ -69,6 +69,31 @@ pub struct OverviewDocument {
     /// The transactions across groups at each node that reports them.
     #[serde(default)]
     pub transactions: Vec<TransactionLoad>,
+    /// What uses the disk of each node that reports it.
+    #[serde(default)]
+    pub disks: Vec<DiskView>,
+}
+
+/// What uses the disk of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DiskView {
+    /// The node.
+    pub node: u64,
+    /// The files of the keys, with replaced and deleted values that are not compacted yet.
+    pub keys_bytes: u64,
+    /// The files of the histories.
+    pub history_bytes: u64,
+    /// The log, which also has the newest writes.
+    pub log_bytes: u64,
+    /// The groups that a resharding has replaced.
+    pub retired_bytes: u64,
+    /// The groups that a resharding fills.
+    pub resharding_bytes: u64,
+    /// The free space that is kept for checkpoints, deletions, renewals and compaction.
+    pub reserved_bytes: u64,
+    /// The free space that writes may take.
+    pub available_bytes: u64,
 }
 
 /// The transactions across groups at a node. Counts are those since it started.
@@ -88,6 +113,13 @@ pub struct TransactionLoad {
 impl OverviewDocument {
     /// Returns the document with these parts.
     pub const fn new(overview: ClusterOverview, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { overview, fault_tolerance, resharding: None, name: None, transactions: Vec::new() }
+        Self {
+            overview,
+            fault_tolerance,
+            resharding: None,
+            name: None,
+            transactions: Vec::new(),
+            disks: Vec::new(),
+        }
     }
 }

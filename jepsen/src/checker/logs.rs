@@ -94,7 +94,7 @@ const ALLOWED_WITH_DISK_FAULTS: &[(&[&str], &str)] = &[
         "the disk was full on purpose; the node refuses writes and goes on",
     ),
     (
-        &["the disk is in trouble", "no room for the next checkpoint"],
+        &["the disk is in trouble", "the disk is full"],
         "the disk was full on purpose; the node transfers its groups and goes on",
     ),
     (
@@ -410,7 +410,7 @@ mod tests {
             "ERROR the log is poisoned",
             "ERROR cannot trim an eventual log: make room",
             "ERROR openraft::core: cannot preallocate log segment: Input/output error",
-            "ERROR the disk is in trouble: the disk has no room for the next checkpoint",
+            "ERROR the disk is in trouble: the disk is full",
         ] {
             assert_eq!(under("kill", line).validity, Validity::Invalid, "{line}");
             assert_eq!(under("disk", line).validity, Validity::Valid, "{line}");

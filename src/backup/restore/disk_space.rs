@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_client::Client;
 use tetrarch_model::{Row, Slot, rows};
-use tetrarch_wire::GroupView;
+use tetrarch_wire::{GroupView, OverviewDocument};
 
 use super::steps::{self, Step};
 use super::targets::{self, Target};
@@ -110,10 +110,14 @@ pub async fn check_disk_space(
     parts: &[Part<'_>],
     client: &Client,
 ) -> Result<(), BackupError> {
-    let overview = client.cluster_overview().await;
+    let overview = client.overview_document().await;
     let overview = overview.map_err(failed("cannot read the free disk space".to_owned()))?;
-    let overview = overview.unwrap_or_default();
-    let nodes = overview.load.iter().filter_map(|it| Some((it.node, it.disk_free_bytes?)));
+    let OverviewDocument { overview, disks, .. } = overview.unwrap_or_default();
+    let nodes = overview.load.iter().filter_map(|load| {
+        // A released node reports no reserve.
+        let available = disks.iter().find(|it| it.node == load.node).map(|it| it.available_bytes);
+        Some((load.node, available.or(load.disk_free_bytes)?))
+    });
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
     if nodes.clone().all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX) {
         return Ok(());

@@ -33,7 +33,6 @@ use tetrarch_model::{
 };
 use tetrarch_placement::{Catalog, SlotTable};
 use tetrarch_runtime::Moment;
-use tetrarch_storage::log::DiskProblem;
 
 /// Maintains the groups of this node, for ever.
 pub async fn run(groups: Arc<Groups>, owner: Arc<dyn LeaseOwner>) {
@@ -372,15 +371,15 @@ impl<'a> LocalReplica<'a> {
 }
 
 impl ReplicaFacts for LocalReplica<'_> {
-    fn is_disk_full(&self) -> bool {
-        matches!(self.groups.disk_problem(), Some(DiskProblem::Full | DiskProblem::StateFull))
-    }
-
     fn group(&self) -> GroupId {
         self.group.id()
     }
 
     fn led_term(&self) -> Option<u64> {
+        // The lease clock stands still while renewals are refused, as it does without a leader.
+        if !self.groups.takes_renewals(self.group) {
+            return None;
+        }
         // A sealed parent and a child that is being filled must not change their rows.
         let serves = || self.rows().ownership().is_some_and(|owned| !owned.ranges.is_empty());
         self.group

@@ -49,10 +49,6 @@ pub trait ReplicaFacts {
     fn ownership(&self) -> Option<Ownership>;
     /// Returns the log index of the oldest idempotency record.
     fn oldest_idempotency_record(&self) -> Option<u64>;
-    /// Returns whether the disk is full, so that the node refuses renewals.
-    fn is_disk_full(&self) -> bool {
-        false
-    }
 }
 
 /// A maintenance step of a group.
@@ -189,16 +185,8 @@ impl GroupMaintenance {
         let purge =
             catalog.deleted_namespaces.keys().find(|id| may_purge && !self.purged.contains(id));
         let purge = purge.filter(|_| !planted::active(Bug::DeletedNamespaceKept));
-        // A full disk refuses the end of a granted lease, and with it the whole step.
-        let is_full = facts.is_disk_full();
-        let may_end = |(id, _): &(LeaseId, u64)| id.is_own() || !is_full;
-        let expire = self
-            .deadlines
-            .lock()
-            .expired(self.timer.time())
-            .filter(may_end)
-            .take(MAINTENANCE_EXPIRE_MAX)
-            .collect();
+        let expire =
+            self.deadlines.lock().expired(self.timer.time()).take(MAINTENANCE_EXPIRE_MAX).collect();
         let mut maintenance = Maintenance {
             expired_leases: expire,
             remote_expired: self

@@ -10,7 +10,7 @@
 //! part of a group's log: segments then become free one by one. A whole checkpoint copies all rows and the
 //! history of its group, however little log it replaces. So while checkpoints are whole, the budget grows
 //! with the rows. A node with few writes purges a log that is larger than its rows, and frees the space.
-//! So does a busy node whose disk needs that space to remove the garbage of a checkpoint.
+//! So does a busy node whose disk is short, and on a full disk no follower delays that.
 //!
 //! A slow follower delays the purge of its leader's log, because a checkpoint costs more than the
 //! entries that the follower lacks. It may do so until the log exceeds several budgets; then it
@@ -28,8 +28,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::limits::{
     CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, LOG_KEPT_PART,
-    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, LOG_ROOM_PURGE_EVERY, PURGE_WAIT_MAX,
-    UPKEEP_TICK, WHOLE_LOG_BUDGETS_MAX,
+    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, PURGE_WAIT_MAX, UPKEEP_TICK,
+    WHOLE_LOG_BUDGETS_MAX,
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
@@ -39,6 +39,7 @@ use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::budget::DiskPressure;
 use tetrarch_storage::{State, StorageError};
 
 /// Keeps the log within its budget, for ever. `budget` is in bytes of live log. `catalog_stored` gets the
@@ -48,7 +49,6 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut epoch = None;
     let mut writes = Writes { since: groups.env().clock.now(), bytes: 0, live: 0, is_quiet: false };
-    let mut next_room_purge = writes.since;
     loop {
         tick.tick().await;
         let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
@@ -84,10 +84,10 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
         if writes.record(groups.env().clock.now(), live, has_purged) {
             purge_quiet_log(&groups, budget).await;
         }
-        let needs_room = base_needs_log_room(&groups);
-        if needs_room && groups.env().clock.now() >= next_room_purge {
-            purge_all(&groups, budget).await;
-            next_room_purge = groups.env().clock.now() + LOG_ROOM_PURGE_EVERY;
+        let needs_room = groups.disk_pressure() >= DiskPressure::Short;
+        let kept = state.negligible_bytes();
+        if needs_room && live_bytes_by_group(&groups).values().sum::<u64>() > 2 * kept {
+            purge_all(&groups, kept, budget).await;
         }
         groups.log().set_shrinking(writes.is_quiet || needs_room);
         if state.compact().is_err() {
@@ -132,7 +132,7 @@ fn present_budget(state: &State, budget: u64) -> u64 {
     let bytes = state.next_checkpoint_bytes();
     let wanted =
         (bytes / 2 / LOG_BUDGETS_MAX).clamp(budget, budget.saturating_mul(WHOLE_LOG_BUDGETS_MAX));
-    if wanted > budget && state.free_bytes() / 2 < bytes { budget } else { wanted }
+    if wanted > budget && state.disk_budget().available() < bytes { budget } else { wanted }
 }
 
 /// Returns the size from which on the log is reduced, if new checkpoints would have this size.
@@ -181,21 +181,15 @@ async fn purge_quiet_log(groups: &Groups, budget: u64) {
     let all = groups.all();
     let rows: u64 = all.iter().map(|group| groups.state().group_bytes(group.id().0)).sum();
     if live_bytes_by_group(groups).values().sum::<u64>() > 2 * rows.max(LOG_QUIET_BYTES) {
-        purge_all(groups, budget).await;
+        purge_all(groups, LOG_QUIET_BYTES, budget).await;
     }
 }
 
-/// Returns whether a new base would fit if the log had only its present segment and the next.
-fn base_needs_log_room(groups: &Groups) -> bool {
-    let (log, missing) = (groups.log(), groups.state().missing_base_bytes());
-    missing.is_some_and(|bytes| bytes + 2 * log.segment_bytes() <= log.disk_bytes())
-}
-
 /// Checkpoints each group for which the disk has room, and purges nearly all log that checkpoints cover.
-async fn purge_all(groups: &Groups, budget: u64) {
+async fn purge_all(groups: &Groups, kept_bytes: u64, budget: u64) {
     for id in groups.all().iter().map(|group| group.id()) {
         if checkpoint(groups, id, u64::MAX).await {
-            purge(groups, id, purgeable(groups, id, LOG_QUIET_BYTES), budget).await;
+            purge(groups, id, purgeable(groups, id, kept_bytes), budget).await;
         }
     }
 }
@@ -213,6 +207,9 @@ fn purgeable(groups: &Groups, id: GroupId, kept_bytes: u64) -> u64 {
 /// smaller than [`HELD_LOG_BUDGETS`] budgets, or it is smaller than [`HELD_LOG_BUDGETS_MAX`]
 /// budgets and the group's part of it is smaller than the checkpoint that the followers would get.
 fn may_wait(groups: &Groups, group: &Group, budget: u64, live: &LiveLog) -> bool {
+    if groups.disk_pressure() >= DiskPressure::Full {
+        return false;
+    }
     let (total, own) = (live.values().sum::<u64>(), live.get(&group.id().0).copied().unwrap_or(0));
     let checkpoint = groups.state().current_checkpoint(group.id().0).map_or(0, |c| c.bytes());
     total <= budget.saturating_mul(HELD_LOG_BUDGETS)
@@ -288,8 +285,7 @@ async fn checkpoint(groups: &Groups, id: GroupId, covering: u64) -> bool {
     };
     let applied = match groups.env().tasks.blocking(current).await {
         Ok(applied) => applied,
-        // The log after the last checkpoint grows until it has no room either, and then refuses writes
-        // and says so.
+        // The disk budget refuses writes meanwhile.
         Err(error @ StorageError::NoRoom { .. }) => {
             tracing::debug!(group = %id, %error, "cannot write a checkpoint");
             let current = groups.state().current_checkpoint(id.0);

@@ -30,7 +30,11 @@ use tetrarch_runtime::Moment;
 
 /// Transfers groups to their preferred leaders, for ever.
 pub async fn run(groups: Arc<Groups>) {
-    tokio::join!(transfer_to_preferred(Arc::clone(&groups)), relief::run(groups));
+    tokio::join!(
+        transfer_to_preferred(Arc::clone(&groups)),
+        relief::run(Arc::clone(&groups)),
+        crate::disk_space::follow_others(&groups)
+    );
 }
 
 async fn transfer_to_preferred(groups: Arc<Groups>) {

@@ -116,7 +116,10 @@ async fn reconcile(
             }
             continue;
         }
-        if rebuild::is_needed(groups, *id) && rebuild::is_possible(catalog, *id, node) {
+        // A retired parent that no other node has is dropped instead.
+        if rebuild::is_needed(groups, *id)
+            && (rebuild::is_possible(catalog, *id, node) || catalog.retired(*id).is_some())
+        {
             is_settled = false;
             continue;
         }

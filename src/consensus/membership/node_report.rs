@@ -17,6 +17,7 @@ use crate::rpc_channels::{NODE_REPORT, REPLICA_READY};
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, UNKNOWN_CHANNEL};
 use tetrarch_placement::{CATALOG_FORMAT, NodeAttributes, NodeState};
+use tetrarch_storage::budget::DiskPressure;
 
 /// What only the layers above know of this node.
 pub struct SelfDescription {
@@ -56,7 +57,7 @@ impl fmt::Debug for SelfDescription {
 pub struct NodeReport {
     /// Its zone and role.
     pub attributes: NodeAttributes,
-    /// The free space on its disk.
+    /// The space on its disk that copies of groups may take; up to release 0.3.0 all free space.
     pub free_bytes: u64,
     /// Whether its disk is in trouble.
     pub is_disk_in_trouble: bool,
@@ -72,21 +73,32 @@ pub struct NodeReport {
     /// How long every node must have run before an upgrade is finalized without a request, in
     /// milliseconds; `None` for ever.
     pub finalize_after_ms: Option<u64>,
-    /// The groups of which it knows a divergence. They follow the report only if there are any.
+    /// What release 0.3.0 does not report. It follows the report only if it is not empty.
     #[serde(skip)]
+    pub later: LaterFields,
+}
+
+/// The part of a report that is empty while the node is well.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LaterFields {
+    /// The groups of which it knows a divergence.
     pub diverged: Vec<GroupId>,
+    /// The pressure of its disk.
+    pub pressure: DiskPressure,
+    /// A retired parent that it cannot keep.
+    pub unwanted_parent: Option<GroupId>,
 }
 
 impl NodeReport {
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
-        |report| match report.diverged.is_empty() {
+        |report| match report.later == LaterFields::default() {
             true => codec::seal(report, &[]),
-            false => codec::seal(report, &[&codec::seal(&report.diverged, &[])]),
+            false => codec::seal(report, &[&codec::seal(&report.later, &[])]),
         },
         |bytes| {
             let (mut report, rest): (Self, _) = codec::open("node report", bytes)?;
             if !rest.is_empty() {
-                report.diverged = codec::open("node report", &rest)?.0;
+                report.later = codec::open("node report", &rest)?.0;
             }
             Ok(report)
         },
@@ -139,14 +151,18 @@ pub fn here(groups: &Groups) -> NodeReport {
     };
     NodeReport {
         attributes: about.attributes.clone(),
-        free_bytes: groups.state().free_bytes(),
+        free_bytes: groups.state().disk_budget().available_for_copies(),
         is_disk_in_trouble: !groups.fitness().is_own_fit(now),
         has_handed_over: leaves && (about.has_handed_over)(),
         replicas: groups.all().into_iter().map(report).collect(),
         format: CATALOG_FORMAT,
         uptime_ms: milliseconds(now.since(groups.started())),
         finalize_after_ms: about.finalize_after.map(milliseconds),
-        diverged: groups.findings().into_keys().collect(),
+        later: LaterFields {
+            diverged: groups.findings().into_keys().collect(),
+            pressure: groups.follower_pressure(),
+            unwanted_parent: crate::resharding::unwanted_parent(groups),
+        },
     }
 }
 

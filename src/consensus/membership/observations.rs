@@ -13,6 +13,7 @@ use tetrarch_peer::PeerError;
 use tetrarch_placement::planner::WRITE_COST_US;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, ClusterFacts, GroupFacts, NodeFacts};
 use tetrarch_runtime::Moment;
+use tetrarch_storage::budget::DiskPressure;
 
 /// The weight of a new measurement in an average, as one divided by this number.
 const SMOOTHING: u64 = 8;
@@ -181,7 +182,12 @@ impl Observations {
         });
         let mut groups: BTreeMap<GroupId, GroupFacts> = BTreeMap::new();
         let reports = self.nodes.values().filter_map(|node| node.report.as_ref().ok());
-        let diverged = reports.clone().flat_map(|report| &report.diverged).copied().collect();
+        let diverged = reports.clone().flat_map(|report| &report.later.diverged).copied().collect();
+        let unwanted_parents = reports.clone().filter_map(|it| it.later.unwanted_parent).collect();
+        let is_scarce = |node: &NodeId| {
+            self.report(*node).is_some_and(|it| it.later.pressure >= DiskPressure::Scarce)
+        };
+        let scarce_disks = self.nodes.keys().copied().filter(is_scarce).collect();
         for replica in reports.flat_map(|report| &report.replicas) {
             // A replica that is still being made is smaller than the others.
             let facts = groups.entry(replica.group).or_default();
@@ -192,7 +198,14 @@ impl Observations {
         }
         let writers =
             self.groups.iter().map(|(group, observations)| (*group, observations.writers.clone()));
-        ClusterFacts { nodes: nodes.collect(), groups, writers: writers.collect(), diverged }
+        ClusterFacts {
+            nodes: nodes.collect(),
+            groups,
+            writers: writers.collect(),
+            diverged,
+            unwanted_parents,
+            scarce_disks,
+        }
     }
 }
 
@@ -235,7 +248,7 @@ mod tests {
             format: CATALOG_FORMAT,
             uptime_ms: 0,
             finalize_after_ms: None,
-            diverged: Vec::new(),
+            later: crate::membership::node_report::LaterFields::default(),
         })
     }
 

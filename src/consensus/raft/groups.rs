@@ -21,6 +21,7 @@ use super::group::{Group, RaftTiming};
 use super::proposal_queue::{self, Proposed};
 use super::state_machine::CatalogSender;
 use super::status::GroupStatus;
+use crate::disk_space::FullDisks;
 use crate::divergence::Findings;
 use crate::divergence::digests::OpenDigests;
 use crate::error::{ProposeError, ReadError};
@@ -95,6 +96,7 @@ pub struct Groups {
     pub(crate) findings: Findings,
     pub(crate) digests: OpenDigests,
     fitness: Fitness,
+    pub(crate) full_disks: FullDisks,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
     placement_view: PlacementView,
@@ -132,6 +134,7 @@ impl Groups {
             takeovers: Takeovers::default(),
             reshard_tasks: ReshardTasks::default(),
             fitness: Fitness::default(),
+            full_disks: FullDisks::default(),
             reconciled_epoch: AtomicU64::new(0),
             placement_view: PlacementView::default(),
             pace,
@@ -301,7 +304,13 @@ impl Groups {
             let remaining = deadline.since(self.config.env.clock.now());
             format = Box::pin(format_gate::check(self.catalog(), &command, remaining)).await?;
         }
-        proposal_queue::admit(&self.config.log, &self.config.state, &command, format)?;
+        proposal_queue::admit(
+            self.log(),
+            self.state(),
+            self.quorum_pressure(&group),
+            &command,
+            format,
+        )?;
         group.proposals().propose(&self.config.env, command, deadline).await
     }
 
@@ -365,7 +374,7 @@ impl Groups {
 
     /// Returns the current problem of this node's disk, if there is one.
     pub fn disk_problem(&self) -> Option<DiskProblem> {
-        self.log().disk_problem().or(self.state().is_full().then_some(DiskProblem::StateFull))
+        self.log().disk_problem(self.disk_pressure())
     }
 
     /// Returns since when this node's disk has been in trouble.

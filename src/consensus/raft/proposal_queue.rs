@@ -30,11 +30,13 @@ use crate::limits::{
 use crate::membership::leader_balancer::known::KnownLeader;
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::replica_state::QuiesceState;
+use tetrarch_model::reshard::Reshard;
 use tetrarch_model::{Command, NodeId};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Env;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
 use tetrarch_storage::log::Log;
 use tetrarch_storage::state::State;
 
@@ -76,6 +78,7 @@ pub(crate) fn command_bytes_max(log: &Log) -> usize {
 pub(super) fn admit(
     log: &Log,
     state: &State,
+    followers: DiskPressure,
     command: &Bytes,
     format: u64,
 ) -> Result<(), ProposeError> {
@@ -87,13 +90,15 @@ pub(super) fn admit(
     if bytes > max {
         return Err(ProposeError::TooLarge { bytes, max });
     }
-    let frees_space = || Command::decode(command).is_ok_and(|it| it.frees_space());
-    if (log.is_overloaded() && !(log.takes_only_deletions(bytes) && frees_space()))
-        || (state.is_overloaded() && !(state.takes_only_deletions() && frees_space()))
-    {
-        return Err(ProposeError::Overloaded);
-    }
-    Ok(())
+    let purpose = || match Command::decode(command) {
+        Ok(Command::Reshard(Reshard::Import(_))) => Purpose::Copy,
+        Ok(command) if command.frees_space() || command.keeps_leases() => Purpose::Reserved,
+        _ => Purpose::Write,
+    };
+    state.admit(log, followers, bytes, purpose).map_err(|refusal| match refusal {
+        Refusal::DiskFull => ProposeError::DiskFull,
+        Refusal::Overloaded => ProposeError::Overloaded,
+    })
 }
 
 /// The proposal queue of one group.

@@ -4,7 +4,7 @@
 //! the index that a linearizable read must reflect comes from the leader.
 //!
 //! Promises: a group without a replica here is `NotHere`; corruption found by a read stops the
-//! node. Relies on: `read_barrier` for the index, `storage::state` for the rest.
+//! node, unless the file has only history. Relies on: `read_barrier` for the index, `storage::state` for the rest.
 
 use tokio::sync::watch;
 
@@ -13,8 +13,10 @@ use crate::limits::APPLIED_RETRY;
 use crate::raft::groups::Groups;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::clock::Moment;
-use tetrarch_storage::state::{Changes, Digest, HistoryTrimmed, Page, PageRows, State};
-use tetrarch_storage::{Checkpoint, StorageError};
+use tetrarch_storage::StorageError;
+use tetrarch_storage::state::{
+    Changes, CheckpointRows, Digest, HistoryTrimmed, Page, PageRows, State,
+};
 
 /// A result of the state, or `HistoryTrimmed` if its history no longer reaches back far enough.
 type HistoryResult<T> = Result<Result<T, HistoryTrimmed>, StorageError>;
@@ -62,16 +64,16 @@ impl Groups {
         self.state().digest(group.0, until).map_err(|error| self.read_failed(&error))
     }
 
-    /// Makes a checkpoint of a local replica; see [`State::checkpoint_if_room`]. Blocks the thread.
+    /// Returns the present rows of a local replica; see [`State::rows_of_now`]. Blocks the thread.
     ///
     /// # Errors
     ///
     /// See [`Groups::page`].
-    pub fn checkpoint(&self, group: GroupId) -> Result<Checkpoint, ReadError> {
+    pub fn checkpoint(&self, group: GroupId) -> Result<CheckpointRows, ReadError> {
         if self.group(group).is_none() {
             return Err(ReadError::NotHere);
         }
-        self.state().checkpoint_if_room(group.0).map_err(|error| match error {
+        self.state().rows_of_now(group.0).map_err(|error| match error {
             // The replica has applied nothing yet, or has just left.
             StorageError::NoGroup => ReadError::NotHere,
             error => self.read_failed(&error),
@@ -86,7 +88,12 @@ impl Groups {
         if self.group(group).is_none() {
             return Err(ReadError::NotHere);
         }
-        ask(self.state()).map_err(|error| self.read_failed(&error))
+        ask(self.state()).or_else(|error| {
+let seal = self.catalog().borrow().as_ref().and_then(|it| Some(it.retired(group)?.1));
+let (StorageError::Corrupt { .. }, Some(floor)) = (&error, seal) else { return Err(self.read_failed(&error)) };
+tracing::error!(%group, %error, "cannot read the history in a retired group; check the disk");
+Ok(Err(HistoryTrimmed { floor }))
+})
     }
 
     /// Watches the applied index of a local replica. The channel is closed if there is no replica

@@ -5,17 +5,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 
-use super::activation;
 use super::copier::{CopyOrder, CopyReport};
 use super::limits::{
-    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, DRAIN_MAX, DRIVER_REST, DRIVER_TICK, IMPORT_MAX,
-    RETRY_FIRST, SEALED_MAX, STEP_ROUND_TRIPS, SUGGESTION_STABLE,
+    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, DRAIN_MAX, DRIVER_REST, DRIVER_TICK,
+    DROP_SCARCE_FOR, IMPORT_MAX, RETRY_FIRST, SEALED_MAX, STEP_ROUND_TRIPS, SUGGESTION_STABLE,
 };
 use super::messages::{self, ReshardProgress, ReshardStage, step};
+use super::{activation, retired};
 use crate::membership::replica_moves::propose;
 use crate::raft::groups::Groups;
 use tetrarch_model::reshard::{BASE_DISTANCE, GroupUsage, Reshard, ReshardReply};
@@ -28,13 +27,15 @@ use tetrarch_runtime::{Backoff, Moment};
 
 /// Runs on every node: ends the copiers of past operations, and drives where the system group is led.
 pub async fn run(groups: Arc<Groups>) {
-    tokio::join!(drive(&groups), activation::help_leaders(&groups));
+    tokio::join!(
+        drive(&groups),
+        activation::help_leaders(&groups),
+        retired::purge_parents(&groups)
+    );
 }
 
 async fn drive(groups: &Arc<Groups>) {
     let (mut changes, mut driver) = (groups.catalog(), None);
-    // Every node keeps these times, so that the age of a parent outlasts a change of the leader.
-    let mut first_seen = FirstSeen::new();
     loop {
         let catalog =
             changes.borrow_and_update().clone().filter(|it| it.allows(Feature::Resharding));
@@ -46,14 +47,14 @@ async fn drive(groups: &Arc<Groups>) {
             .copiers
             .lock()
             .retain(|(id, _), _| Some(*id) == running || *id > epoch);
-        let now = groups.env().clock.now();
-        let seen = |past: &Lineage| (past.id, first_seen.get(&past.id).copied().unwrap_or(now));
-        first_seen = catalog.iter().flat_map(|it| &it.resharding.lineage).map(seen).collect();
+        if let Some(catalog) = &catalog {
+            retired::observe(groups, catalog);
+        }
         let is_leading = groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
         let progress = match catalog.filter(|_| is_leading) {
-            Some(catalog) => Some(
-                driver.get_or_insert_with(|| Driver::new(groups)).act(&catalog, &first_seen).await,
-            ),
+            Some(catalog) => {
+                Some(driver.get_or_insert_with(|| Driver::new(groups)).act(&catalog).await)
+            }
             None => driver.take().and(None),
         };
         let is_busy = |it: &ReshardProgress| {
@@ -73,13 +74,12 @@ async fn drive(groups: &Arc<Groups>) {
     }
 }
 
-/// When this node first saw each committed operation.
-type FirstSeen = BTreeMap<u64, Moment>;
-
 struct Driver {
     groups: Arc<Groups>,
     /// When the copiers last answered all.
     heard: Moment,
+    /// When the disks of all children last had room.
+    had_room: Moment,
     /// The pause after the next abort, and the end of the one after the last.
     backoff: Backoff,
     paused_until: Moment,
@@ -92,7 +92,7 @@ impl Driver {
         let (now, backoff) =
             (groups.env().clock.now(), Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX));
         let groups = Arc::clone(groups);
-        Self { groups, heard: now, backoff, paused_until: now, suggested: None }
+        Self { groups, heard: now, had_room: now, backoff, paused_until: now, suggested: None }
     }
 
     fn now(&self) -> Moment {
@@ -107,13 +107,13 @@ impl Driver {
         is_made
     }
 
-    async fn act(&mut self, catalog: &Catalog, first_seen: &FirstSeen) -> ReshardProgress {
+    async fn act(&mut self, catalog: &Catalog) -> ReshardProgress {
         let stage = match &catalog.resharding.operation {
             Some(operation) if operation.is_aborted => self.undo(operation).await,
             Some(operation) => return self.advance(catalog, operation).await,
             None => {
-                self.heard = self.now();
-                self.drop_old_parents(catalog, first_seen).await;
+                (self.heard, self.had_room) = (self.now(), self.now());
+                self.drop_old_parents(catalog).await;
                 self.plan(catalog).await
             }
         };
@@ -181,6 +181,7 @@ impl Driver {
                 let reason = status.end.as_ref()?.as_ref().err()?;
                 Some(format!("the copy of group {parent} has failed: {reason}"))
             });
+        let failure = self.lacks_room(operation, &facts).or(failure);
         let result = match (statuses, failure.or_else(|| facts.divergence())) {
             (_, Some(reason)) => Err(reason),
             (Ok(all), None)
@@ -203,6 +204,17 @@ impl Driver {
             self.abort(operation, reason).await;
         }
         ReshardProgress { stage: ReshardStage::Copying, copied_bytes, total_bytes }
+    }
+
+    /// Names a node whose disk has had no room for the children for a while. Only a leader refuses imports itself.
+    fn lacks_room(&mut self, operation: &Operation, facts: &ClusterFacts) -> Option<String> {
+        let mut nodes = operation.children.values().flat_map(|child| &child.replicas);
+        let Some(node) = nodes.find(|node| facts.scarce_disks.contains(node)) else {
+            self.had_room = self.now();
+            return None;
+        };
+        (self.now().since(self.had_room) >= DROP_SCARCE_FOR)
+            .then(|| format!("the disk of node {node} has no room for the new groups"))
     }
 
     /// Proposes the abort of an operation, and warns if the catalog then has it. The proposal changes nothing
@@ -311,16 +323,21 @@ impl Driver {
         ReshardStage::Undoing
     }
 
-    /// Drops the parents whose history has expired, or is lost with their nodes.
-    async fn drop_old_parents(&self, catalog: &Catalog, first_seen: &FirstSeen) {
-        let (now, lineage) = (self.now(), &catalog.resharding.lineage);
+    /// Drops the parents whose history has expired or is lost with their nodes, and those that a node cannot keep.
+    async fn drop_old_parents(&self, catalog: &Catalog) {
         let facts = self.groups.placement_view().facts();
+        let is_unwanted =
+            |past: &Lineage| past.parents.keys().any(|it| facts.unwanted_parents.contains(it));
         let is_over = |past: &&Lineage| {
-            let age = first_seen.get(&past.id).map_or(Duration::ZERO, |seen| now.since(*seen));
             let is_lost = |parent: &GroupId| catalog.is_parent_lost(*parent, &facts);
-            age >= catalog.longest_history() || past.parents.keys().any(is_lost)
+            retired::age(&self.groups, past) >= catalog.longest_history()
+                || is_unwanted(past)
+                || past.parents.keys().any(is_lost)
         };
-        if let Some(past) = lineage.iter().rfind(is_over) {
+        if let Some(past) = catalog.resharding.lineage.iter().rfind(is_over) {
+            if is_unwanted(past) {
+                tracing::warn!(groups = ?past.parents.keys(), "dropping retired groups with their history: a node has no room for them, or their only copy is damaged");
+            }
             self.change(ReshardCommand::DropParents(past.id)).await;
         }
     }

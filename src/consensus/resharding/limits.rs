@@ -55,3 +55,13 @@ pub(super) const SHORT_ROUND_MAX: Duration = Duration::from_millis(500);
 
 /// Most longer rounds in a row, after which the copy fails.
 pub(super) const LONG_ROUNDS_MAX: u64 = 32;
+
+/// How long a disk must stay scarce before a copy is aborted, or retired parents are dropped. The log and the garbage
+/// make room meanwhile.
+pub(super) const DROP_SCARCE_FOR: Duration = Duration::from_secs(5);
+
+/// Bytes of a node's retired parents below which they are not dropped for room, which they would hardly make.
+pub(super) const DROP_BYTES_MIN: u64 = 1024 * 1024;
+
+/// A parent that is dropped within this time is not purged first.
+pub(super) const PURGE_GAIN_MIN: Duration = Duration::from_secs(60);

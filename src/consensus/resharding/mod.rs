@@ -17,6 +17,7 @@ mod copier;
 mod driver;
 mod limits;
 mod messages;
+mod retired;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,6 +33,7 @@ pub(crate) use copier::{CopyOrder, CopyStatus, order};
 pub use driver::run;
 pub(crate) use messages::{ProposalResult, progress_here, propose_here};
 pub use messages::{ReshardProgress, ReshardStage, progress};
+pub(crate) use retired::unwanted_parent;
 
 /// What this node does for reshardings.
 #[derive(Debug, Default)]
@@ -40,6 +42,7 @@ pub(crate) struct ReshardTasks {
     copiers: Mutex<BTreeMap<(u64, GroupId), copier::CopierHandle>>,
     /// Set while the driver runs here.
     progress: Mutex<Option<ReshardProgress>>,
+    retired: Mutex<retired::Retired>,
 }
 
 /// Gives a new replica of a child its first state: no rows, at the base of the operation. All replicas do the

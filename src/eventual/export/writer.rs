@@ -75,11 +75,7 @@ impl NamespaceExport {
     pub const START: [u8; 8] = START;
 
     /// Begins an export of what the shard has and `since` lacks. Blocks.
-    ///
-    /// # Errors
-    ///
-    /// When the disk has no room for a copy of the rows, and the file must contain them.
-    pub fn begin(shard: Shard, name: &str, cluster: u64, since: Vector) -> Result<Self, ReadError> {
+    pub fn begin(shard: Shard, name: &str, cluster: u64, since: Vector) -> Self {
         let since = proven_since(&shard, since);
         let vector = (*shard.vector()).clone();
         let head = ExportHeader {
@@ -101,12 +97,9 @@ impl NamespaceExport {
                 ready.push_back(begin);
                 RemainingExport::Ops { writer, from, to }
             }
-            None => {
-                shard.check_room()?;
-                RemainingExport::AllRows { head: Box::new(head) }
-            }
+            None => RemainingExport::AllRows { head: Box::new(head) },
         };
-        Ok(Self { shard, since, vector, ready, remaining: Some(remaining) })
+        Self { shard, since, vector, ready, remaining: Some(remaining) }
     }
 
     /// Returns what a replica has, at least, after it has imported the whole file.
@@ -127,7 +120,7 @@ impl NamespaceExport {
     ///
     /// # Errors
     ///
-    /// When the log or the rows cannot be read, or the disk has no room for a copy of the rows. The file
+    /// When the log or the rows cannot be read. The file
     /// then has no end section.
     pub async fn next(&mut self) -> Result<Option<Bytes>, LogUnavailable> {
         if let Some(ready) = self.ready.pop_front() {

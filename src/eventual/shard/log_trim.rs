@@ -9,6 +9,7 @@ use super::open::RecordAssembler;
 use super::types::{LogStart, ReadError, decode_op};
 use crate::limits::{EVENTUAL_LOG_HELD_FACTOR, EVENTUAL_TRIM_STEP_BYTES};
 use tetrarch_model::eventual::{Record, dot_of, is_piece};
+use tetrarch_storage::StorageError;
 
 /// Keeps the log from being trimmed from an entry on, within limits, until it is dropped.
 #[derive(Debug)]
@@ -33,6 +34,14 @@ impl Shard {
         LogHold { shard: self.clone(), id }
     }
 
+    /// Writes a checkpoint; returns false if the disk has no room for it. Blocks.
+    pub(crate) fn checkpoint_if_room(&self) -> Result<bool, ReadError> {
+        match self.inner.shard_rows.state.checkpoint_if_room(self.inner.shard_rows.group) {
+            Err(StorageError::NoRoom { .. }) => Ok(false),
+            written => Ok(written.map(|_| true)?),
+        }
+    }
+
     /// Trims the log if it has more than `bytes_max` bytes, or entries that are too old. Blocks.
     pub(crate) fn trim(&self, bytes: u64, bytes_max: u64) -> Result<(), ReadError> {
         let excess = if bytes > bytes_max { bytes - bytes_max / 4 * 3 } else { 0 };
@@ -46,8 +55,8 @@ impl Shard {
         let is_covered = |up_to: u64| {
             state.current_checkpoint(group).is_some_and(|there| there.applied().index >= up_to)
         };
-        if !is_covered(index) {
-            state.checkpoint(group)?;
+        if !is_covered(index) && !self.checkpoint_if_room()? {
+            return Ok(());
         }
         assert!(is_covered(index), "a log is trimmed only behind a durable checkpoint");
         self.inner.log_positions.lock().move_start(&log_start);

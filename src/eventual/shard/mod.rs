@@ -56,6 +56,7 @@ use tetrarch_model::eventual::{
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
 use tetrarch_runtime::{Env, Moment, Tasks};
+use tetrarch_storage::budget::{DiskPressure, Purpose};
 use tetrarch_storage::log::Log;
 use types::{
     Digest, LogStart, PeerVector, ReadError, ReceiveResult, ShardStopped, ShardWriteResult,
@@ -254,8 +255,10 @@ impl Shard {
         let bytes = request.bytes();
         let waiting = QueuedBytes { sum: Arc::clone(&inner.waiting), bytes };
         let queued = inner.waiting.fetch_add(bytes, Ordering::Relaxed);
-        let is_full = queued > EVENTUAL_QUEUE_BYTES;
-        if is_full || inner.log.is_overloaded() || inner.shard_rows.state.is_overloaded() {
+        let purpose =
+            || if request.change.only_removes() { Purpose::Reserved } else { Purpose::Write };
+        let admitted = inner.shard_rows.state.admit(&inner.log, DiskPressure::None, bytes, purpose);
+        if queued > EVENTUAL_QUEUE_BYTES || admitted.is_err() {
             inner.counts.refused.fetch_add(1, Ordering::Relaxed);
             return Err(WriteError::Overloaded);
         }
@@ -285,6 +288,7 @@ impl Shard {
     ///
     /// When the shard has stopped.
     pub async fn receive(&self, ops: Vec<Op>) -> Result<ReceiveResult, ShardStopped> {
+        self.wait_for_disk().await?;
         self.request(|answer| ShardCommand::Receive(ops, answer)).await
     }
 

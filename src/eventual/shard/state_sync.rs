@@ -30,6 +30,8 @@ use tetrarch_model::eventual::digest::bucket_of;
 use tetrarch_model::eventual::{
     Cell, Field, Hlc, LostRecord, MergedCells, Record, Vector, merge_cell, rows,
 };
+use tetrarch_storage::budget::DiskPressure;
+use tetrarch_storage::limits::LOG_ROOM_RETRY;
 use tetrarch_storage::state::CheckpointRows;
 
 /// The limits of a page. Nothing is applied while it is read.
@@ -108,15 +110,20 @@ impl Shard {
         SnapshotPage::read(&self.inner.shard_rows, &live.vector, from, buckets, bytes_max)
     }
 
-    /// Checks whether the disk has room for [`Shard::rows_of_now`].
-    pub(crate) fn check_room(&self) -> Result<(), ReadError> {
-        Ok(self.inner.shard_rows.state.check_room(self.inner.shard_rows.group)?)
-    }
-
     /// Writes a checkpoint of the shard's rows, and returns them. Blocks.
     pub(crate) fn rows_of_now(&self) -> Result<CheckpointRows, ReadError> {
         let shard_rows = &self.inner.shard_rows;
         Ok(shard_rows.state.rows_of_now(shard_rows.group)?)
+    }
+
+    /// Waits while the disk has no room for what other nodes send. They keep it meanwhile.
+    pub(super) async fn wait_for_disk(&self) -> Result<(), ShardStopped> {
+        let inner = &*self.inner;
+        while inner.shard_rows.state.disk_pressure(&inner.log) == DiskPressure::Exhausted {
+            let pause = inner.stop.run_until_cancelled(tokio::time::sleep(LOG_ROOM_RETRY));
+            pause.await.ok_or_else(super::stopped)?;
+        }
+        Ok(())
     }
 
     /// Merges the next page of a state sync. All pages of one sync share `pages`.
@@ -128,6 +135,7 @@ impl Shard {
         for page in pages.order(page).into_iter().map(Arc::new) {
             let mut next = Some(page.start());
             while let Some(from) = next {
+                self.wait_for_disk().await?;
                 let page = Arc::clone(&page);
                 next = self.request(|answer| ShardCommand::Merge(page, from, answer)).await?;
             }

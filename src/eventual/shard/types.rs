@@ -108,7 +108,9 @@ pub enum WriteError {
         reason: &'static str,
     },
     /// Too many writes are waiting, or the disk is full; this one was not made.
-    #[error("too many writes are waiting on this node, or its disk is full; retry later")]
+    #[error(
+        "too many writes are waiting on this node, or its disk is full and it takes only deletions; retry later"
+    )]
     Overloaded,
     /// The deadline has passed; the write may have been made or not.
     #[error("no answer in time; the write may have been made")]

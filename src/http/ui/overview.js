@@ -2,7 +2,7 @@
 
 function overview() {
   const { doc } = state;
-  return [verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), namespaces(doc), transactions(doc)];
+  return [verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), namespaces(doc), disks(doc), transactions(doc)];
 }
 
 /** Tells that the page has no connection, or only the view of a minority, and where else to look. */
@@ -179,6 +179,24 @@ function namespaces(doc) {
       el("tr", {}, el("th", { scope: "col" }, "namespace"), el("th", { scope: "col" }, "consistency"),
         ["keys", "size", "reads/s", "writes/s", "failures/s", "p99 below"].map((name) => el("th.number", { scope: "col" }, name))),
       doc.namespaces.map(row))));
+}
+
+/**
+ * Shows what uses the disk of each node.
+ * @param {{ disks?: Record<string, number>[] }} doc
+ */
+function disks({ disks: nodes = [] }) {
+  if (nodes.length === 0) return null;
+  const kinds = ["keys", "history", "log", "retired", "resharding", "reserved", "available"];
+  const row = (/** @type {Record<string, number>} */ disk) => {
+    const sizes = kinds.map((kind) => disk[`${kind}_bytes`]);
+    const max = sizes.reduce((sum, size) => sum + size);
+    const meter = el("meter", { min: 0, max, high: max * 0.9, value: max - disk.available_bytes, "aria-label": `Used or reserved on node ${disk.node}` });
+    return el("tr", { key: `d${disk.node}` }, el("td", {}, `Node ${disk.node} `, meter), cells(...sizes.map((size) => bytes(size))));
+  };
+  return el("section.sheet", { key: "disks", "aria-label": "Disk space" },
+    el("header", {}, el("h2", {}, "Disk space"), el("span.faint.small", {}, "writes take what is available; deletions, renewals and compaction also what is reserved")),
+    el("div.table", {}, el("table", {}, heads("node", ...kinds), nodes.map(row))));
 }
 
 /**

@@ -22,6 +22,7 @@ use crate::limits::{
 };
 use crate::lock::LockRow;
 use crate::reply::MaintenanceReply;
+use crate::reshard::ReshardReply;
 use crate::row::Row;
 use crate::rows::{
     DATA, ETCD_EVENT, ETCD_LEASE, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LARGE_REPLY, LEASE, LOCK,
@@ -77,6 +78,20 @@ pub(super) fn run(
         purge(batch, namespace, rows.min(PURGE_ROWS_MAX), &mut reply)?;
     }
     Ok(reply)
+}
+
+/// Removes some of a namespace's rows from a retired parent. The history does not record that, so a mark tells readers.
+pub(super) fn purge_parent(
+    batch: &mut EntryWriteBatch<'_>,
+    namespace: NamespaceId,
+) -> Result<ReshardReply, ApplyError> {
+    if batch.metadata.seal.get(batch.view)?.sealed_at().is_none() {
+        return Ok(ReshardReply::Refused("the group is not sealed".to_owned()));
+    }
+    batch.put(crate::rows::purged_from_parent_key(namespace), Some(Bytes::from_static(&[1])));
+    let mut reply = MaintenanceReply::default();
+    purge(batch, namespace, PURGE_ROWS_MAX, &mut reply)?;
+    Ok(if reply.purged_all { ReshardReply::Done } else { ReshardReply::HasRows })
 }
 
 /// The kinds of rows that belong to a namespace, in their order.

@@ -53,6 +53,7 @@ pub(super) fn apply(
         Reshard::Drain { operation } => seal(&mut batch, operation, None)?,
         Reshard::Seal { operation, base } => seal(&mut batch, operation, Some(base))?,
         Reshard::Unseal { operation } => unseal(&mut batch, operation)?,
+        Reshard::Purge(namespace) => super::maintenance::purge_parent(&mut batch, namespace)?,
         Reshard::Import(ref asked) => {
             let reply = import(&mut batch, asked)?;
             if reply == ReshardReply::Done && asked.summary.is_some() {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::dot::{Actor, Dot, Vector};
+use crate::json::Json;
 
 /// The data type of a namespace, which decides how concurrent writes are merged. New types go to
 /// the end.
@@ -70,6 +71,31 @@ pub enum KeyChange {
     Merge(Bytes),
     /// Changes some fields of a map.
     Fields(Vec<FieldChange>),
+}
+
+impl KeyChange {
+    /// Returns whether the change only removes a key, elements or fields. A full disk takes it.
+    pub fn only_removes(&self) -> bool {
+        fn removes(patch: &Json) -> bool {
+            match patch {
+                Json::Object(members) => {
+                    !members.is_empty() && members.iter().all(|(_, it)| removes(it))
+                }
+                other => matches!(other, Json::Null),
+            }
+        }
+        match self {
+            Self::Delete => true,
+            Self::Put { .. } | Self::Add(_) => false,
+            Self::SetEdit { add, .. } => add.is_empty(),
+            Self::Merge(patch) => Json::parse(patch).is_ok_and(|patch| removes(&patch)),
+            Self::Fields(fields) => fields.iter().all(|field| match &field.edit {
+                FieldEdit::Delete => true,
+                FieldEdit::SetEdit { add, .. } => add.is_empty(),
+                FieldEdit::Put(_) | FieldEdit::Add(_) => false,
+            }),
+        }
+    }
 }
 
 /// A change of one field of a map.

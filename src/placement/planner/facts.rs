@@ -19,6 +19,12 @@ pub struct ClusterFacts {
     /// The groups whose replicas have diverged. Only the drivers know them.
     #[serde(skip)]
     pub diverged: BTreeSet<GroupId>,
+    /// The retired parents that a node cannot keep. Only the drivers know them.
+    #[serde(skip)]
+    pub unwanted_parents: BTreeSet<GroupId>,
+    /// The nodes whose disk has no room for a copy. Only the drivers know them.
+    #[serde(skip)]
+    pub scarce_disks: BTreeSet<NodeId>,
 }
 
 /// Facts about a node.
@@ -29,7 +35,7 @@ pub struct NodeFacts {
     pub stable_ms: u64,
     /// How long it has not answered, in milliseconds; 0 if it answers.
     pub silent_ms: u64,
-    /// The free space on its disk.
+    /// The space on its disk that copies of groups may take.
     pub free_bytes: u64,
     /// Whether every other node has all writes of eventual namespaces that it has accepted.
     pub has_handed_over: bool,

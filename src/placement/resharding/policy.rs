@@ -235,7 +235,8 @@ fn spread(catalog: &Catalog, order: &[NodeId], first: NodeId, count: usize) -> V
     chosen
 }
 
-/// Returns the node whose disk has no room for its replicas of the children.
+/// Returns the node whose disk has no room for its replicas of the children. They need their size
+/// once for their files, and at most once more in the log or in the reserve.
 fn lacks_room(
     facts: &ClusterFacts,
     parents: &[(SlotRange, GroupId)],
@@ -253,7 +254,7 @@ fn lacks_room(
         let (free, bytes) = (facts.nodes.get(&node)?.free_bytes, bytes.min(all) * FREE_SPACE_PART);
         (bytes > free).then(|| {
             let [bytes, free] = [bytes, free].map(|bytes| bytes.div_ceil(1 << 20));
-            format!("node {node} needs {bytes} MiB of free disk space for the new groups, and has {free} MiB")
+            format!("node {node} needs {bytes} MiB of disk space for the new groups, and has {free} MiB beside its reserve")
         })
     })
 }

@@ -74,7 +74,7 @@ impl Service {
     /// # Errors
     ///
     /// `Refused` if there is no such replica, `Unavailable` if it does not answer, the group has no
-    /// majority in time, or the disk has no room for a copy of the rows.
+    /// majority in time.
     pub async fn rows_at(
         &self,
         node: Option<NodeId>,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 
 use super::EventualNamespace;
-use crate::error::{ErrorKind, ServiceError};
+use crate::error::ServiceError;
 use crate::memory::{MemoryBudget, Purpose, Reservation};
 use tetrarch_eventual::export::{
     ImportError, ImportErrorKind, ImportMemory, ImportOptions, ImportSummary, NamespaceExport,
@@ -41,13 +41,12 @@ impl EventualNamespace {
     ///
     /// # Errors
     ///
-    /// When this node has not received the namespace yet, or its disk has no room for a copy of it.
+    /// When this node has not received the namespace yet.
     pub async fn export(&self, name: &str, since: Vector) -> Result<NamespaceExport, ServiceError> {
         self.check_received()?;
         let (shard, name, cluster) = (self.shard.clone(), name.to_owned(), self.cluster);
         let begin = move || NamespaceExport::begin(shard, &name, cluster, since);
-        let export = self.coordinator.env.tasks.blocking(begin).await;
-        export.map_err(|error| ErrorKind::Unavailable { reason: error.to_string() }.into())
+        Ok(self.coordinator.env.tasks.blocking(begin).await)
     }
 
     /// Imports an export file while it arrives.

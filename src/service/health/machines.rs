@@ -76,11 +76,22 @@ fn old_intent(facts: &Facts, node: NodeId, age: u64) -> Option<Problem> {
 
 fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
     let (free, total) = machine.disk_free_bytes.zip(machine.disk_total_bytes)?;
-    let percent = u128::from(free) * 100 / u128::from(total.max(1));
-    if percent >= u128::from(HEALTH_DISK_FREE_PERCENT) {
+    // The reserve counts as used. A released node reports none.
+    let available = machine.disk_usage.map_or(free, |usage| usage.available);
+    if u128::from(available) * 100 / u128::from(total.max(1))
+        >= u128::from(HEALTH_DISK_FREE_PERCENT)
+    {
         return None;
     }
-    let data = machine.data_bytes.map(|data| format!("; this node's data has {}", size(data)));
+    let used = machine.disk_usage.map(|usage| {
+        let kinds = usage
+            .files()
+            .into_iter()
+            .chain([("reserved", usage.reserved)])
+            .filter(|(_, bytes)| *bytes > 0);
+        let kinds: Vec<_> = kinds.map(|(kind, bytes)| format!("{kind} {}", size(bytes))).collect();
+        format!(" ({})", kinds.join(", "))
+    });
     Some(Problem {
         code: "disk_nearly_full",
         severity: Severity::Warning,
@@ -88,13 +99,13 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
         title: format!("The disk of node {node} is nearly full"),
         since_ms: None,
         effect: format!(
-            "{} of {} are free{}. A node whose disk is full stops.",
-            size(free),
+            "{} of {} are left for writes{}. Then the node gives up histories, and takes only deletions and renewals.",
+            size(available),
             size(total),
-            data.unwrap_or_default()
+            used.unwrap_or_default()
         ),
         remedy:
-            "Free disk space, enlarge the disk, or add nodes, which take over a part of the data."
+            "Delete keys or namespaces, shorten histories, or enlarge the disk. No restart is needed."
                 .to_owned(),
         command: None,
     })

@@ -12,6 +12,7 @@ use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::Moment;
+use tetrarch_storage::budget::DiskUsage;
 
 use crate::Coordinator;
 use crate::limits::{
@@ -87,6 +88,9 @@ pub struct MachineReport {
     pub disk_free_bytes: Option<u64>,
     /// The size of its disk.
     pub disk_total_bytes: Option<u64>,
+    /// What uses its disk. It is the last part of the health report; `None` from a released node.
+    #[serde(skip)]
+    pub disk_usage: Option<DiskUsage>,
     /// What is wrong with its disk, and for how many milliseconds.
     pub disk_trouble: Option<(String, u64)>,
     /// Why its log accepts nothing any more.
@@ -149,8 +153,10 @@ impl HealthReport {
     pub(crate) fn encode(&self) -> Bytes {
         let lists = codec::seal(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
-        let warnings =
-            codec::seal(&(&self.findings, &self.limits, &self.expiring_token, place), &[]);
+        let warnings = codec::seal(
+            &(&self.findings, &self.limits, &self.expiring_token, place, self.machine.disk_usage),
+            &[],
+        );
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
 
@@ -161,7 +167,7 @@ impl HealthReport {
             0 | 1 => Default::default(),
             _ => codec::open(WHAT, &later_fields.slice(1..))?,
         };
-        let (findings, limits, expiring_token, place) =
+        let (findings, limits, expiring_token, place, disk_usage) =
             if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)?.0 };
         if let Some(backups) = &mut report.machine.backups {
             backups.found = place;
@@ -174,6 +180,7 @@ impl HealthReport {
             not_handed_over,
             transactions,
             members,
+            machine: MachineReport { disk_usage, ..report.machine },
             ..report
         })
     }

@@ -14,7 +14,8 @@ use crate::limits::{
 use crate::local_groups::LocalGroups;
 use crate::resharding::sealed_at;
 use tetrarch_consensus::ReadError;
-use tetrarch_model::{GroupId, OWNED_KEY, Ownership, Row};
+use tetrarch_model::rows::{purged_from_parent_key, split_data_key, split_lock_key};
+use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, Ownership, Row};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 use tetrarch_storage::state::HistoryTrimmed;
@@ -74,6 +75,8 @@ async fn rows(
     check_activated(&**groups, group)?;
     // No row has such a key. A watch asks for this epoch while it reads the last changes of a parent.
     let asks_only_for_epoch = query.from.first() == Some(&u8::MAX);
+    let namespace =
+        split_data_key(&query.from).or_else(|| split_lock_key(&query.from)).map(|(id, _)| id);
     let here = Arc::clone(groups);
     let mut found = env
         .tasks
@@ -108,6 +111,7 @@ async fn rows(
     found.epoch = epoch(groups, group)?;
     if !asks_only_for_epoch {
         check_unsealed(&**groups, group, found.at)?;
+        namespace.map_or(Ok(()), |id| check_unpurged(&**groups, group, id))?;
     }
     Ok(found)
 }
@@ -133,6 +137,19 @@ fn check_unsealed(
     {
         true => Err(ReplicaRejection::NotOwner),
         false => Ok(()),
+    }
+}
+
+/// Refuses a retired parent that has begun to remove the rows of a namespace.
+fn check_unpurged(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    namespace: NamespaceId,
+) -> Result<(), ReplicaRejection> {
+    let Some(floor) = sealed_at(groups, group) else { return Ok(()) };
+    match groups.get(group, &purged_from_parent_key(namespace)).map_err(rejection)?.value {
+        Some(_) => Err(ReplicaRejection::Gone { floor }),
+        None => Ok(()),
     }
 }
 

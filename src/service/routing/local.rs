@@ -271,7 +271,7 @@ pub(crate) fn propose_rejection(error: ProposeError) -> ForwardError {
     match error {
         ProposeError::NotHere => ForwardError::NotHere,
         ProposeError::NotLeader { leader } => ForwardError::NotLeader { leader },
-        ProposeError::Overloaded => ForwardError::Overloaded,
+        ProposeError::Overloaded | ProposeError::DiskFull => ForwardError::Overloaded,
         ProposeError::TooLarge { max, .. } => ForwardError::too_large(max),
         ProposeError::NotFinalized { .. } => ForwardError::Stopped { reason: error.to_string() },
         ProposeError::TimedOut => ForwardError::TimedOut,

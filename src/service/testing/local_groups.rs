@@ -15,8 +15,7 @@ use tetrarch_consensus::{
 use tetrarch_model::{GroupId, LeaseId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Clock, Env, Moment};
-use tetrarch_storage::state::Digest;
-use tetrarch_storage::{Checkpoint, StorageError};
+use tetrarch_storage::state::{CheckpointRows, Digest};
 
 use super::{World, status};
 use crate::{LocalGroups, LocalRow};
@@ -204,11 +203,7 @@ impl LocalGroups for FakeLocalGroups {
         BTreeMap::new()
     }
 
-    fn check_room(&self, _group: GroupId) -> Result<(), StorageError> {
-        Ok(())
-    }
-
-    fn checkpoint(&self, _group: GroupId) -> Result<Checkpoint, ReadError> {
+    fn checkpoint(&self, _group: GroupId) -> Result<CheckpointRows, ReadError> {
         // These replicas have no files.
         Err(ReadError::NotHere)
     }

@@ -19,6 +19,7 @@ mod directory;
 mod examine;
 mod filter;
 mod format;
+mod frozen_rows;
 mod history_file;
 mod linked_file;
 mod manifest;
@@ -55,6 +56,7 @@ pub use directory::has_checkpoints;
 pub use examine::{ExaminedCheckpoint, FileKind, examine};
 pub(crate) use format::HISTORY;
 pub use format::RowTotals;
+pub use frozen_rows::CheckpointRows;
 pub(crate) use history_file::{HistoryFile, PartitionSummary, Summary};
 pub(crate) use linked_file::{Extent, LinkedSegment};
 pub(crate) use manifest::HistoryFloors;
@@ -197,6 +199,12 @@ impl Checkpoint {
     /// Returns the index up to which the history is in history files; 0 if it is in the base.
     pub(crate) fn history_stored_up_to(&self) -> u64 {
         if self.0.floors.is_in_base { 0 } else { self.0.applied.index }
+    }
+
+    /// Returns the index of the history file that has this path, or a link with it.
+    pub(crate) fn history_index_of(&self, path: &std::path::Path) -> Option<u64> {
+        let has_path = |file: &&Arc<HistoryFile>| file.stored.paths().iter().any(|own| own == path);
+        self.0.history.iter().find(has_path).map(|file| file.index)
     }
 
     /// Returns the value of a key.

@@ -15,7 +15,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::format::{self, BLOCK_HEAD, ROW_HEAD, RowTotals};
-use super::{Checkpoint, Cursor};
+use super::frozen_rows::{CheckpointRows, RowCursor};
 use crate::limits::{CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_PART_BYTES_MAX};
 use crate::window::Window;
 use crate::{GroupId, StorageError};
@@ -31,7 +31,7 @@ const END_BYTES: usize = 3 * 8 + 4;
 pub struct RowStream {
     group: GroupId,
     applied: u64,
-    rows: Cursor,
+    rows: RowCursor,
     totals: RowTotals,
     has_head: bool,
     is_ended: bool,
@@ -43,9 +43,8 @@ impl RowStream {
     /// # Errors
     ///
     /// When the file cannot be read or is damaged.
-    pub fn open(checkpoint: &Checkpoint) -> Result<Self, StorageError> {
-        let (group, applied) = (checkpoint.group(), checkpoint.applied().index);
-        let rows = Cursor::new(&checkpoint.parts().rows, &Window::all())?;
+    pub fn open(rows: &CheckpointRows) -> Result<Self, StorageError> {
+        let (group, applied, rows) = (rows.group, rows.applied, rows.cursor(&Window::all())?);
         Ok(Self {
             group,
             applied,
@@ -299,7 +298,7 @@ mod tests {
         }
         writer.push_history(&[HISTORY, 1], &[b"a change"]).unwrap();
         let checkpoint = store.publish(writer.finish().unwrap()).unwrap();
-        let mut stream = RowStream::open(&checkpoint).unwrap();
+        let mut stream = RowStream::open(&checkpoint.into()).unwrap();
         let mut bytes = Vec::new();
         while let Some(part) = stream.next(10_000).unwrap() {
             bytes.extend_from_slice(&part);

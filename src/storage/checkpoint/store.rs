@@ -246,6 +246,7 @@ impl CheckpointStore {
     }
 
     /// Returns an unused temporary path in the group's directory.
+    #[cfg(test)]
     pub(crate) fn temporary(&self, group: GroupId) -> Result<PathBuf, StorageError> {
         self.files.new_path(group, TEMPORARY_FILE)
     }
@@ -360,6 +361,21 @@ impl CheckpointStore {
         }
         self.make_current(&checkpoint);
         Ok(checkpoint)
+    }
+
+    /// Writes a whole checkpoint and makes it current. A failed write leaves no file.
+    pub(crate) fn write_whole(
+        &self,
+        group: GroupId,
+        applied: Applied,
+        write: impl FnOnce(&mut Writer) -> Result<(), StorageError>,
+    ) -> Result<Checkpoint, StorageError> {
+        let stored = self.files.new_file(group, TEMPORARY_FILE)?;
+        let mut writer = Writer::create(stored.disk(), stored.path().into(), group, applied)?;
+        write(&mut writer)?;
+        let file = writer.finish()?;
+        stored.set_kept(true);
+        self.publish(file)
     }
 
     /// Moves the finished file of a whole checkpoint to its final path and makes it current; it is

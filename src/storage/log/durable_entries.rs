@@ -1,4 +1,5 @@
-//! Tells where durable entries are on the disk, for history files that link to their segments.
+//! Tells where durable entries are on the disk, for history files that link to their segments, and what
+//! the log means for the disk budget.
 //!
 //! Promises: a segment keeps its name and its durable bytes while a caller holds it.
 
@@ -7,6 +8,7 @@ use std::sync::{Arc, Weak};
 use super::Log;
 use super::segment::Segment;
 use super::shared::Shared;
+use super::space::LogSpace;
 use crate::GroupId;
 
 /// A view of a log that does not keep it open. Without a log it has no entries.
@@ -27,6 +29,16 @@ impl DurableEntries {
         let log_index = shared.log_index.lock();
         let location = log_index.groups.get(&group)?.location(index)?;
         Some((Arc::clone(log_index.segments.get(&location.seq)?), location.offset, location.len))
+    }
+
+    /// Returns the size of a new segment.
+    pub(crate) fn segment_bytes(&self) -> Option<u64> {
+        Some(self.0.upgrade()?.options.segment_bytes)
+    }
+
+    /// Returns what the log needs of the disk, and what it can give back.
+    pub(crate) fn space(&self) -> Option<LogSpace> {
+        Some(LogSpace::of(&*self.0.upgrade()?))
     }
 
     /// Returns the number of the log's oldest segment.

@@ -12,11 +12,11 @@
 //! * After the first failed write or sync the log is poisoned: queued requests complete with an
 //!   error. Later requests change nothing and complete with an error at once, on the caller's
 //!   thread. Nothing is retried; only a restart helps, because it reads what is really on the disk.
+//! * A batch for which the disk has no segment waits until it has one, or the log is closed.
 //! * `open` refuses any damage except a torn last batch that was never acknowledged: also a segment
 //!   that is short, or missing and still needed, and a log that ends before its high-water mark.
 //!
-//! The queue has no bound of its own, because `append` may not block and Raft may not refuse
-//! entries from the leader. Callers check `is_overloaded` and refuse new work.
+//! The queue has no bound of its own, because `append` may not block. Callers ask `State::admit` first.
 //!
 //! Relies on: `Disk`, and on callers that purge only entries covered by a checkpoint.
 
@@ -63,7 +63,7 @@ pub use space::segment_bytes_for;
 pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 
-use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_RELEASED_ENTRY_PART};
+use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_RELEASED_ENTRY_PART, LOG_ROOM_RETRY};
 use crate::{Disk, GroupId, StorageError};
 use end_mark::EndMarkFile;
 use shared::Shared;
@@ -280,12 +280,11 @@ impl Log {
         }
     }
 
-    /// Returns whether callers should refuse new work: the queue is too long, the disk has no room
-    /// for the next segment, or the log is poisoned.
+    /// Returns whether callers should refuse new work: the queue is too long, or the log is poisoned.
     pub fn is_overloaded(&self) -> bool {
         let queue = self.shared.queue.lock();
         let queued = queue.queue_bytes > self.shared.options.queue_bytes_max;
-        queued || queue.full || queue.poisoned.is_some()
+        queued || queue.poisoned.is_some()
     }
 
     /// Returns the bytes of all segment files.
@@ -337,8 +336,8 @@ impl Log {
     pub fn drive(&self) -> usize {
         let writer = self.inline.as_ref().expect("drive is called only on an inline log");
         let mut writer = writer.lock();
-        let mut batches = 0;
-        loop {
+        let mut batches = usize::from(writer.is_waiting() && writer.resume());
+        while !writer.is_waiting() {
             let batch = {
                 let mut queue = self.shared.queue.lock();
                 if !queue.has_work() && !queue.has_deferred() && !writer.has_work() {
@@ -349,6 +348,7 @@ impl Log {
             writer.write_batch(batch);
             batches += 1;
         }
+        batches
     }
 
     /// Writes the whole queue and ends the thread. Later requests complete with an error.
@@ -426,6 +426,9 @@ fn complete(requests: Vec<write_queue::QueuedWrite>, error: &Arc<StorageError>) 
 fn run(shared: &Shared, mut writer: Writer) {
     while let Some(batch) = next_batch(shared, &writer) {
         writer.write_batch(batch);
+        while writer.is_waiting() && !writer.resume() {
+            shared.wake.wait_for(&mut shared.queue.lock(), LOG_ROOM_RETRY);
+        }
     }
     // Dropped before the end is signalled: a caller that waits for it may remove the directory.
     drop(writer);

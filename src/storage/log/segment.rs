@@ -153,12 +153,18 @@ impl SegmentPool {
         Ok(!self.free.is_empty() || self.preallocator.is_target_reached())
     }
 
+    /// Waits until the pool has a file.
+    pub(super) fn complete_next(&mut self) -> Result<(), StorageError> {
+        if self.free.is_empty() {
+            self.free.push(self.preallocator.wait(|| next_path(&self.dir, &mut self.next_number))?);
+        }
+        Ok(())
+    }
+
     /// Renames a spare file to a segment; the caller writes its header.
     pub(super) fn take(&mut self, seq: u64) -> Result<Segment, StorageError> {
-        let spare = match self.free.pop() {
-            Some(spare) => spare,
-            None => self.preallocator.wait(|| next_path(&self.dir, &mut self.next_number))?,
-        };
+        self.complete_next()?;
+        let spare = self.free.pop().expect("the pool has a file");
         let path = segment_path(&self.dir, seq);
         self.disk
             .rename(&spare, &path)

@@ -4,7 +4,9 @@ use std::sync::atomic::Ordering;
 
 use super::Log;
 use super::format::SECTOR;
+use super::shared::Shared;
 use crate::GroupId;
+use crate::budget::DiskPressure;
 use crate::limits::{LOG_ENTRY_PART, LOG_SPARSE_PART};
 
 /// Returns the smallest size of a segment that takes an entry of so many bytes.
@@ -17,20 +19,68 @@ pub(super) fn entry_bytes_max(segment_bytes: u64, parts: u64) -> usize {
     usize::try_from(segment_bytes / parts - SECTOR).unwrap_or(usize::MAX)
 }
 
+/// Returns how far the next segment is filled when the present one is written up to an offset. It is complete
+/// well before it is needed, and the zeros are spread over many batches.
+pub(super) const fn prepared_bytes(offset: u64) -> u64 {
+    offset + offset / 2
+}
+
+/// The figures of the log in the disk budget, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LogSpace {
+    /// The size of a segment.
+    pub(crate) segment: u64,
+    /// What the next segment has not taken from the disk yet.
+    pub(crate) unallocated: u64,
+    /// The files other than the present segment and the next.
+    pub(crate) surplus: u64,
+}
+
+impl LogSpace {
+    pub(super) fn of(shared: &Shared) -> Self {
+        let (segment, spares) =
+            (shared.options.segment_bytes, shared.spares.load(Ordering::Relaxed));
+        let offset = segment.saturating_sub(shared.segment_room.load(Ordering::Relaxed));
+        let older = shared.log_index.lock().segments.len().saturating_sub(1);
+        let unallocated = match spares {
+            0 if shared.queue.lock().full => segment,
+            0 => segment.saturating_sub(prepared_bytes(offset)),
+            _ => 0,
+        };
+        Self { segment, unallocated, surplus: (older + spares.saturating_sub(1)) as u64 * segment }
+    }
+}
+
 impl Log {
     /// Returns the size of new segments: that of the options, unless an older entry needs more.
     pub fn segment_bytes(&self) -> u64 {
         self.shared.options.segment_bytes
     }
 
-    /// Returns whether the disk has no room for the next segment, but the present one still has room for
-    /// an entry of so many bytes that frees space.
-    pub fn takes_only_deletions(&self, bytes: usize) -> bool {
+    /// Returns the bytes that the present segment has left, if the disk has no room for the next.
+    fn last_room(&self) -> Option<u64> {
         let queue = self.shared.queue.lock();
-        let needed = (queue.queue_bytes + bytes + self.shared.chunk_max()) as u64;
-        queue.full
-            && queue.poisoned.is_none()
-            && self.shared.segment_room.load(Ordering::Relaxed) > needed
+        let room = self.shared.segment_room.load(Ordering::Relaxed);
+        queue.full.then(|| room.saturating_sub(queue.queue_bytes as u64))
+    }
+
+    /// Returns the pressure of the disk, as far as the writer has met it.
+    pub(crate) fn pressure(&self) -> DiskPressure {
+        match self.last_room() {
+            None => DiskPressure::None,
+            Some(room) if room > self.shared.chunk_max() as u64 => DiskPressure::Full,
+            Some(_) => DiskPressure::Exhausted,
+        }
+    }
+
+    /// Returns whether the queue does not fit into the last segment, and so waits for room.
+    pub fn is_waiting(&self) -> bool {
+        self.last_room() == Some(0)
+    }
+
+    /// Returns whether entries of so many bytes leave room for votes and purges.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.last_room().is_none_or(|room| room > (bytes + self.shared.chunk_max() / 2) as u64)
     }
 
     /// Returns the first index of a group's newest durable entries that have at most so many bytes together;

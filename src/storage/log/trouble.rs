@@ -6,31 +6,32 @@
 //! Promises: the check never waits for the disk.
 
 use super::Log;
+use crate::budget::DiskPressure;
 use crate::limits::LOG_STALL_MAX;
 
 /// A problem of the disk that holds the log and the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskProblem {
-    /// The next segment cannot be allocated.
-    #[error("the disk has no room for the next log segment")]
+    /// Writes have no room.
+    #[error("the disk is full, and the node takes only deletions and renewals")]
     Full,
-    /// The state cannot write its memtables.
-    #[error("the disk has no room for the next checkpoint")]
-    StateFull,
+    /// Nothing has room.
+    #[error("the disk is full and its reserve is used up, so the node waits for free space")]
+    Exhausted,
     /// Requests are waiting, and none has become durable for longer than [`LOG_STALL_MAX`].
     #[error("no write to the log has finished for more than {LOG_STALL_MAX:?}")]
     Stalled,
 }
 
 impl Log {
-    /// Returns the current problem of the log, if there is one.
-    pub fn disk_problem(&self) -> Option<DiskProblem> {
-        let (is_full, waits_since) = {
-            let queue = self.shared.queue.lock();
-            (queue.full, queue.waits_since)
-        };
+    /// Returns the current problem of a disk with this pressure, if there is one.
+    pub fn disk_problem(&self, pressure: DiskPressure) -> Option<DiskProblem> {
+        let waits_since = self.shared.queue.lock().waits_since;
         let is_stalled = |since| self.shared.clock.now().since(since) > LOG_STALL_MAX;
-        let stalled = waits_since.is_some_and(is_stalled).then_some(DiskProblem::Stalled);
-        stalled.or(is_full.then_some(DiskProblem::Full))
+        match pressure {
+            DiskPressure::Exhausted => Some(DiskProblem::Exhausted),
+            _ if waits_since.is_some_and(is_stalled) => Some(DiskProblem::Stalled),
+            _ => (pressure == DiskPressure::Full).then_some(DiskProblem::Full),
+        }
     }
 }

@@ -33,6 +33,12 @@ pub(super) struct QueuedWrite {
     pub(super) flushes: Option<(GroupId, u64, u64)>,
 }
 
+impl std::fmt::Debug for QueuedWrite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("QueuedWrite").field("bytes", &self.bytes).finish_non_exhaustive()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct QueuedGroup {
     vote: Option<Bytes>,

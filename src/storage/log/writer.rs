@@ -18,6 +18,7 @@ use super::recover::{Numbers, Position};
 use super::rewrite;
 use super::segment::{Segment, SegmentPool};
 use super::shared::Shared;
+use super::space::prepared_bytes;
 use super::write_queue::QueuedWrite;
 use crate::StorageError;
 use crate::limits::{LOG_LARGE_BATCH_BYTES, LOG_ROOM_RETRY, LOG_SPARSE_PART};
@@ -48,6 +49,8 @@ pub(super) struct Writer {
     /// tries earlier if it needs the segment. New work is refused until then, so there may be no
     /// batch to trigger the attempt.
     out_of_room: Option<Moment>,
+    /// The batch that waits until the disk has room for the next segment.
+    waiting: Option<Vec<QueuedWrite>>,
 }
 
 impl Writer {
@@ -81,6 +84,7 @@ impl Writer {
             rewriting: None,
             poisoned: None,
             out_of_room: None,
+            waiting: None,
         };
         writer.end_mark.open()?;
         writer.update_gauges();
@@ -92,13 +96,32 @@ impl Writer {
         self.pool.fill_in_background(tasks);
     }
 
+    /// Returns whether a batch waits for room. No other one may be written before it.
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// Tries the waiting batch again, if that is due or the log closes; returns whether it is done.
+    pub(super) fn resume(&mut self) -> bool {
+        let is_due = self.has_work() || self.shared.queue.lock().closing;
+        if let Some(requests) = self.waiting.take_if(|_| is_due) {
+            self.write_batch(requests);
+        }
+        !self.is_waiting()
+    }
+
     /// Writes one batch, makes it durable, and runs the completions in order.
     pub(super) fn write_batch(&mut self, requests: Vec<QueuedWrite>) {
         let result = match &self.poisoned {
             Some(reason) => Err(StorageError::Poisoned { reason: reason.clone() }),
             None => self.commit(&requests),
         };
-        let result = result.map_err(Arc::new);
+        if matches!(result, Ok(false)) {
+            (self.waiting, self.rewriting) = (Some(requests), None);
+            self.shared.segment_room.store(0, Ordering::Relaxed);
+            return;
+        }
+        let result = result.map(drop).map_err(Arc::new);
         if let Err(error) = &result {
             self.poison(error);
         }
@@ -133,7 +156,8 @@ impl Writer {
         self.out_of_room.filter(|_| self.poisoned.is_none())
     }
 
-    fn commit(&mut self, requests: &[QueuedWrite]) -> Result<(), StorageError> {
+    /// Writes a batch; returns false if it must wait for room, and nothing was written.
+    fn commit(&mut self, requests: &[QueuedWrite]) -> Result<bool, StorageError> {
         // Rewritten records come first, because a request of this batch may remove them again.
         let rewritten = self.rewritten()?;
         let requested = requests.iter().filter_map(|request| request.record.as_ref());
@@ -143,7 +167,7 @@ impl Writer {
         #[cfg(feature = "planted-bugs")]
         let records: Vec<&Record> = late.iter().chain(records).collect();
         if records.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
         self.buffer.clear();
         self.buffer.resize(BATCH_HEADER, 0);
@@ -155,6 +179,14 @@ impl Writer {
         self.buffer.resize(self.buffer.len().next_multiple_of(format::SECTOR_LEN), 0);
         let need = self.buffer.len() as u64;
         if self.offset + need > self.segment.len {
+            self.recycle()?;
+            match self.pool.complete_next() {
+                Err(StorageError::Full { .. }) if !self.shared.queue.lock().closing => {
+                    self.note_no_room();
+                    return Ok(false);
+                }
+                completed => completed?,
+            }
             self.roll()?;
         }
         assert!(self.offset + need <= self.segment.len, "a batch fits into an empty segment");
@@ -176,7 +208,7 @@ impl Writer {
             self.shared.metrics.batch_records.observe(records.len() as f64);
             self.shared.metrics.batch_bytes.observe(need as f64);
         }
-        Ok(())
+        Ok(true)
     }
 
     fn writes_marks(&self) -> bool {
@@ -266,23 +298,36 @@ impl Writer {
         Ok(())
     }
 
-    /// Recycles empty segments, plans the next rewrite, and prepares the next segment.
-    fn make_room(&mut self) -> Result<(), StorageError> {
+    fn note_no_room(&mut self) {
+        if self.out_of_room.is_none() {
+            tracing::error!(
+                "the disk has no room for the next log segment: this node takes only deletions until it has; make room, or delete keys"
+            );
+        }
+        self.out_of_room = Some(self.shared.clock.now() + LOG_ROOM_RETRY);
+        self.shared.queue.lock().full = true;
+    }
+
+    fn recycle(&mut self) -> Result<(), StorageError> {
         while let Some(segment) = self.take_empty() {
             let max = self.shared.options.recycle_max;
             self.pool.recycle(&segment.path, segment.len, max)?;
             self.out_of_room = None;
         }
+        Ok(())
+    }
+
+    /// Recycles empty segments, plans the next rewrite, and prepares the next segment.
+    fn make_room(&mut self) -> Result<(), StorageError> {
+        self.recycle()?;
         if self.shared.is_shrinking.load(Ordering::Relaxed) {
             self.pool.keep_one()?;
         }
         self.plan_rewrite();
         let now = self.shared.clock.now();
         if self.out_of_room.is_none_or(|again| now >= again) {
-            // The next segment is complete well before this one is full: it is ready in time, and
-            // the zeros are spread over many batches.
             let has_large_batches = self.batch_bytes >= LOG_LARGE_BATCH_BYTES;
-            match self.pool.prepare(self.offset + self.offset / 2, has_large_batches) {
+            match self.pool.prepare(prepared_bytes(self.offset), has_large_batches) {
                 // New work is refused until the thread has found space.
                 Ok(false) if self.out_of_room.is_some() => {
                     self.out_of_room = Some(now + LOG_ROOM_RETRY);
@@ -291,15 +336,7 @@ impl Writer {
                     self.out_of_room = None;
                     self.shared.queue.lock().full = false;
                 }
-                Err(StorageError::Full { .. }) => {
-                    if self.out_of_room.is_none() {
-                        tracing::error!(
-                            "the disk has no room for the next log segment: this node takes only deletions until it has; make room, or delete keys"
-                        );
-                    }
-                    self.out_of_room = Some(now + LOG_ROOM_RETRY);
-                    self.shared.queue.lock().full = true;
-                }
+                Err(StorageError::Full { .. }) => self.note_no_room(),
                 Err(error) => return Err(error),
             }
         }
@@ -336,12 +373,12 @@ impl Writer {
         let total: u64 = log_index.segments.values().map(|segment| segment.len).sum();
         let many = log_index.segments.len() > self.shared.options.segments_soft_max;
         let gains = 2 * (live + self.segment.len) < total;
-        // A rewrite that needs the next segment would stop a node that has no room for one.
+        // A rewrite that needs the next segment would hold up a log that has no room for one.
         let needed = log_index.live_of(*seq).bytes + self.segment.len / LOG_SPARSE_PART;
         let fits = self.out_of_room.is_none() || self.offset + needed <= self.segment.len;
-        let shrinks =
-            fits && self.shared.is_shrinking.load(Ordering::Relaxed) && log_index.is_sparse();
-        if (many && gains || shrinks)
+        let shrinks = self.shared.is_shrinking.load(Ordering::Relaxed) && log_index.is_sparse();
+        if fits
+            && (many && gains || shrinks)
             && *seq != self.segment.seq
             && log_index.live_of(*seq).items > 0
         {

@@ -19,7 +19,7 @@ use super::stored_history::StoredChanges;
 use super::{Inner, State};
 use crate::limits::{CHANGES_CHUNKS_MAX, CHANGES_READ_BYTES};
 use crate::window::Window;
-use crate::{GroupId, StorageError};
+use crate::{Checkpoint, GroupId, StorageError};
 
 /// Recorded changes, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,11 +88,16 @@ impl State {
             (floor, applied, layers.stored_after(after), chunks, open)
         };
         let mut taken = Taken { changes: Vec::new(), bytes: 0, bytes_max, full_at: None };
-        if let Some(checkpoint) = stored
-            && let Some(stored) = StoredChanges::after(&checkpoint, after, &window)?
-        {
-            let upto = taken.take_stored(stored, &window)?;
-            return Ok(Ok(Changes { changes: taken.changes, floor, upto, applied }));
+        if let Some(checkpoint) = stored {
+            let read = StoredChanges::after(&checkpoint, after, &window)
+                .and_then(|stored| stored.map(|it| taken.take_stored(it, &window)).transpose());
+            match read {
+                Ok(Some(upto)) => {
+                    return Ok(Ok(Changes { changes: taken.changes, floor, upto, applied }));
+                }
+                Ok(None) => {}
+                Err(error) => return inner.lose_history(&checkpoint, error).map(Err),
+            }
         }
         let sealed = chunks.iter().flat_map(|chunk| chunk.since(after));
         for change in sealed.filter(|change| window.contains(&change.key)) {
@@ -122,16 +127,7 @@ impl State {
     /// Drops a group's changes up to `floor`, in whole chunks; no reader can get them any more. It
     /// never drops changes after the applied index.
     pub fn trim_history(&self, group: GroupId, floor: u64) {
-        let inner = &*self.0.inner;
-        let Some(found) = inner.find(group) else { return };
-        let forgotten = {
-            let mut layers = found.layers.write();
-            let floor = floor.min(layers.index());
-            let forgotten = layers.history.trim(floor);
-            inner.count_history(&found, &layers);
-            forgotten
-        };
-        drop(forgotten);
+        self.0.inner.trim_history(group, floor);
     }
 
     /// Returns the index after which a group's history is complete; 0 for an unknown group.
@@ -188,6 +184,36 @@ impl Taken {
 }
 
 impl Inner {
+    fn trim_history(&self, group: GroupId, floor: u64) {
+        let Some(found) = self.find(group) else { return };
+        let forgotten = {
+            let mut layers = found.layers.write();
+            let floor = floor.min(layers.index());
+            let forgotten = layers.history.trim(floor);
+            self.count_history(&found, &layers);
+            forgotten
+        };
+        drop(forgotten);
+    }
+
+    /// Gives up the history up to a damaged history file of a checkpoint, which has no present row. Returns any
+    /// other error.
+    pub(super) fn lose_history(
+        &self,
+        checkpoint: &Checkpoint,
+        error: StorageError,
+    ) -> Result<HistoryTrimmed, StorageError> {
+        let StorageError::Corrupt { path, .. } = &error else { return Err(error) };
+        let Some(floor) = checkpoint.history_index_of(path) else { return Err(error) };
+        tracing::warn!(
+            %error,
+            "a history file cannot be read: this replica serves watches and views only after index {floor}; check the disk"
+        );
+        self.metrics.history_forgotten.inc();
+        self.trim_history(checkpoint.group(), floor);
+        Ok(HistoryTrimmed { floor })
+    }
+
     /// Updates the counters after a change of a group's history. The caller holds the group's write
     /// lock.
     pub(super) fn count_history(&self, group: &Group, layers: &Layers) {

@@ -1,7 +1,7 @@
 //! Merges the files of checkpoints in the background, and frees the space of garbage.
 //!
 //! [`MERGE_FILES`] neighbouring files of a similar size become one, so that reads search few files. All
-//! files of a group become one base when half of their bytes are garbage, or scans have skipped so many
+//! files of a group become one base when half of their bytes are garbage (less on a short disk), or scans have skipped so many
 //! removed rows that this is cheaper. Two threads merge, so that a long merge does not hold up short ones.
 //!
 //! Promises: a merge changes no row and no applied index, and holds `Group::moving` only to replace the
@@ -9,16 +9,18 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::group::Group;
 use super::{Inner, State};
 use crate::StorageError;
+use crate::budget::DiskPressure;
 use crate::checkpoint::{Checkpoint, Cursor, Parts, RowsFile};
 use crate::limits::{
     GARBAGE_BYTES_MIN, GARBAGE_CHECK_EVERY, GARBAGE_CHECK_PER_GROUP, GARBAGE_PERCENT,
-    INDEX_EMPTY_BYTES_MAX, MERGE_FILES, MERGE_ROOM_CHECK_BYTES, MERGE_ROOM_RETRY,
-    MERGE_SHORT_BYTES, MERGE_SIMILAR_BYTES, MERGE_SPREAD, MERGE_TICK, SKIPPED_ROW_BYTES,
+    GARBAGE_SHORT_PERCENT, INDEX_EMPTY_BYTES_MAX, MERGE_FILES, MERGE_ROOM_CHECK_BYTES,
+    MERGE_ROOM_RETRY, MERGE_SHORT_BYTES, MERGE_SIMILAR_BYTES, MERGE_SPREAD, MERGE_TICK,
+    SKIPPED_ROW_BYTES,
 };
 use crate::window::Window;
 use tetrarch_runtime::Moment;
@@ -30,14 +32,16 @@ pub(super) struct Compaction {
     merging: Vec<RowsFile>,
     /// The bytes that a new base would have, if it is due.
     base_due: Option<u64>,
-    /// When the garbage was estimated, and the applied index and the sizes at that time.
-    estimated: Option<(Moment, [u64; 3])>,
+    /// When the garbage was estimated, and the applied index, the sizes and the threshold at that time.
+    estimated: Option<(Moment, [u64; 4])>,
     /// The disk had no room: nothing is merged before this moment.
     paused_until: Option<Moment>,
     /// The bytes of a new base that is due, and for which the disk had no room.
     refused_base: Option<u64>,
     /// Whether the last base ran out of room although it seemed to fit.
     has_base_failed: bool,
+    /// The estimated bytes of garbage in the files.
+    pub(super) garbage: u64,
 }
 
 impl Compaction {
@@ -56,14 +60,26 @@ impl Compaction {
     }
 }
 
-impl State {
-    /// Returns about how many more free bytes the smallest base needs, of those that wait for room.
-    pub fn missing_base_bytes(&self) -> Option<u64> {
-        let groups = self.0.inner.all_groups();
-        let refused = groups.iter().filter_map(|group| group.compaction.lock().base_without_room());
-        Some(refused.min()?.saturating_sub(self.free_bytes()))
-    }
+/// Counts the output of a merge for the disk budget, until the merge ends.
+struct MergedBytes<'a> {
+    all: &'a AtomicU64,
+    own: u64,
+}
 
+impl MergedBytes<'_> {
+    fn add(&mut self, bytes: u64) {
+        self.own += bytes;
+        self.all.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for MergedBytes<'_> {
+    fn drop(&mut self) {
+        self.all.fetch_sub(self.own, Ordering::Relaxed);
+    }
+}
+
+impl State {
     /// Does the background work of a state without threads: merges files, and removes garbage and
     /// expired history. With threads it returns at once.
     ///
@@ -76,10 +92,11 @@ impl State {
             return Ok(());
         }
         inner.check_groups()?;
-        if inner.is_full() {
+        if inner.has_waiting_rows() {
             inner.request_flush()?;
         }
         while inner.merge_groups(u64::MAX)? {}
+        inner.measure();
         Ok(())
     }
 }
@@ -128,6 +145,10 @@ impl Inner {
             self.estimate(group, groups.len())
         });
         let checked = checked.and_then(|()| self.free_history_space(&groups));
+        self.measure();
+        if !self.is_above_budget() {
+            self.is_flush_refused.store(false, Ordering::Relaxed);
+        }
         let has_empty_index = groups.iter().all(|group| group.layers.read().delta.rows == 0);
         let shrunk = checked.and_then(|()| {
             match has_empty_index && self.engine.disk_bytes() > INDEX_EMPTY_BYTES_MAX {
@@ -152,10 +173,15 @@ impl Inner {
 
     /// Decides whether a group needs a new base, if that was not done lately.
     fn estimate(&self, group: &Group, groups: usize) -> Result<(), StorageError> {
+        let (percent, least) = match self.pressure() {
+            DiskPressure::None => (GARBAGE_PERCENT, GARBAGE_BYTES_MIN),
+            _ => (GARBAGE_SHORT_PERCENT, GARBAGE_BYTES_MIN.min(self.negligible_bytes())),
+        };
         let (checkpoint, sizes, skipped) = {
             let layers = group.layers.read();
             let Some(base) = layers.base.clone() else { return Ok(()) };
-            let sizes = [layers.index(), base.rows_files_bytes(), layers.history.bytes() as u64];
+            let sizes =
+                [layers.index(), base.rows_files_bytes(), layers.history.bytes() as u64, percent];
             (base, sizes, layers.skipped_rows.load(Ordering::Relaxed))
         };
         let (now, total) = (self.env.clock.now(), checkpoint.rows_files_bytes());
@@ -168,18 +194,19 @@ impl Inner {
             let is_known = compaction.estimated.is_some_and(|(at, known)| {
                 now.since(at) < every || (known == sizes && !slows_scans)
             });
-            compaction.refused_base.take_if(|_| total < GARBAGE_BYTES_MIN);
-            if is_known || (total < GARBAGE_BYTES_MIN && !slows_scans) {
+            compaction.refused_base.take_if(|_| total < least);
+            if is_known || (total < least && !slows_scans) {
                 return Ok(());
             }
             compaction.estimated = Some((now, sizes));
         }
         let garbage = self.garbage_bytes(group, &checkpoint)?;
-        let is_due = slows_scans || garbage >= total / 100 * GARBAGE_PERCENT;
+        let is_due = slows_scans || garbage >= total / 100 * percent;
         let mut compaction = group.compaction.lock();
         // A merge that has ended meanwhile may have removed this garbage.
         let is_current =
             group.layers.read().base.as_ref().is_some_and(|base| base.base().is(checkpoint.base()));
+        compaction.garbage = if is_current { garbage } else { 0 };
         compaction.base_due = (is_due && is_current).then(|| total.saturating_sub(garbage));
         compaction.refused_base = compaction.base_due.filter(|_| compaction.is_paused(now));
         self.wake_mergers();
@@ -251,7 +278,7 @@ impl Inner {
     /// Returns whether a new base of about this size fits. If not, the garbage is estimated again later, and
     /// smaller merges go on.
     fn has_room_for_base(&self, group: &Group, bytes: u64) -> bool {
-        // A whole checkpoint that fills the disk stops the node, so no estimate is used for it.
+        // A whole checkpoint is the new base.
         let merged = if self.checkpoints.is_incremental(group.id) { bytes } else { 0 };
         let Err(error) = self.check_room(merged + self.checkpoint_bytes(group)) else {
             group.compaction.lock().refused_base = None;
@@ -259,7 +286,7 @@ impl Inner {
         };
         tracing::warn!(group = group.id, %error, "the disk has no room to rewrite a checkpoint without its garbage: trying again later");
         let mut compaction = group.compaction.lock();
-        compaction.estimated = Some((self.env.clock.now(), [0; 3]));
+        compaction.estimated = Some((self.env.clock.now(), [0; 4]));
         compaction.refused_base = Some(bytes);
         false
     }
@@ -275,7 +302,7 @@ impl Inner {
         let started = self.env.clock.now();
         let mut rows = Cursor::new(inputs, &Window::all())?;
         let rows_max = inputs.iter().map(|file| file.table.totals().rows).sum();
-        let mut unchecked = 0;
+        let (mut unchecked, mut written) = (0, MergedBytes { all: &self.space.merged, own: 0 });
         let mut next = || {
             if self.stopping.load(Ordering::Relaxed) {
                 return Err(StorageError::NoGroup);
@@ -283,7 +310,7 @@ impl Inner {
             // Other files grow meanwhile, and the log must keep some room.
             if unchecked >= MERGE_ROOM_CHECK_BYTES {
                 self.check_room(MERGE_ROOM_CHECK_BYTES)?;
-                unchecked = 0;
+                written.add(std::mem::take(&mut unchecked));
             }
             let row = rows.next()?;
             if let Some((key, value)) = &row {
@@ -312,6 +339,8 @@ impl Inner {
         let checkpoint = self.checkpoints.commit(Parts { rows: files, ..old.parts().clone() })?;
         let mut compaction = group.compaction.lock();
         let mut layers = group.layers.write();
+        let freed = old.rows_files_bytes().saturating_sub(checkpoint.rows_files_bytes());
+        compaction.garbage = if is_base { 0 } else { compaction.garbage.saturating_sub(freed) };
         layers.base = Some(checkpoint);
         if is_base {
             (*layers.skipped_rows.get_mut(), compaction.base_due) = (0, None);

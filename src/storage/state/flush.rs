@@ -1,7 +1,7 @@
 //! Frees the memory of memtables and histories in the background: by an incremental checkpoint, or if the
 //! changes are few, the disk has no room or checkpoints are whole, by a flush to the working index. Rows that
-//! fit into neither stay in memory, since a failed write of the index stops the node. The state is then *full*,
-//! and large changes wait for their checkpoint. At `memtable_bytes_max` the index is tried all the same:
+//! fit into neither stay in memory, since a failed write of the index stops the node. The disk then counts
+//! as full. At `memtable_bytes_max` the index is tried all the same:
 //! applies would otherwise wait for ever.
 //!
 //! Why one thread: the working index is fastest with one writer, and a limit on memory needs one
@@ -17,6 +17,7 @@ use std::time::Duration;
 use super::group::Group;
 use super::{Handle, Inner};
 use crate::StorageError;
+use crate::budget::DiskPressure;
 use crate::changed_row::tagged;
 use crate::limits::{APPLY_DELAY_MAX, INCREMENT_BYTES_MIN, INDEX_BYTES_PER_BYTE};
 use crate::window::Window;
@@ -28,19 +29,16 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Inner {
     pub(super) fn is_above_budget(&self) -> bool {
-        self.has_rows_to_flush() || self.has_history_above(self.options.history_bytes / 2)
-    }
-
-    fn has_rows_to_flush(&self) -> bool {
-        self.is_full() || self.has_full_memtables()
+        self.has_full_memtables() || self.has_history_above(self.options.history_bytes / 2)
     }
 
     fn has_full_memtables(&self) -> bool {
         self.memtable_bytes.load(Ordering::Relaxed) > self.options.memtable_bytes
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.is_full.load(Ordering::Relaxed)
+    /// Returns whether the memtables are too large, and the disk has no room for them.
+    pub(super) fn has_waiting_rows(&self) -> bool {
+        self.is_flush_refused.load(Ordering::Relaxed) && self.has_full_memtables()
     }
 
     /// Returns whether histories are written to the disk when their memory is full, instead of dropped.
@@ -110,11 +108,17 @@ impl Inner {
             match if self.is_above_budget() { self.flush_largest() } else { Ok(false) } {
                 Ok(true) => {}
                 Ok(false) => {
+                    if self.pressure() >= DiskPressure::Full {
+                        self.measure();
+                    }
                     let mut guard = self.signals.lock.lock();
                     if !self.stopping.load(Ordering::Acquire) {
                         // Each apply asks for a flush, and makes no room for one.
-                        let signal =
-                            if self.is_full() { &self.signals.room } else { &self.signals.work };
+                        let signal = if self.has_waiting_rows() {
+                            &self.signals.room
+                        } else {
+                            &self.signals.work
+                        };
                         signal.wait_for(&mut guard, RECHECK_INTERVAL);
                     }
                 }
@@ -134,7 +138,7 @@ impl Inner {
     /// large. It skips groups whose rows another thread is moving, or that wait for room; returns false if
     /// it has skipped all.
     pub(super) fn flush_largest(&self) -> Result<bool, StorageError> {
-        let is_for_history = !self.has_rows_to_flush() && self.is_above_budget();
+        let is_for_history = !self.has_full_memtables() && self.is_above_budget();
         let size = |group: &Group| match is_for_history {
             true if !self.checkpoints.is_incremental(group.id) => 0,
             true => group.history_bytes.load(Ordering::Relaxed),
@@ -143,14 +147,8 @@ impl Inner {
         let sizes = self.all_groups().into_iter().map(|group| (size(&group), group));
         let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes > 0).collect();
         sizes.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
-        if sizes.is_empty() {
-            self.is_full.store(false, Ordering::Relaxed);
-        }
         let mut is_refused = false;
         for (rank, (_, group)) in sizes.into_iter().enumerate() {
-            if rank > 0 && self.is_full() && !self.has_full_memtables() {
-                break;
-            }
             self.limit_increments(&group)?;
             // Writes may have taken the room since the last tick, and the working index needs much more of it.
             if !is_refused && self.check_room(self.checkpoint_bytes(&group)).is_err() {
@@ -160,12 +158,12 @@ impl Inner {
             if self.flush(&group, is_for_history)? {
                 // Small groups may have room while large ones have none.
                 if rank == 0 {
-                    self.is_full.store(false, Ordering::Relaxed);
+                    self.is_flush_refused.store(false, Ordering::Relaxed);
                 }
                 return Ok(true);
             }
             is_refused = true;
-            self.is_full.store(true, Ordering::Relaxed);
+            self.is_flush_refused.store(true, Ordering::Relaxed);
         }
         if is_refused && !self.lacks_room.swap(true, Ordering::Relaxed) {
             self.wake_all();
@@ -180,11 +178,16 @@ impl Inner {
             self.checkpoint_bytes(group),
             INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2),
         );
-        if self.checkpoints.is_incremental(group.id) && (is_for_history || bytes >= least as u64) {
+        // The working index takes several times the room.
+        let is_due =
+            is_for_history || bytes >= least as u64 || self.pressure() > DiskPressure::None;
+        if self.checkpoints.is_incremental(group.id) && is_due {
             match self.check_room(bytes).and_then(|()| self.checkpoint(group)) {
                 Ok(_) => return Ok(true),
                 // The index would take the room that deletions are making for the checkpoint.
-                Err(StorageError::NoRoom { .. }) if self.is_full() && self.can_keep_rows() => {
+                Err(StorageError::NoRoom { .. })
+                    if self.has_waiting_rows() && self.can_keep_rows() =>
+                {
                     return Ok(false);
                 }
                 Err(StorageError::NoRoom { .. }) => self.lacks_room.store(true, Ordering::Relaxed),
@@ -207,7 +210,7 @@ impl Inner {
     /// Returns whether the working index has no room for the memtables of a group, and they can stay in memory.
     pub(super) fn waits_for_index_room(&self, group: &Group) -> bool {
         let bytes = group.layers.read().memtable_row_bytes() as u64 * INDEX_BYTES_PER_BYTE;
-        self.can_keep_rows() && self.disk.free_bytes().is_ok_and(|free| free < bytes)
+        self.can_keep_rows() && self.free_bytes() < bytes
     }
 
     fn can_keep_rows(&self) -> bool {

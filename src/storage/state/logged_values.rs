@@ -41,7 +41,7 @@ impl Inner {
         (expiry, class): (&Expiry, u32),
     ) -> LoggedValues {
         let mut found = LoggedValues::default();
-        let free = self.disk.free_bytes().unwrap_or(0).saturating_sub(self.options.reserve_bytes);
+        let free = self.measure().available_for_copies();
         if free < LINK_FREE_BYTES_MIN || !self.checkpoints.can_link() {
             return found;
         }

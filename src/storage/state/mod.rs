@@ -18,7 +18,6 @@
 
 mod changes;
 mod checkpoint_policy;
-mod checkpoint_rows;
 mod compaction;
 mod digest;
 mod flush;
@@ -36,6 +35,7 @@ mod page;
 mod prefetch;
 mod retention;
 mod snapshot;
+mod space;
 mod stored_chunks;
 mod stored_history;
 
@@ -52,6 +52,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use self::checkpoint_policy::GroupSize;
 use self::group::{Group, Layers};
+use self::space::Space;
 use self::stored_chunks::StoredChunks;
 use super::checkpoint::{Applied, Checkpoint, CheckpointReceiver, CheckpointStore, HISTORY};
 use super::engine::{Engine, Failure};
@@ -61,13 +62,13 @@ use crate::window::{Window, successor};
 use tetrarch_runtime::Env;
 
 pub use self::changes::Changes;
-pub use self::checkpoint_rows::CheckpointRows;
 pub use self::digest::{Digest, DigestRange, RunningDigest};
 pub use self::history::{Change, ReplacedBytes};
 pub use self::metrics::StateMetrics;
 pub use self::options::{IndexRebuild, Read, RebuildProgress, StateOptions, StateStats};
 pub use self::page::{HistoryTrimmed, Page, PageRows};
 pub use self::retention::Retention;
+pub use crate::checkpoint::CheckpointRows;
 
 /// A handle to the applied state of a node; cheap to clone. Dropping the last one ends the
 /// background threads. Without `close` before that, the next open is like one after a crash.
@@ -101,9 +102,9 @@ struct Inner {
     lacks_room: AtomicBool,
     /// Held while history is given up, so that two threads do not both make the missing room.
     making_room: Mutex<()>,
-    /// Whether rows wait for room. Only a flush of the largest group ends that: after deletions, new writes
-    /// would else take the room of the checkpoint that frees the space.
-    is_full: AtomicBool,
+    /// Whether the disk had no room for the last flush of the largest memtables.
+    is_flush_refused: AtomicBool,
+    space: Space,
     retention: Mutex<Option<Arc<dyn Retention>>>,
     /// The groups whose checkpoint could not be opened, with the reason.
     damaged: Mutex<BTreeMap<GroupId, String>>,
@@ -176,12 +177,13 @@ impl Applying<'_> {
             "entry {index} was applied before: the applied index is {}",
             self.layers.index()
         );
-        let before = self.layers.active.bytes();
+        let (before, mut bytes) = (self.layers.active.bytes(), 0);
         for Effect { key, value, history: recorded } in effects {
             assert!(
                 key.first().is_none_or(|first| *first < HISTORY),
                 "keys from {HISTORY:#x} on are reserved for the history in checkpoints"
             );
+            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             self.layers.correct_digests(&*self.inner.engine, self.group, &key, value.as_ref());
             if let Some(recorded) = recorded {
                 let is_shared = self.is_shared(&key, recorded.before.as_ref());
@@ -194,6 +196,7 @@ impl Applying<'_> {
         // One change of the shared counter for all effects; a negative difference wraps.
         let grown = self.layers.active.bytes().wrapping_sub(before);
         self.inner.memtable_bytes.fetch_add(grown, Ordering::Relaxed);
+        self.inner.space.applied.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns whether a replaced value is long, and was written since the last checkpoint. The change that
@@ -272,6 +275,7 @@ impl State {
         found.announce(index);
         drop(forgotten);
         inner.make_history_room();
+        inner.measure_if_due();
         if inner.is_above_budget() {
             inner.request_flush()?;
         }
@@ -374,11 +378,6 @@ impl State {
         self.0.inner.find(group).map_or(0, |group| group.layers.read().row_bytes())
     }
 
-    /// Returns the bytes that can still be written to the disk; 0 if the disk does not say.
-    pub fn free_bytes(&self) -> u64 {
-        self.0.inner.disk.free_bytes().unwrap_or(0)
-    }
-
     /// Starts to receive a checkpoint of a group from another node.
     pub fn receive(&self, group: GroupId) -> Result<CheckpointReceiver, StorageError> {
         Ok(self.0.inner.checkpoints.receive(group))
@@ -394,24 +393,11 @@ impl State {
     }
 
     /// Returns whether the memtables or the histories are so far above their limit that callers should
-    /// accept fewer writes, or the state [is full](Self::is_full).
+    /// accept fewer writes.
     pub fn is_overloaded(&self) -> bool {
         let inner = &*self.0.inner;
         inner.memtable_bytes.load(Ordering::Relaxed) > 2 * inner.options.memtable_bytes
             || inner.has_history_above(inner.options.history_bytes / 8 * 7)
-            || inner.is_full()
-    }
-
-    /// Returns whether the disk has no room for the rows in memory.
-    pub fn is_full(&self) -> bool {
-        self.0.inner.is_full()
-    }
-
-    /// Returns whether the state is full, but its memory still has room for deletions.
-    pub fn takes_only_deletions(&self) -> bool {
-        let inner = &*self.0.inner;
-        let bytes = inner.memtable_bytes.load(Ordering::Relaxed);
-        inner.is_full() && bytes < inner.options.memtable_bytes_max / 4 * 3
     }
 
     /// Returns why the working index was removed at open, if it was.

@@ -117,7 +117,8 @@ impl State {
             stored_chunks: StoredChunks::default(),
             lacks_room: false.into(),
             making_room: Mutex::default(),
-            is_full: false.into(),
+            is_flush_refused: false.into(),
+            space: super::Space::default(),
             retention: Mutex::default(),
             damaged: Mutex::new(
                 damaged.iter().map(|(group, error)| (*group, causes(error))).collect(),
@@ -206,7 +207,9 @@ fn start_threads(inner: &Arc<Inner>, unverified: Vec<GroupId>) -> Vec<JoinHandle
     };
     let verify = move |inner: &Inner| {
         for checkpoint in unverified.iter().filter_map(|group| inner.checkpoints.current(*group)) {
-            if let Err(error) = checkpoint.verify(&|| inner.stopping.load(Ordering::Relaxed)) {
+            if let Err(error) = checkpoint.verify(&|| inner.stopping.load(Ordering::Relaxed))
+                && let Err(error) = inner.lose_history(&checkpoint, error)
+            {
                 inner.fail(&error);
             }
         }

@@ -21,8 +21,8 @@ pub struct StateOptions {
     pub index_cache_bytes: u64,
     /// Bytes of all histories in memory.
     pub history_bytes: usize,
-    /// Free bytes of the disk below which histories are given up.
-    pub reserve_bytes: u64,
+    /// Free bytes beyond the reserve of the disk below which histories are given up.
+    pub headroom_bytes: u64,
     /// History files above which histories are given up.
     pub history_files_max: u64,
     /// Bytes of checkpoints whose checksums are checked before serving after an unclean stop. The
@@ -45,7 +45,7 @@ impl Default for StateOptions {
             memtable_bytes_max: MEMTABLE_BYTES_MAX,
             index_cache_bytes: INDEX_CACHE_BYTES,
             history_bytes: HISTORY_BYTES,
-            reserve_bytes: 0,
+            headroom_bytes: 0,
             history_files_max: HISTORY_FILES_MAX,
             verify_at_start_bytes: VERIFY_AT_START_BYTES,
             opens_without_damaged: false,

@@ -269,7 +269,11 @@ impl Inner {
         };
         let mut rows: BTreeMap<Bytes, Option<Bytes>> = found.into_iter().collect();
         if let Some(changed) = changed {
-            let (before, shorter) = changed.overlay(at, limits.changes, seen)?;
+            let stored = changed.stored.clone();
+            let (before, shorter) = match (changed.overlay(at, limits.changes, seen), stored) {
+                (Err(error), Some(stored)) => return self.lose_history(&stored, error).map(Err),
+                (overlay, _) => overlay?,
+            };
             rows.retain(|key, _| shorter.contains(key));
             let before = before.into_iter();
             rows.extend(before.map(|(key, value)| {

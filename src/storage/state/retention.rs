@@ -18,10 +18,7 @@ use super::group::Group;
 use super::history::{ReplacedBytes, add_replaced};
 use super::{Inner, State};
 use crate::checkpoint::{Checkpoint, HistoryFile, Parts};
-use crate::limits::{
-    CHECKPOINT_SPARE_BYTES, HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX,
-    HISTORY_KEPT_BYTES_MIN,
-};
+use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
 use crate::{GroupId, StorageError};
 
 /// Says how long the history of each partition is kept. The partition of a key is its first
@@ -189,16 +186,19 @@ impl Inner {
         if self.give_up_for_room(groups)? {
             return Ok(());
         }
-        let Ok(free) = self.disk.free_bytes() else { return Ok(()) };
-        if free >= self.room_needed(groups) {
+        let budget = self.measure();
+        if budget.missing() == 0 {
             return Ok(());
         }
         // No checkpoint could be written with the history in memory, and so no log be purged.
-        let room = free.saturating_sub(CHECKPOINT_SPARE_BYTES) / 5 * 4;
+        let bases = groups.iter().filter_map(|group| group.compaction.lock().base_without_room());
+        let free = budget.free;
+        let base = bases.min().filter(|bytes| *bytes < free).unwrap_or(0);
+        let room = free.saturating_sub(self.spare_bytes() + base) / 5 * 4;
         let rows = groups.iter().map(|group| group.layers.read().changed_bytes()).max();
         // A shorter history does not help rows that are too large by themselves.
         let room = room.checked_sub(rows.unwrap_or(0)).unwrap_or(room);
-        let room = usize::try_from(room.max(HISTORY_KEPT_BYTES_MIN)).unwrap_or(usize::MAX);
+        let room = usize::try_from(room.max(self.negligible_bytes())).unwrap_or(usize::MAX);
         if self.history_bytes.load(Ordering::Relaxed) > room {
             tracing::warn!(
                 free,
@@ -209,23 +209,17 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns the free bytes that the log and the next checkpoints need.
-    fn room_needed(&self, groups: &[Arc<Group>]) -> u64 {
-        let changes = groups.iter().map(|group| group.layers.read().increment_bytes() / 4 * 5);
-        self.options.reserve_bytes + changes.sum::<u64>()
-    }
-
     /// Gives up files of the largest history if the disk is short; returns whether there was such a history,
     /// also if its files are in use and stay. The caller does not hold `moving`.
     pub(super) fn give_up_for_room(&self, groups: &[Arc<Group>]) -> Result<bool, StorageError> {
         let _making_room = self.making_room.lock();
-        let Ok(free) = self.disk.free_bytes() else { return Ok(false) };
-        let missing = self.room_needed(groups).saturating_sub(free);
+        let budget = self.measure();
+        let (free, missing) = (budget.free, budget.missing());
         if missing == 0 {
             return Ok(false);
         }
         let largest = largest_history(groups, HistoryFile::kept_bytes, |_, _| true);
-        let Some(largest) = largest.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) else {
+        let Some(largest) = largest.filter(|found| found.size > self.negligible_bytes()) else {
             return Ok(false);
         };
         // Files that are in use would make no room, and other partitions must not lose theirs instead.
@@ -233,7 +227,7 @@ impl Inner {
             *name == largest.partition && !self.checkpoints.replaced.keep(oldest)
         };
         let unused = largest_history(groups, HistoryFile::kept_bytes, makes_room);
-        let Some(largest) = unused.filter(|found| found.size > HISTORY_KEPT_BYTES_MIN) else {
+        let Some(largest) = unused.filter(|found| found.size > self.negligible_bytes()) else {
             // The flusher tries ten times for each tick.
             if !self.lacks_room.load(Ordering::Relaxed) {
                 tracing::warn!(

@@ -14,11 +14,12 @@ use super::history::History;
 use super::history_format::{self, FrozenHistory};
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
+use super::space::file_bytes;
 use super::{Inner, State};
-use crate::checkpoint::{Applied, Checkpoint, HistoryFloors, Parts, RowTotals, Writer, write_base};
-use crate::limits::{
-    CHECKPOINT_SPARE_BYTES, INCREMENTS_LONG_MAX, INCREMENTS_MAX, MERGE_SHORT_BYTES,
+use crate::checkpoint::{
+    Applied, Checkpoint, CheckpointRows, HistoryFloors, Parts, RowTotals, write_base,
 };
+use crate::limits::{INCREMENTS_LONG_MAX, INCREMENTS_MAX, MERGE_SHORT_BYTES};
 use crate::window::Window;
 use crate::{GroupId, StorageError};
 use tetrarch_runtime::planted::{self, Bug};
@@ -33,6 +34,19 @@ struct FrozenView {
 }
 
 impl FrozenView {
+    /// Freezes the layers of a group. The caller holds `moving`.
+    fn of(group: &Group) -> Result<Self, StorageError> {
+        let mut layers = group.layers.write();
+        layers.freeze();
+        Ok(Self {
+            applied: layers.applied.clone().ok_or(StorageError::NoGroup)?,
+            frozen: layers.frozen.iter().cloned().collect(),
+            delta: layers.delta,
+            base: layers.base.clone(),
+            history: FrozenHistory::of(&mut layers.history),
+        })
+    }
+
     /// Returns the sources of the rows that have changed since the checkpoint.
     fn changes<'a>(&'a self, inner: &'a Inner, group: GroupId) -> Vec<Source<'a>> {
         let all = Window::all();
@@ -67,12 +81,37 @@ impl State {
         self.checkpoint(group)
     }
 
+    /// Returns the present rows of a group. It writes a checkpoint if the disk has room, and else keeps the
+    /// changes since the last one in memory. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`State::checkpoint`]; `NoRoom` only if the changes fit into neither.
+    pub fn rows_of_now(&self, group: GroupId) -> Result<CheckpointRows, StorageError> {
+        let no_room = match self.checkpoint_if_room(group) {
+            Err(error @ StorageError::NoRoom { .. }) => error,
+            written => return written.map(CheckpointRows::from),
+        };
+        let inner = &*self.0.inner;
+        let found = inner.find(group).ok_or(StorageError::NoGroup)?;
+        let _moving = found.moving.lock();
+        inner.check()?;
+        let view = FrozenView::of(&found)?;
+        if view.delta.bytes > inner.options.memtable_bytes_max as u64 {
+            return Err(no_room);
+        }
+        let mut merge = Merge::new(view.changes(inner, group), Window::all())?;
+        let changes = std::iter::from_fn(|| merge.visit().transpose()).collect::<Result<_, _>>()?;
+        let checkpoint = view.base.as_ref().map(Checkpoint::without_history);
+        Ok(CheckpointRows { group, applied: view.applied.index, checkpoint, changes })
+    }
+
     /// Checks whether the disk has room for a new checkpoint of a group.
     ///
     /// # Errors
     ///
     /// [`StorageError::NoRoom`].
-    pub fn check_room(&self, group: GroupId) -> Result<(), StorageError> {
+    pub(super) fn check_room(&self, group: GroupId) -> Result<(), StorageError> {
         let current = self.current_checkpoint(group);
         if current.is_some_and(|current| self.applied(group).as_ref() == Some(current.applied())) {
             return Ok(());
@@ -88,7 +127,7 @@ impl State {
     /// # Errors
     ///
     /// [`StorageError::NoGroup`] if no entry was ever applied to the group, or it was deleted;
-    /// [`StorageError::NoRoom`] if the disk has filled during an incremental one. Others stop the node.
+    /// [`StorageError::NoRoom`] if the disk has filled meanwhile. Others stop the node.
     pub fn checkpoint(&self, group: GroupId) -> Result<Checkpoint, StorageError> {
         let inner = &*self.0.inner;
         inner.check()?;
@@ -173,19 +212,7 @@ impl Inner {
         let layers = group.layers.read();
         let copied =
             if self.checkpoints.is_incremental(group.id) { 0 } else { layers.base_row_bytes() };
-        // Small rows take more in a file.
-        (copied + layers.increment_bytes()) / 4 * 5
-    }
-
-    /// Fails unless so many bytes can be written and leave room for the log. A small file needs no such
-    /// room: it may be what frees a full disk.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), StorageError> {
-        let spare = match self.checkpoints.has_increments() {
-            true => CHECKPOINT_SPARE_BYTES.min(bytes),
-            false => CHECKPOINT_SPARE_BYTES,
-        };
-        let (needed, free) = (bytes.saturating_add(spare), self.disk.free_bytes().unwrap_or(0));
-        if free < needed { Err(StorageError::NoRoom { needed, free }) } else { Ok(()) }
+        file_bytes(copied + layers.increment_bytes())
     }
 
     /// Makes a merge if a group has too many increments. A long one holds up the writes of all groups, and
@@ -199,35 +226,20 @@ impl Inner {
     /// Writes a checkpoint, also if the last one has the same index. The caller holds `moving`.
     pub(super) fn checkpoint(&self, group: &Group) -> Result<Checkpoint, StorageError> {
         let started = self.env.clock.now();
-        let mut view = {
-            let mut layers = group.layers.write();
-            layers.freeze();
-            FrozenView {
-                applied: layers.applied.clone().ok_or(StorageError::NoGroup)?,
-                frozen: layers.frozen.iter().cloned().collect(),
-                delta: layers.delta,
-                base: layers.base.clone(),
-                history: FrozenHistory::of(&mut layers.history),
-            }
-        };
+        let mut view = FrozenView::of(group)?;
         if planted::active(Bug::SnapshotMissesLast) {
             std::thread::park_timeout(std::time::Duration::from_millis(200));
             let later = group.layers.read().applied.clone();
             view.applied = later.expect("an entry was applied to the group");
         }
         let written = match self.checkpoints.is_incremental(group.id) {
-            true => match self.write_increment(group, &view) {
-                Err(error) if error.is_refused_write() => {
-                    let free = self.disk.free_bytes().unwrap_or(0);
-                    return Err(StorageError::NoRoom {
-                        needed: self.checkpoint_bytes(group),
-                        free,
-                    });
-                }
-                written => written,
-            },
+            true => self.write_increment(group, &view),
             false => self.write_whole(group.id, &view),
         };
+        if written.as_ref().is_err_and(StorageError::is_refused_write) {
+            let (needed, free) = (self.checkpoint_bytes(group), self.free_bytes());
+            return Err(StorageError::NoRoom { needed, free });
+        }
         let replaced = written
             .and_then(|new| self.continue_from(group, &new, view.frozen.len()).map(|()| new));
         let checkpoint = replaced.inspect_err(|error| self.fail(error))?;
@@ -242,17 +254,16 @@ impl Inner {
             sources.push(Source::checkpoint(base, &Window::all())?);
         }
         let mut rows = Merge::new(sources, Window::all())?;
-        let path = self.checkpoints.temporary(group)?;
-        let mut writer = Writer::create(&*self.disk, path, group, view.applied.clone())?;
-        write_base(&mut writer, &mut || rows.visit())?;
         // The copy of an incremental checkpoint does without its history files.
         let stored = view.base.as_ref().map_or(0, Checkpoint::history_stored_up_to);
         let history = FrozenHistory {
             floor: view.history.floor.max(stored),
             chunks: view.history.chunks.clone(),
         };
-        history.write(&mut writer, &[], 0, view.applied.index)?;
-        let checkpoint = self.checkpoints.publish(writer.finish()?)?;
+        let checkpoint = self.checkpoints.write_whole(group, view.applied.clone(), |writer| {
+            write_base(writer, &mut || rows.visit())?;
+            history.write(writer, &[], 0, view.applied.index)
+        })?;
         self.metrics.checkpoint_written_bytes.inc_by(checkpoint.bytes());
         Ok(checkpoint)
     }

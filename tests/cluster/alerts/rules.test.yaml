@@ -189,7 +189,8 @@ tests:
       - {series: 'tetrarch_disk_in_trouble{instance="fine"}', values: "0x20"}
       - {series: 'tetrarch_log_poisoned{instance="broken"}', values: "0 1x20"}
       - {series: 'tetrarch_log_poisoned{instance="fine"}', values: "0x20"}
-      - {series: 'tetrarch_disk_free_bytes{instance="full"}', values: "9x20"}
+      - {series: 'tetrarch_disk_free_bytes{instance="full"}', values: "40x20"}
+      - {series: 'tetrarch_disk_available_bytes{instance="full"}', values: "9x20"}
       - {series: 'tetrarch_disk_total_bytes{instance="full"}', values: "100x20"}
       - {series: 'tetrarch_disk_free_bytes{instance="fine"}', values: "30x20"}
       - {series: 'tetrarch_disk_total_bytes{instance="fine"}', values: "100x20"}

@@ -51,6 +51,13 @@ impl Fitness {
         reported_at.is_none_or(|reported_at| now.since(reported_at) >= DISK_REPORT_MAX)
     }
 
+    /// Returns the other nodes whose disk is in trouble.
+    pub fn unfit_nodes(&self, now: Moment) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.others.lock().keys().copied().collect();
+        nodes.retain(|node| !self.is_fit(now, *node));
+        nodes
+    }
+
     /// Returns whether this node's requests for commit reports say that its disk is in trouble.
     pub fn reports_trouble(&self) -> bool {
         self.own.lock().is_some()

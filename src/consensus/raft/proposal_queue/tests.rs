@@ -23,7 +23,13 @@ async fn command_that_does_not_fit_into_the_log_is_refused() {
         [(true, log.entry_bytes_max()), (false, log.released_entry_bytes_max())]
     {
         let admit = |bytes| {
-            admit(log, &config.state, &vec![0; bytes].into(), if is_finalized { 3 } else { 2 })
+            admit(
+                log,
+                &config.state,
+                DiskPressure::None,
+                &vec![0; bytes].into(),
+                if is_finalized { 3 } else { 2 },
+            )
         };
         let max = entry - limits::ENTRY_HEAD_BYTES_MAX;
         assert_eq!(admit(max), Ok(()));

@@ -19,7 +19,7 @@ use tetrarch_runtime::Rng;
 
 pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Bytes> {
     let mut writer =
-        NamespaceExport::begin(world.shard(node), "space", world.homes(), since.clone()).unwrap();
+        NamespaceExport::begin(world.shard(node), "space", world.homes(), since.clone());
     let mut copy = Vec::new();
     while let Some(bytes) = writer.next().await.unwrap() {
         copy.push(bytes);
@@ -218,8 +218,7 @@ fn write_during_export_is_deletable_after_import() {
         one.pass(Duration::from_secs(2)).await;
         one.trim(1);
         let shard = one.shard(1);
-        let mut writer =
-            NamespaceExport::begin(shard, "space", one.homes(), Vector::default()).unwrap();
+        let mut writer = NamespaceExport::begin(shard, "space", one.homes(), Vector::default());
         assert!(writer.is_rows());
         let mut copy = Vec::new();
         while let Some(bytes) = writer.next().await.unwrap() {

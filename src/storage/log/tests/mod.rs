@@ -214,21 +214,10 @@ fn failed_sync_poisons_and_full_disk_is_reported() {
     log.drive();
     assert_eq!(*outcomes.lock(), [(1, false), (2, false)]);
     assert!(*fired.lock() == 1 && log.poisoned().is_some() && log.is_overloaded());
+}
 
-    let disk = SimDisk::new();
-    let log = open(&disk);
-    disk.set_budget(Some(0));
-    let errors = Arc::new(Mutex::new(Vec::new()));
-    for index in 0..40 {
-        let errors = Arc::clone(&errors);
-        let done = Box::new(move |result: Result<(), Arc<StorageError>>| {
-            errors.lock().extend(result.err());
-        });
-        log.append(1, entries(index, 1, 900), done);
-        log.drive();
-    }
-    assert!(matches!(&*errors.lock()[0], StorageError::Full { .. }), "{:?}", errors.lock()[0]);
-    assert!(log.is_overloaded());
+fn is_full(log: &Log) -> bool {
+    log.pressure() >= crate::budget::DiskPressure::Full
 }
 
 #[test]
@@ -241,14 +230,14 @@ fn full_log_accepts_writes_after_space_is_freed() {
     disk.set_budget(Some(0));
     log.append(1, entries(0, 1, 900), no_callback());
     log.drive();
-    assert!(log.is_overloaded(), "no room for the next segment");
+    assert!(is_full(&log), "no room for the next segment");
     disk.set_budget(None);
     log.drive();
-    assert!(log.is_overloaded(), "it does not check for space at every call");
+    assert!(is_full(&log), "it does not check for space at every call");
     // No write happens meanwhile, because refused work never reaches the log.
     clock.advance(LOG_ROOM_RETRY);
     log.drive();
-    assert!(!log.is_overloaded());
+    assert!(!is_full(&log));
 }
 
 #[tokio::test]
@@ -329,7 +318,7 @@ fn threaded_log_refuses_work_until_it_has_space() {
     let is_overloaded = || {
         let (send, seen) = std::sync::mpsc::channel();
         let observer = log.clone();
-        log.flush(Box::new(move |_| send.send(observer.is_overloaded()).unwrap()));
+        log.flush(Box::new(move |_| send.send(is_full(&observer)).unwrap()));
         seen.recv().unwrap()
     };
     disk.set_budget(Some(0));

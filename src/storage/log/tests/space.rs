@@ -119,7 +119,7 @@ fn log_with_a_long_entry_opens_on_a_full_disk() {
     let log = open(&disk);
     log.append(1, entries(0, 1, 4_800), no_callback());
     log.drive();
-    assert!(log.is_overloaded() && log.poisoned().is_none());
+    assert!(is_full(&log) && log.poisoned().is_none());
     drop(log);
     let log = open(&disk);
     assert_eq!((all(&log, 1), all(&log, 2)), (entries(0, 1, 4_800), kept));
@@ -129,10 +129,34 @@ fn log_with_a_long_entry_opens_on_a_full_disk() {
 fn full_log_takes_a_deletion_only_if_it_fits_into_the_present_segment() {
     let disk = SimDisk::new();
     let log = open(&disk);
-    assert!(!log.takes_only_deletions(100), "the disk has room");
+    assert!(!is_full(&log), "the disk has room");
     disk.set_budget(Some(0));
     log.append(1, entries(0, 2, 4_800), no_callback());
     log.drive();
-    assert!(log.takes_only_deletions(100));
-    assert!(!log.takes_only_deletions(log.entry_bytes_max()));
+    assert!(is_full(&log) && log.has_room(100));
+    assert!(!log.has_room(6_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_without_a_segment_waits_for_room() {
+    let disk = SimDisk::new();
+    let (log, done) = (open(&disk), Arc::new(Mutex::new(Vec::new())));
+    disk.set_budget(Some(0));
+    for index in 0..40 {
+        let done = Arc::clone(&done);
+        log.append(
+            1,
+            entries(index, 1, 900),
+            Box::new(move |it| done.lock().push(it.map(|()| index).unwrap())),
+        );
+        log.drive();
+    }
+    assert!(done.lock().len() < 20 && !log.has_room(0) && log.poisoned().is_none());
+    disk.set_budget(None);
+    tokio::time::advance(LOG_ROOM_RETRY).await;
+    log.drive();
+    assert_eq!(*done.lock(), Vec::from_iter(0..40));
+    drop(log);
+    disk.power_cut(1);
+    assert_eq!(all(&open(&disk), 1), entries(0, 40, 900));
 }

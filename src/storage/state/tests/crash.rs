@@ -223,7 +223,9 @@ fn full_disk_keeps_the_old_checkpoint() {
     let disk = SimDisk::new();
     let state = prepare(&disk);
     disk.set_budget(Some(1000));
-    assert!(matches!(state.checkpoint(1), Err(StorageError::Full { .. })));
+    let files = disk.paths();
+    assert!(matches!(state.checkpoint(1), Err(StorageError::NoRoom { .. })));
+    assert_eq!(disk.paths(), files);
     drop(state);
     assert_eq!(check(&disk, &[&at_round(1)], "full disk"), at_round(1));
     disk.set_budget(None);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::crash::{at_round, check, open, prepare, prepare_increments, round, whole};
 use super::fixture::{Fixture, flush_all, merge, put, send, transfer, value_of};
+use crate::budget::DiskPressure;
 use crate::checkpoint::{RowPart, RowReader, RowStream};
 use crate::disk::SimDisk;
 use crate::limits::{GARBAGE_CHECK_EVERY, MERGE_FILES, MERGE_ROOM_RETRY};
@@ -114,7 +115,7 @@ async fn base_without_room_is_written_as_soon_as_it_fits() {
         disk.set_budget(Some(budget));
         state.compact().unwrap();
         let has_garbage = state.stats().checkpoint_bytes > 300_000;
-        assert_eq!((state.missing_base_bytes().is_some(), has_garbage), (waits, waits));
+        assert_eq!((state.0.inner.pressure() > DiskPressure::None, has_garbage), (waits, waits));
     }
 }
 
@@ -156,26 +157,24 @@ fn rows_without_room_stay_in_memory_up_to_its_limit() {
         if is_incremental {
             state.allow_increments();
         }
-        let status = || (state.is_full(), state.is_overloaded(), state.stats().index_rows);
+        let status = || (state.0.inner.pressure(), state.stats().index_rows);
         disk.set_budget(Some(50_000));
         write(&state, 0..15, Some(10_000));
-        assert_eq!(status(), (true, true, 0));
+        assert_eq!(status(), (DiskPressure::Full, 0));
         write(&state, 0..8, None);
-        assert_eq!(status(), (true, true, 0), "new writes would take the room");
+        state.compact().unwrap();
+        assert_eq!(status(), (DiskPressure::Full, 0), "new writes would take the room");
         write(&state, 8..15, None);
-        assert_eq!(status(), (false, false, 15));
-        write(&state, 0..20, Some(10_000));
-        assert!(state.takes_only_deletions());
-        write(&state, 20..35, Some(10_000));
-        assert!(!state.takes_only_deletions());
+        state.compact().unwrap();
+        assert_eq!(status(), (DiskPressure::None, 0), "no flush is needed for that");
+        write(&state, 0..35, Some(10_000));
+        assert_eq!(status(), (DiskPressure::Exhausted, 0));
         write(&state, 35..40, Some(10_000));
-        assert_eq!(status(), (false, false, 40), "an apply must not wait for ever");
+        assert_eq!(status().1, 40, "an apply must not wait for ever");
         write(&state, 0..15, Some(10_000));
-        put(&state, 2, 1, "a small group", Some("has room"));
-        assert_eq!(status(), (true, true, 41));
         disk.set_budget(None);
         state.compact().unwrap();
-        assert_eq!((state.is_full(), state.stats().memtable_bytes), (false, 0));
+        assert_eq!((status().0, state.stats().memtable_bytes), (DiskPressure::None, 0));
     }
 }
 
@@ -194,10 +193,53 @@ fn files_are_whole_checkpoints_until_increments_are_allowed() {
 }
 
 #[test]
+fn rows_of_one_moment_need_no_disk_space() {
+    let disk = SimDisk::new();
+    let state = open_with(&disk, StateOptions::default()).unwrap();
+    state.allow_increments();
+    write(&state, 3..12, Some(100));
+    state.checkpoint(1).unwrap();
+    disk.set_budget(Some(0));
+    for (keys, bytes) in [(0..5, Some(200)), (7..9, None), (11..14, Some(300)), (13..15, None)] {
+        write(&state, keys, bytes);
+    }
+    let all = std::ops::Bound::Unbounded;
+    let (expected, rows) = (state.scan(1, all, all, 99).unwrap().0, state.rows_of_now(1).unwrap());
+    write(&state, 0..15, None);
+    assert_eq!(expected.len(), 11);
+    for (at, (key, value)) in expected.iter().enumerate() {
+        assert_eq!(rows.get(key).unwrap().as_ref(), Some(value));
+        let page = |range| rows.page(&range, 99, usize::MAX).unwrap().0;
+        assert_eq!(page(Bytes::new()..key.clone()), expected[..at]);
+        assert_eq!(page(key.clone().."~".into()), expected[at..]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reserve_has_room_to_compact_after_a_small_deletion() {
+    let disk = SimDisk::new();
+    let state =
+        open_with(&disk, StateOptions { memtable_bytes: 1 << 20, ..Default::default() }).unwrap();
+    state.allow_increments();
+    disk.set_capacity(Some(8 << 20));
+    let mut keys = 0;
+    while state.0.inner.pressure() < DiskPressure::Full {
+        write(&state, keys..keys + 1, Some(20_000));
+        keys += 1;
+    }
+    state.checkpoint(1).unwrap();
+    let full = disk.used_bytes();
+    write(&state, 0..keys / 4, None);
+    state.compact().unwrap();
+    assert!(disk.used_bytes() < full / 5 * 4, "{} of {full}", disk.used_bytes());
+    assert!(state.0.inner.pressure() < DiskPressure::Full);
+}
+
+#[test]
 fn backup_gets_the_merged_rows() {
     let state = prepare_increments(&SimDisk::new());
     let (mut stream, mut reader) =
-        (RowStream::open(&state.checkpoint(1).unwrap()).unwrap(), RowReader::default());
+        (RowStream::open(&state.rows_of_now(1).unwrap()).unwrap(), RowReader::default());
     while let Some(bytes) = stream.next(3_000).unwrap() {
         reader.push(&bytes);
     }

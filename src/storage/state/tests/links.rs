@@ -57,7 +57,7 @@ impl Node {
         let options = StateOptions {
             log: log.durable_entries(),
             unused_segment_bytes: 4 * SEGMENT_BYTES,
-            reserve_bytes: SEGMENT_BYTES,
+            headroom_bytes: SEGMENT_BYTES,
             ..StateOptions::default()
         };
         let state = open_with(disk, options).unwrap();
@@ -276,8 +276,7 @@ fn damaged_link_costs_only_the_history_up_to_its_file() {
         damage(&disk, &node.files(1, "segment")[0]);
         assert_eq!(damaged_files(), 1);
         let read = node.state.changes(1, 0, b"", usize::MAX);
-        assert!(matches!(read, Err(StorageError::Corrupt { .. })));
-        assert!(read.unwrap_err().to_string().contains(".segment"));
+        assert_eq!(read.unwrap().unwrap_err().floor, 10);
         drop(node);
         let node = Node::open(&disk);
         assert_eq!((check_history(&node.state, 1), node.state.applied_index(1)), (10, 30));

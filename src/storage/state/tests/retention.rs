@@ -204,7 +204,8 @@ fn damaged_history_file_ends_the_history_and_not_the_replica() {
     let first = names.iter().find(|name| name.extension() == Some("history".as_ref())).unwrap();
     let path = Path::new("checkpoints/g1").join(first);
     flip(&disk, &path, |len| len / 2);
-    state.changes(1, 0, b"", 1).unwrap_err();
+    assert_eq!(indexes(&state, LONG, 0), Err(HistoryTrimmed { floor: stored[0] }));
+    assert_eq!(indexes(&state, LONG, stored[0]), Ok(vec![stored[1]]));
     drop(state);
     for _start in 0..2 {
         let state = open(&disk);
@@ -242,8 +243,8 @@ fn largest_history_makes_room_on_a_nearly_full_disk() {
     let disk = SimDisk::new();
     let long = fill(&open(&disk));
     disk.set_budget(Some(1 << 20));
-    let reserve_bytes = (1 << 20) + HISTORY_EXPIRED_BYTES_MAX / 2;
-    let state = open_with(&disk, StateOptions { reserve_bytes, ..Default::default() }).unwrap();
+    let headroom_bytes = (1 << 20) + HISTORY_EXPIRED_BYTES_MAX / 2;
+    let state = open_with(&disk, StateOptions { headroom_bytes, ..Default::default() }).unwrap();
     state.set_retention(Arc::new(Times));
     let stored = state.stats().history_disk_bytes;
     state.compact().unwrap();
@@ -295,7 +296,7 @@ fn history_makes_room_for_the_rows_in_memory() {
 fn history_stays_while_a_transfer_keeps_its_files() {
     let disk = SimDisk::new();
     fill(&open(&disk));
-    let options = StateOptions { reserve_bytes: 2 << 20, ..Default::default() };
+    let options = StateOptions { headroom_bytes: 2 << 20, ..Default::default() };
     let state = open_with(&disk, options).unwrap();
     state.set_retention(Arc::new(Times));
     let _export = state.rows_of_now(1).unwrap();
@@ -314,7 +315,7 @@ fn history_stays_while_a_transfer_keeps_its_files() {
 async fn history_makes_room_for_a_base_without_garbage() {
     let disk = SimDisk::new();
     fill(&open(&disk));
-    let options = StateOptions { reserve_bytes: 1 << 20, ..Default::default() };
+    let options = StateOptions { headroom_bytes: 1 << 20, ..Default::default() };
     let state = open_with(&disk, options).unwrap();
     state.set_retention(Arc::new(Times));
     for _ in 0..3 {
@@ -356,11 +357,11 @@ fn clean_restart_keeps_a_history_whose_values_were_shared() {
 #[test]
 fn history_in_memory_leaves_room_for_the_rows() {
     let disk = SimDisk::new();
-    let options = StateOptions { reserve_bytes: 16 << 20, ..Default::default() };
+    let options = StateOptions { headroom_bytes: 16 << 20, ..Default::default() };
     let state = open_with(&disk, options).unwrap();
     state.allow_increments();
     (0..60).for_each(|key| _ = write(&state, &format!("{LONG}{key}"), VALUE_BYTES));
-    disk.set_budget(Some(44 << 20));
+    disk.set_budget(Some(28 << 20));
     state.check_room(1).unwrap_err();
     state.compact().unwrap();
     state.check_room(1).unwrap();

@@ -1,0 +1,27 @@
+//! Draws what uses the disk of each node.
+
+use tetrarch_wire::DiskView;
+
+const COLUMNS: [&str; 7] =
+    ["keys", "history", "log", "retired", "resharding", "reserved", "available"];
+
+/// Returns a table with a line for each node; nothing if no node reports its disk.
+pub(super) fn draw(disks: &[DiskView]) -> String {
+    let line = |name: &str, cells: [String; 7]| {
+        format!("{name:<10}{}\n", cells.map(|cell| format!("{cell:>11}")).concat())
+    };
+    let head = disks.first().map(|_| line("disk (MiB)", COLUMNS.map(str::to_owned)));
+    let rows = disks.iter().map(|disk| {
+        let bytes = [
+            disk.keys_bytes,
+            disk.history_bytes,
+            disk.log_bytes,
+            disk.retired_bytes,
+            disk.resharding_bytes,
+            disk.reserved_bytes,
+            disk.available_bytes,
+        ];
+        line(&format!("  node {}", disk.node), bytes.map(|it| it.div_ceil(1 << 20).to_string()))
+    });
+    head.into_iter().chain(rows).collect()
+}

@@ -1,0 +1,136 @@
+//! Applies the disk budget to groups: the pressure of the other voters, the entries that a follower takes, and what
+//! uses the disk.
+//!
+//! Why it exists: a leader with room would otherwise fill the reserves of the followers that its deletions need.
+//! Promises: a follower without room falls behind, and does not stop. Relies on: `tetrarch_storage::budget`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::EntryPayload;
+use parking_lot::{Mutex, RwLock};
+
+use crate::limits::{APPEND_ROOM_RETRY, DISK_REPORT_MAX, LEADER_BALANCE_TICK};
+use crate::membership::node_report;
+use crate::raft::group::Group;
+use crate::raft::groups::Groups;
+use crate::raft::types::AppendRequest;
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::Rejected;
+use tetrarch_runtime::Moment;
+use tetrarch_storage::budget::{DiskPressure, DiskUsage};
+
+/// What a node knows of full disks, beside its own budget.
+#[derive(Debug, Default)]
+pub(crate) struct FullDisks {
+    /// The pressure of each other node whose disk is in trouble.
+    others: RwLock<BTreeMap<NodeId, DiskPressure>>,
+    /// When this node last refused the entries of a leader.
+    refused_at: Mutex<Option<Moment>>,
+}
+
+/// Asks the nodes whose disk is in trouble for its pressure, for ever.
+pub(crate) async fn follow_others(groups: &Groups) {
+    loop {
+        tokio::time::sleep(LEADER_BALANCE_TICK).await;
+        let unfit = groups.fitness().unfit_nodes(groups.env().clock.now());
+        let reports = node_report::ask_all(groups, unfit).await.into_iter();
+        *groups.full_disks.others.write() = reports
+            .filter_map(|(node, report)| Some((node, report.ok()?.later.pressure)))
+            .collect();
+    }
+}
+
+/// Refuses entries for which this node has no room, after a pause: the leader sends them again at once.
+pub(crate) async fn check_append(
+    groups: &Groups,
+    id: GroupId,
+    bytes: usize,
+) -> Result<(), Rejected> {
+    // A change of the catalog may drop a group or an eventual namespace.
+    let is_taken = || id == GroupId::SYSTEM || groups.disk_pressure() < DiskPressure::Exhausted;
+    if bytes == 0 || (groups.log().has_room(bytes) && is_taken()) {
+        return Ok(());
+    }
+    *groups.full_disks.refused_at.lock() = Some(groups.env().clock.now());
+    tokio::time::sleep(APPEND_ROOM_RETRY).await;
+    Err(Rejected::new("the disk of this node is full"))
+}
+
+/// Returns the bytes of the commands in a request.
+pub(crate) fn command_bytes(request: &AppendRequest) -> usize {
+    let bytes = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(command) => command.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    });
+    bytes.sum()
+}
+
+impl Groups {
+    /// Returns the pressure of this node's disk.
+    pub fn disk_pressure(&self) -> DiskPressure {
+        self.state().disk_pressure(self.log())
+    }
+
+    /// Returns the pressure as leaders meet it: small entries wait behind one that does not fit.
+    pub(crate) fn follower_pressure(&self) -> DiskPressure {
+        let is_recent = |at| self.env().clock.now().since(at) < DISK_REPORT_MAX;
+        let has_refused = self.full_disks.refused_at.lock().is_some_and(is_recent);
+        match self.disk_pressure() {
+            DiskPressure::Full if has_refused => DiskPressure::Exhausted,
+            pressure => pressure,
+        }
+    }
+
+    /// Returns the least pressure of other nodes with which a group that is led here has a majority.
+    pub(crate) fn quorum_pressure(&self, group: &Group) -> DiskPressure {
+        let others = self.full_disks.others.read();
+        if others.is_empty() {
+            return DiskPressure::None;
+        }
+        let of_majority = |voters: &BTreeSet<u64>| {
+            let nodes = voters.iter().copied().map(NodeId);
+            let reached =
+                nodes.filter(|it| *it == self.node() || self.transport().is_connected(*it));
+            let mut all: Vec<_> =
+                reached.map(|it| others.get(&it).copied().unwrap_or_default()).collect();
+            all.sort_unstable();
+            all.get(voters.len() / 2).copied()
+        };
+        let sets = group.voter_sets().map(|(_, sets)| sets).unwrap_or_default();
+        sets.iter().filter_map(of_majority).max().unwrap_or_default()
+    }
+
+    /// Returns whether the disks of a group that is led here have room for renewals.
+    pub(crate) fn takes_renewals(&self, group: &Group) -> bool {
+        self.disk_pressure().max(self.quorum_pressure(group)) < DiskPressure::Exhausted
+    }
+
+    /// Returns what uses the disk of this node.
+    pub fn disk_usage(&self) -> DiskUsage {
+        let (state, catalog) = (self.state(), self.catalog().borrow().clone());
+        let (sizes, budget) = (state.stats(), state.disk_budget());
+        let mut usage = DiskUsage {
+            keys: sizes.index_disk_bytes,
+            history: sizes.history_disk_bytes,
+            log: self.log().disk_bytes(),
+            reserved: budget.reserved(),
+            available: budget.available(),
+            ..DiskUsage::default()
+        };
+        let operation = catalog.as_ref().and_then(|it| it.resharding.operation.as_ref());
+        for id in state.groups().into_iter().map(GroupId) {
+            let (rows, history) = state.disk_bytes(id.0);
+            if catalog.as_ref().is_some_and(|it| it.retired(id).is_some() || it.is_dropped(id)) {
+                // Values that are still in the log count there.
+                let history = history.min(usage.history);
+                usage.history -= history;
+                usage.retired += rows + history;
+            } else if operation.is_some_and(|it| it.children.contains_key(&id)) {
+                usage.resharding += rows;
+            } else {
+                usage.keys += rows;
+            }
+        }
+        usage
+    }
+}

@@ -1,0 +1,173 @@
+//! Measures the [disk budget](crate::budget), and admits work by it.
+//!
+//! Promises: the pressure follows from the present figures, so it ends when space is free. It is measured at each
+//! tick, and before writes can have used the available space. An admission makes no system call.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+
+use super::{Inner, State};
+use crate::budget::{DiskBudget, DiskPressure, Purpose, Refusal};
+use crate::limits::{
+    CHECKPOINT_SPARE_BYTES, GARBAGE_ERROR_PART, HISTORY_KEPT_BYTES_MIN, MEASURE_AFTER_PART,
+    NEGLIGIBLE_SEGMENT_PART,
+};
+use crate::log::Log;
+use crate::{GroupId, StorageError};
+
+/// What is known of the disk between two measurements.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    pressure: Mutex<DiskPressure>,
+    /// The bytes of rows that were applied since the last measurement.
+    pub(super) applied: AtomicU64,
+    /// The number of these bytes at which the next one is due.
+    due_at: AtomicU64,
+    /// The bytes that running merges have written.
+    pub(super) merged: AtomicU64,
+}
+
+/// Returns about how many bytes rows take in a file: small ones take more than in memory.
+pub(super) const fn file_bytes(row_bytes: u64) -> u64 {
+    row_bytes / 4 * 5
+}
+
+impl State {
+    /// Measures the disk.
+    pub fn disk_budget(&self) -> DiskBudget {
+        self.0.inner.measure()
+    }
+
+    /// Returns the pressure of the disk that has this state and its log.
+    pub fn disk_pressure(&self, log: &Log) -> DiskPressure {
+        self.0.inner.pressure().max(log.pressure())
+    }
+
+    /// Checks that the storage takes a new entry of so many bytes. `elsewhere` is the pressure of other disks
+    /// that must take it too.
+    ///
+    /// # Errors
+    ///
+    /// See [`Refusal`].
+    pub fn admit(
+        &self,
+        log: &Log,
+        elsewhere: DiskPressure,
+        bytes: usize,
+        purpose: impl FnOnce() -> Purpose,
+    ) -> Result<(), Refusal> {
+        let own = self.disk_pressure(log);
+        let pressure = own.max(elsewhere);
+        if pressure > DiskPressure::Short
+            && (pressure >= purpose().refused_at() || !log.has_room(bytes))
+        {
+            return Err(Refusal::DiskFull);
+        }
+        // On a full disk, only deletions may shrink the memtables.
+        if log.is_overloaded() || (self.is_overloaded() && own < DiskPressure::Full) {
+            return Err(Refusal::Overloaded);
+        }
+        Ok(())
+    }
+
+    /// Checks that so many bytes of a received checkpoint leave room for the log.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::NoRoom`].
+    pub fn check_room_for(&self, bytes: u64) -> Result<(), StorageError> {
+        self.0.inner.check_room(bytes)
+    }
+
+    /// Returns the bytes of a group's files: those of its rows, and those of its history.
+    pub fn disk_bytes(&self, group: GroupId) -> (u64, u64) {
+        let current = self.current_checkpoint(group);
+        current.map_or((0, 0), |found| (found.rows_files_bytes(), found.history_files_bytes()))
+    }
+
+    /// Returns the bytes of a log or a history that are not worth giving up for room.
+    pub fn negligible_bytes(&self) -> u64 {
+        self.0.inner.negligible_bytes()
+    }
+}
+
+impl Inner {
+    /// Returns the bytes that can still be written. A disk that does not tell has room until a write fails.
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes().unwrap_or(u64::MAX)
+    }
+
+    /// Measures the disk, and sets the pressure. The caller holds no lock of a group but `moving`.
+    pub(super) fn measure(&self) -> DiskBudget {
+        self.space.applied.store(0, Ordering::Relaxed);
+        let log = self.options.log.space().unwrap_or_default();
+        let mut budget = DiskBudget {
+            log: log.unallocated + log.segment,
+            reclaimable: log.surplus + self.space.merged.load(Ordering::Relaxed),
+            headroom: self.options.headroom_bytes,
+            ..DiskBudget::default()
+        };
+        let mut least = DiskPressure::None;
+        for group in self.all_groups() {
+            let compaction = group.compaction.lock();
+            let layers = group.layers.read();
+            let (files, history) = layers
+                .base
+                .as_ref()
+                .map_or((0, 0), |base| (base.rows_files_bytes(), base.history_files_bytes()));
+            let garbage = compaction.garbage.saturating_sub(files / GARBAGE_ERROR_PART);
+            let base = files.saturating_sub(garbage) + layers.changed_bytes();
+            budget.largest_base = budget.largest_base.max(base);
+            budget.unwritten_rows += file_bytes(layers.changed_bytes());
+            budget.unwritten_history += file_bytes(layers.history.file_bytes() as u64);
+            budget.reclaimable += history.saturating_sub(HISTORY_KEPT_BYTES_MIN);
+            if compaction.base_without_room().is_some() {
+                least = DiskPressure::Short;
+            }
+        }
+        // Read last, so that a checkpoint that ends meanwhile is not left out of both figures.
+        budget.free = self.free_bytes();
+        let due_at = budget.available().max(self.negligible_bytes()) / MEASURE_AFTER_PART;
+        self.space.due_at.store(due_at, Ordering::Relaxed);
+        *self.space.pressure.lock() = budget.pressure().max(least);
+        budget
+    }
+
+    /// Measures the disk if many bytes were applied since the last time.
+    pub(super) fn measure_if_due(&self) {
+        if self.space.applied.load(Ordering::Relaxed) > self.space.due_at.load(Ordering::Relaxed) {
+            self.measure();
+        }
+    }
+
+    /// Returns the pressure of the last measurement, or a higher one while rows cannot leave the memory.
+    pub(super) fn pressure(&self) -> DiskPressure {
+        if !self.has_waiting_rows() {
+            return *self.space.pressure.lock();
+        }
+        let bytes = self.memtable_bytes.load(Ordering::Relaxed);
+        match bytes < self.options.memtable_bytes_max / 4 * 3 {
+            true => DiskPressure::Full,
+            false => DiskPressure::Exhausted,
+        }
+    }
+
+    pub(super) fn negligible_bytes(&self) -> u64 {
+        let segment = self.options.log.segment_bytes().unwrap_or(u64::MAX);
+        HISTORY_KEPT_BYTES_MIN.min(segment / NEGLIGIBLE_SEGMENT_PART)
+    }
+
+    /// Returns the bytes that a checkpoint or a merge leaves free for the log.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        CHECKPOINT_SPARE_BYTES.min(self.options.log.segment_bytes().unwrap_or(0) / 2)
+    }
+
+    /// Fails unless a file of so many bytes fits. It may use the reserve, but for some room for the log. A small
+    /// file leaves less: it may be what frees a full disk.
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), StorageError> {
+        let (needed, free) =
+            (bytes.saturating_add(self.spare_bytes().min(bytes)), self.free_bytes());
+        if free < needed { Err(StorageError::NoRoom { needed, free }) } else { Ok(()) }
+    }
+}
