@@ -1,5 +1,5 @@
-//! A node with a full disk reports that and stops; the others serve; with free space it works
-//! again. A leader without room transfers its groups, and a single node takes deletions that free the space.
+//! A node with a full disk reports that and falls behind; the others serve; with free space it works
+//! again, without a restart. A leader without room transfers its groups, and a single node takes deletions that free the space.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -7,16 +7,20 @@ use tempfile::TempDir;
 use tetrarch_testkit::disk::Tmpfs;
 
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::tetrarch_with;
 use crate::support::load::{Load, Plan};
 use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 use crate::support::write_log::Reading;
 
 /// Enough to start, not enough for what is written then.
-const MIB_BEFORE: u64 = 28;
+const MIB_BEFORE: u64 = 32;
 const MIB_AFTER: u64 = 1024;
-/// Enough for the log of full memtables, but not for their checkpoint too.
+/// Too little for full memtables with their log and their checkpoint.
 const MIB_WITHOUT_CHECKPOINT: u64 = 140;
+
+/// The keys of 100 kB that fit on each disk that is filled, beside three segments and a second copy of a group.
+const KEYS_MIN: u64 = 200;
 
 /// A cluster in which one node has a small disk.
 struct SmallDisk {
@@ -44,27 +48,26 @@ fn one_group(founders: u64) -> Shape {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn full_disk_stops_one_node_without_loss() {
+async fn node_with_a_full_disk_catches_up_without_a_restart() {
     let mut rng = seeded();
     let shape = Shape { flags: vec!["--segment-mib", "9"], ..Shape::default() };
-    let mut started = SmallDisk::start(2, MIB_BEFORE, shape).await;
-    let Some(SmallDisk { cluster, disk, .. }) = &mut started else { return };
+    let started = SmallDisk::start(2, MIB_BEFORE, shape).await;
+    let Some(SmallDisk { cluster, disk, .. }) = &started else { return };
     cluster.wait_leaders_home(1).await;
     let plan = Plan { value_bytes: 10_000..60_000, ..Plan::spread(16) };
     let load = Load::start(&cluster.api, &cluster.all_urls(), &plan, &mut rng);
     load.progress(20).await;
 
-    let node = cluster.node_mut(2);
-    let status = node.wait_exit().await;
-    assert!(!status.success() && status.code().is_some(), "{status}:\n{}", node.tail());
-    let log = node.log();
-    assert!(log.contains("the disk is full"), "the cause is not logged:\n{}", node.tail());
+    wait_until("the node takes no more entries", async || {
+        let url = format!("{}/v1/cluster/overview", cluster.url(1));
+        let text = cluster.api.send(cluster.api.request(Method::GET, &url)).await.unwrap().text();
+        text.contains("its reserve is used up").then_some(()).ok_or_else(|| cluster.node(2).tail())
+    })
+    .await;
     load.progress(200).await;
 
     load.slow_down();
     disk.resize(MIB_AFTER);
-    cluster.restart(2);
-    cluster.wait_ready(2).await;
     cluster.wait_leaders_home(1).await;
     load.progress(100).await;
     let write_log = load.stop().await;
@@ -81,9 +84,13 @@ async fn put(cluster: &Cluster, key: &str) -> Result<(), String> {
     if answer.status < 300 { Ok(()) } else { Err(answer.text()) }
 }
 
-/// Writes keys until the node takes only deletions; returns their number.
+/// Writes keys until the node takes only deletions; returns their number. The first ones must fit, if need be after
+/// the log and the history have made room.
 async fn fill(cluster: &Cluster) -> u64 {
-    let mut keys = 0;
+    for key in 0..KEYS_MIN {
+        wait_until("the key has room", async || put(cluster, &format!("k/{key}")).await).await;
+    }
+    let mut keys = KEYS_MIN;
     loop {
         if let Err(refusal) = put(cluster, &format!("k/{keys}")).await {
             assert!(refusal.contains("takes only deletions"), "{keys} keys: {refusal}");
@@ -108,10 +115,7 @@ async fn deletions_free_the_full_disk_of_a_single_node() {
     let started =
         SmallDisk::start(1, 64, Shape { flags, groups: Some(2), ..Shape::one_node() }).await;
     let Some(SmallDisk { cluster, .. }) = &started else { return };
-    let keys = fill(cluster).await;
-    // The count moves in steps of a segment, 94 keys. A value is in the log, the rows and the history, which is dropped
-    // only once a second: so the third segment may find no room, although up to five can fit.
-    assert!(keys >= 2 * 94, "{keys} keys");
+    fill(cluster).await;
     make_room(cluster).await;
 }
 
@@ -122,7 +126,7 @@ async fn node_without_room_for_its_rows_restarts_and_takes_deletions() {
     let keys = fill(cluster).await;
     wait_until("the node logs the cause", async || {
         let node = cluster.node(1);
-        let has_cause = node.log().contains("no room for the next checkpoint");
+        let has_cause = node.log().contains("the disk is full");
         has_cause.then_some(()).ok_or_else(|| node.tail())
     })
     .await;
@@ -164,7 +168,7 @@ async fn leader_without_room_for_its_rows_transfers_its_groups() {
     let view = cluster.wait_leaders_home(2).await;
     assert!(view.groups.iter().any(|group| group.leader == Some(1)), "{view:?}");
     let (api, url, mut keys) = (&cluster.api, cluster.url(2), 0);
-    while !cluster.node(1).log().contains("no room for the next checkpoint") {
+    while !cluster.node(1).log().contains("the disk is full") {
         assert!(keys < 10 * MIB_WITHOUT_CHECKPOINT, "{}", cluster.node(1).tail());
         api.put_surely(&url, format!("k/{keys}").as_bytes(), vec![7; 100_000].into()).await;
         keys += 1;
@@ -182,36 +186,99 @@ async fn leader_without_room_for_its_rows_transfers_its_groups() {
     cluster.wait_leaders_home(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn full_disk_expires_keys_and_purges_beside_an_overdue_lease() {
-    let started = SmallDisk::start(1, MIB_WITHOUT_CHECKPOINT, one_group(1)).await;
-    let Some(SmallDisk { cluster, .. }) = &started else { return };
-    let (api, url) = (&cluster.api, cluster.url(1));
-    let send = async |method: Method, path: &str, body: Value| {
-        let request = api.request(method, &format!("{url}/v1{path}"));
-        let request = request.header("request-timeout", "1s");
-        api.send(if body.is_null() { request } else { request.json(&body) }).await.unwrap()
-    };
-    send(Method::POST, "/namespaces", json!({"name": "junk"})).await;
-    let value = json!("x".repeat(250_000));
-    for key in 0.. {
-        // The newest lease ends before the key, and both only when the disk is full.
-        send(Method::POST, "/leases", json!({"ttl": "3s"})).await;
-        send(Method::PUT, "/ns/default/keys/session?ttl=4s", json!(1)).await;
-        let answer = send(Method::PUT, &format!("/ns/junk/keys/{key}"), value.clone()).await;
-        if answer.text().contains("takes only deletions") {
-            break;
-        }
-        assert!(key < 4_000, "the disk does not fill: {}", answer.text());
-    }
-    wait_until("the key expires", async || {
-        let answer = send(Method::GET, "/ns/default/keys/session", Value::Null).await;
-        (answer.status == 404).then_some(()).ok_or_else(|| answer.text())
+/// Sends a request to node 1; returns the status and the body.
+async fn send(cluster: &Cluster, method: Method, path: &str, body: Value) -> (u16, Value) {
+    let request = cluster.api.request(method, &format!("{}/v1{path}", cluster.url(1)));
+    let request = if body.is_null() { request } else { request.json(&body) };
+    let answer = cluster.api.send(request).await.unwrap();
+    (answer.status, serde_json::from_str(&answer.text()).unwrap_or_default())
+}
+
+async fn succeed(cluster: &Cluster, method: Method, path: &str, body: Value) -> Value {
+    let (status, body) = send(cluster, method, path, body).await;
+    assert!(status < 300, "{path}: {body}");
+    body
+}
+
+async fn wait_for(cluster: &Cluster, path: &str, holds: impl Fn(u16, &Value) -> bool) {
+    wait_until(path, async || {
+        let (status, body) = send(cluster, Method::GET, path, Value::Null).await;
+        holds(status, &body).then_some(()).ok_or_else(|| body.to_string())
     })
     .await;
-    let answer = send(Method::POST, "/ns/junk/txn", json!({"then": [{"delete": "0"}]})).await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_disk_recovers_beside_ttls_locks_history_and_a_resharding() {
+    let flags = vec!["--segment-mib", "9"];
+    let started = SmallDisk::start(1, 72, Shape { flags, ..one_group(1) }).await;
+    let Some(SmallDisk { cluster, disk, .. }) = &started else { return };
+    let post = async |path: &str, body| succeed(cluster, Method::POST, path, body).await;
+    let set = async |path: &str, body| succeed(cluster, Method::PUT, path, body).await;
+    let delete = async |path: &str| succeed(cluster, Method::DELETE, path, Value::Null).await;
+    post("/namespaces", json!({"name": "audit", "history": "24h"})).await;
+    post("/namespaces", json!({"name": "carts", "mode": "eventual", "type": "lww"})).await;
+    set("/ns/carts/keys/cart", json!(1)).await;
+    let lease = post("/leases", json!({"ttl": "1h"})).await["id"].take();
+    let token = post("/ns/audit/locks/job", json!({"lease": lease})).await["token"].take();
+    fill(cluster).await;
+    // The log and the history give some space back, so only a smaller disk surely stays full.
+    disk.resize(90);
+    wait_until("a write has room", async || put(cluster, "k/last").await).await;
+    set("/ns/audit/keys/session?ttl=3s", json!(1)).await;
+    let abandoned = post("/leases", json!({"ttl": "3s"})).await["id"].take();
+    wait_until("the files fit on the smaller disk", async || {
+        let found = rustix::fs::statvfs(&disk.at).unwrap();
+        let mib = ((found.f_blocks - found.f_bavail) * found.f_frsize) >> 20;
+        (mib < 55).then_some(()).ok_or_else(|| format!("{mib} MiB are used"))
+    })
+    .await;
+    disk.resize(62);
+    wait_for(cluster, "/cluster/overview", |_, all| all["disks"][0]["available_bytes"] == 0).await;
+
+    set("/cluster/resharding", json!({"groups": 2})).await;
+    wait_for(cluster, "/ns/audit/keys/session", |status, _| status == 404).await;
+    wait_for(cluster, &format!("/leases/{}", abandoned.as_str().unwrap()), |status, _| {
+        status == 404
+    })
+    .await;
+    post(&format!("/leases/{}/renew", lease.as_str().unwrap()), Value::Null).await;
+    delete(&format!("/ns/audit/locks/job?token={token}")).await;
+    delete("/ns/carts/keys/cart").await;
+    post("/ns/default/txn", json!({"then": [{"delete": "k/0"}]})).await;
+    let (place, url) = (TempDir::with_prefix("tetrarch-test-").unwrap(), cluster.url(1));
+    let backup = tetrarch_with(
+        &Vec::new(),
+        &["backup", "create", place.path().to_str().unwrap(), "--endpoint", &url],
+    )
+    .await;
+    assert!(backup.success, "{backup:?}");
+    assert_eq!(send(cluster, Method::PUT, "/ns/carts/keys/cart", json!(2)).await.0, 503);
     put(cluster, "early").await.expect_err("the disk is still full");
-    assert_eq!(send(Method::DELETE, "/namespaces/junk", Value::Null).await.status, 202);
-    wait_until("the node takes writes again", async || put(cluster, "again").await).await;
+    wait_for(cluster, "/cluster/resharding", |_, view| view["state"] == "waiting").await;
+
+    make_room(cluster).await;
+    wait_for(cluster, "/cluster/resharding", |_, view| view["groups"] == 2).await;
+    set("/ns/carts/keys/cart", json!(3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scheduled_backup_leaves_the_last_room_to_writes() {
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let Some(disk) = Tmpfs::mount(dir.path(), "small", 40) else { return };
+    let place = disk.at.join("backups").display().to_string().leak();
+    let flags = vec!["--segment-mib", "9", "--backup-to", place, "--backup-every", "1s"];
+    let data_dirs = [(1, disk.at.join("data"))].into();
+    let cluster = Cluster::start(&Shape { flags, data_dirs, ..one_group(1) }).await;
+    let logs = async |text: &str| {
+        let node = cluster.node(1);
+        wait_until(text, async || {
+            node.log().contains(text).then_some(()).ok_or_else(|| node.tail())
+        })
+        .await;
+    };
+    logs("the node needs the rest of that disk").await;
+    wait_until("a write has room", async || put(&cluster, "key").await).await;
+    disk.resize(MIB_AFTER);
+    logs("made a scheduled backup").await;
 }

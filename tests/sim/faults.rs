@@ -199,21 +199,15 @@ async fn disk(world: &Arc<World>, fault: &Fault) -> Option<()> {
         }
         FaultKind::SmallDisk(target, bytes) => {
             let id = world.resolve(*target)?;
-            world.allow_stop(id, "full disk");
             world.disk(id).set_capacity(Some(world.disk(id).used_bytes() + bytes));
             sleep(fault.lasts).await;
             world.disk(id).set_capacity(None);
-            world.forbid_stop(id, "full disk");
-            world.start_node(id);
         }
         FaultKind::FullDisk(target, bytes) => {
             let id = world.resolve(*target)?;
-            world.allow_stop(id, "full disk");
             world.disk(id).set_budget(Some(*bytes));
             sleep(fault.lasts).await;
             world.disk(id).set_budget(None);
-            world.forbid_stop(id, "full disk");
-            world.start_node(id);
         }
         _ => {}
     }

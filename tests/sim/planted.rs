@@ -167,10 +167,20 @@ fn random_seeds_find_planted_bugs() {
 /// Fails unless one of the first swarm runs that have a fault and eventual writes violates a guarantee
 /// with this message.
 fn swarm_finds(bug: &'static str, is_needed: fn(&FaultKind) -> bool, message: &str) {
+    feature_finds("eventual", bug, is_needed, message);
+}
+
+/// Does the same with the runs of any feature.
+fn feature_finds(
+    feature: &str,
+    bug: &'static str,
+    is_needed: fn(&FaultKind) -> bool,
+    message: &str,
+) {
     let sweep = Sweep { mix: Mix::Swarm, ..Sweep::new(crate::command) };
     let specs = (1..).map(|seed| RunSpec { bug: Some(bug), ..sweep.spec(seed) }).filter(|spec| {
         let plan = spec.plan();
-        plan.features.contains(&"eventual") && plan.faults.iter().any(|it| is_needed(&it.kind))
+        plan.features.contains(&feature) && plan.faults.iter().any(|it| is_needed(&it.kind))
     });
     let found = specs.zip(0..SEEDS_OF_A_BUG).any(|(spec, _)| {
         let violation = sweep.one(&spec).violation.unwrap_or_else(|| "not found".to_owned());
@@ -207,6 +217,12 @@ fn swarm_finds_a_clock_that_stays_ahead() {
 #[test]
 fn swarm_finds_a_wrong_row_that_health_reports() {
     swarm_finds("wrong-row", |_| true, "health reports it");
+}
+
+#[test]
+#[ignore = "long: fills the disks of a swarm run twice"]
+fn swarm_finds_a_lease_that_ends_on_a_full_disk() {
+    feature_finds("full_disks", "renewal-needs-room", |_| true, "a renewed lease has ended");
 }
 
 #[test]

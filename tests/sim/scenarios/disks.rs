@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Request;
+use serde_json::json;
 use tetrarch::model::GroupId;
 use tokio::time::{sleep, timeout};
 
+use super::call::Call;
 use super::cluster::Cluster;
 use super::run_with;
 use crate::simulation::node_run::NodeRun;
@@ -177,7 +179,39 @@ fn leaders_stay_while_all_disks_stay_full() {
     all_disks_full(Duration::from_secs(30));
 }
 
-/// Returns the newest term of a group.
+/// Takes all space of these disks, until renewals have been refused for twice the TTL of their lease.
+fn lease_outlasts_refusals(full: &[u64]) {
+    run_with(Plan { groups: 1, segment_bytes: 64 << 10, ..plan() }, async |cluster| {
+        let (world, ttl) = (&cluster.world, Duration::from_secs(4));
+        let lease = cluster.decide(&Call::post("/v1/leases", &json!({"ttl": "4s"}))).await.json();
+        let path = format!("/v1/leases/{}/renew", lease["id"].as_str().unwrap());
+        let renewal = Call::post(&path, &json!({})).timeout(WAIT_TICK);
+        full.iter().for_each(|node| world.disk(*node).set_budget(Some(0)));
+        let mut renewed = world.trace.now();
+        while world.trace.now() < renewed + 2 * ttl {
+            if matches!(send(world, 1, renewal.request()).await, RequestOutcome::Applied(_)) {
+                renewed = world.trace.now();
+            }
+            sleep(TICK).await;
+        }
+        full.iter().for_each(|node| world.disk(*node).set_budget(None));
+        while write(world, 1, "again", vec![b'x']).await.is_none() {}
+        sleep(WAIT_TICK).await;
+        cluster.expect(200, &renewal).await;
+    });
+}
+
+#[test]
+fn lease_outlasts_a_leader_without_room_for_renewals() {
+    lease_outlasts_refusals(&[1, 2, 3]);
+}
+
+#[test]
+fn lease_outlasts_followers_without_room_for_renewals() {
+    lease_outlasts_refusals(&[2, 3]);
+}
+
+/// Returns the newest term/// Returns the newest term of a group.
 fn term(world: &World, group: u64) -> u64 {
     let of = |run: Arc<NodeRun>| Some(run.up()?.groups().group(GroupId(group))?.status().term);
     world.node_runs().into_iter().filter_map(of).max().unwrap_or(0)

@@ -1,6 +1,7 @@
 //! Clients notice nothing of splits and merges, also when a node fails at any step.
 
 mod clients;
+mod disk_space;
 mod retired;
 
 use std::time::Duration;

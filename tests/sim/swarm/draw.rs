@@ -13,6 +13,9 @@ use crate::simulation::plan::{Fault, FaultKind, FileKind, Mix, Plan, Target, pic
 
 const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
 
+/// The feature that stops the writes of all others for a while, and so is drawn less often.
+const FULL_DISKS: &str = "full_disks";
+
 /// Returns the plan of a seed.
 pub fn plan(seed: u64) -> Plan {
     let mut rng = Rng::with_seed(seed ^ 0x5a4a_0000_0000);
@@ -23,7 +26,11 @@ pub fn plan(seed: u64) -> Plan {
     let mut plan = Plan {
         seed,
         mix: Mix::Swarm,
-        features: features::ALL.iter().map(|it| it.0).filter(|_| rng.f64() < share).collect(),
+        features: features::ALL
+            .iter()
+            .map(|it| it.0)
+            .filter(|it| *it != FULL_DISKS && rng.f64() < share)
+            .collect(),
         heartbeat: ms(*pick(&mut rng, &[150, 300])),
         quiesce: pick(&mut rng, &[Some(100), Some(400), Some(2_000), None]).map(ms),
         segment_bytes: *pick(&mut rng, &[128 << 10, 512 << 10]),
@@ -46,6 +53,10 @@ pub fn plan(seed: u64) -> Plan {
     }
     if rng.bool() {
         lose_disk(&mut plan, &mut rng);
+    }
+    if rng.u8(0..4) == 0 {
+        plan.features.push(FULL_DISKS);
+        plan.segment_bytes = 128 << 10;
     }
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan

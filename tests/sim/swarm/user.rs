@@ -56,13 +56,20 @@ pub struct User {
     pub world: Arc<World>,
     /// The datasets of all features of the run.
     pub datasets: RefCell<Vec<Rc<dyn Dataset>>>,
+    /// Whether all disks were full, so that any history may have been given up.
+    pub has_filled_disks: Cell<bool>,
     names: Cell<u64>,
 }
 
 impl User {
     /// Creates a user without data.
     pub fn new(world: &Arc<World>) -> Self {
-        Self { world: Arc::clone(world), datasets: RefCell::default(), names: Cell::new(0) }
+        Self {
+            world: Arc::clone(world),
+            datasets: RefCell::default(),
+            has_filled_disks: Cell::new(false),
+            names: Cell::new(0),
+        }
     }
 
     /// Returns the virtual time.
@@ -92,7 +99,7 @@ impl User {
             RequestOutcome::Applied(it) => format!("{} {:.300}", it.status, it.text()),
             failed => format!("{failed:?}"),
         };
-        self.world.trace.log(&format!("node {node}: {call}: {result}"));
+        self.world.trace.log(&format!("node {node}: {:.500}: {result}", call.to_string()));
         outcome
     }
 
@@ -132,6 +139,11 @@ impl User {
                 result => return result,
             }
         }
+    }
+
+    /// Returns whether a request was refused for a history that full disks may have cost.
+    pub fn is_given_up(&self, refusal: &str) -> bool {
+        self.has_filled_disks.get() && refusal.contains("history_trimmed")
     }
 
     /// Creates a namespace.

@@ -4,6 +4,7 @@ mod backups;
 mod etcd;
 mod eventual;
 mod exports;
+mod full_disks;
 mod locks;
 mod resharding;
 mod scans;
@@ -42,7 +43,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     switches,
     exports,
     backups,
-    verify
+    verify,
+    full_disks
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

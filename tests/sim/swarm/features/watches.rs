@@ -59,7 +59,17 @@ impl Feature for Watches {
         }
         while *self.seen.borrow() != written {
             sleep(RETRY / 3).await;
-            self.poll(user).await?;
+            match self.poll(user).await {
+                Err(why) if user.is_given_up(&why) => {
+                    let now = user
+                        .decide(&Call::get("/v1/ns/feed/watch").header("prefer", "wait=1"))
+                        .await?;
+                    self.cursor.replace(now.header("kv-cursor").unwrap().to_owned());
+                    self.seen.replace(written);
+                    return Ok(Step::Failed(why));
+                }
+                polled => polled?,
+            }
         }
         Ok(Step::Done)
     }

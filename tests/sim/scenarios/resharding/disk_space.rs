@@ -1,0 +1,144 @@
+//! Reshardings and retired parents stay within the disk budget.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tetrarch::model::GroupId;
+use tetrarch::storage::{Disk, OpenMode};
+use tokio::time::sleep;
+
+use super::{Call, Cluster, Failure, PAUSE, key_path, order, plan, run_with, wait_for_groups};
+use crate::simulation::plan::Plan;
+
+const PARENT: GroupId = GroupId(1);
+const KEYS: u64 = 40;
+const BYTES: u64 = KEYS * 30_000;
+
+fn small(nodes: u64) -> Plan {
+    let (segment_bytes, checkpoint_after_bytes) = (512 << 10, 64 << 10);
+    Plan {
+        nodes,
+        replicas: nodes,
+        groups: 1,
+        segment_bytes,
+        checkpoint_after_bytes,
+        memtable_bytes: 64 << 10,
+        ..plan()
+    }
+}
+
+async fn fill(cluster: &Cluster, history: &str) {
+    cluster
+        .expect(201, &Call::post("/v1/namespaces", &json!({"name": "large", "history": history})))
+        .await;
+    for key in 0..KEYS {
+        cluster
+            .expect(201, &Call::put(&format!("/v1/ns/large/keys/{key}"), &"x".repeat(30_000)))
+            .await;
+    }
+}
+
+async fn split(cluster: &Cluster) {
+    order(cluster, 2).await;
+    wait_for_groups(cluster, 2).await;
+}
+
+async fn wait_for_overview(cluster: &Cluster, holds: impl Fn(&Value) -> bool) {
+    while !holds(&cluster.expect(200, &Call::get("/v1/cluster/overview")).await.json()) {
+        sleep(PAUSE * 5).await;
+    }
+}
+
+fn retired_bytes(overview: &Value) -> u64 {
+    overview["disks"][0]["retired_bytes"].as_u64().unwrap()
+}
+
+fn leave_free(cluster: &Cluster, bytes: u64) {
+    let disk = cluster.world.disk(1);
+    disk.set_capacity(Some(disk.used_bytes() + bytes));
+}
+
+#[test]
+fn resharding_waits_for_room_and_an_abort_frees_its_space() {
+    run_with(small(1), async |cluster| {
+        let says = |field: &'static str, text: &'static str| {
+            move |all: &Value| all["resharding"][field].as_str().is_some_and(|it| it.contains(text))
+        };
+        fill(cluster, "0s").await;
+        // Twice the keys are free, but not beside the reserve.
+        leave_free(cluster, 5 * BYTES / 2);
+        order(cluster, 2).await;
+        wait_for_overview(cluster, says("waits_for", "beside its reserve")).await;
+        cluster.world.disk(1).set_capacity(None);
+        while cluster.world.catalog().unwrap().running_operation().is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let node = cluster.world.node_run(1).unwrap().up().unwrap();
+        leave_free(cluster, node.groups().disk_usage().reserved + BYTES / 2);
+        wait_for_overview(cluster, says("last_abort", "no room")).await;
+        wait_for_overview(cluster, |all| {
+            all["disks"][0]["resharding_bytes"] == 0 && retired_bytes(all) == 0
+        })
+        .await;
+        cluster.expect(201, &Call::put(&key_path("small"), "v")).await;
+        cluster.world.disk(1).set_capacity(None);
+        wait_for_groups(cluster, 2).await;
+    });
+}
+
+#[test]
+fn retired_parent_keeps_only_the_namespaces_with_a_history() {
+    run_with(small(1), async |cluster| {
+        fill(cluster, "1m").await;
+        let mut next_pages = Vec::new();
+        for namespace in ["large", "default"] {
+            let path = format!("/v1/ns/{namespace}/keys");
+            for key in ["a", "b"] {
+                cluster.expect(201, &Call::put(&format!("{path}/{key}"), "old")).await;
+            }
+            let first =
+                cluster.expect(200, &Call::get(&format!("{path}?limit=1&snapshot=1"))).await.json();
+            next_pages.push(Call::get(&format!(
+                "{path}?limit=1&snapshot=1&cursor={}",
+                first["next"].as_str().unwrap()
+            )));
+        }
+        split(cluster).await;
+        cluster.expect(204, &Call::put(&key_path("b"), "new")).await;
+        wait_for_overview(cluster, |all| retired_bytes(all) > BYTES).await;
+        cluster.expect(200, &next_pages[0]).await;
+        let node = cluster.world.node_run(1).unwrap().up().unwrap();
+        while node.groups().state().disk_bytes(PARENT.0).0 > BYTES / 10 {
+            sleep(PAUSE).await;
+        }
+        cluster.expect(410, &next_pages[0]).await;
+        assert_eq!(cluster.expect(200, &next_pages[1]).await.json()["items"][0]["value"], "old");
+    });
+}
+
+#[test]
+fn retired_parent_makes_room_on_a_full_disk() {
+    run_with(small(3), async |cluster| {
+        fill(cluster, "1h").await;
+        split(cluster).await;
+        wait_for_overview(cluster, |all| retired_bytes(all) > BYTES).await;
+        leave_free(cluster, 0);
+        wait_for_overview(cluster, |all| retired_bytes(all) == 0).await;
+    });
+}
+
+#[test]
+fn single_node_starts_with_a_damaged_retired_parent() {
+    run_with(small(1), async |cluster| {
+        fill(cluster, "1h").await;
+        split(cluster).await;
+        sleep(Duration::from_secs(2)).await;
+        let (outage, disk) = (cluster.fail(1, Failure::Crash), cluster.world.disk(1));
+        let mut files = disk.paths().into_iter().filter(|path| path.starts_with("checkpoints/g1"));
+        let rows = files.find(|path| path.extension().is_some_and(|it| it == "rows")).unwrap();
+        disk.open(&rows, OpenMode::ReadWrite).unwrap().set_len(10).unwrap();
+        cluster.end(outage);
+        cluster.expect(200, &Call::get("/v1/ns/large/keys/0")).await;
+        cluster.wait_until("the parent is dropped", || !disk.paths().contains(&rows)).await;
+    });
+}
