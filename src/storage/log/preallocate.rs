@@ -196,6 +196,27 @@ impl Preallocator {
         Ok(path.expect("a file that is filled up to its size is whole"))
     }
 
+    /// Removes the file that is being filled, or that is complete and was not taken yet.
+    pub(super) fn discard(&mut self) -> Result<(), StorageError> {
+        if let Some(file) = self.inline.take() {
+            remove(&self.disk, &file.path)?;
+        }
+        let Some(thread) = self.background.as_mut().filter(|it| it.is_filling) else {
+            return Ok(());
+        };
+        thread.is_filling = false;
+        thread.limit.stop.store(true, Ordering::Relaxed);
+        thread.limit.set(u64::MAX);
+        let filled = thread.filled.recv();
+        thread.limit.stop.store(false, Ordering::Relaxed);
+        match filled {
+            // The thread itself removes an incomplete file.
+            Ok(Ok(path)) if self.disk.exists(&path).unwrap_or(true) => remove(&self.disk, &path),
+            Ok(Ok(_) | Err(StorageError::Full { .. })) | Err(_) => Ok(()),
+            Ok(Err(error)) => Err(error),
+        }
+    }
+
     fn fill_inline(
         &mut self,
         target: u64,
@@ -334,6 +355,14 @@ mod tests {
         assert_eq!(len(), 3 * STEP);
         assert_eq!(preallocator.wait(next_path).unwrap(), path);
         assert_eq!(len(), 4 * STEP);
+
+        for target in [STEP, 4 * STEP] {
+            assert_eq!(preallocator.advance(target, || "unused".into()).unwrap(), None);
+            let unused = || disk.open(Path::new("unused"), OpenMode::Read)?.len();
+            wait_until(|| unused().is_ok_and(|len| len == target));
+            preallocator.discard().unwrap();
+            assert_eq!(disk.list(Path::new("")).unwrap(), [path]);
+        }
 
         // A thread that waits in the middle of a file ends, and leaves no incomplete file.
         assert_eq!(preallocator.advance(STEP, || "next".into()).unwrap(), None);

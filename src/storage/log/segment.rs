@@ -138,6 +138,9 @@ impl SegmentPool {
 
     /// Removes all files but one.
     pub(super) fn keep_one(&mut self) -> Result<(), StorageError> {
+        if !self.free.is_empty() {
+            self.preallocator.discard()?;
+        }
         let others = self.free.split_off(self.free.len().min(1));
         others.iter().try_for_each(|path| self.remove(path))
     }

@@ -245,13 +245,16 @@ impl Inner {
     }
 
     fn try_merge(&self, group: &Group, bytes_max: u64) -> Result<bool, StorageError> {
+        let turn = self.space.base_turn.try_lock();
+        let may_begin = turn.is_some() || self.pressure() == DiskPressure::None;
         let base_bytes = {
             let mut compaction = group.compaction.lock();
             let bytes = group.layers.read().base.as_ref().map_or(0, Checkpoint::rows_files_bytes);
             let is_free = compaction.merging.is_empty() && bytes <= bytes_max;
-            compaction.base_due.take_if(|_| is_free)
+            compaction.base_due.take_if(|_| is_free && may_begin)
         };
         let base_bytes = base_bytes.filter(|bytes| self.has_room_for_base(group, *bytes));
+        let _turn = turn.filter(|_| base_bytes.is_some());
         if base_bytes.is_some() {
             // The removals that are still in memory must be in the files.
             let _moving = group.moving.lock();

@@ -26,6 +26,8 @@ pub(super) struct Space {
     due_at: AtomicU64,
     /// The bytes that running merges have written.
     pub(super) merged: AtomicU64,
+    /// Held while a base is written: the reserve has room for one at a time.
+    pub(super) base_turn: Mutex<()>,
 }
 
 /// Returns about how many bytes rows take in a file: small ones take more than in memory.
