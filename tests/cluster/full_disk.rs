@@ -234,7 +234,10 @@ async fn full_disk_recovers_beside_ttls_locks_history_and_a_resharding() {
     })
     .await;
     disk.resize(62);
-    wait_for(cluster, "/cluster/overview", |_, all| all["disks"][0]["available_bytes"] == 0).await;
+    wait_for(cluster, "/cluster/overview", |_, all| {
+        all["disks"][0]["available_bytes"] == 0 && all["health"] == "critical"
+    })
+    .await;
 
     set("/cluster/resharding", json!({"groups": 2})).await;
     wait_for(cluster, "/ns/audit/keys/session", |status, _| status == 404).await;

@@ -20,6 +20,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         found
             .extend(report.transactions.and_then(|open| old_intent(facts, *node, open.oldest_ms?)));
     }
+    found.extend(full_disks(facts));
     found.extend(token(facts));
     found.extend(backup(facts));
     found
@@ -108,6 +109,35 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
             "Delete keys or namespaces, shorten histories, or enlarge the disk. No restart is needed."
                 .to_owned(),
         command: None,
+    })
+}
+
+/// Returns the problem that groups take no writes, since each of their majorities has a full disk.
+fn full_disks(facts: &Facts) -> Option<Problem> {
+    let is_full = |node: &NodeId| {
+        let usage = facts.reports.get(node).and_then(|report| report.machine.disk_usage);
+        usage.is_some_and(|usage| usage.available == 0)
+    };
+    let is_silent =
+        |node: &NodeId| facts.view.nodes.iter().any(|it| it.id == *node && it.answered.is_none());
+    let groups = facts.view.groups.iter().filter(|group| !group.slots.is_empty());
+    let is_blocked = groups.flat_map(|group| &group.voter_sets).any(|voters| {
+        let with_room = voters.iter().filter(|node| !is_full(node) && !is_silent(node));
+        voters.iter().any(is_full) && with_room.count() <= voters.len() / 2
+    });
+    is_blocked.then(|| Problem {
+        code: "disks_full",
+        severity: Severity::Critical,
+        subject: Subject::default(),
+        title: "Writes are refused, since disks are full".to_owned(),
+        since_ms: None,
+        effect:
+            "Groups without a majority of nodes with room take only reads, deletions and renewals."
+                .to_owned(),
+        remedy:
+            "Delete keys or namespaces, or enlarge the disks. Writes then resume by themselves."
+                .to_owned(),
+        command: Some("tetrarch cluster status".to_owned()),
     })
 }
 
