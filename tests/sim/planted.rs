@@ -180,7 +180,11 @@ fn feature_finds(
     let sweep = Sweep { mix: Mix::Swarm, ..Sweep::new(crate::command) };
     let specs = (1..).map(|seed| RunSpec { bug: Some(bug), ..sweep.spec(seed) }).filter(|spec| {
         let plan = spec.plan();
-        plan.features.contains(&feature) && plan.faults.iter().any(|it| is_needed(&it.kind))
+        // A run that fills its disks takes several times as long.
+        let is_slow = feature != "full_disks" && plan.features.contains(&"full_disks");
+        !is_slow
+            && plan.features.contains(&feature)
+            && plan.faults.iter().any(|it| is_needed(&it.kind))
     });
     let found = specs.zip(0..SEEDS_OF_A_BUG).any(|(spec, _)| {
         let violation = sweep.one(&spec).violation.unwrap_or_else(|| "not found".to_owned());

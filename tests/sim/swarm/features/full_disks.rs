@@ -16,8 +16,8 @@ use crate::simulation::swarm::user::{RETRY, User, Verdict, ensure};
 /// The segments of the log for which each disk has room when a step begins.
 const FREE_SEGMENTS: u64 = 8;
 const VALUE_BYTES: usize = 12_000;
-/// More writes than fit, unless a fault has enlarged the disks.
-const WRITES_MAX: usize = 400;
+/// More writes than fit.
+const WRITES_MAX: usize = 2_000;
 /// The refusals in a row after which the disks count as full. They take longer than the lease lasts.
 const REFUSALS: usize = 12;
 const TTL: Duration = Duration::from_secs(5);
@@ -30,15 +30,23 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(FullDisks))
 }
 
+fn set_capacity(user: &User, bytes: Option<u64>) {
+    for id in user.world.used() {
+        user.world.disk(id).set_capacity(bytes);
+    }
+}
+
 fn put(namespace: &str, key: usize) -> Call {
     Call::put(&format!("/v1/ns/{namespace}/keys/k{key}"), &"x".repeat(VALUE_BYTES))
 }
 
 /// Writes until that is refused; returns the number of keys, if it was.
-async fn fill(user: &User, namespace: &str) -> Option<usize> {
+async fn fill(user: &User, namespace: &str, capacity: u64) -> Option<usize> {
     let (mut keys, mut refusals) = (0, 0);
     let session = Call::put(&format!("{SESSION}?ttl={}", duration_text(TTL)), "v").timeout(RETRY);
     for _ in 0..WRITES_MAX {
+        // The end of a fault lifts the limit, and new nodes have none.
+        set_capacity(user, Some(capacity));
         match user.try_at(user.node(), &put(namespace, keys).timeout(RETRY)).await {
             Ok(_) => (keys, refusals) = (keys + 1, 0),
             Err(why) if why.contains("overloaded") => refusals += 1,
@@ -54,8 +62,8 @@ async fn fill(user: &User, namespace: &str) -> Option<usize> {
     None
 }
 
-async fn fill_and_free(user: &User, namespace: &str) -> Verdict<Step> {
-    let filled = fill(user, namespace).await;
+async fn fill_and_free(user: &User, namespace: &str, capacity: u64) -> Verdict<Step> {
+    let filled = fill(user, namespace, capacity).await;
     user.until_ok(async || {
         let items = user.items_at(user.node(), "tenant").await?;
         ensure!(!items.contains_key("session"), "a key does not expire on a full disk");
@@ -107,17 +115,14 @@ impl Feature for FullDisks {
         user.create(&json!({"name": name, "history": history})).await?;
         let grant = Call::post("/v1/leases", &json!({"ttl": duration_text(TTL / 5 * 3)}));
         let lease = user.decide(&grant).await?.json();
-        let disks = || world.used().into_iter().map(|id| world.disk(id));
-        let used = disks().map(tetrarch::storage::disk::SimDisk::used_bytes).max().unwrap();
-        disks().for_each(|disk| {
-            disk.set_capacity(Some(used + FREE_SEGMENTS * world.plan.segment_bytes))
-        });
+        let used = world.used().into_iter().map(|id| world.disk(id).used_bytes()).max().unwrap();
+        let capacity = used + FREE_SEGMENTS * world.plan.segment_bytes;
         user.has_filled_disks.set(true);
         let ended = tokio::select! {
-            ended = fill_and_free(user, &name) => ended,
+            ended = fill_and_free(user, &name, capacity) => ended,
             why = keep_alive(user, lease["id"].as_str().unwrap()) => Err(why),
         };
-        disks().for_each(|disk| disk.set_capacity(None));
+        set_capacity(user, None);
         ended
     }
 }
