@@ -32,7 +32,7 @@ pub struct UnknownFault {
     name: String,
 }
 
-/// How far a wrong clock is ahead: ten times what the store tolerates.
+/// How far a wrong clock is ahead.
 pub const CLOCK_AHEAD_MS: i64 = 5_000;
 
 impl Fault {

@@ -138,6 +138,13 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
     }
 }
 
+/// The cluster to which writes are sent.
+#[derive(Clone, Copy, Debug)]
+enum Direction {
+    There,
+    Here,
+}
+
 impl BridgeError {
     /// Whether a retry cannot succeed.
     fn is_permanent(&self) -> bool {
@@ -180,10 +187,10 @@ impl Bridge {
         }
         // A vector in a later format is left to the other node to read.
         if lacks(&theirs, &ours).unwrap_or(true) {
-            self.send_there(Some(&theirs)).await?;
+            self.send(Direction::There, Some(&theirs)).await?;
         }
         if lacks(&ours, &theirs).unwrap_or(true) {
-            self.send_here(Some(&ours)).await?;
+            self.send(Direction::Here, Some(&ours)).await?;
         }
         Ok(())
     }
@@ -197,8 +204,8 @@ impl Bridge {
             // The side with the newer release compares first, and needs all writes for that.
             let is_newer = |vector: &Vector| vector.0.keys().any(|actor| actor.is_random());
             match (is_newer(ours), is_newer(theirs)) {
-                (true, false) => self.send_here(None).await?,
-                (false, true) => self.send_there(None).await?,
+                (true, false) => self.send(Direction::Here, None).await?,
+                (false, true) => self.send(Direction::There, None).await?,
                 (true, true) | (false, false) => {}
             }
         }
@@ -206,19 +213,14 @@ impl Bridge {
         Ok(())
     }
 
-    async fn send_there(&mut self, since: Option<&str>) -> Result<(), BridgeError> {
-        let copy = self.here.client().export_copy(&self.here.ns, since);
-        let copy = copy.await.map_err(BridgeError::Here)?.into_stream();
-        let imported = self.there.client().import_copy(&self.there.ns, copy).await;
-        self.report(0, &imported.map_err(BridgeError::There)?);
-        Ok(())
-    }
-
-    async fn send_here(&mut self, since: Option<&str>) -> Result<(), BridgeError> {
-        let copy = self.there.client().export_copy(&self.there.ns, since);
-        let copy = copy.await.map_err(BridgeError::There)?.into_stream();
-        let imported = self.here.client().import_copy(&self.here.ns, copy).await;
-        self.report(1, &imported.map_err(BridgeError::Here)?);
+    async fn send(&mut self, to: Direction, since: Option<&str>) -> Result<(), BridgeError> {
+        let mut sides: [(_, fn(_) -> _); 2] =
+            [(&self.here, BridgeError::Here), (&self.there, BridgeError::There)];
+        sides.rotate_left(to as usize);
+        let [(source, source_error), (target, target_error)] = sides;
+        let copy = source.client().export_copy(&source.ns, since).await.map_err(source_error)?;
+        let imported = target.client().import_copy(&target.ns, copy.into_stream()).await;
+        self.report(to as usize, &imported.map_err(target_error)?);
         Ok(())
     }
 

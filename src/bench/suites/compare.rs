@@ -164,7 +164,7 @@ pub async fn compare(
         if let Some(result) = report.runs.last() {
             progress.on_event(ProgressEvent::Ended(result));
         }
-        // A fault outlasts its run: a node refuses writes until it has compared its corrected clock.
+        // The effects of a fault may outlast its run, so the next run gets new nodes.
         if let Some((old, _)) = cluster.take_if(|_| may_be_impaired) {
             old.stop().await;
         }

@@ -1,6 +1,6 @@
 //! Keeps commands out of the logs that a node of an older release could not read.
 //!
-//! Promises: every proposal passes here while an upgrade is not finalized, whoever has made it. So a caller
+//! Promises: until an upgrade is finalized, the format of every proposal is checked. So a caller
 //! that forgets a check gets an error, and no replica stops.
 
 use std::sync::Arc;
