@@ -74,7 +74,7 @@ pub(super) async fn lease_keys(
             let named = names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)));
             match named.filter(|_| !cluster.json) {
                 Some((kind, name)) => {
-                    print::line(format!("{}\t{kind}\t{}", item.ns, quote::value(name.as_bytes())))
+                    print::line(format!("{}\t{kind}\t{}", item.ns, quote::value(name.as_bytes())));
                 }
                 None => print::json(&json!(item)),
             }

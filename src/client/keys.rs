@@ -1,4 +1,4 @@
-//! Requests for one key: read, write, delete and patch, each with optional conditions.
+//! Requests for one key: read, write and delete, each with optional conditions.
 //!
 //! Promises: a missing key is not an error. A condition that does not hold is an error
 //! ([`ClientError::is_precondition_failed`]), and the request then changed nothing.
@@ -30,7 +30,6 @@ use reqwest::Method;
 
 use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, duration_text, key_path};
-use super::patch::Patch;
 use super::retry::Answer;
 use super::row::{Fields, Row};
 use super::ttl::OldTtl;
@@ -362,64 +361,6 @@ impl Client {
         }
     }
 
-    /// Patches a value on the server.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::put`]; 409 `patch_conflict` when the patch does not fit the value.
-    pub async fn patch(
-        &self,
-        ns: &str,
-        key: &[u8],
-        patch: &Patch,
-    ) -> Result<WriteResponse, ClientError> {
-        self.patch_with(ns, key, patch, &WriteOptions::default()).await
-    }
-
-    /// Patches a value on the server, with conditions or other options.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::patch`].
-    pub async fn patch_with(
-        &self,
-        ns: &str,
-        key: &[u8],
-        patch: &Patch,
-        options: &WriteOptions,
-    ) -> Result<WriteResponse, ClientError> {
-        let (media_type, body) = patch.parts();
-        self.patch_as(ns, key, media_type, body.to_string(), options).await
-    }
-
-    /// Sends the text of a patch unchanged, so that numbers keep all their digits. Its media type
-    /// is `application/merge-patch+json` or `application/json-patch+json`.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::patch`].
-    pub async fn patch_as(
-        &self,
-        ns: &str,
-        key: &[u8],
-        media_type: &str,
-        patch: impl Into<Bytes>,
-        options: &WriteOptions,
-    ) -> Result<WriteResponse, ClientError> {
-        let call = self.write(Method::PATCH, ns, key, options, OldTtl::Replace);
-        self.send_patch(call.body(patch.into()), media_type).await
-    }
-
-    pub(super) async fn send_patch(
-        &self,
-        call: Call<'_>,
-        media_type: &str,
-    ) -> Result<WriteResponse, ClientError> {
-        let call = Call { has_patch: true, ..call }.header("content-type", media_type);
-        let answer = self.call(call).await?;
-        Ok(WriteResponse { value: Some(answer.body.clone()), ..write_response(&answer) })
-    }
-
     pub(super) fn write<'a>(
         &self,
         method: Method,
@@ -477,7 +418,7 @@ fn existing(fetched: Result<Fetched, ClientError>) -> Result<Option<GetResponse>
     })
 }
 
-fn write_response(answer: &Answer) -> WriteResponse {
+pub(super) fn write_response(answer: &Answer) -> WriteResponse {
     WriteResponse {
         existed: answer.status != 201,
         etag: answer.etag(),

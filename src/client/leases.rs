@@ -291,6 +291,16 @@ impl LeaseKeeper {
             done => done,
         }
     }
+
+    /// Does the same, but spares the cluster the count of the keys in all groups.
+    pub(super) async fn revoke_uncounted(self) -> Result<(), ClientError> {
+        let repeat = Idempotency::Generated.repeat(&self.client.inner.env);
+        let call = Call::new(Method::DELETE, lease_path(&self.id), repeat);
+        match self.client.call(call.header("prefer", "return=minimal")).await {
+            Err(error) if !error.is_missing_lease() => Err(error),
+            _ => Ok(()),
+        }
+    }
 }
 
 pub(super) fn lease_path(id: &str) -> String {

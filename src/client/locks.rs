@@ -147,7 +147,7 @@ impl Client {
             Err(error) => {
                 // Ending the lease also ends the place in the queue. If this fails too, the lease
                 // expires.
-                drop(keeper.revoke().await);
+                drop(keeper.revoke_uncounted().await);
                 Err(error)
             }
         }
@@ -294,8 +294,8 @@ impl LockGuard {
         // By the lease: in a namespace that was created again, the token may be another holder's.
         let lease = self.lease().to_owned();
         let released = self.client.release_by(&self.ns, &self.name, "lease", lease).await;
-        let revoked = self.keeper.revoke().await;
-        released.and(revoked.map(drop))
+        let revoked = self.keeper.revoke_uncounted().await;
+        released.and(revoked)
     }
 }
 

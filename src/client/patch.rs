@@ -1,6 +1,13 @@
 //! Patches: changes of a value that the server computes.
 
+use bytes::Bytes;
+use reqwest::Method;
 use serde_json::{Value, json};
+
+use super::call::Call;
+use super::keys::write_response;
+use super::ttl::OldTtl;
+use super::{Client, ClientError, WriteOptions, WriteResponse};
 use tetrarch_wire as wire;
 
 /// A change of a value that the server computes.
@@ -43,5 +50,65 @@ impl Patch {
             }
             Self::Fields(fields) => (wire::KV_OP, json!({ "fields": fields })),
         }
+    }
+}
+
+impl Client {
+    /// Patches a value on the server.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`]; 409 `patch_conflict` when the patch does not fit the value.
+    pub async fn patch(
+        &self,
+        ns: &str,
+        key: &[u8],
+        patch: &Patch,
+    ) -> Result<WriteResponse, ClientError> {
+        self.patch_with(ns, key, patch, &WriteOptions::default()).await
+    }
+
+    /// Patches a value on the server, with conditions or other options.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::patch`].
+    pub async fn patch_with(
+        &self,
+        ns: &str,
+        key: &[u8],
+        patch: &Patch,
+        options: &WriteOptions,
+    ) -> Result<WriteResponse, ClientError> {
+        let (media_type, body) = patch.parts();
+        self.patch_as(ns, key, media_type, body.to_string(), options).await
+    }
+
+    /// Sends the text of a patch unchanged, so that numbers keep all their digits. Its media type
+    /// is `application/merge-patch+json` or `application/json-patch+json`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::patch`].
+    pub async fn patch_as(
+        &self,
+        ns: &str,
+        key: &[u8],
+        media_type: &str,
+        patch: impl Into<Bytes>,
+        options: &WriteOptions,
+    ) -> Result<WriteResponse, ClientError> {
+        let call = self.write(Method::PATCH, ns, key, options, OldTtl::Replace);
+        self.send_patch(call.body(patch.into()), media_type).await
+    }
+
+    pub(super) async fn send_patch(
+        &self,
+        call: Call<'_>,
+        media_type: &str,
+    ) -> Result<WriteResponse, ClientError> {
+        let call = Call { has_patch: true, ..call }.header("content-type", media_type);
+        let answer = self.call(call).await?;
+        Ok(WriteResponse { value: Some(answer.body.clone()), ..write_response(&answer) })
     }
 }

@@ -41,6 +41,8 @@ pub struct ConsensusMetrics {
     pub checkpoints_sent: Counter,
     /// Leases of the groups led here.
     pub leases: Gauge,
+    /// How overdue the keys with a TTL are that expire now.
+    pub expiry_lag: Gauge,
     /// Leases ended because they expired.
     pub lease_expirations: Counter,
     /// Rows of deleted namespaces removed.
@@ -91,17 +93,18 @@ impl ConsensusMetrics {
                 "takeovers",
                 "Elections that this node began because a quorum had lost the leader",
             ),
-            disk_in_trouble: r.add(
+            disk_in_trouble: gauge(
+                r,
                 "disk_in_trouble",
                 "1 while other nodes lead this node's groups because its disk hangs or is full",
-                Gauge::default(),
             ),
             checkpoints_sent: counter(
                 r,
                 "checkpoints_sent",
                 "Checkpoints sent to replicas that lack more than the log holds",
             ),
-            leases: r.add("leases", "Leases of the groups led here", Gauge::default()),
+            leases: gauge(r, "leases", "Leases and TTLs of the groups led here"),
+            expiry_lag: gauge(r, "lease_expiry_lag_seconds", "How late TTL keys expire"),
             lease_expirations: counter(
                 r,
                 "lease_expirations",
@@ -112,10 +115,10 @@ impl ConsensusMetrics {
                 "purged_rows",
                 "Rows of deleted namespaces that this node's leaders removed",
             ),
-            quiet_groups: r.add(
+            quiet_groups: gauge(
+                r,
                 "quiet_groups",
                 "Replicas of this node that are quiesced because their group is idle",
-                Gauge::default(),
             ),
             verify_rows: counter(r, "verify_rows", "Rows that this node read to compare replicas"),
             verify_passes: counter(
@@ -144,4 +147,8 @@ impl ConsensusMetrics {
 
 fn counter(registry: &mut Registry, name: &str, help: &str) -> Counter {
     registry.add(name, help, Counter::default())
+}
+
+fn gauge(registry: &mut Registry, name: &str, help: &str) -> Gauge {
+    registry.add(name, help, Gauge::default())
 }

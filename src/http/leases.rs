@@ -8,12 +8,13 @@ use bytes::Bytes;
 use crate::limits::ADMIN_BODY_BYTES_MAX;
 use tetrarch_model::{GroupId, LeaseId};
 use tetrarch_placement::Right;
-use tetrarch_service::{ErrorCode, LeaseGranted, LeaseView, ceil_ms};
+use tetrarch_service::{ErrorCode, KeyCount, LeaseGranted, LeaseView, ceil_ms};
 use tetrarch_wire::{self as wire, LEASES_PATH, LeaseEnded, LeaseGrant};
 
 use super::access::check_known;
 use super::idempotency;
 use super::keys::envelope::json;
+use super::parse::accept::Prefer;
 use super::parse::time::duration_of;
 use super::parse::{lease_id, refuse_query, segment, ttl_ms};
 use super::server::body::read_json_and_bytes;
@@ -104,7 +105,9 @@ pub(super) async fn end(
     let id = id(request.uri(), "")?;
     let (parts, _) = request.into_parts();
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
-    let revoked = state.service.lease_revoke(id, context).await?;
+    let is_minimal = Prefer::of(&parts.headers).is_ok_and(|prefer| prefer.minimal);
+    let count = if is_minimal { KeyCount::OwnerGroup } else { KeyCount::AllGroups };
+    let revoked = state.service.revoke(id, count, context).await?;
     let mut response = json(StatusCode::OK, &LeaseEnded { keys: revoked.keys });
     add_headers(&mut response, revoked.group, revoked.index, revoked.replayed, state, request_ctx);
     Ok(response)

@@ -47,7 +47,7 @@ use super::command::{Action, Command, Ownership, Request, RequestV2};
 use super::id::Slot;
 use super::lease::LeaseEvent;
 use super::limits::RESULT_BYTES_MAX;
-use super::op::{Patch, WriteOp};
+use super::op::Patch;
 use super::reply::Reply;
 use super::rows::OWNED_KEY;
 use tetrarch_runtime::Effect;
@@ -282,7 +282,7 @@ fn refusal(
 /// Returns whether an action adds to a number. Used by a planted bug.
 fn adds(action: &Action) -> bool {
     let Action::Key(_, op) = action else { return false };
-    matches!(op.op, WriteOp::Patch { patch: Patch::Number(_) })
+    matches!(op.op.patch(), Some(Patch::Number(_)))
 }
 
 /// Returns whether the group owns every slot that the action needs.

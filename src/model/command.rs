@@ -143,6 +143,16 @@ pub enum Action<B = Bytes> {
 }
 
 impl Action {
+    /// Returns its writes of keys, those of both branches of a transaction included.
+    pub fn writes(&self) -> impl Iterator<Item = &KeyOp> {
+        let ops = match self {
+            Self::Key(_, op) => std::slice::from_ref(op),
+            Self::Many(_, ops) => ops,
+            _ => &[],
+        };
+        ops.iter().chain(self.txn().into_iter().flat_map(|(_, txn)| txn.writes()))
+    }
+
     /// Returns the tests and steps of a transaction, or of the part that belongs to this group.
     pub fn txn(&self) -> Option<(&NamespaceSpec, &Txn)> {
         match self {

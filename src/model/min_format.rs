@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::command::{Action, Command};
-use super::op::{KeyExpiry, LeaseOp, RowTest, Txn, TxnOp, WriteOp};
+use super::op::{KeyExpiry, LeaseOp, RowTest, Txn, WriteOp};
 use super::reshard::{MovedRow, Reshard};
 
 impl Command {
@@ -77,10 +77,7 @@ impl Txn {
             | RowTest::Version(..) => 1,
             RowTest::Number(..) => 3,
         };
-        let steps = self.then.iter().chain(&self.or_else).map(|step| match step {
-            TxnOp::Write(op) => op.op.min_format(),
-            TxnOp::Get { .. } => 1,
-        });
+        let steps = self.writes().map(|op| op.op.min_format());
         self.compare.iter().map(|compare| of_test(&compare.test)).chain(steps).max().unwrap_or(1)
     }
 }

@@ -209,6 +209,14 @@ pub struct Txn<B = Bytes> {
 }
 
 impl Txn {
+    /// Returns the writes of both branches.
+    pub fn writes(&self) -> impl Iterator<Item = &KeyOp> {
+        self.then.iter().chain(&self.or_else).filter_map(|step| match step {
+            TxnOp::Write(op) => Some(op),
+            TxnOp::Get { .. } => None,
+        })
+    }
+
     /// Returns the keys of all tests and steps.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let steps = self.then.iter().chain(&self.or_else).map(TxnOp::key);

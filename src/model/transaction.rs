@@ -213,7 +213,7 @@ impl Footprint {
             Action::Key(space, op) => all.add_write(space.id, op),
             Action::Many(space, ops) => ops.iter().for_each(|op| all.add_write(space.id, op)),
             Action::Lease(LeaseOp::Revoke { id } | LeaseOp::RevokeCounted { id, .. }) => {
-                all.writes.push(KeyHash::of_lease(*id))
+                all.writes.push(KeyHash::of_lease(*id));
             }
             _ => {}
         }

@@ -88,6 +88,7 @@ pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
 pub use eventual::LocalShards;
 pub use keys::batch::Batch;
 pub use local_groups::{LocalGroups, LocalRow};
+pub use locks::lease::KeyCount;
 pub use locks::lease_keys::{Dependent, DependentPage};
 pub use locks::list::{LeasePage, ListedLease, LockPage};
 pub use metrics::ServiceMetrics;

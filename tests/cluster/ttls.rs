@@ -13,7 +13,7 @@ use crate::support::cluster::{Cluster, Shape};
 use crate::support::wait::wait_until;
 use crate::transactions::{client, run};
 
-const HOUR: Duration = Duration::from_hours(1);
+const HOUR: Duration = Duration::from_secs(3_600);
 
 async fn remaining(cluster: &Cluster, key: &str) -> Option<Duration> {
     match client(cluster.all_urls()).expiry("default", key.as_bytes()).await.unwrap()? {

@@ -26,7 +26,7 @@ use tetrarch_wire::Op;
 
 const NAMESPACE: &str = "default";
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
-const DAY: Duration = Duration::from_hours(24);
+const DAY: Duration = Duration::from_secs(86_400);
 
 /// The keys of a batch, and the batches in flight.
 const BATCH_KEYS: u64 = 1_000;
@@ -43,7 +43,7 @@ const IDLE_TICKS_MAX: u64 = 240;
 
 /// The pause between two PUTs while keys expire, and the longest wait for their end.
 const EXPIRY_TICK: Duration = Duration::from_millis(10);
-const EXPIRY_MAX: Duration = Duration::from_hours(1);
+const EXPIRY_MAX: Duration = Duration::from_secs(3_600);
 
 /// The settings of the measurement.
 #[derive(Clone, Debug)]

@@ -145,6 +145,8 @@ impl MaintenanceDriver {
             let metrics = self.groups.metrics();
             let leases: usize = self.group_states.values().map(GroupMaintenance::leases).sum();
             metrics.leases.set(i64::try_from(leases).unwrap_or(i64::MAX));
+            let lag_ms = self.group_states.values().map(GroupMaintenance::expiry_lag_ms).max();
+            metrics.expiry_lag.set((lag_ms.unwrap_or(0) / 1_000).cast_signed());
         }
     }
 
@@ -158,6 +160,9 @@ impl MaintenanceDriver {
             .or_insert_with(|| GroupMaintenance::new(clock.now(), Arc::clone(group.deadlines())));
         let facts = LocalReplica::new(&self.groups, group, catalog);
         state.observe(&facts, &*clock);
+        if let Some(leases) = self.groups.leases(id) {
+            leases.throttle.set_behind(state.is_behind(catalog));
+        }
         if let Some(record) = state.next_record(catalog) {
             self.running.push(Box::pin(propose_record(Arc::clone(&self.groups), id, record)));
         }
@@ -195,10 +200,9 @@ impl MaintenanceDriver {
             }
             FinishedTask::ReadTtls { group, range, page } => {
                 let has_entries = page.as_ref().is_some_and(|page| !page.entries.is_empty());
-                if let Some(state) = self.group_states.get_mut(&group) {
-                    state.ttl_read_finished(&range, page);
-                }
-                if has_entries {
+                let Some(state) = self.group_states.get_mut(&group) else { return };
+                state.ttl_read_finished(&range, page);
+                if has_entries && !state.has_step_failed() {
                     self.continue_group(group);
                 }
             }
@@ -216,6 +220,7 @@ impl MaintenanceDriver {
                     let metrics = self.groups.metrics();
                     metrics.lease_expirations.inc_by(reply.expired);
                     metrics.purged_rows.inc_by(reply.purged);
+                    note_ttl_work(&self.groups, id, reply.expired);
                     // There may be more to expire or purge. A step without effect waits for the
                     // next round, because entries without effect must not follow each other without
                     // a pause.
@@ -325,6 +330,12 @@ async fn propose(groups: Arc<Groups>, group: GroupId, step: MaintenanceStep) -> 
     FinishedTask::Stepped { group, step, reply }
 }
 
+fn note_ttl_work(groups: &Groups, group: GroupId, keys: u64) {
+    if let Some(leases) = groups.leases(group) {
+        leases.throttle.note_work(keys);
+    }
+}
+
 async fn read_ttls(groups: Arc<Groups>, group: GroupId, range: Range<TtlEntry>) -> FinishedTask {
     let (reader, wanted) = (Arc::clone(&groups), range.clone());
     let page = groups.env().tasks.blocking(move || reader.ttl_page(group, &wanted)).await;
@@ -335,7 +346,7 @@ async fn read_ttls(groups: Arc<Groups>, group: GroupId, range: Range<TtlEntry>) 
 }
 
 async fn propose_record(groups: Arc<Groups>, group: GroupId, due: IndexTtls) -> FinishedTask {
-    let record = due.record.clone();
+    let (record, keys) = (due.record.clone(), due.starts.len() as u64);
     let command = if due.starts.is_empty() {
         Command::LeaseClock(due.record)
     } else {
@@ -343,7 +354,10 @@ async fn propose_record(groups: Arc<Groups>, group: GroupId, due: IndexTtls) -> 
     };
     let deadline = groups.env().clock.now() + MAINTENANCE_PROPOSE_MAX;
     let index = match groups.propose(group, command.encode(), deadline).await {
-        Ok(proposed) => Some(proposed.index),
+        Ok(proposed) => {
+            note_ttl_work(&groups, group, keys);
+            Some(proposed.index)
+        }
         Err(error) => {
             tracing::debug!(%group, %error, "cannot record the lease clock, retrying");
             None

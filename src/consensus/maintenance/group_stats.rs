@@ -17,7 +17,8 @@ use crate::limits::NAMESPACE_USAGES_MAX;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::rows::{
-    DATA, FIGURES, LOCK, attached_key, kind_rows, lease_key, split_lease_key, split_usage_key,
+    DATA, ETCD_PARTITION, FIGURES, LOCK, attached_key, kind_rows, lease_key, split_lease_key,
+    split_usage_key,
 };
 use tetrarch_model::ttl_index::TtlEntry;
 use tetrarch_model::{
@@ -56,8 +57,15 @@ impl Groups {
             if lease_key(from) < page.from { LeaseId(from.0.saturating_add(1)) } else { from };
         let mut ids = table.granted(from, page.limit);
         ids.retain(|id| page.to.as_ref().is_none_or(|to| lease_key(*id) < *to));
+        // Only for etcd's API do the rows count more: a name, and long values.
+        let partitions = view
+            .scan(&[ETCD_PARTITION], &[ETCD_PARTITION + 1], 1)
+            .map_err(|error| stopped(&error))?;
         let counted = |id: LeaseId| -> Result<_, ApplyError> {
             let Some(row) = view.get(&lease_key(id))? else { return Ok(None) };
+            if partitions.is_empty() {
+                return Ok(Some((lease_key(id), row)));
+            }
             let (from, to) = (attached_key(id, &[DATA]), attached_key(id, &[LOCK + 1]));
             let keys = view.scan(&from, &to, usize::MAX)?.len() as u64;
             Ok(Some((lease_key(id), LeaseRow { keys, ..LeaseRow::decode(&row)? }.encode())))

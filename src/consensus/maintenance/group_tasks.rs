@@ -17,6 +17,7 @@ use super::ttl_sweep::{StepResult, TtlPage, TtlSweep};
 use crate::maintenance::limits::{
     IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, LEASE_RECORD_MIN, MAINTENANCE_EXPIRE_MAX,
     MAINTENANCE_PURGE_ROWS_MAX, SAMPLE_TICK, TTL_INDEX_DUE, TTL_INDEX_MAX, TTL_INDEX_TICK,
+    TTL_LAG_MAX_MS, TTL_UNINDEXED_MAX,
 };
 use tetrarch_model::ttl_index::{IndexTtls, TtlEntry, TtlSummary};
 use tetrarch_model::{
@@ -65,6 +66,14 @@ pub enum MaintenanceStep {
     Maintain(Maintenance),
 }
 
+/// The state of the newest step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StepState {
+    InFlight,
+    Done,
+    Failed,
+}
+
 /// The maintenance state of one group.
 #[derive(Debug)]
 pub struct GroupMaintenance {
@@ -82,7 +91,7 @@ pub struct GroupMaintenance {
     idempotency_trimmed: Option<Moment>,
     history_trimmed: u64,
     purged: BTreeSet<NamespaceId>,
-    in_flight: bool,
+    step: StepState,
     checking: bool,
 }
 
@@ -103,7 +112,7 @@ impl GroupMaintenance {
             idempotency_trimmed: None,
             history_trimmed: 0,
             purged: BTreeSet::new(),
-            in_flight: false,
+            step: StepState::Done,
             checking: false,
         }
     }
@@ -166,7 +175,7 @@ impl GroupMaintenance {
         now: Moment,
     ) -> Option<MaintenanceStep> {
         self.purged.retain(|namespace| catalog.deleted_namespaces.contains_key(namespace));
-        if self.term.is_none() || self.in_flight {
+        if self.term.is_none() || self.step == StepState::InFlight {
             return None;
         }
         let floor = if catalog.deleted_namespaces.is_empty() { None } else { facts.ownership() };
@@ -220,12 +229,12 @@ impl GroupMaintenance {
 
     /// Records that a step was proposed; the next one waits until it has finished.
     pub fn step_started(&mut self) {
-        self.in_flight = true;
+        self.step = StepState::InFlight;
     }
 
     /// Records that the step has finished; `reply` is `None` when its effect is not known.
     pub fn step_finished(&mut self, step: &MaintenanceStep, reply: Option<MaintenanceReply>) {
-        self.in_flight = false;
+        self.step = if reply.is_some() { StepState::Done } else { StepState::Failed };
         if let MaintenanceStep::Maintain(asked) = step {
             let result = match reply {
                 Some(reply) if reply.expired == asked.expired_leases.len() as u64 => {
@@ -281,6 +290,23 @@ impl GroupMaintenance {
     /// Takes the result of a read of the TTL index; `None` if it has failed.
     pub fn ttl_read_finished(&mut self, range: &Range<TtlEntry>, page: Option<TtlPage>) {
         self.sweep.read_finished(range, page);
+    }
+
+    /// Returns how far this leader is behind with the expiry of keys.
+    pub fn expiry_lag_ms(&self) -> u64 {
+        if self.has_indexed_keys() { self.sweep.lag_ms() } else { 0 }
+    }
+
+    /// Returns whether keys with a TTL are written faster than this leader indexes or expires them.
+    pub fn is_behind(&self, catalog: &Catalog) -> bool {
+        let has_backlog = catalog.allows(Feature::TtlIndex)
+            && self.deadlines.lock().unindexed() > TTL_UNINDEXED_MAX;
+        has_backlog || self.expiry_lag_ms() > TTL_LAG_MAX_MS
+    }
+
+    /// Returns whether the last step has failed, so that the next one must wait for the next tick.
+    pub fn has_step_failed(&self) -> bool {
+        self.step == StepState::Failed
     }
 
     /// Returns whether the TTL index has keys.

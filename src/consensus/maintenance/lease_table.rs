@@ -13,12 +13,15 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::ttl_throttle::TtlThrottle;
 use crate::maintenance::limits::LEASE_CHANGES_MAX;
 use tetrarch_model::{LeaseEvent, LeaseId, LeaseState};
 
 /// The leases of one group.
 #[derive(Debug)]
 pub struct LeaseTable {
+    /// Limits the writes of keys with a TTL, at the leader.
+    pub(crate) throttle: TtlThrottle,
     inner: Mutex<Inner>,
     /// Notified of every change. All tables of a node share it, so that one task can wait for
     /// all of them.
@@ -50,7 +53,7 @@ impl Default for LeaseTable {
 impl LeaseTable {
     /// Creates an empty table that notifies `lease_notify` of its changes.
     pub fn with_notify(lease_notify: Arc<Notify>) -> Self {
-        Self { inner: Mutex::default(), lease_notify }
+        Self { throttle: TtlThrottle::default(), inner: Mutex::default(), lease_notify }
     }
 
     /// Replaces all leases with those read from the rows.
@@ -108,15 +111,16 @@ impl LeaseTable {
     }
 
     /// Returns the first ids from one on, without those of single keys.
-    pub fn granted(&self, from: LeaseId, limit: usize) -> Vec<LeaseId> {
-        let inner = self.inner.lock();
-        inner
-            .leases
-            .range(from..)
-            .map(|(id, _)| *id)
-            .filter(|id| !id.is_own())
-            .take(limit)
-            .collect()
+    pub fn granted(&self, mut from: LeaseId, limit: usize) -> Vec<LeaseId> {
+        let (inner, mut ids) = (self.inner.lock(), Vec::new());
+        while let Some((&id, _)) = inner.leases.range(from..).next().filter(|_| ids.len() < limit) {
+            // The leases of single keys are the last ones of their slot.
+            let last = if id.is_own() { LeaseId::own(id.slot(), u64::MAX) } else { id };
+            ids.extend(Some(id).filter(|id| !id.is_own()));
+            let Some(next) = last.0.checked_add(1) else { break };
+            from = LeaseId(next);
+        }
+        ids
     }
 
     /// Returns one lease.

@@ -35,6 +35,18 @@ pub const TTL_INDEX_DUE: usize = 2048;
 /// Keys that one entry adds to the TTL index, in about 300 KiB.
 pub const TTL_INDEX_MAX: usize = 16 * 1024;
 
+/// The keys that wait for the TTL index, and the lag of expiry in milliseconds, above which a group throttles the
+/// writes of keys with a TTL.
+pub const TTL_UNINDEXED_MAX: usize = 4 * TTL_INDEX_MAX;
+/// See [`TTL_UNINDEXED_MAX`].
+pub const TTL_LAG_MAX_MS: u64 = 60_000;
+
+/// The keys that such a group indexes or expires for each new one. A new key needs both, so the backlog shrinks.
+pub const TTL_WORK_PER_CREDIT: u64 = 3;
+
+/// The new keys that such a group takes at once.
+pub const TTL_CREDIT_MAX: i64 = 8192;
+
 /// Rows of a deleted namespace that one entry removes; it bounds how long other writes wait.
 pub const MAINTENANCE_PURGE_ROWS_MAX: u32 = 512;
 

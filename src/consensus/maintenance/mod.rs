@@ -52,6 +52,7 @@ pub mod namespace_purge;
 pub mod pause_aware_clock;
 pub mod remote_leases;
 pub mod ttl_sweep;
+pub mod ttl_throttle;
 pub mod usage_reports;
 
 pub use driver::run;

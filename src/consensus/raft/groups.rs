@@ -311,6 +311,9 @@ impl Groups {
             &command,
             format,
         )?;
+        if self.lease_table(group.id()).is_some_and(|leases| !leases.throttle.admit(&command)) {
+            return Err(ProposeError::Overloaded);
+        }
         group.proposals().propose(&self.config.env, command, deadline).await
     }
 

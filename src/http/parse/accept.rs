@@ -214,6 +214,8 @@ fn thousandths(text: &str) -> Option<Weight> {
 pub(in super::super) struct Prefer {
     /// Set by `return=representation`.
     pub(in super::super) representation: bool,
+    /// Set by `return=minimal`.
+    pub(in super::super) minimal: bool,
     /// Set by `wait=30`, in seconds.
     pub(in super::super) wait: Option<Duration>,
 }
@@ -232,7 +234,9 @@ impl Prefer {
                 let (name, value) = part.split_once('=').unwrap_or((&*part, ""));
                 let value = value.trim().trim_matches('"');
                 match name.trim().to_ascii_lowercase().as_str() {
-                    "return" => returns = returns.or(Some(value == "representation")),
+                    "return" => {
+                        returns = returns.or(Some((value == "representation", value == "minimal")));
+                    }
                     "wait" => {
                         // Ignoring an invalid time would make the client wait for a different time
                         // than it requested.
@@ -246,7 +250,8 @@ impl Prefer {
                 }
             }
         }
-        Ok(Self { representation: returns.unwrap_or(false), wait })
+        let (representation, minimal) = returns.unwrap_or_default();
+        Ok(Self { representation, minimal, wait })
     }
 }
 
@@ -348,7 +353,7 @@ mod tests {
             headers.insert("prefer", HeaderValue::from_str(text).unwrap());
             let wait = wait.map(Duration::from_secs);
             let found = Prefer::of(&headers).unwrap();
-            assert_eq!(found, Prefer { representation, wait }, "{text}");
+            assert_eq!((found.representation, found.wait), (representation, wait), "{text}");
         }
         for text in ["wait=-1", "wait=soon", "wait"] {
             let mut headers = HeaderMap::new();

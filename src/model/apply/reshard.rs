@@ -144,7 +144,7 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
             }
             MovedRow::Lease(id, lease) => import_lease(batch, *id, lease.as_ref(), None)?,
             MovedRow::TimedLease(id, lease, at_ms) => {
-                import_lease(batch, *id, Some(lease), Some(*at_ms))?
+                import_lease(batch, *id, Some(lease), Some(*at_ms))?;
             }
             MovedRow::CopyTime(ms) => {
                 let mut times = copy_times(batch)?;

@@ -84,7 +84,7 @@ impl<'a> Replay<'a> {
         if id.as_ref().is_some_and(|id| self.unsettled.contains(id)) {
             // This attempt or the first one has taken effect.
             let targets = self.targets(&request.action, Lost)?;
-            self.note_doubts(writes(&request.action), &targets);
+            self.note_doubts(request.action.writes(), &targets);
             return Ok(None);
         }
         let mut cache = MetadataCache::default();
@@ -93,7 +93,7 @@ impl<'a> Replay<'a> {
         }
         let admission = self.admission(request).max(self.numbering(index, &command)?);
         let targets = self.targets(&request.action, admission)?;
-        self.note_doubts(writes(&request.action), &targets);
+        self.note_doubts(request.action.writes(), &targets);
         if targets.values().any(|certainty| *certainty != Known) {
             self.unsettled.extend(id);
         }
@@ -160,7 +160,7 @@ impl<'a> Replay<'a> {
                     matches!(action, Action::Txn(..)) || self.doubts.is_known(rows::ABORTS_KEY);
                 let certainty = own.max(if is_admitted { Known } else { Uncertain });
                 targets.extend(
-                    writes(action).map(|op| (rows::data_key(space.id, &op.key), certainty)),
+                    action.writes().map(|op| (rows::data_key(space.id, &op.key), certainty)),
                 );
             }
             Action::Lease(op) => {
@@ -308,7 +308,7 @@ impl<'a> Replay<'a> {
         let action = command.request().map(|request| &request.action);
         if let Some(action @ (Action::Key(space, _) | Action::Many(space, _))) = action {
             // The delete of a lost key has no effect here, but the key is known to be absent.
-            let replies = writes(action).zip(outcome.reply.key_replies());
+            let replies = action.writes().zip(outcome.reply.key_replies());
             let deleted = replies.filter(|(_, reply)| matches!(reply, KeyReply::Deleted { .. }));
             changed.extend(deleted.map(|(op, _)| rows::data_key(space.id, &op.key)));
         }
@@ -369,23 +369,6 @@ fn without_lost(mut command: Command, targets: &Targets) -> Option<Command> {
     // Its record would have the reply to another request.
     request.idempotency_key = None;
     Some(command)
-}
-
-/// Returns the writes of an action, those of both branches of a transaction included.
-fn writes(action: &Action) -> impl Iterator<Item = &KeyOp> {
-    let ops = match action {
-        Action::Key(_, op) => std::slice::from_ref(op),
-        Action::Many(_, ops) => ops,
-        _ => &[],
-    };
-    ops.iter().chain(action.txn().into_iter().flat_map(|(_, txn)| writes_of(txn)))
-}
-
-fn writes_of(txn: &Txn) -> impl Iterator<Item = &KeyOp> {
-    txn.then.iter().chain(&txn.or_else).filter_map(|step| match step {
-        TxnOp::Write(op) => Some(op),
-        TxnOp::Get { .. } => None,
-    })
 }
 
 const fn has_ttl(op: &KeyOp) -> bool {

@@ -133,7 +133,9 @@ impl EtcdNamespace {
     /// When the lease has ended already, or is not the client's.
     pub async fn revoke(&self, id: i64, context: &Context) -> Result<u64, EtcdError> {
         let native = self.find(id, context).await?.1.ok_or(Refusal::LeaseNotFound)?;
-        let revoked = unless_ended(self.service.revoke(native, 0, context.clone()).await)?;
+        let revoked = unless_ended(
+            self.service.revoke(native, crate::KeyCount::OwnerGroup, context.clone()).await,
+        )?;
         revoked.ok_or(Refusal::LeaseNotFound)?;
         self.revision(context).await.map_err(|error| {
             let reason = format!("the lease is revoked, but the revision cannot be read: {error}");

@@ -42,6 +42,15 @@ pub(crate) fn check_ttl_is_known(routes: &RoutingTable, ttl_ms: u64) -> Result<(
     Err(ErrorKind::Invalid { reason: reason.to_owned() }.into())
 }
 
+/// The keys and locks that the revocation of a lease counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyCount {
+    /// All of them, which takes a read of each group.
+    AllGroups,
+    /// Those in the group of the lease.
+    OwnerGroup,
+}
+
 /// The namespace and the slot of a key or a lock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NamespaceSlot {
@@ -147,24 +156,29 @@ impl Service {
         id: LeaseId,
         context: Context,
     ) -> Result<LeaseRevoked, ServiceError> {
-        let routes = self.coordinator.wait_for_catalog(&context).await?;
-        let mut remote_keys = 0;
-        if routes.catalog.allows(Feature::TtlIndex) {
-            remote_keys = self.remote_dependents(&routes, id, &context).boxed().await;
-        }
-        self.revoke(id, remote_keys, context).await
+        self.revoke(id, KeyCount::AllGroups, context).await
     }
 
-    /// Revokes a lease, and adds `remote_keys` to the number of the keys in its owner group.
-    pub(crate) async fn revoke(
+    /// Revokes a lease as [`Self::lease_revoke`] does, with a choice of the keys to count.
+    ///
+    /// # Errors
+    ///
+    /// `NoLease` when it has ended.
+    pub async fn revoke(
         &self,
         id: LeaseId,
-        remote_keys: u64,
+        count: KeyCount,
         context: Context,
     ) -> Result<LeaseRevoked, ServiceError> {
         let idempotency_key = self.coordinator.idempotency_key(&context);
+        let routes = self.coordinator.wait_for_catalog(&context).await?;
         let op = match self.check_lease_use(id, LeaseUse::End, &context).boxed().await? {
-            LeaseCheck::Allowed if remote_keys > 0 => LeaseOp::RevokeCounted { id, remote_keys },
+            LeaseCheck::Allowed
+                if count == KeyCount::AllGroups && routes.catalog.allows(Feature::TtlIndex) =>
+            {
+                let remote_keys = self.remote_dependents(&routes, id, &context).boxed().await;
+                LeaseOp::RevokeCounted { id, remote_keys }
+            }
             LeaseCheck::Allowed => LeaseOp::Revoke { id },
             // No lease ever has this id: the request ends nothing, but a repetition gets its stored
             // response.

@@ -258,7 +258,7 @@ impl LockWaiter {
             }
             let result = if owns_lease {
                 // The queue entry ends with its lease, in one log entry.
-                service.revoke(lease, 0, context).await.map(drop)
+                service.revoke(lease, crate::KeyCount::OwnerGroup, context).await.map(drop)
             } else {
                 let by = HolderProof::Lease(lease);
                 service.lock_release(&namespace, name, by, context).await.map(drop)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Known, Lost, Replay, Targets, Uncertain, invalid, of_kind, writes_of};
+use super::{Known, Lost, Replay, Targets, Uncertain, invalid, of_kind};
 use tetrarch_model::transaction::{Intent, LockTable, Settle, TxnId, decode_table};
 use tetrarch_model::{Command, NamespaceSpec, Request, Txn, rows};
 use tetrarch_storage::StorageError;
@@ -30,7 +30,7 @@ impl Replay<'_> {
         space: &NamespaceSpec,
         txn: &Txn,
     ) -> Result<(), StorageError> {
-        let written = writes_of(txn).map(|op| rows::data_key(space.id, &op.key));
+        let written = txn.writes().map(|op| rows::data_key(space.id, &op.key));
         self.intents.met.entry(id).or_insert_with(|| written.collect());
         // An intent also locks the leases of its keys.
         let leases = of_kind(rows::LEASE);
@@ -70,8 +70,8 @@ impl Replay<'_> {
         let order = if self.intents.are_doubtful { Uncertain } else { Known };
         let certainty = self.transaction(space, &branch).max(numbering).max(order);
         let targets: Targets =
-            writes_of(&branch).map(|op| (rows::data_key(space.id, &op.key), certainty)).collect();
-        self.note_doubts(writes_of(&branch), &targets);
+            branch.writes().map(|op| (rows::data_key(space.id, &op.key), certainty)).collect();
+        self.note_doubts(branch.writes(), &targets);
         if certainty == Lost {
             return Ok(Command::Settle(Settle::Release(id)).encode());
         }
