@@ -260,7 +260,7 @@ groups:
           and sum by (job, route, reason) (rate(tetrarch_http_refusals_total{route!="unmatched"}[5m])) > 0.1
         for: 10m
         labels:
-          severity: critical
+          severity: warning
         annotations:
           summary: "{{ $labels.job }} refuses {{ $value | humanizePercentage }} of the requests to {{ $labels.route }}: {{ $labels.reason }}"
           description: >-

@@ -66,6 +66,9 @@ pub trait LocalGroups: LocalReader {
     /// the lease has ended.
     fn lease_remaining(&self, group: GroupId, lease: LeaseId) -> Option<Duration>;
 
+    /// Returns by how many seconds the groups led here are behind with the expiry of keys.
+    fn expiry_lag_s(&self) -> u64;
+
     /// Returns a page of the rows of leases, which may omit those of single keys. Blocks the thread.
     fn granted_leases(
         &self,
@@ -171,6 +174,10 @@ impl LocalGroups for Groups {
 
     fn lease_remaining(&self, group: GroupId, lease: LeaseId) -> Option<Duration> {
         Self::lease_remaining(self, group, lease)
+    }
+
+    fn expiry_lag_s(&self) -> u64 {
+        Self::expiry_lag_s(self)
     }
 
     fn granted_leases(

@@ -104,7 +104,8 @@ impl Service {
         name: &str,
         context: &Context,
     ) -> Result<Option<MutexGuard<'_, ()>>, ServiceError> {
-        if context.access.allows_cluster() {
+        let used = self.coordinator.wait_for_catalog(context).await?.catalog.namespace_ids_in_use();
+        if context.access.allows_cluster() || used < NAMESPACES_MAX / 2 {
             return Ok(None);
         }
         let wait = context.deadline.since(self.env().clock.now());

@@ -33,6 +33,35 @@ struct Sizes {
     eventual: u64,
 }
 
+/// The keys that a restore writes into one namespace.
+#[derive(Debug, Default)]
+struct Growth {
+    /// The bytes of the keys before the recorded changes.
+    base_bytes: u64,
+    created_bytes: u64,
+    created: u64,
+    deleted: u64,
+}
+
+impl Growth {
+    fn add(&mut self, is_change: bool, bytes: Option<u64>) {
+        match bytes {
+            None => self.deleted += 1,
+            Some(bytes) if is_change => {
+                self.created += 1;
+                self.created_bytes += bytes;
+            }
+            Some(bytes) => self.base_bytes += bytes,
+        }
+    }
+
+    /// A deletion does not tell the size of its key, so it counts as an average one.
+    fn bytes(&self) -> u64 {
+        self.base_bytes
+            + self.created_bytes / self.created.max(1) * self.created.saturating_sub(self.deleted)
+    }
+}
+
 impl Sizes {
     /// Returns the free space that a node needs if it has replicas of so many slots.
     fn needed(&self, slots: u64) -> u64 {
@@ -47,8 +76,10 @@ impl Sizes {
         manifest: &Manifest,
         targets: &[Target<'_>],
     ) -> Result<(), BackupError> {
-        let mut missing: BTreeMap<u64, (&Target<'_>, u64)> =
-            targets.iter().map(|target| (target.namespace.id, (target, 0))).collect();
+        let mut missing: BTreeMap<u64, (&Target<'_>, Growth)> = targets
+            .iter()
+            .map(|target| (target.namespace.id, (target, Growth::default())))
+            .collect();
         let mut read = stream::iter(steps::rounds(manifest).concat())
             .map(|step| async move { new_rows(repository, step).await.map(|rows| (step, rows)) })
             .buffer_unordered(READ_PARALLEL_MAX);
@@ -57,11 +88,12 @@ impl Sizes {
                 if let Some((target, sum)) = missing.get_mut(&namespace)
                     && target.progress.steps <= step.number
                 {
-                    *sum += bytes;
+                    sum.add(step.has_changes, bytes);
                 }
             }
         }
-        for (target, bytes) in missing.into_values() {
+        for (target, growth) in missing.into_values() {
+            let bytes = growth.bytes();
             self.linearizable += bytes;
             if target.namespace.layout != "spread" {
                 self.undivided = self.undivided.max(bytes);
@@ -76,19 +108,30 @@ impl Sizes {
     }
 }
 
-/// Returns the namespace and the bytes of each key that a step creates.
-async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<(u64, u64)>, BackupError> {
-    let created = if step.has_changes {
-        let changes = read_changes(repository, step.chunk).await?.into_iter();
-        let puts = changes.filter_map(|change| Some((change.key, change.value?)));
-        puts.filter(|(_, row)| Row::decode(row).is_ok_and(|row| row.version == 1)).collect()
+/// Returns the namespace and the bytes of each key that a step creates; no bytes for one that it deletes.
+async fn new_rows(
+    repository: &Repository,
+    step: Step<'_>,
+) -> Result<Vec<(u64, Option<u64>)>, BackupError> {
+    let written: Vec<_> = if step.has_changes {
+        read_changes(repository, step.chunk)
+            .await?
+            .into_iter()
+            .map(|it| (it.key, it.value))
+            .collect()
     } else {
-        read_rows(repository, step.chunk).await?
+        read_rows(repository, step.chunk)
+            .await?
+            .into_iter()
+            .map(|(key, row)| (key, Some(row)))
+            .collect()
     };
-    let sizes = created.iter().filter_map(|(key, row)| {
-        let lease = Row::decode(row).ok().and_then(|row| row.lease);
-        let of_ttl = lease.map_or(0, |_| key.len() + RESTORE_TTL_BYTES);
-        Some((rows::split_data_key(key)?.0.0, (key.len() + row.len() + of_ttl) as u64))
+    let sizes = written.iter().filter_map(|(key, bytes)| {
+        let namespace = rows::split_data_key(key)?.0.0;
+        let Some(bytes) = bytes else { return Some((namespace, None)) };
+        let row = Row::decode(bytes).ok().filter(|row| !step.has_changes || row.version == 1)?;
+        let of_ttl = row.lease.map_or(0, |_| key.len() + RESTORE_TTL_BYTES);
+        Some((namespace, Some((key.len() + bytes.len() + of_ttl) as u64)))
     });
     Ok(sizes.collect())
 }
@@ -140,6 +183,17 @@ pub async fn check_disk_space(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_that_the_changes_delete_again_need_no_space() {
+        let mut growth = Growth::default();
+        for (is_change, bytes) in
+            [(false, Some(7)), (true, Some(50)), (true, Some(50)), (true, None)]
+        {
+            growth.add(is_change, bytes);
+        }
+        assert_eq!(growth.bytes(), 57);
+    }
 
     #[test]
     fn node_needs_its_share_and_all_eventual_data() {

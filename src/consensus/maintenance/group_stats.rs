@@ -101,6 +101,11 @@ impl Groups {
         Ok(TtlPage { entries: entries.map_err(|error| stopped(&error))?, more })
     }
 
+    /// Returns by how many seconds the groups led here are behind with the expiry of keys.
+    pub fn expiry_lag_s(&self) -> u64 {
+        self.metrics().expiry_lag.get().unsigned_abs()
+    }
+
     /// Returns how many idempotency records all groups here hold.
     pub fn idempotency_records(&self) -> u64 {
         let of = |group: GroupId| idempotency::records(&self.rows(group)).unwrap_or_default();

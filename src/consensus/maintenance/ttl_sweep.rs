@@ -35,7 +35,7 @@ pub struct TtlSweep {
     proposed: Option<TtlEntry>,
     /// When to go back for entries that a step has left, and to where.
     retry: Option<(u64, TtlEntry)>,
-    /// How overdue the last key of the newest full step was, unless the pass has caught up since.
+    /// How overdue the last key of the newest step was, unless the pass has caught up since.
     lag_ms: u64,
 }
 
@@ -83,7 +83,7 @@ impl TtlSweep {
         let due: Vec<TtlEntry> = due.take(TTL_EXPIRE_MAX).collect();
         self.read.retain(|entry| Some(entry) > due.last());
         self.proposed = due.first().copied();
-        if let Some(last) = due.last().filter(|_| due.len() == TTL_EXPIRE_MAX) {
+        if let Some(last) = due.last() {
             self.lag_ms = now_ms - last.deadline_ms;
         } else if self.reading.is_none() && self.position.deadline_ms > now_ms {
             self.lag_ms = 0;

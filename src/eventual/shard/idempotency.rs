@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::ShardInner;
 use super::rows::{self as own_rows, IdempotencyRow};
 use super::types::{ReadError, WriteError};
 use super::write_batch::WriteBatch;
+use super::{Shard, ShardInner};
 use crate::limits::{
     EVENTUAL_IDEMPOTENCY_FUTURE_TRIM, EVENTUAL_IDEMPOTENCY_KEEP_MIN_MS,
     EVENTUAL_IDEMPOTENCY_KEEP_MS, EVENTUAL_IDEMPOTENCY_MAX, EVENTUAL_IDEMPOTENCY_TRIM,
@@ -50,6 +50,13 @@ impl Retention {
 
     fn is_past_min(&self, dot: Dot) -> bool {
         self.past_min.as_ref().is_some_and(|past| past.covers(dot))
+    }
+}
+
+impl Shard {
+    /// Returns the number of idempotency records.
+    pub fn idempotency_count(&self) -> u64 {
+        self.inner.live.read().local_head.idempotency_records
     }
 }
 

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_model::limits::{GRANTED_LEASES_MAX, LEASES_MAX};
+use tetrarch_consensus::maintenance::limits::TTL_LAG_MAX_MS;
+use tetrarch_model::limits::{GRANTED_LEASES_MAX, LEASES_MAX, NAMESPACE_RECORDS_MIN};
 use tetrarch_model::rows::{IMPORTS_KEY, TOTALS_KEY, TTL_SUMMARY_KEY};
 use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{GroupId, GroupTotals, NamespaceId, NodeId, Ownership, records};
@@ -18,6 +19,10 @@ use tetrarch_placement::{Catalog, Feature};
 use super::{Facts, Problem, Severity, Subject};
 use crate::limits::HEALTH_LIMIT_PERCENT;
 use crate::{Coordinator, Service};
+
+/// The limits that an ordinary burst fills for a moment. Health sees one sample, so only their alert is a warning.
+const FILLED_BY_BURSTS: [&str; 6] =
+    ["batches", "imports", "memory_budget", "overviews", "requests", "scan_streams"];
 
 /// How much of a limit is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,11 +85,20 @@ impl Coordinator {
             ("namespaces", LimitUsage::of(catalog.namespace_ids_in_use(), NAMESPACES_MAX)),
             ("roles", LimitUsage::of(catalog.access.roles.len(), ROLES_MAX)),
             ("tokens", LimitUsage::of(catalog.access.tokens.len(), TOKENS_MAX)),
+            (
+                "ttl_lag",
+                LimitUsage { used: self.groups.expiry_lag_s(), max: TTL_LAG_MAX_MS / 1_000 },
+            ),
             ("users", LimitUsage::of(catalog.access.users.len(), USERS_MAX)),
             ("watches", self.watches.usage()),
         ];
         all.extend(self.leases_of_groups(catalog).map(|usage| ("leases", usage)));
         all.extend(self.records_of_groups(catalog).map(|usage| ("once_records", usage)));
+        let shards = catalog.namespaces.values().filter_map(|entry| self.shards.shard(entry.id));
+        let eventual = shards.map(|shard| shard.idempotency_count()).max();
+        all.extend(
+            eventual.map(|used| ("once_records", LimitUsage { used, max: NAMESPACE_RECORDS_MIN })),
+        );
         all.extend(self.reported_limits.0.lock().iter().map(|(name, usage)| (*name, usage())));
         // The map keeps the last one of each name.
         all.sort_by_key(|(_, usage)| usage.fullness());
@@ -155,6 +169,11 @@ fn describe(name: &str, node: NodeId) -> (Subject, String, &'static str) {
             name,
             "Spread the clients over more nodes, or watch prefixes instead of single keys.",
         ),
+        "ttl_lag" => (
+            node.into(),
+            format!("seconds by which keys expire late at node {node}"),
+            "Spread the deadlines of keys with a TTL over more time, or add groups and nodes.",
+        ),
         "connections" => of_node(
             name,
             "Let the clients reuse their connections, or raise the limit of open files.",
@@ -186,12 +205,16 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         let (subject, what, remedy) = describe(name, node);
         Problem {
             code: "limit_nearly_reached",
-            severity: Severity::Warning,
+            severity: if FILLED_BY_BURSTS.contains(&name) {
+                Severity::Notice
+            } else {
+                Severity::Warning
+            },
             subject,
             title: format!("The {what} are at {} % of their limit", usage.percent()),
             since_ms: None,
             effect: format!(
-                "There are {} of {}. At the limit, new ones can be refused.",
+                "There are {} of {}. At the limit, new requests can be refused.",
                 usage.used, usage.max
             ),
             remedy: remedy.to_owned(),

@@ -428,7 +428,8 @@ impl RetryLoop<'_> {
         let kind = match (self.last.as_deref(), group) {
             (Some(ForwardError::Overloaded), _) => {
                 let reason = "the leader is overloaded, or its disk is full and it takes only \
-                              deletions: `tetrarch cluster status` shows a full disk";
+                              deletions: `tetrarch cluster status` shows a full disk, and \
+                              `cluster health` a backlog of keys with a TTL";
                 ErrorKind::Overloaded { reason: reason.into() }
             }
             (_, None) => ErrorKind::Unavailable { reason: "this node knows no catalog yet".into() },

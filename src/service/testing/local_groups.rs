@@ -75,6 +75,10 @@ impl LocalGroups for FakeLocalGroups {
         done
     }
 
+    fn expiry_lag_s(&self) -> u64 {
+        0
+    }
+
     fn lease_remaining(&self, _: GroupId, _: LeaseId) -> Option<Duration> {
         None
     }
