@@ -13,11 +13,11 @@ use super::source::Source;
 use super::survivor::Survivor;
 use tetrarch_model::apply::reshard::Exporter;
 use tetrarch_model::reshard::{Import, MovedRow, Reshard, SealState, Summary};
-use tetrarch_model::rows::SEAL_KEY;
+use tetrarch_model::rows::{SEAL_KEY, purged_from_parent_key};
 use tetrarch_model::transaction::decode_table;
 use tetrarch_model::{Command, GroupId, MetadataCache, OWNED_KEY, SlotRange, View, apply};
 use tetrarch_placement::{Catalog, CatalogCommand, Layout, ReshardCommand, slot_of};
-use tetrarch_storage::{Applied, StorageError};
+use tetrarch_storage::{Applied, State, StorageError};
 
 /// Most rows of a parent that are imported at once.
 const IMPORT_ROWS_MAX: usize = 64;
@@ -83,8 +83,11 @@ pub(super) fn decide(
             // An incomplete replica is better than parents of which some are lost.
             let found: Vec<_> =
                 parents.into_iter().filter_map(|(id, source)| Some((id, source?))).collect();
-            let (is_whole, names) = (found.len() == names.len(), names.join(", "));
+            let purged = purge_notes(catalog, survivors, &found)?;
+            let (is_whole, names) =
+                (found.len() == names.len() && purged.is_empty(), names.join(", "));
             if is_whole || (Source::choose(survivors, *child).is_none() && !found.is_empty()) {
+                outcome.notes.extend(purged);
                 outcome.refills.insert(*child, (*range, found));
                 outcome.notes.push(format!(
                     "group {child} comes from a resharding and has no complete replica here: it gets what is left of the groups {names} that it has replaced, and later writes are missing"
@@ -97,6 +100,32 @@ pub(super) fn decide(
     Ok(outcome)
 }
 
+/// Returns a note for each namespace of which one of these retired parents has removed rows.
+fn purge_notes(
+    catalog: &Catalog,
+    survivors: &[Survivor<'_>],
+    parents: &[(GroupId, Source)],
+) -> Result<Vec<String>, RecoveryError> {
+    let mut notes = Vec::new();
+    for (parent, source) in parents {
+        read(survivors, *parent, source, |state| {
+            for (name, entry) in &catalog.namespaces {
+                if state.get(parent.0, &purged_from_parent_key(entry.id))?.value.is_some() {
+                    notes.push(purge_note(name, *parent));
+                }
+            }
+            Ok(())
+        })?;
+    }
+    Ok(notes)
+}
+
+fn purge_note(name: &str, parent: GroupId) -> String {
+    format!(
+        "KEYS OF NAMESPACE {name} ARE MISSING: the replaced group {parent} had removed them; restore it from a backup"
+    )
+}
+
 /// Returns a row of the best surviving replica of a group, and its applied index.
 fn row_of(
     survivors: &[Survivor<'_>],
@@ -104,6 +133,18 @@ fn row_of(
     key: &[u8],
 ) -> Result<(Option<Bytes>, u64), RecoveryError> {
     let Some(source) = Source::choose(survivors, group) else { return Ok((None, 0)) };
+    read(survivors, group, &source, |state| {
+        Ok((state.get(group.0, key)?.value, state.applied_index(group.0)))
+    })
+}
+
+/// Builds the state of a group from a source, and reads it.
+fn read<T>(
+    survivors: &[Survivor<'_>],
+    group: GroupId,
+    source: &Source,
+    read: impl FnOnce(&State) -> Result<T, StorageError>,
+) -> Result<T, RecoveryError> {
     let directories = survivors.iter().map(|survivor| survivor.directory);
     let states = directories
         .clone()
@@ -112,7 +153,7 @@ fn row_of(
     let opened: Vec<_> = directories.zip(&states).collect();
     let context = opened.first().ok_or(RecoveryError::NoCatalog)?.0.context(None);
     let (state, _doubts) = source.build(&opened, group, context)?;
-    Ok((state.get(group.0, key)?.value, state.applied_index(group.0)))
+    Ok(read(&state)?)
 }
 
 /// Imports the rows of a parent that belong to the slots of a child, as entries after the index `base`.
