@@ -279,13 +279,24 @@ impl Schedule {
         if now.saturating_sub(newest) < every || !(host.is_chosen)() {
             return Ok(());
         }
-        let Some(made) = self.create(host, env).await? else { return Ok(()) };
+        let made = self.create(host, env).await;
+        if matches!(made, Err(BackupError::NodeNeedsRoom)) {
+            if let Place::Directory(directory) = &self.place {
+                // A clean-up needs this folder, which a first backup has not made yet, and reports if it is missing.
+                drop(std::fs::create_dir(directory.join(super::names::BACKUPS)));
+            }
+            // Removes the chunks of this attempt, and no backup.
+            if let Err(error) = self.prune(None, usize::MAX, host, env).await {
+                tracing::warn!(error = causes(&error), "the chunks of a failed backup stay");
+            }
+        }
+        let Some(made) = made? else { return Ok(()) };
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
         known.add_own(&made.id);
         status.found(time_of(&made.id).unwrap_or(now));
         self.record(cluster, host).await;
         let Some(keep) = self.keep else { return Ok(()) };
-        let pruned = self.prune(cluster, keep, host, env).await;
+        let pruned = self.prune(Some(cluster), keep, host, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
         status.last_check.lock().prune_failure =
             failure.map(|error| format!("old backups were not removed: {}", causes(error)));
@@ -306,13 +317,13 @@ impl Schedule {
     /// Removes old backups of the cluster, but none that an unfinished restore into the cluster reads.
     async fn prune(
         &self,
-        cluster: &str,
+        cluster: Option<&str>,
         keep: usize,
         host: &Host,
         env: &Env,
     ) -> Result<(), BackupError> {
         let client = host.new_client()?;
-        let removal = Removal::Superseded { keep, cluster: Some(cluster.to_owned()) };
+        let removal = Removal::Superseded { keep, cluster: cluster.map(str::to_owned) };
         let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
         let pruned = async {
             let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
