@@ -247,6 +247,9 @@ pub const LOG_QUIET_AFTER: Duration = Duration::from_secs(20);
 /// Most bytes that are appended in such a time, and that stay of the log then.
 pub const LOG_QUIET_BYTES: u64 = 1024 * 1024;
 
+/// Shortest time between two purges for a disk that is only short. Each writes checkpoints of all groups.
+pub const LOG_ROOM_PURGE_EVERY: Duration = Duration::from_secs(5);
+
 /// The pause before a follower refuses entries for which its disk has no room.
 pub const APPEND_ROOM_RETRY: Duration = Duration::from_millis(500);
 

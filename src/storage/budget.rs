@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Promises: while only this node writes to the disk, the reserve has room to write the rows in memory, to go on
-//! with the log, and to rewrite any group without its garbage. Relies on: the owners of the log, the histories and
+//! with the log, and to rewrite without its garbage any group whose live rows are within a limit.
+//! Relies on: the owners of the log, the histories and
 //! the retired groups, which give space back as the [`DiskPressure`] rises.
 
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,9 @@ pub enum DiskPressure {
     None,
     /// The log is purged, and garbage is removed early. Nothing is lost.
     Short,
-    /// Histories and retired groups are given up, and copies are refused.
+    /// Copies are refused.
+    Tight,
+    /// Histories and retired groups are given up.
     Scarce,
     /// Only the reserve is left: writes are refused.
     Full,
@@ -44,7 +47,7 @@ impl Purpose {
     /// Returns the pressure from which on such an entry is refused.
     pub const fn refused_at(self) -> DiskPressure {
         match self {
-            Self::Copy => DiskPressure::Scarce,
+            Self::Copy => DiskPressure::Tight,
             Self::Write => DiskPressure::Full,
             Self::Reserved => DiskPressure::Exhausted,
         }
@@ -73,15 +76,25 @@ pub struct DiskBudget {
     pub(crate) log: u64,
     /// The largest base that a compaction would write.
     pub(crate) largest_base: u64,
+    /// The most that is reserved for it.
+    pub(crate) base_max: u64,
+    /// The smallest base that is due and has no room.
+    pub(crate) refused_base: Option<u64>,
+    /// Whether a resharding runs, which ends before a history is given up for it.
+    pub(crate) has_copy: bool,
     /// What is used, but free for a compaction: old segments, history files, and the output of running merges.
     pub(crate) reclaimable: u64,
-    /// The distance between two levels of pressure, within which writes go on while space is freed.
+    /// What histories leave available, so that writes go on while space is freed.
     pub(crate) headroom: u64,
 }
 
 impl DiskBudget {
-    const fn wanted_reserve(&self) -> u64 {
-        self.unwritten_rows + self.log + self.largest_base.saturating_sub(self.reclaimable)
+    fn reserved_base(&self) -> u64 {
+        self.largest_base.min(self.base_max)
+    }
+
+    fn wanted_reserve(&self) -> u64 {
+        self.unwritten_rows + self.log + self.reserved_base().saturating_sub(self.reclaimable)
     }
 
     /// Returns the free bytes that writes may not take.
@@ -90,28 +103,42 @@ impl DiskBudget {
     }
 
     /// Returns the free bytes that writes may take.
-    pub const fn available(&self) -> u64 {
+    pub fn available(&self) -> u64 {
         self.free.saturating_sub(self.wanted_reserve())
     }
 
     /// Returns the free bytes that a copy may take, so that no history is given up for it.
-    pub const fn available_for_copies(&self) -> u64 {
-        self.available().saturating_sub(self.unwritten_history + self.headroom)
+    pub fn available_for_copies(&self) -> u64 {
+        self.available().saturating_sub(self.unwritten_history + self.headroom / 2 * 3)
     }
 
-    /// Returns the bytes that histories must give up.
-    pub(crate) const fn missing(&self) -> u64 {
-        (self.wanted_reserve() + self.unwritten_history + self.headroom).saturating_sub(self.free)
+    /// Returns the free space for a planner that lets a new replica take this part of it: so much that the replica
+    /// fits, with what it adds to the reserve.
+    pub fn free_for_replicas(&self, part: u64) -> u64 {
+        let (room, base) = (self.available_for_copies(), self.reserved_base());
+        let fits = u64::midpoint(room, base).max(room.saturating_sub(self.base_max - base));
+        fits.min(room).saturating_mul(part).min(self.free)
+    }
+
+    /// Returns the bytes that histories must give up. They stand in for the reserve of a compaction, so they make room
+    /// for one only when it is due.
+    pub(crate) fn missing(&self) -> u64 {
+        let can_fit = |bytes: &u64| *bytes <= self.free.saturating_add(self.reclaimable);
+        let base =
+            self.refused_base.filter(|it| can_fit(it) && self.pressure() >= DiskPressure::Scarce);
+        let wanted = if self.has_copy { 0 } else { self.headroom.max(base.unwrap_or(0)) };
+        (self.unwritten_rows + self.unwritten_history + self.log + wanted).saturating_sub(self.free)
     }
 
     /// Returns the pressure, as far as the figures show it.
-    pub(crate) const fn pressure(&self) -> DiskPressure {
+    pub(crate) fn pressure(&self) -> DiskPressure {
         // Writes go on during a compaction, whose time grows with the group.
-        let early = self.headroom + self.largest_base / SHORT_GROUP_PART;
+        let early = self.headroom / 2 + self.largest_base / SHORT_GROUP_PART;
         match self.available_for_copies() {
             0 if self.available() == 0 => DiskPressure::Full,
-            0 => DiskPressure::Scarce,
-            bytes if bytes < early => DiskPressure::Short,
+            0 if self.available() <= self.unwritten_history + self.headroom => DiskPressure::Scarce,
+            0 => DiskPressure::Tight,
+            bytes if bytes < early || self.refused_base.is_some() => DiskPressure::Short,
             _ => DiskPressure::None,
         }
     }
@@ -153,21 +180,42 @@ impl DiskUsage {
 mod tests {
     use super::*;
 
-    #[test]
-    fn pressure_rises_as_the_free_space_nears_the_reserve() {
-        use DiskPressure::{Full, None, Scarce, Short};
-        let budget = |free| DiskBudget {
+    fn budget(free: u64) -> DiskBudget {
+        DiskBudget {
             free,
             unwritten_rows: 10,
             unwritten_history: 5,
             log: 30,
             largest_base: 80,
+            base_max: 200,
             reclaimable: 20,
             headroom: 20,
-        };
-        let levels = [0, 100, 101, 125, 126, 164, 165].map(|free| budget(free).pressure());
-        assert_eq!(levels, [Full, Full, Scarce, Scarce, Short, Short, None]);
-        let scarce = budget(110);
-        assert_eq!((scarce.reserved(), scarce.available(), scarce.missing()), (100, 10, 15));
+            ..DiskBudget::default()
+        }
+    }
+
+    #[test]
+    fn pressure_rises_as_the_free_space_nears_the_reserve() {
+        use DiskPressure::{Full, None, Scarce, Short, Tight};
+        let levels = [100, 101, 125, 126, 135, 136, 164, 165].map(|free| budget(free).pressure());
+        assert_eq!(levels, [Full, Scarce, Scarce, Tight, Tight, Short, Short, None]);
+        assert_eq!(DiskBudget { largest_base: 9_000, ..budget(999) }.reserved(), 220);
+    }
+
+    #[test]
+    fn history_is_given_up_only_where_that_helps() {
+        assert_eq!([100, 60].map(|free| budget(free).missing()), [0, 5]);
+        assert_eq!(DiskBudget { reclaimable: 15, ..budget(65) }.missing(), 0);
+        assert_eq!(DiskBudget { has_copy: true, ..budget(60) }.missing(), 0);
+        let for_base = |bytes| DiskBudget { refused_base: Some(bytes), ..budget(100) }.missing();
+        assert_eq!([70, 500].map(for_base), [15, 0]);
+    }
+
+    #[test]
+    fn replica_needs_its_size_and_the_growth_of_the_reserve() {
+        assert_eq!(
+            [135, 185, 255, 9_000].map(|free| budget(free).free_for_replicas(2)),
+            [0, 100, 200, 9_000]
+        );
     }
 }

@@ -223,10 +223,16 @@ pub const LINK_UNUSED_PART: u64 = 4;
 /// segments that it can reuse.
 pub const LINK_FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
 
-/// Segments of the log that lie between two levels of the disk's pressure.
+/// Segments of the log that histories leave available. Copies leave half as many more.
 pub const HEADROOM_SEGMENTS: u64 = 2;
 
-/// A disk is short while copies may take less than the headroom and this part of the largest group.
+/// Segments up to which the reserve has room for the largest group: what a log of the default size gives back.
+pub const BASE_RESERVE_SEGMENTS: u64 = 12;
+
+/// The part of a disk up to which it has that room, if this is more and the upgrade is finalized.
+pub const BASE_RESERVE_PART: u64 = 10;
+
+/// A disk is short while copies may take less than half the headroom and this part of the largest group.
 pub const SHORT_GROUP_PART: u64 = 4;
 
 /// The disk is measured again when rows of this part of the available space were applied. A row takes space in the

@@ -261,6 +261,8 @@ async fn full_disk_recovers_beside_ttls_locks_history_and_a_resharding() {
     wait_for(cluster, "/cluster/resharding", |_, view| view["state"] == "waiting").await;
 
     make_room(cluster).await;
+    // No history is given up for a copy.
+    disk.resize(90);
     wait_for(cluster, "/cluster/resharding", |_, view| view["groups"] == 2).await;
     set("/ns/carts/keys/cart", json!(3)).await;
 }
@@ -281,6 +283,7 @@ async fn scheduled_backup_leaves_the_last_room_to_writes() {
         .await;
     };
     logs("the node needs the rest of that disk").await;
+    logs("checked for old backups").await;
     wait_until("a write has room", async || put(&cluster, "key").await).await;
     disk.resize(MIB_AFTER);
     logs("made a scheduled backup").await;

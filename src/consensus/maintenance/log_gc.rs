@@ -28,8 +28,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::limits::{
     CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, LOG_KEPT_PART,
-    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, PURGE_WAIT_MAX, UPKEEP_TICK,
-    WHOLE_LOG_BUDGETS_MAX,
+    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, LOG_ROOM_PURGE_EVERY, PURGE_WAIT_MAX,
+    UPKEEP_TICK, WHOLE_LOG_BUDGETS_MAX,
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
@@ -49,6 +49,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut epoch = None;
     let mut writes = Writes { since: groups.env().clock.now(), bytes: 0, live: 0, is_quiet: false };
+    let mut next_room_purge = writes.since;
     loop {
         tick.tick().await;
         let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
@@ -61,6 +62,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
             catalog_stored(now.unwrap_or(0));
             if allows_marks {
                 groups.log().allow_marks();
+                state.allow_large_reserve();
             }
             let last = purgeable(&groups, system, budget / LOG_KEPT_PART);
             if purge(&groups, system, last, budget).await {
@@ -85,9 +87,8 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
             purge_quiet_log(&groups, budget).await;
         }
         let needs_room = groups.disk_pressure() >= DiskPressure::Short;
-        let kept = state.negligible_bytes();
-        if needs_room && live_bytes_by_group(&groups).values().sum::<u64>() > 2 * kept {
-            purge_all(&groups, kept, budget).await;
+        if needs_room {
+            purge_for_room(&groups, &mut next_room_purge, budget).await;
         }
         groups.log().set_shrinking(writes.is_quiet || needs_room);
         if state.compact().is_err() {
@@ -182,6 +183,24 @@ async fn purge_quiet_log(groups: &Groups, budget: u64) {
     let rows: u64 = all.iter().map(|group| groups.state().group_bytes(group.id().0)).sum();
     if live_bytes_by_group(groups).values().sum::<u64>() > 2 * rows.max(LOG_QUIET_BYTES) {
         purge_all(groups, LOG_QUIET_BYTES, budget).await;
+    }
+}
+
+/// Purges the log of a short disk: at intervals and for whole segments, until work is refused for lack of room.
+async fn purge_for_room(groups: &Groups, next: &mut Moment, budget: u64) {
+    let is_urgent = groups.disk_pressure() > DiskPressure::Short;
+    let kept = if is_urgent {
+        groups.state().negligible_bytes()
+    } else {
+        groups.log().segment_bytes() / 2
+    };
+    let live = live_bytes_by_group(groups);
+    let waits = |id| groups.group(id).is_none_or(|group| is_held(groups, &group, budget, &live));
+    if (is_urgent || groups.env().clock.now() >= *next)
+        && without_held(&live, 2 * kept, waits).is_some()
+    {
+        purge_all(groups, kept, budget).await;
+        *next = groups.env().clock.now() + LOG_ROOM_PURGE_EVERY;
     }
 }
 

@@ -16,6 +16,7 @@ use crate::raft::groups::Groups;
 use crate::rpc_channels::{NODE_REPORT, REPLICA_READY};
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, UNKNOWN_CHANNEL};
+use tetrarch_placement::limits::FREE_SPACE_PART;
 use tetrarch_placement::{CATALOG_FORMAT, NodeAttributes, NodeState};
 use tetrarch_storage::budget::DiskPressure;
 
@@ -57,7 +58,7 @@ impl fmt::Debug for SelfDescription {
 pub struct NodeReport {
     /// Its zone and role.
     pub attributes: NodeAttributes,
-    /// The space on its disk that copies of groups may take; up to release 0.3.0 all free space.
+    /// The free space on its disk; less if a replica of half that size would not fit beside the reserve.
     pub free_bytes: u64,
     /// Whether its disk is in trouble.
     pub is_disk_in_trouble: bool,
@@ -151,7 +152,7 @@ pub fn here(groups: &Groups) -> NodeReport {
     };
     NodeReport {
         attributes: about.attributes.clone(),
-        free_bytes: groups.state().disk_budget().available_for_copies(),
+        free_bytes: groups.state().disk_budget().free_for_replicas(FREE_SPACE_PART),
         is_disk_in_trouble: !groups.fitness().is_own_fit(now),
         has_handed_over: leaves && (about.has_handed_over)(),
         replicas: groups.all().into_iter().map(report).collect(),

@@ -88,12 +88,16 @@ impl Groups {
         if self.group(group).is_none() {
             return Err(ReadError::NotHere);
         }
-        ask(self.state()).or_else(|error| {
-let seal = self.catalog().borrow().as_ref().and_then(|it| Some(it.retired(group)?.1));
-let (StorageError::Corrupt { .. }, Some(floor)) = (&error, seal) else { return Err(self.read_failed(&error)) };
-tracing::error!(%group, %error, "cannot read the history in a retired group; check the disk");
-Ok(Err(HistoryTrimmed { floor }))
-})
+        let error = match ask(self.state()) {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        let seal = self.catalog().borrow().as_ref().and_then(|it| Some(it.retired(group)?.1));
+        let (StorageError::Corrupt { .. }, Some(floor)) = (&error, seal) else {
+            return Err(self.read_failed(&error));
+        };
+        tracing::error!(%group, %error, "cannot read the history in a retired group; check the disk");
+        Ok(Err(HistoryTrimmed { floor }))
     }
 
     /// Watches the applied index of a local replica. The channel is closed if there is no replica

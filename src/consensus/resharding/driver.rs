@@ -10,8 +10,8 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::copier::{CopyOrder, CopyReport};
 use super::limits::{
-    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, DRAIN_MAX, DRIVER_REST, DRIVER_TICK,
-    DROP_SCARCE_FOR, IMPORT_MAX, RETRY_FIRST, SEALED_MAX, STEP_ROUND_TRIPS, SUGGESTION_STABLE,
+    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, DRAIN_MAX, DRIVER_REST, DRIVER_TICK, IMPORT_MAX,
+    RETRY_FIRST, SEALED_MAX, STEP_ROUND_TRIPS, SUGGESTION_STABLE,
 };
 use super::messages::{self, ReshardProgress, ReshardStage, step};
 use super::{activation, retired};
@@ -78,8 +78,6 @@ struct Driver {
     groups: Arc<Groups>,
     /// When the copiers last answered all.
     heard: Moment,
-    /// When the disks of all children last had room.
-    had_room: Moment,
     /// The pause after the next abort, and the end of the one after the last.
     backoff: Backoff,
     paused_until: Moment,
@@ -92,7 +90,7 @@ impl Driver {
         let (now, backoff) =
             (groups.env().clock.now(), Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX));
         let groups = Arc::clone(groups);
-        Self { groups, heard: now, had_room: now, backoff, paused_until: now, suggested: None }
+        Self { groups, heard: now, backoff, paused_until: now, suggested: None }
     }
 
     fn now(&self) -> Moment {
@@ -112,7 +110,7 @@ impl Driver {
             Some(operation) if operation.is_aborted => self.undo(operation).await,
             Some(operation) => return self.advance(catalog, operation).await,
             None => {
-                (self.heard, self.had_room) = (self.now(), self.now());
+                self.heard = self.now();
                 self.drop_old_parents(catalog).await;
                 self.plan(catalog).await
             }
@@ -181,7 +179,7 @@ impl Driver {
                 let reason = status.end.as_ref()?.as_ref().err()?;
                 Some(format!("the copy of group {parent} has failed: {reason}"))
             });
-        let failure = self.lacks_room(operation, &facts).or(failure);
+        let failure = lacks_room(operation, &facts).or(failure);
         let result = match (statuses, failure.or_else(|| facts.divergence())) {
             (_, Some(reason)) => Err(reason),
             (Ok(all), None)
@@ -204,17 +202,6 @@ impl Driver {
             self.abort(operation, reason).await;
         }
         ReshardProgress { stage: ReshardStage::Copying, copied_bytes, total_bytes }
-    }
-
-    /// Names a node whose disk has had no room for the children for a while. Only a leader refuses imports itself.
-    fn lacks_room(&mut self, operation: &Operation, facts: &ClusterFacts) -> Option<String> {
-        let mut nodes = operation.children.values().flat_map(|child| &child.replicas);
-        let Some(node) = nodes.find(|node| facts.scarce_disks.contains(node)) else {
-            self.had_room = self.now();
-            return None;
-        };
-        (self.now().since(self.had_room) >= DROP_SCARCE_FOR)
-            .then(|| format!("the disk of node {node} has no room for the new groups"))
     }
 
     /// Proposes the abort of an operation, and warns if the catalog then has it. The proposal changes nothing
@@ -341,6 +328,13 @@ impl Driver {
             self.change(ReshardCommand::DropParents(past.id)).await;
         }
     }
+}
+
+/// Names a node whose disk has no room for the children. Only a leader refuses imports itself.
+fn lacks_room(operation: &Operation, facts: &ClusterFacts) -> Option<String> {
+    let mut nodes = operation.children.values().flat_map(|child| &child.replicas);
+    let node = nodes.find(|node| facts.scarce_disks.contains(node))?;
+    Some(format!("the disk of node {node} has no room for the new groups"))
 }
 
 /// Returns the indexes for the commit, if the children have as many keys and bytes as their parents.

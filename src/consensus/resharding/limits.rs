@@ -56,7 +56,7 @@ pub(super) const SHORT_ROUND_MAX: Duration = Duration::from_millis(500);
 /// Most longer rounds in a row, after which the copy fails.
 pub(super) const LONG_ROUNDS_MAX: u64 = 32;
 
-/// How long a disk must stay scarce before a copy is aborted, or retired parents are dropped. The log and the garbage
+/// How long a disk must stay scarce before retired parents are dropped. The log and the garbage
 /// make room meanwhile.
 pub(super) const DROP_SCARCE_FOR: Duration = Duration::from_secs(5);
 

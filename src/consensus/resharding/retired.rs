@@ -34,6 +34,7 @@ pub(super) struct Retired {
 
 /// Notes the operations of a catalog, and the pressure of the disk.
 pub(super) fn observe(groups: &Groups, catalog: &Catalog) {
+    groups.state().set_copying(catalog.resharding.operation.is_some());
     let (now, mut known) = (groups.env().clock.now(), groups.reshard_tasks.retired.lock());
     let seen = |past: &Lineage| (past.id, known.first_seen.get(&past.id).copied().unwrap_or(now));
     let first_seen: BTreeMap<_, _> = catalog.resharding.lineage.iter().map(seen).collect();

@@ -250,7 +250,7 @@ impl Inner {
             let bytes = group.compaction.lock().base_without_room()?;
             (missing + bytes <= largest.size).then_some((group, bytes))
         });
-        let wanted = missing + base.map_or(0, |(_, bytes)| bytes);
+        let wanted = missing.max(base.map_or(0, |(_, bytes)| bytes));
         if let Some(segments) = self.give_up(&largest, wanted)? {
             self.give_up_segments(groups, segments)?;
         }

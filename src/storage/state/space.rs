@@ -3,15 +3,15 @@
 //! Promises: the pressure follows from the present figures, so it ends when space is free. It is measured at each
 //! tick, and before writes can have used the available space. An admission makes no system call.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use super::{Inner, State};
 use crate::budget::{DiskBudget, DiskPressure, Purpose, Refusal};
 use crate::limits::{
-    CHECKPOINT_SPARE_BYTES, GARBAGE_ERROR_PART, HISTORY_KEPT_BYTES_MIN, MEASURE_AFTER_PART,
-    NEGLIGIBLE_SEGMENT_PART,
+    BASE_RESERVE_PART, BASE_RESERVE_SEGMENTS, CHECKPOINT_SPARE_BYTES, GARBAGE_ERROR_PART,
+    HISTORY_KEPT_BYTES_MIN, LOG_SEGMENT_BYTES, MEASURE_AFTER_PART, NEGLIGIBLE_SEGMENT_PART,
 };
 use crate::log::Log;
 use crate::{GroupId, StorageError};
@@ -20,6 +20,8 @@ use crate::{GroupId, StorageError};
 #[derive(Debug, Default)]
 pub(super) struct Space {
     pressure: Mutex<DiskPressure>,
+    has_copy: AtomicBool,
+    has_large_reserve: AtomicBool,
     /// The bytes of rows that were applied since the last measurement.
     pub(super) applied: AtomicU64,
     /// The number of these bytes at which the next one is due.
@@ -36,6 +38,16 @@ pub(super) const fn file_bytes(row_bytes: u64) -> u64 {
 }
 
 impl State {
+    /// Sets whether a resharding runs, for which no history is given up.
+    pub fn set_copying(&self, has_copy: bool) {
+        self.0.inner.space.has_copy.store(has_copy, Ordering::Relaxed);
+    }
+
+    /// Lets the reserve take space that releases up to 0.3.0 give to writes.
+    pub fn allow_large_reserve(&self) {
+        self.0.inner.space.has_large_reserve.store(true, Ordering::Relaxed);
+    }
+
     /// Measures the disk.
     pub fn disk_budget(&self) -> DiskBudget {
         self.0.inner.measure()
@@ -108,9 +120,12 @@ impl Inner {
             log: log.unallocated + log.segment,
             reclaimable: log.surplus + self.space.merged.load(Ordering::Relaxed),
             headroom: self.options.headroom_bytes,
+            has_copy: self.space.has_copy.load(Ordering::Relaxed),
+            base_max: BASE_RESERVE_SEGMENTS
+                * self.options.log.segment_bytes().unwrap_or(LOG_SEGMENT_BYTES),
             ..DiskBudget::default()
         };
-        let mut least = DiskPressure::None;
+        let mut used = log.surplus;
         for group in self.all_groups() {
             let compaction = group.compaction.lock();
             let layers = group.layers.read();
@@ -124,15 +139,19 @@ impl Inner {
             budget.unwritten_rows += file_bytes(layers.changed_bytes());
             budget.unwritten_history += file_bytes(layers.history.file_bytes() as u64);
             budget.reclaimable += history.saturating_sub(HISTORY_KEPT_BYTES_MIN);
-            if compaction.base_without_room().is_some() {
-                least = DiskPressure::Short;
-            }
+            budget.refused_base =
+                budget.refused_base.into_iter().chain(compaction.base_without_room()).min();
+            used += files + history;
         }
         // Read last, so that a checkpoint that ends meanwhile is not left out of both figures.
         budget.free = self.free_bytes();
+        if self.space.has_large_reserve.load(Ordering::Relaxed) {
+            budget.base_max =
+                budget.base_max.max(budget.free.saturating_add(used) / BASE_RESERVE_PART);
+        }
         let due_at = budget.available().max(self.negligible_bytes()) / MEASURE_AFTER_PART;
         self.space.due_at.store(due_at, Ordering::Relaxed);
-        *self.space.pressure.lock() = budget.pressure().max(least);
+        *self.space.pressure.lock() = budget.pressure();
         budget
     }
 

@@ -64,7 +64,9 @@ fn resharding_waits_for_room_and_an_abort_frees_its_space() {
         let says = |field: &'static str, text: &'static str| {
             move |all: &Value| all["resharding"][field].as_str().is_some_and(|it| it.contains(text))
         };
-        fill(cluster, "0s").await;
+        fill(cluster, "1h").await;
+        // A quiet log has given its space back.
+        sleep(Duration::from_secs(45)).await;
         // Twice the keys are free, but not beside the reserve.
         leave_free(cluster, 5 * BYTES / 2);
         order(cluster, 2).await;
@@ -74,13 +76,18 @@ fn resharding_waits_for_room_and_an_abort_frees_its_space() {
             sleep(Duration::from_millis(1)).await;
         }
         let node = cluster.world.node_run(1).unwrap().up().unwrap();
-        leave_free(cluster, node.groups().disk_usage().reserved + BYTES / 2);
+        leave_free(
+            cluster,
+            node.groups().disk_usage().reserved + cluster.world.plan.segment_bytes * 5 / 2,
+        );
+        let history = node.groups().disk_usage().history;
         wait_for_overview(cluster, says("last_abort", "no room")).await;
         wait_for_overview(cluster, |all| {
             all["disks"][0]["resharding_bytes"] == 0 && retired_bytes(all) == 0
         })
         .await;
         cluster.expect(201, &Call::put(&key_path("small"), "v")).await;
+        assert!(history > BYTES / 2 && node.groups().disk_usage().history >= history);
         cluster.world.disk(1).set_capacity(None);
         wait_for_groups(cluster, 2).await;
     });
