@@ -218,7 +218,7 @@ async fn run_checks(schedule: &Schedule, host: &Host, status: &ScheduleStatus, e
             continue;
         };
         recorded.update((host.last_backup)(), &schedule.place);
-        let check = Box::pin(schedule.check(&cluster, &mut known, recorded, host, status, env));
+        let check = Box::pin(schedule.check(&cluster, (&mut known, recorded), host, status, env));
         let checked = thread::contain(check).await;
         let failure = checked.as_ref().err().filter(|error| !error.is_locked());
         status.last_check.lock().failure = failure.map(|error| causes(error));
@@ -263,8 +263,7 @@ impl Schedule {
     async fn check(
         &self,
         cluster: &str,
-        known: &mut Known,
-        recorded: Recorded,
+        (known, recorded): (&mut Known, Recorded),
         host: &Host,
         status: &ScheduleStatus,
         env: &Env,

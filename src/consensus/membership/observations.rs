@@ -248,7 +248,7 @@ mod tests {
             format: CATALOG_FORMAT,
             uptime_ms: 0,
             finalize_after_ms: None,
-            later: crate::membership::node_report::LaterFields::default(),
+            later: node_report::LaterFields::default(),
         })
     }
 
