@@ -137,6 +137,10 @@ impl GroupMaintenance {
             self.expired_remote.clear();
             return;
         }
+        // The long interval of an idle driver looks like a stall.
+        if deadlines.is_empty() && !self.has_indexed_keys() {
+            self.timer.end_delay();
+        }
         match (stored, all, changes) {
             (Some(stored), Some(all), _) => {
                 self.expired_remote.clear();
@@ -194,8 +198,12 @@ impl GroupMaintenance {
         let purge =
             catalog.deleted_namespaces.keys().find(|id| may_purge && !self.purged.contains(id));
         let purge = purge.filter(|_| !planted::active(Bug::DeletedNamespaceKept));
-        let expire =
-            self.deadlines.lock().expired(self.timer.time()).take(MAINTENANCE_EXPIRE_MAX).collect();
+        let expire = self
+            .deadlines
+            .lock()
+            .expired(self.timer.expiry_time())
+            .take(MAINTENANCE_EXPIRE_MAX)
+            .collect();
         let mut maintenance = Maintenance {
             expired_leases: expire,
             remote_expired: self
@@ -208,7 +216,7 @@ impl GroupMaintenance {
             purge: purge.map(|namespace| (*namespace, MAINTENANCE_PURGE_ROWS_MAX)),
         };
         if self.timer.is_current() {
-            maintenance.expired_leases.extend(self.sweep.take_expired(self.timer.time_ms()));
+            maintenance.expired_leases.extend(self.sweep.take_expired(self.timer.expiry_ms()));
         }
         (maintenance != Maintenance::default()).then_some(MaintenanceStep::Maintain(maintenance))
     }
@@ -243,7 +251,7 @@ impl GroupMaintenance {
                 Some(reply) if !reply.more => StepResult::SomeLeft,
                 _ => StepResult::Unfinished,
             };
-            self.sweep.step_finished(self.timer.time_ms(), result);
+            self.sweep.step_finished(self.timer.expiry_ms(), result);
         }
         let Some(reply) = reply else { return };
         if reply.more {
@@ -284,7 +292,7 @@ impl GroupMaintenance {
     /// [`Self::ttl_read_finished`].
     pub fn next_ttl_read(&mut self) -> Option<Range<TtlEntry>> {
         self.term.filter(|_| self.has_indexed_keys())?;
-        self.sweep.next_read(self.timer.time_ms())
+        self.sweep.next_read(self.timer.expiry_ms())
     }
 
     /// Takes the result of a read of the TTL index; `None` if it has failed.

@@ -72,9 +72,19 @@ impl LeaseTimer {
         self.time
     }
 
+    /// Returns the time up to which leases may expire.
+    pub fn expiry_time(&self) -> Moment {
+        self.clock.expiry_time()
+    }
+
     /// Returns that time in milliseconds.
-    pub fn time_ms(&self) -> u64 {
-        self.time.0 / NANOS_PER_MS
+    pub fn expiry_ms(&self) -> u64 {
+        self.expiry_time().0 / NANOS_PER_MS
+    }
+
+    /// Ends the delay of expiry, since no lease has existed during a stall.
+    pub fn end_delay(&mut self) {
+        self.clock.set(self.time);
     }
 
     /// Returns what a follower takes for the time of the group.
@@ -159,7 +169,7 @@ impl LeaseTimer {
         if shortest.is_none() && unused_marks.is_empty() {
             return None;
         }
-        let time_ms = self.time_ms();
+        let time_ms = self.time.0 / NANOS_PER_MS;
         let record =
             ClockRecord { previous: self.base, time_ms, mark: marks.missing(), unused_marks };
         (self.proposed, self.in_flight) = (Some(record.clone()), true);

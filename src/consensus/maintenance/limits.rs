@@ -5,9 +5,11 @@ use std::time::Duration;
 /// How often a leader checks what its groups need; a lease may outlive its deadline by this time.
 pub const MAINTENANCE_TICK: Duration = Duration::from_millis(100);
 
-/// A check that is late by more than this means that the process was paused; that time does not
-/// count towards the expiry of leases. It is longer than the delay of a busy scheduler, and shorter
-/// than any useful ttl.
+/// Longest stall of the driver that counts for the lease clock, and longest delay of expiry after stalls.
+pub const MAINTENANCE_STALL_MAX: Duration = Duration::from_secs(5);
+
+/// A check that is late by more than this means that the process has stalled or was paused, so that renewals may
+/// be waiting. It is longer than the delay of a busy scheduler, and shorter than any useful ttl.
 pub const MAINTENANCE_LATE: Duration = Duration::from_millis(300);
 
 /// Leases that one entry ends: their keys and locks are deleted with them, and readers of the group

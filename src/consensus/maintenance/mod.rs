@@ -21,7 +21,7 @@
 //!   A node that leads in two terms counts as two leaders, even if it did not notice
 //!   the time between them.
 //! * *A node that was paused* and still leads: its clock advanced, and renewals that were sent in
-//!   time are unread in its sockets. A late check adds nothing to the driver's time, and the next
+//!   time are unread in its sockets. A late check ends no lease, and the next
 //!   check comes one interval later, after the sockets were read.
 //! * *Clocks that run at different rates*: the rates are assumed to be equal, as everywhere in this
 //!   package.
