@@ -4,7 +4,7 @@
 //! the time (indexes, groups, nodes, ids, times, cursors) is replaced by its kind.
 
 /// Members of JSON bodies, and headers, whose numbers differ between clusters.
-const NUMBERS: [&str; 36] = [
+const NUMBERS: [&str; 37] = [
     "group",
     "index",
     "revision",
@@ -17,6 +17,7 @@ const NUMBERS: [&str; 36] = [
     "id",
     "kv-group",
     "kv-index",
+    "kv-expires-in-ms",
     "kv-served-by",
     "kv-revision",
     "answered_by",
