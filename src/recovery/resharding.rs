@@ -153,7 +153,7 @@ fn read<T>(
     let opened: Vec<_> = directories.zip(&states).collect();
     let context = opened.first().ok_or(RecoveryError::NoCatalog)?.0.context(None);
     let (state, _doubts) = source.build(&opened, group, context)?;
-    Ok(read(&state)?)
+    Ok(read(state)?)
 }
 
 /// Imports the rows of a parent that belong to the slots of a child, as entries after the index `base`.
