@@ -61,8 +61,8 @@ pub(super) async fn lease_keys(
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
     check_may_read(request_ctx)?;
-    let id = id_in(parts.uri.path(), "/keys")?;
     let query = Query::of(parts.uri.query(), sets::LIST_LEASE_KEYS.names())?;
+    let id = id_in(parts.uri.path(), "/keys")?;
     let limit = query.get(&LIMIT)?.unwrap_or(SCAN_LIMIT_DEFAULT);
     let from = URL_SAFE_NO_PAD.decode(query.get(&CURSOR)?.unwrap_or_default()).ok();
     let from = from
