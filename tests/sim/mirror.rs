@@ -2,7 +2,7 @@
 //!
 //! Why it exists: after a crash, a node must have everything that its log called durable before.
 //! The log of a simulated node is written only when the simulation drives it, so directly after
-//! that all its entries are durable, and are recorded here.
+//! that all its entries are durable, and are recorded here. If a batch waits for room, only those on the disk are.
 //!
 //! Relies on: entries with the same log id are the same (which `invariants::log_matching` checks),
 //! so that only entries after the last known one are read again.
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tetrarch::consensus::raft::codec;
 use tetrarch::consensus::raft::types::{LogId, Vote};
 use tetrarch::runtime::limits::EVENTUAL_GROUP_BASE;
-use tetrarch::storage::log::{Entry, Log};
+use tetrarch::storage::log::{Entry, GroupState, Log};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::voters::Voters;
@@ -81,8 +81,7 @@ fn read_from(log: &Log, group: u64, from: u64) -> Vec<Entry> {
 
 impl DurableLog {
     /// Updates the record of one group, and that of its voters.
-    fn refresh(&mut self, log: &Log, group: u64, voters: &mut Voters) {
-        let state = log.state(group);
+    fn refresh(&mut self, log: &Log, group: u64, state: GroupState, voters: &mut Voters) {
         self.vote =
             state.vote.map(|bytes| codec::decode("vote", &bytes).expect("a vote is a vote"));
         self.purged =
@@ -98,15 +97,22 @@ impl DurableLog {
         while from > first && !self.knows(log, group, from) {
             from = from.saturating_sub(8).max(first);
         }
-        for entry in read_from(log, group, from) {
+        let entries = match log.is_waiting() {
+            true => log.read_durable(group, from..last + 1, usize::MAX).unwrap_or_default(),
+            false => read_from(log, group, from),
+        };
+        for entry in entries {
             voters.note(group, &entry);
             self.entries.insert(entry.index, fingerprint(&entry));
         }
     }
 
     fn knows(&self, log: &Log, group: u64, index: u64) -> bool {
-        let read = log.read(group, index, index + 1, usize::MAX).unwrap_or_default();
-        let now = read.first().map(fingerprint);
+        let read = match log.is_waiting() {
+            true => log.read_durable(group, index..index + 1, usize::MAX),
+            false => log.read(group, index, index + 1, usize::MAX),
+        };
+        let now = read.unwrap_or_default().first().map(fingerprint);
         now.is_some() && self.entries.get(&index).copied() == now
     }
 }
@@ -117,12 +123,12 @@ impl Mirror {
     pub fn refresh(&mut self, log: &Log, voters: &mut Voters) -> Vec<u64> {
         let held = self.groups.iter().filter(|(_, kept)| !kept.is_empty());
         let held: Vec<u64> = held.map(|(group, _)| *group).collect();
+        let mut present = log.durable_states();
         // Eventual namespaces have logs of another form.
-        let groups = log.groups().into_iter();
-        let present: Vec<u64> = groups.filter(|group| *group < EVENTUAL_GROUP_BASE).collect();
-        self.groups.retain(|group, _| present.contains(group));
-        for group in present {
-            self.groups.entry(group).or_default().refresh(log, group, voters);
+        present.split_off(&EVENTUAL_GROUP_BASE);
+        self.groups.retain(|group, _| present.contains_key(group));
+        for (group, state) in present {
+            self.groups.entry(group).or_default().refresh(log, group, state, voters);
         }
         let is_deleted = |group: &u64| self.groups.get(group).is_none_or(DurableLog::is_empty);
         held.into_iter().filter(is_deleted).collect()
@@ -144,7 +150,7 @@ impl Mirror {
     ) -> Result<(), String> {
         for (group, before) in &self.groups {
             let mut found = DurableLog::default();
-            found.refresh(log, *group, &mut Voters::default());
+            found.refresh(log, *group, log.state(*group), &mut Voters::default());
             if found.vote.is_none() && before.vote.is_some() || found.vote < before.vote {
                 let (was, is) = (before.vote, found.vote);
                 return Err(format!("group {group}: the vote was {was:?} and is {is:?}"));

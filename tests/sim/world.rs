@@ -67,8 +67,6 @@ struct Machine {
     stop_reasons: Mutex<BTreeMap<&'static str, u32>>,
     /// Whether the last run ended during a write.
     was_cut: Mutex<bool>,
-    /// Whether its log waited for room then, so that the record of it is ahead of the disk.
-    was_waiting: AtomicBool,
 }
 
 impl World {
@@ -83,7 +81,6 @@ impl World {
                 slow: Mutex::default(),
                 stop_reasons: Mutex::default(),
                 was_cut: Mutex::new(false),
-                was_waiting: AtomicBool::new(false),
             };
             (id, machine)
         };
@@ -308,7 +305,6 @@ impl World {
         self.network.detach(NodeId(id));
         let machine = &self.machines[&id];
         let log = node_run.node.get().map(|node| node.groups().log().clone());
-        machine.was_waiting.fetch_or(log.as_ref().is_some_and(Log::is_waiting), Ordering::Relaxed);
         if log.is_some_and(|log| log.poisoned().is_some()) {
             *machine.was_cut.lock() = true;
         }
@@ -354,9 +350,6 @@ impl World {
         let mirror = mirrors.entry(node_run.id).or_default();
         let committed = self.committed.lock().get(&node_run.id).cloned().unwrap_or_default();
         let removable = self.members.lock().given_up(node_run.id);
-        if self.machines[&node_run.id].was_waiting.swap(false, Ordering::Relaxed) {
-            *mirror = Mirror::default();
-        }
         let kept = mirror.is_kept_by(log, was_cut, &committed, &removable);
         if kept.is_err() && self.lost_disk.lock().went_back(node_run.id) {
             // The record stays: earlier commits have rightly counted on this disk.

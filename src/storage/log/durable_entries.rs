@@ -3,13 +3,16 @@
 //!
 //! Promises: a segment keeps its name and its durable bytes while a caller holds it.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
-use super::Log;
 use super::segment::Segment;
 use super::shared::Shared;
 use super::space::LogSpace;
-use crate::GroupId;
+use super::write_queue::WriteQueue;
+use super::{Entry, GroupState, Log, read};
+use crate::{GroupId, StorageError};
 
 /// A view of a log that does not keep it open. Without a log it has no entries.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +22,28 @@ impl Log {
     /// Returns the view through which the state finds values in the segments.
     pub fn durable_entries(&self) -> DurableEntries {
         DurableEntries(Arc::downgrade(&self.shared))
+    }
+
+    /// Returns the state of each group on the disk, without the changes that wait in the queue.
+    pub fn durable_states(&self) -> BTreeMap<GroupId, GroupState> {
+        let queue = WriteQueue::recovered(&self.shared.log_index.lock());
+        let states = queue.groups.iter().map(|(id, group)| (*id, group.state()));
+        states.filter(|(_, state)| *state != GroupState::default()).collect()
+    }
+
+    /// Returns the entries of a range that are on the disk, whatever waits in the queue; none if its first one is not.
+    pub fn read_durable(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, StorageError> {
+        let runs = read::plan(&self.shared.log_index.lock(), group, range, bytes_max);
+        let mut entries = Vec::new();
+        for run in runs {
+            entries.extend(read::read_run(&run.segment, run.first, &run.locations)?);
+        }
+        Ok(entries)
     }
 }
 

@@ -267,11 +267,7 @@ impl Log {
             if on_disk.is_empty() {
                 return Ok(entries);
             }
-            let runs = read::plan(&self.shared.log_index.lock(), group, on_disk, bytes_max);
-            let mut entries = Vec::new();
-            for run in runs {
-                entries.extend(read::read_run(&run.segment, run.first, &run.locations)?);
-            }
+            let entries = self.read_durable(group, on_disk, bytes_max)?;
             // No entries: a purge or truncation came in between, and the write queue reflects it by
             // now.
             if !entries.is_empty() {
@@ -349,6 +345,11 @@ impl Log {
             batches += 1;
         }
         batches
+    }
+
+    /// Returns whether [`Log::drive`] has left a batch that waits for room.
+    pub fn is_waiting(&self) -> bool {
+        self.inline.as_ref().is_some_and(|writer| writer.lock().is_waiting())
     }
 
     /// Writes the whole queue and ends the thread. Later requests complete with an error.

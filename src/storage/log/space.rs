@@ -73,11 +73,6 @@ impl Log {
         }
     }
 
-    /// Returns whether the queue does not fit into the last segment, and so waits for room.
-    pub fn is_waiting(&self) -> bool {
-        self.last_room() == Some(0)
-    }
-
     /// Returns whether entries of so many bytes leave room for votes and purges.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.last_room().is_none_or(|room| room > (bytes + self.shared.chunk_max() / 2) as u64)

@@ -211,7 +211,7 @@ fn lease_outlasts_followers_without_room_for_renewals() {
     lease_outlasts_refusals(&[2, 3]);
 }
 
-/// Returns the newest term/// Returns the newest term of a group.
+/// Returns the newest term of a group.
 fn term(world: &World, group: u64) -> u64 {
     let of = |run: Arc<NodeRun>| Some(run.up()?.groups().group(GroupId(group))?.status().term);
     world.node_runs().into_iter().filter_map(of).max().unwrap_or(0)
