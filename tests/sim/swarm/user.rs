@@ -56,8 +56,8 @@ pub struct User {
     pub world: Arc<World>,
     /// The datasets of all features of the run.
     pub datasets: RefCell<Vec<Rc<dyn Dataset>>>,
-    /// Whether all disks were full, so that any history may have been given up.
-    pub has_filled_disks: Cell<bool>,
+    /// When the disks last got their room back after they were filled; `Duration::MAX` until they do.
+    pub filled_until: Cell<Option<Duration>>,
     names: Cell<u64>,
 }
 
@@ -67,7 +67,7 @@ impl User {
         Self {
             world: Arc::clone(world),
             datasets: RefCell::default(),
-            has_filled_disks: Cell::new(false),
+            filled_until: Cell::new(None),
             names: Cell::new(0),
         }
     }
@@ -141,9 +141,9 @@ impl User {
         }
     }
 
-    /// Returns whether a request was refused for a history that full disks may have cost.
-    pub fn is_given_up(&self, refusal: &str) -> bool {
-        self.has_filled_disks.get() && refusal.contains("history_trimmed")
+    /// Returns whether a watch was refused for its history, and the disks were filled since it began.
+    pub fn is_given_up(&self, refusal: &str, began: Duration) -> bool {
+        self.filled_until.get() >= Some(began) && refusal.contains("history_trimmed")
     }
 
     /// Creates a namespace.

@@ -117,12 +117,13 @@ impl Feature for FullDisks {
         let lease = user.decide(&grant).await?.json();
         let used = world.used().into_iter().map(|id| world.disk(id).used_bytes()).max().unwrap();
         let capacity = used + FREE_SEGMENTS * world.plan.segment_bytes;
-        user.has_filled_disks.set(true);
+        user.filled_until.set(Some(Duration::MAX));
         let ended = tokio::select! {
             ended = fill_and_free(user, &name, capacity) => ended,
             why = keep_alive(user, lease["id"].as_str().unwrap()) => Err(why),
         };
         set_capacity(user, None);
+        user.filled_until.set(Some(user.now()));
         ended
     }
 }

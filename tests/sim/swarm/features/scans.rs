@@ -32,10 +32,7 @@ impl Feature for Scans {
             self.0.write(user).await?;
             Ok(page)
         };
-        let items = match scan("/v1/ns/pages/keys?limit=6", read).await {
-            Err(why) if user.is_given_up(&why) => return Ok(Step::Failed(why)),
-            items => items?,
-        };
+        let items = scan("/v1/ns/pages/keys?limit=6", read).await?;
         Dataset::check(&*self.0, &user.world, &items, began..=first_page.get().unwrap())?;
         Ok(Step::Done)
     }

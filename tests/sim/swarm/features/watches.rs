@@ -1,7 +1,8 @@
 //! A watch that continues at any node shows each change once, and those of a key in order.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::json;
@@ -15,13 +16,19 @@ const COUNTERS: usize = 4;
 
 struct Watches {
     cursor: RefCell<String>,
+    /// When the watch last began without a cursor.
+    began: Cell<Duration>,
     /// The last value of each counter that the watch has shown.
     seen: RefCell<[u64; COUNTERS]>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     user.create(&json!({"name": "feed", "history": "1h"})).await?;
-    Ok(Rc::new(Watches { cursor: "start".to_owned().into(), seen: RefCell::default() }))
+    Ok(Rc::new(Watches {
+        cursor: "start".to_owned().into(),
+        began: Cell::default(),
+        seen: RefCell::default(),
+    }))
 }
 
 impl Watches {
@@ -60,7 +67,8 @@ impl Feature for Watches {
         while *self.seen.borrow() != written {
             sleep(RETRY / 3).await;
             match self.poll(user).await {
-                Err(why) if user.is_given_up(&why) => {
+                Err(why) if user.is_given_up(&why, self.began.get()) => {
+                    self.began.set(user.now());
                     let now = user
                         .decide(&Call::get("/v1/ns/feed/watch").header("prefer", "wait=1"))
                         .await?;
