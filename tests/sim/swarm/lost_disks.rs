@@ -87,16 +87,22 @@ pub fn given_up(world: &World) -> Option<u64> {
 pub fn export_old_copy(user: &User, namespace: &str) -> Verdict<Option<Bytes>> {
     let node = given_up(&user.world).filter(|id| user.world.lost_disk.lock().went_back(*id));
     let Some(disk) = node.map(|id| user.world.disk(id)) else { return Ok(None) };
-    let root = tempfile::tempdir().unwrap();
-    for path in disk.paths() {
-        std::fs::create_dir_all(root.path().join(path.parent().unwrap())).unwrap();
-        std::fs::write(root.path().join(&path), read(disk, &path)).unwrap();
-    }
+    let root = copy_to_directory(disk);
     let mut export = Vec::new();
     NodeDirectory::open(root.path(), &user.env())
         .and_then(|copy| copy.export(namespace, &mut |bytes| export.extend_from_slice(bytes)))
         .map_err(|error| format!("cannot export {namespace} of the old copy: {}", chain(&error)))?;
     Ok(Some(export.into()))
+}
+
+/// Copies the files of a disk to a real directory.
+pub fn copy_to_directory(disk: &SimDisk) -> tempfile::TempDir {
+    let root = tempfile::tempdir().unwrap();
+    for path in disk.paths() {
+        std::fs::create_dir_all(root.path().join(path.parent().unwrap())).unwrap();
+        std::fs::write(root.path().join(&path), read(disk, &path)).unwrap();
+    }
+    root
 }
 
 fn read(disk: &SimDisk, path: &Path) -> Vec<u8> {

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tetrarch::model::GroupId;
+use tetrarch::runtime::Env;
 use tetrarch::storage::{Disk, OpenMode};
+use tetrarch_recovery::{KeySelection, NodeDirectory, RecoveryPlan, RecoveryRequest};
 use tokio::time::sleep;
 
 use super::{Call, Cluster, Failure, PAUSE, key_path, order, plan, run_with, wait_for_groups};
 use crate::simulation::plan::Plan;
+use crate::simulation::swarm::lost_disks::copy_to_directory;
 
 const PARENT: GroupId = GroupId(1);
 const KEYS: u64 = 40;
@@ -120,6 +123,48 @@ fn retired_parent_keeps_only_the_namespaces_with_a_history() {
         }
         cluster.expect(410, &next_pages[0]).await;
         assert_eq!(cluster.expect(200, &next_pages[1]).await.json()["items"][0]["value"], "old");
+    });
+}
+
+/// Recovers from copies of these disks; returns the notes, and the numbers of keys in `large` and in `default`.
+fn recover(cluster: &Cluster, nodes: &[u64]) -> (String, [u64; 2]) {
+    let copies: Vec<_> =
+        nodes.iter().map(|id| copy_to_directory(cluster.world.disk(*id))).collect();
+    let (new, env) = (tempfile::tempdir().unwrap(), Env::system());
+    let from = copies.iter().map(|copy| copy.path().to_owned()).collect();
+    let request = RecoveryRequest { from, data_dir: new.path().to_owned(), node: None };
+    let plan = RecoveryPlan::new(request, &env).unwrap();
+    plan.write().unwrap();
+    let directory = NodeDirectory::open(new.path(), &env).unwrap();
+    let mut keys = [0, 0];
+    directory
+        .for_each_key(&KeySelection::default(), &mut |key| {
+            keys[usize::from(key.namespace == "default")] += 1
+        })
+        .unwrap();
+    (plan.report().notes.join("\n"), keys)
+}
+
+#[test]
+fn recovery_names_the_keys_that_a_purged_parent_lacks() {
+    run_with(Plan { replicas: 1, ..small(2) }, async |cluster| {
+        fill(cluster, "1m").await;
+        for key in 0..KEYS {
+            cluster.expect(201, &Call::put(&key_path(&key.to_string()), "v")).await;
+        }
+        let host = cluster.world.leader(PARENT.0).unwrap();
+        split(cluster).await;
+        let node = cluster.world.node_run(host).unwrap().up().unwrap();
+        while node.groups().state().disk_bytes(PARENT.0).0 > BYTES / 10 {
+            sleep(PAUSE).await;
+        }
+        let (notes, keys) = recover(cluster, &[1, 2]);
+        assert!(keys == [KEYS; 2] && !notes.contains("MISSING"), "{keys:?}: {notes}");
+        // One child is lost with the other node.
+        let (notes, [large, default]) = recover(cluster, &[host]);
+        assert!((1..KEYS).contains(&large) && default == KEYS, "{large}, {default}: {notes}");
+        assert!(notes.contains("NAMESPACE large ARE MISSING"), "{notes}");
+        assert!(!notes.contains("NAMESPACE default"), "{notes}");
     });
 }
 
