@@ -27,7 +27,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 
-use crate::limits::{SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX};
+use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX};
 use tetrarch_model::{GroupId, Row, split_data_key};
 use tetrarch_runtime::Moment;
 
@@ -124,13 +124,8 @@ impl Service {
         context: Context,
     ) -> Result<ScanPage, ServiceError> {
         let limit = limit.clamp(1, SCAN_LIMIT_MAX);
-        across_resharding!(
-            self.coordinator,
-            &context,
-            self.scan_page(name, &request, limit, cursor, &context).await.map_err(|error| {
-                if cursor.is_none() { self.error_of_new_scan(error) } else { error }
-            })
-        )
+        let attempt = || self.scan_page(name, &request, limit, cursor, &context);
+        self.read_view(cursor.is_none(), &context, attempt).await
     }
 
     async fn scan_page(
@@ -171,13 +166,7 @@ impl Service {
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
         let _memory = self.reserve_for_scan(SCAN_PAGE_BYTES_MAX, &context).await?;
-        across_resharding!(
-            self.coordinator,
-            &context,
-            self.count_once(name, &request, &context)
-                .await
-                .map_err(|error| self.error_of_new_scan(error))
-        )
+        self.read_view(true, &context, || self.count_once(name, &request, &context)).await
     }
 
     async fn count_once(
@@ -202,14 +191,25 @@ impl Service {
         }
     }
 
-    /// Lets a scan that has shown nothing yet begin again if a resharding has removed one of its groups.
-    fn error_of_new_scan(&self, error: ServiceError) -> ServiceError {
-        let is_dropped = |group| self.catalog().is_some_and(|catalog| catalog.is_dropped(group));
-        match error.kind {
-            ErrorKind::CursorGone { .. } if error.group.is_some_and(is_dropped) => {
-                ErrorKind::Resharded.into()
+    /// Reads from a view. If the client does not know it yet, a view that is gone is replaced by a newer one: a full
+    /// disk keeps hardly any history, and a resharding removes groups.
+    async fn read_view<T, F: Future<Output = Result<T, ServiceError>>>(
+        &self,
+        is_new: bool,
+        context: &Context,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, ServiceError> {
+        loop {
+            let error = match across_resharding!(self.coordinator, context, attempt().await) {
+                Err(error) if is_new && matches!(error.kind, ErrorKind::CursorGone { .. }) => error,
+                result => return result,
+            };
+            if self.env().clock.now() + RETRY_PAUSE_FIRST >= context.deadline {
+                let reason =
+                    format!("no view lasted until it was read: {error}; read a smaller range");
+                return Err(ServiceError { kind: ErrorKind::Unavailable { reason }, ..error });
             }
-            _ => error,
+            tokio::time::sleep(RETRY_PAUSE_FIRST).await;
         }
     }
 

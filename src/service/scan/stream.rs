@@ -17,7 +17,6 @@ use crate::memory::{MemoryBudget, Purpose, Reservation};
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
-use crate::resharding::across_resharding;
 use crate::session::Session;
 use crate::{Context, Service};
 
@@ -40,13 +39,7 @@ impl Service {
         request: ScanRequest,
         context: Context,
     ) -> Result<ScanStream, ServiceError> {
-        across_resharding!(
-            self.coordinator,
-            &context,
-            self.begin_stream(name, &request, &context)
-                .await
-                .map_err(|error| self.error_of_new_scan(error))
-        )
+        self.read_view(true, &context, || self.begin_stream(name, &request, &context)).await
     }
 
     async fn begin_stream(

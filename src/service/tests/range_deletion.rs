@@ -107,6 +107,32 @@ async fn deletion_outlasts_the_history_of_its_view() {
     assert_eq!(delete_all(&leader).await.unwrap(), 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn count_begins_again_when_its_view_is_gone() {
+    let world = World::new();
+    let (leader, far) = (world.service(1, true), world.service(2, false));
+    let keys = limits::SCAN_LIMIT_MAX as u64 + 1;
+    for n in 0..keys {
+        let (key, context) = (format!("{{tag}}{n}").into(), within(&leader, 1_000));
+        leader.write("default", key, value("v").into(), context).await.unwrap();
+    }
+    world.set_round_trip(Duration::from_millis(10));
+    let trimming = async {
+        for _ in 0..60 {
+            let context = within(&leader, 1_000);
+            leader.write("default", "{tag}0".into(), value("w").into(), context).await.unwrap();
+            world.trim(world.index());
+            tokio::time::sleep(Duration::from_millis(7)).await;
+        }
+    };
+    let request = ScanRequest { delimiter: Some("/".into()), ..ScanRequest::default() };
+    let count = |ms| far.count("default", request.clone(), within(&far, ms));
+    assert_eq!(count(400).await.unwrap().count, keys);
+    let (hasty, patient, ()) = tokio::join!(count(400), count(5_000), trimming);
+    assert_eq!(hasty.unwrap_err().code(), "unavailable");
+    assert_eq!(patient.unwrap().count, keys);
+}
+
 fn keyed(service: &Service, ms: u64) -> Context {
     let idempotency_key = Some(IdempotencyKey::new("purge".into(), [1; 16]));
     Context { idempotency_key, ..within(service, ms) }
