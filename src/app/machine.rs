@@ -39,7 +39,7 @@ pub(super) fn describe(
 fn disk_trouble(groups: &Groups) -> Option<(String, u64)> {
     let since = groups.disk_in_trouble_since()?;
     let age = groups.env().clock.now().since(since);
-    let reason = match groups.disk_problem() {
+    let reason = match groups.log().disk_problem(groups.follower_pressure()) {
         Some(trouble) => trouble.to_string(),
         None => "it was in trouble a moment ago".to_owned(),
     };

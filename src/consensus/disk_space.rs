@@ -72,7 +72,7 @@ impl Groups {
     }
 
     /// Returns the pressure as leaders meet it: small entries wait behind one that does not fit.
-    pub(crate) fn follower_pressure(&self) -> DiskPressure {
+    pub fn follower_pressure(&self) -> DiskPressure {
         let is_recent = |at| self.env().clock.now().since(at) < DISK_REPORT_MAX;
         let has_refused = self.full_disks.refused_at.lock().is_some_and(is_recent);
         match self.disk_pressure() {

@@ -6,12 +6,14 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tetrarch_testkit::disk::Tmpfs;
 
+use crate::replace::state_is;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch_with;
 use crate::support::load::{Load, Plan};
 use crate::support::seed::seeded;
 use crate::support::wait::wait_until;
 use crate::support::write_log::Reading;
+use crate::transactions::run;
 
 /// Enough to start, not enough for what is written then.
 const MIB_BEFORE: u64 = 32;
@@ -73,6 +75,32 @@ async fn node_with_a_full_disk_catches_up_without_a_restart() {
     let write_log = load.stop().await;
     write_log.check(&cluster.api, &cluster.all_urls(), Reading::Linearizable).await;
     write_log.check(&cluster.api, &cluster.urls(&[2]), Reading::OwnCopy).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exhausted_follower_is_named_and_can_be_replaced() {
+    let shape = Shape { flags: vec!["--segment-mib", "9"], ..one_group(3) };
+    let mut started = SmallDisk::start(2, MIB_BEFORE, shape).await;
+    let Some(SmallDisk { cluster, .. }) = &mut started else { return };
+    let url = cluster.url(1);
+    for key in 0..MIB_BEFORE + 8 {
+        let value = vec![7; 1 << 20].into();
+        cluster.api.put_surely(&url, format!("k/{key}").as_bytes(), value).await;
+    }
+    make_room(cluster).await;
+    wait_for(cluster, "/cluster/overview", |_, all| {
+        let text = all.to_string();
+        text.contains("The disk of node 2 is exhausted") && text.contains("cluster replace 2")
+    })
+    .await;
+
+    cluster.join(4, 1, &[]);
+    cluster.wait_view(1, "node 4 is known", |view| state_is(view, 4, "joining")).await;
+    run(&["cluster", "replace", "2", "--with", "4", "--endpoint", &url]).await;
+    cluster.wait_view(1, "node 2 is removed", |view| state_is(view, 2, "removed")).await;
+    // The new node counts for the majority.
+    cluster.kill(3);
+    wait_for(cluster, "/ns/default/keys?fields=count", |_, found| found["count"] == 1).await;
 }
 
 /// Sets a key at node 1 to 100 kB; returns the text of a refusal.

@@ -83,7 +83,7 @@ fn has_moved(view: &ClusterView) -> Result<(), String> {
     Ok(())
 }
 
-fn state_is(view: &ClusterView, node: u64, state: &str) -> Result<(), String> {
+pub(crate) fn state_is(view: &ClusterView, node: u64, state: &str) -> Result<(), String> {
     let found = view.nodes.iter().find(|n| n.id == node).map(|n| n.state.as_str());
     if found == Some(state) { Ok(()) } else { Err(format!("node {node} is {found:?}")) }
 }

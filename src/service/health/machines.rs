@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tetrarch_model::NodeId;
+use tetrarch_storage::log::DiskProblem;
 
 use super::report::ms;
 use super::text::{size, time};
@@ -44,7 +45,7 @@ fn log(node: NodeId, machine: &MachineReport) -> Option<Problem> {
 
 fn disk_trouble(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<Problem> {
     let (reason, age) = machine.disk_trouble.as_ref()?;
-    Some(Problem {
+    let problem = Problem {
         code: "disk_in_trouble",
         severity: Severity::Warning,
         subject: node.into(),
@@ -59,6 +60,23 @@ fn disk_trouble(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<
                  disk has been well for 10 seconds."
                 .to_owned(),
         command: None,
+    };
+    // A report has the problem only as a text.
+    if *reason != DiskProblem::Exhausted.to_string() {
+        return Some(problem);
+    }
+    Some(Problem {
+        title: format!("The disk of node {node} is exhausted"),
+        effect: format!(
+            "The node falls behind, and its groups have one copy less: {reason}. Deletions of keys \
+             do not reach it."
+        ),
+        remedy:
+            "Remove other files from its disk or enlarge it; the node then catches up without a \
+                 restart. Or let a new node join, and replace this one."
+                .to_owned(),
+        command: Some(format!("tetrarch cluster replace {node} --with NEW_NODE")),
+        ..problem
     })
 }
 
