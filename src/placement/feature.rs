@@ -66,6 +66,8 @@ pub enum Feature {
     TrackedRemovals,
     /// The removal of a namespace from a retired group.
     RetiredPurge,
+    /// A rejection of forwarded requests that tells a full disk from an overload.
+    DiskFullRejection,
     /// Commands 3: one limit of leases for groups of any size; reserves of leases and idempotency records.
     LeaseReserve,
     /// The TTL index, writes that keep a TTL, patches that set one, and the remaining time in reads.
@@ -99,6 +101,7 @@ impl Feature {
             | Self::OwnMembers
             | Self::LogMarks
             | Self::RetiredPurge
+            | Self::DiskFullRejection
             | Self::StrictDeadlines
             | Self::LeaseReserve
             | Self::TtlIndex

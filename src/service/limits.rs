@@ -331,6 +331,9 @@ pub const TXN_WAITERS_MAX: usize = 8192;
 /// How often a request that waits for a lock checks that its group has the same leader.
 pub const TXN_LOCK_RECHECK: Duration = Duration::from_millis(100);
 
+/// How often in a row a transaction reads without the log, if entries are applied meanwhile.
+pub const UNLOGGED_READ_TRIES: usize = 8;
+
 /// The pause before a command is proposed again that a lease has kept from its keys.
 pub const TXN_LOCK_RETRY: Duration = Duration::from_millis(10);
 

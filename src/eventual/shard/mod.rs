@@ -56,7 +56,7 @@ use tetrarch_model::eventual::{
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
 use tetrarch_runtime::{Env, Moment, Tasks};
-use tetrarch_storage::budget::{DiskPressure, Purpose};
+use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
 use tetrarch_storage::log::Log;
 use types::{
     Digest, LogStart, PeerVector, ReadError, ReceiveResult, ShardStopped, ShardWriteResult,
@@ -260,7 +260,8 @@ impl Shard {
         let admitted = inner.shard_rows.state.admit(&inner.log, DiskPressure::None, bytes, purpose);
         if queued > EVENTUAL_QUEUE_BYTES || admitted.is_err() {
             inner.counts.refused.fetch_add(1, Ordering::Relaxed);
-            return Err(WriteError::Overloaded);
+            let is_full = admitted == Err(Refusal::DiskFull);
+            return Err(if is_full { WriteError::DiskFull } else { WriteError::Overloaded });
         }
         let (answer, answered) = oneshot::channel();
         let command = ShardCommand::Write(Box::new(request), answer, waiting);

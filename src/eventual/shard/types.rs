@@ -107,11 +107,14 @@ pub enum WriteError {
         /// Why.
         reason: &'static str,
     },
-    /// Too many writes are waiting, or the disk is full; this one was not made.
-    #[error(
-        "too many writes are waiting on this node, or its disk is full and it takes only deletions; retry later"
-    )]
+    /// Too many writes are waiting; this one was not made.
+    #[error("too many writes are waiting on this node; retry later")]
     Overloaded,
+    /// The disk has no room for the write, which was not made.
+    #[error(
+        "the disk of this node is full, and takes only deletions while its reserve lasts: delete keys, enlarge the disk, or use another node"
+    )]
+    DiskFull,
     /// The deadline has passed; the write may have been made or not.
     #[error("no answer in time; the write may have been made")]
     TimeUp,

@@ -51,9 +51,9 @@ pub(super) enum Freshness {
 }
 
 /// The rows of a local replica.
-struct ReplicaRows<'a> {
-    groups: &'a dyn LocalGroups,
-    group: GroupId,
+pub(crate) struct ReplicaRows<'a> {
+    pub(crate) groups: &'a dyn LocalGroups,
+    pub(crate) group: GroupId,
 }
 
 impl View for ReplicaRows<'_> {

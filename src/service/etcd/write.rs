@@ -14,6 +14,7 @@ use tetrarch_placement::NamespaceLimits;
 use super::{EtcdError, EtcdNamespace};
 use crate::limits::MEMORY_UNRESERVED_BYTES;
 use crate::memory::Reservation;
+use crate::routing::full_disk::is_etcd_read;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Context, internal};
@@ -111,8 +112,7 @@ impl EtcdNamespace {
             op,
             EtcdOp::Grant(_) | EtcdOp::Trim | EtcdOp::Compact { is_checked: false, .. }
         );
-        let reads = |step: &Step| matches!(step, Step::Range(_) | Step::Txn(_));
-        let only_reads = matches!(&op, EtcdOp::Txn(txn) if txn.all_steps().into_iter().all(reads));
+        let only_reads = is_etcd_read(&op);
         let router = |routes: &RoutingTable| {
             let action = Action::Etcd(Box::new(EtcdRequest {
                 partition: self.partition(slot),

@@ -299,7 +299,9 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::Restore { .. } => {
             ErrorKind::Rejected { code: ErrorCode::NothingToRestore, reason }
         }
-        WriteError::Overloaded | WriteError::RecordsFull { .. } => ErrorKind::Overloaded { reason },
+        WriteError::Overloaded | WriteError::DiskFull | WriteError::RecordsFull { .. } => {
+            ErrorKind::Overloaded { reason }
+        }
         WriteError::Receiving
         | WriteError::Unlinked
         | WriteError::Leaving

@@ -175,6 +175,8 @@ pub(crate) enum ForwardError {
     /// The deadline passed while a transaction across groups had locked a key. Sent only if the catalog allows
     /// commands 2.
     Locked,
+    /// The disk of the leader has no room, or those of too many followers. Sent only from catalog format 4 on.
+    DiskFull,
 }
 
 /// Describes the last rejection of a request to a group.
@@ -194,6 +196,10 @@ pub(crate) fn describe(group: GroupId, last: Option<&ForwardError>) -> String {
             format!("a key in group {group} was locked by other transactions until the deadline")
         }
         Some(ForwardError::Overloaded) => format!("group {group} is overloaded"),
+        Some(ForwardError::DiskFull) => format!(
+            "a disk of group {group} is full, and takes only deletions and renewals while its reserve lasts: \
+             delete keys or enlarge the disk; `tetrarch cluster status` shows what uses it"
+        ),
         Some(
             ForwardError::Stopped { reason }
             | ForwardError::Malformed { reason }

@@ -5,6 +5,7 @@ pub(crate) mod catalog_refresh;
 pub(crate) mod current_table;
 pub(crate) mod epoch_fence;
 pub(crate) mod forward;
+pub(crate) mod full_disk;
 pub(crate) mod leaders;
 pub(crate) mod local;
 pub(crate) mod ownership_cache;

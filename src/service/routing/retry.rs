@@ -365,9 +365,11 @@ impl RetryLoop<'_> {
             leaders.is_suspected(node) && self.rotation.tried().iter().any(has_answered);
         self.rotation.record_rejection(node, hint);
         // After such an answer of the leader, the rejections of the other nodes explain nothing.
-        let is_explained =
-            matches!(self.last.as_deref(), Some(ForwardError::Overloaded | ForwardError::Locked));
-        if !is_explained && !is_expected {
+        let is_explained = matches!(
+            self.last.as_deref(),
+            Some(ForwardError::Overloaded | ForwardError::DiskFull | ForwardError::Locked)
+        );
+        if (!is_explained && !is_expected) || rejection == ForwardError::DiskFull {
             self.last = Some(Box::new(rejection));
         }
     }
@@ -426,10 +428,17 @@ impl RetryLoop<'_> {
     /// no effect.
     fn deadline_error(&self, group: Option<GroupId>) -> ServiceError {
         let kind = match (self.last.as_deref(), group) {
+            (last @ Some(ForwardError::DiskFull), Some(group)) => {
+                ErrorKind::Overloaded { reason: describe(group, last) }
+            }
+            (Some(ForwardError::Overloaded), _) if self.coordinator.names_full_disks() => {
+                let reason = "the leader is overloaded: send less at a time; `tetrarch cluster \
+                              health` shows a backlog of keys with a TTL";
+                ErrorKind::Overloaded { reason: reason.into() }
+            }
             (Some(ForwardError::Overloaded), _) => {
                 let reason = "the leader is overloaded, or its disk is full and it takes only \
-                              deletions: `tetrarch cluster status` shows a full disk, and \
-                              `cluster health` a backlog of keys with a TTL";
+                              deletions: `tetrarch cluster status` shows a full disk";
                 ErrorKind::Overloaded { reason: reason.into() }
             }
             (_, None) => ErrorKind::Unavailable { reason: "this node knows no catalog yet".into() },

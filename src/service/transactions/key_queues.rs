@@ -21,7 +21,7 @@ use tetrarch_model::{Action, Command, GroupId, Reply, Row, data_key, split_data_
 
 use crate::limits::{TXN_LOCK_RECHECK, TXN_LOCK_RETRY, TXN_WAITERS_MAX};
 use crate::routing::forward::ForwardError;
-use crate::routing::local::{LocalExecution, propose_rejection, read_rejection};
+use crate::routing::local::{LocalExecution, read_rejection};
 use crate::routing::peer_memory::PeerMemory;
 
 /// The commands that wait for locks at this node.
@@ -128,7 +128,10 @@ impl LocalExecution<'_> {
             && self.keys_of(command).is_some_and(|(_, keys)| queues.has_waiter_for(group, &keys));
         if !is_contended {
             let proposed = coordinator.groups.propose(group, command.clone(), deadline).await;
-            let applied = proposed.map_err(propose_rejection)?;
+            let applied = match proposed {
+                Ok(applied) => applied,
+                Err(error) => Box::pin(self.answer_refused(command, error)).await?,
+            };
             if !Reply::is_locked(&applied.0) {
                 return Ok(applied);
             }
@@ -187,10 +190,13 @@ impl LocalExecution<'_> {
                 std::task::Poll::Ready(proposed) => proposed,
                 std::task::Poll::Pending => proposal.await,
             };
-            match proposed {
-                Ok((reply, _)) if Reply::is_locked(&reply) => {}
+            let applied = match proposed {
+                Ok(applied) => applied,
                 Err(ProposeError::TimedOut) => return Err(ForwardError::Locked),
-                proposed => return proposed.map_err(propose_rejection),
+                Err(error) => self.answer_refused(encoded, error).await?,
+            };
+            if !Reply::is_locked(&applied.0) {
+                return Ok(applied);
             }
             drop(place);
             if !self.locks()?.0.blocks_command(&command, &keys) {

@@ -22,6 +22,7 @@ mod cluster;
 mod disks;
 mod divergence;
 mod failover;
+mod full_disks;
 mod increments;
 mod leases;
 mod locks;
