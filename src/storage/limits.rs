@@ -27,7 +27,7 @@ pub const MEMTABLE_PACKED_BYTES_MAX: usize = 96;
 /// Bytes of the working index that are cached. It holds recent changes only, so a useful part fits.
 pub const INDEX_CACHE_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Rows that one step of a scan reads from the working index: bounds memory, amortises the seek.
+/// Most rows that one step of a scan reads from the working index: bounds memory, amortises the seek.
 pub const INDEX_SCAN_ROWS: usize = 512;
 
 /// Smallest target size of a block, which one lookup reads and checks.

@@ -32,6 +32,8 @@ pub(super) enum Source<'a> {
         /// The part that is still to be read; `None` at the end.
         left: Option<Window>,
         rows: VecDeque<Layered>,
+        /// The rows of the next read. It grows, since many passes want one row, as for each expired key.
+        limit: usize,
     },
     Checkpoint(Cursor),
 }
@@ -43,7 +45,7 @@ impl<'a> Source<'a> {
     }
 
     pub(super) fn index(engine: &'a dyn Engine, space: Keyspace, window: &Window) -> Self {
-        Self::Index { engine, space, left: Some(window.clone()), rows: VecDeque::new() }
+        Self::Index { engine, space, left: Some(window.clone()), rows: VecDeque::new(), limit: 2 }
     }
 
     pub(super) fn checkpoint(
@@ -58,22 +60,23 @@ impl<'a> Source<'a> {
             Self::Memtable { rows, reverse } => {
                 Ok(if *reverse { rows.next_back() } else { rows.next() })
             }
-            Self::Index { engine, space, left: remaining, rows } => {
+            Self::Index { engine, space, left: remaining, rows, limit } => {
                 // Taken only when the rows are used up, because a remaining window means that more
                 // rows may follow.
                 if rows.is_empty()
                     && let Some(mut window) = remaining.take()
                 {
                     let found = if window.reverse {
-                        engine.scan_back(*space, window.to.as_deref(), INDEX_SCAN_ROWS)?
+                        engine.scan_back(*space, window.to.as_deref(), *limit)?
                     } else {
-                        engine.scan(*space, &window.from, INDEX_SCAN_ROWS)?
+                        engine.scan(*space, &window.from, *limit)?
                     };
                     if let Some((last, _)) = found.last()
-                        && found.len() == INDEX_SCAN_ROWS
+                        && found.len() == *limit
                     {
                         window.pass(last);
                         *remaining = Some(window);
+                        *limit = INDEX_SCAN_ROWS.min(*limit * 4);
                     }
                     for (key, value) in found {
                         rows.push_back((key, untag(&value)?));
@@ -142,5 +145,26 @@ impl<'a> Merge<'a> {
             }
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::MemoryEngine;
+
+    #[test]
+    fn pass_reads_little_of_the_working_index_in_advance() {
+        let engine = MemoryEngine::default();
+        for key in 0..2_000_u16 {
+            engine.insert(1, &key.to_be_bytes(), &[0]).unwrap();
+        }
+        let mut source = Source::index(&engine, 1, &Window::all());
+        for key in 0..2_000_u16 {
+            assert_eq!(source.next().unwrap().unwrap().0, key.to_be_bytes()[..]);
+            let Source::Index { rows, .. } = &source else { panic!("{source:?}") };
+            assert!(rows.len() < INDEX_SCAN_ROWS.min(4 * usize::from(key + 1)), "{key}");
+        }
+        assert_eq!(source.next().unwrap(), None);
     }
 }
