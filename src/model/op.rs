@@ -356,6 +356,8 @@ pub enum LeaseOp {
         id: LeaseId,
         /// The keys and locks that the sender has found in other groups.
         remote_keys: u64,
+        /// The number of slots of the owner group at that time. After a merge, those keys may be its own.
+        owner_slots: u64,
     },
 }
 

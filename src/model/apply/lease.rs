@@ -32,7 +32,10 @@ pub(super) fn run(batch: &mut EntryWriteBatch<'_>, op: &LeaseOp) -> Result<Lease
             None => LeaseReply::Missing,
         }),
         LeaseOp::Revoke { id } => revoke(batch, id, 0),
-        LeaseOp::RevokeCounted { id, remote_keys } => revoke(batch, id, remote_keys),
+        LeaseOp::RevokeCounted { id, remote_keys, owner_slots } => {
+            let is_merged = batch.owned()?.slots() > owner_slots;
+            revoke(batch, id, if is_merged { 0 } else { remote_keys })
+        }
     }
 }
 
@@ -100,7 +103,7 @@ pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
     let (mut keys, mut expiry) = (0, Expiry::default());
     for (attached, ordered) in rows {
         // An earlier step of this entry may have removed it.
-        if batch.get(&attached)?.is_none() {
+        if batch.is_changed(&attached) && batch.get(&attached)?.is_none() {
             continue;
         }
         let row_key = match split_attached_key(&attached) {

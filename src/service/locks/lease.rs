@@ -177,7 +177,10 @@ impl Service {
                 if count == KeyCount::AllGroups && routes.catalog.allows(Feature::TtlIndex) =>
             {
                 let remote_keys = self.remote_dependents(&routes, id, &context).boxed().await;
-                LeaseOp::RevokeCounted { id, remote_keys }
+                let owner = routes.group(id.slot()).and_then(|it| routes.catalog.groups.get(&it));
+                let ranges = owner.map(|owner| owner.ranges.clone()).unwrap_or_default();
+                let owner_slots = tetrarch_model::Ownership { ranges, epoch: 0 }.slots();
+                LeaseOp::RevokeCounted { id, remote_keys, owner_slots }
             }
             LeaseCheck::Allowed => LeaseOp::Revoke { id },
             // No lease ever has this id: the request ends nothing, but a repetition gets its stored

@@ -38,3 +38,18 @@ fn owner_of_a_lease_never_changes_and_ends_with_it() {
     group.run(&request(Action::Lease(LeaseOp::Revoke { id })));
     assert!(!group.rows.rows.contains_key(&lease_user_key(id)));
 }
+
+#[test]
+fn keys_that_were_counted_before_a_merge_do_not_count_twice() {
+    let counted = |owner_slots| {
+        let (mut group, id) = (Group::new(), LeaseId::new(slot(1), 7));
+        group.run(&request(Action::Lease(LeaseOp::Grant { id, ttl_ms: 9 })));
+        group.key(&spread(), put_on("a", "1", KeyExpiry::Lease(id)));
+        let revoke = LeaseOp::RevokeCounted { id, remote_keys: 1, owner_slots };
+        match group.run(&request(Action::Lease(revoke))) {
+            Reply::Lease(LeaseReply::Revoked { keys, .. }) => keys,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!([100, 50].map(counted), [2, 1]);
+}

@@ -104,10 +104,6 @@ impl<'a> Step<'a> {
     }
 }
 
-fn has_ended_keys(revoke: &Step<'_>) -> bool {
-    revoke.seen.as_ref().and_then(|seen| seen.pointer("/body/keys")?.as_u64()) > Some(0)
-}
-
 impl<'a> Steps<'a> {
     fn push(&mut self, step: Step<'a>) -> usize {
         self.0.push(step);
@@ -161,9 +157,14 @@ impl<'a> Steps<'a> {
                 self.push(whole.part(Action::Leave(name.clone()), Vec::new()));
                 self.push(whole);
             }
-            // Only the group of the keys counts them.
-            Op::Revoke(lease) if of.call.space.may_part_from(lease) && has_ended_keys(&whole) => {
-                self.push(Step { action: Action::RevokeMerged, ..whole });
+            // The node counts the keys of another group first, if that group responds in time.
+            Op::Revoke(lease) if !of.call.space.holds(lease) => {
+                let keys = whole.seen.as_ref().and_then(|seen| seen.pointer("/body/keys"));
+                if let Some(keys) = keys.filter(|keys| **keys != 0).cloned() {
+                    let count = whole.reading(Action::CountAttached, keys, Vec::new());
+                    whole.after.push(self.push(count));
+                }
+                self.push(whole);
             }
             Op::Write(..) | Op::Txn(_) | Op::Acquire { .. } => drop(self.add_attaching(whole)),
             _ => drop(self.push(whole)),

@@ -372,13 +372,14 @@ fn a_parent_takes_no_write_after_its_child() {
 }
 
 #[test]
-fn a_revocation_after_a_merge_ends_the_keys_that_it_counts() {
+fn a_revocation_counts_the_keys_of_another_group_once() {
     check("wrong-response", |run, is_wrong| {
         run.reshard();
         let lease = run.grant_far();
         run.create(A, "x", Expiry::Lease(lease.clone()), 5);
-        run.ok_at(Op::Revoke(lease), (3, 90), json!({ "status": 200, "body": { "keys": 1 } }));
-        run.read(A, 91, is_wrong.then_some(("x", 5)));
+        let keys = if is_wrong { 2 } else { 1 };
+        run.ok_at(Op::Revoke(lease), (3, 90), json!({ "status": 200, "body": { "keys": keys } }));
+        run.read(A, 91, Some(("x", 5)));
     });
 }
 

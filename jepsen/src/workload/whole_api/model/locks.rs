@@ -40,12 +40,16 @@ impl State {
         Ok(success(200, json!({ "id": cx.lease.id, "ttl_ms": lease.ttl })))
     }
 
-    /// Ends a lease. `is_merged` says that a merge has brought it into the group of the keys.
-    pub(super) fn revoke(&mut self, is_merged: bool, cx: &Context<'_>) -> Expected {
+    /// Ends a lease. For that of another group, [`Self::count_attached`] checks the number of keys.
+    pub(super) fn revoke(&mut self, cx: &Context<'_>) -> Expected {
         let lease = self.leases.remove(&cx.lease.id).ok_or_else(no_lease)?;
-        let keys = if lease.is_local || is_merged { self.remove_attached(&cx.lease.id) } else { 0 };
-        // The keys of another group are counted before the lease ends, if that group responds in time.
-        Ok(success(200, json!({ "keys": if lease.is_local { json!(keys) } else { json!(ANY) } })))
+        let keys =
+            if lease.is_local { json!(self.remove_attached(&cx.lease.id)) } else { json!(ANY) };
+        Ok(success(200, json!({ "keys": keys })))
+    }
+
+    pub(super) fn count_attached(&self, lease: &Lease) -> usize {
+        self.attached().filter(|id| **id == lease.id).count()
     }
 
     /// Removes the keys and the places in queues that have this lease; returns their number.

@@ -35,8 +35,8 @@ pub(super) enum Action {
     Line(Line),
     /// Returns whether a lease of another group is alive.
     IsAlive(Lease),
-    /// Revokes a lease that shares the group of the keys for the time being.
-    RevokeMerged,
+    /// Returns the number of keys and places in queues that have the lease.
+    CountAttached,
     /// Returns whether something is attached to the lease, and the user may write all its keys and
     /// use all its locks.
     HasRights(User),
@@ -138,7 +138,7 @@ impl State {
             Action::Op(op) => self.apply_op(op, cx)?,
             Action::Line(line) => self.line(line, cx)?,
             Action::IsAlive(lease) => self.leases.contains_key(&lease.id).into(),
-            Action::RevokeMerged => self.revoke(true, cx)?,
+            Action::CountAttached => self.count_attached(cx.lease).into(),
             Action::HasRights(user) => self.has_rights(*user, cx.lease).into(),
             Action::MayEnd => false.into(),
             Action::Enqueue { name, owner, ttl } => {
@@ -188,7 +188,7 @@ impl State {
             Op::Grant { ttl, .. } => Ok(self.grant(*ttl, cx)),
             Op::Renew(_) => self.renew(cx),
             Op::ReadLease(_) => self.read_lease(cx),
-            Op::Revoke(_) => self.revoke(false, cx),
+            Op::Revoke(_) => self.revoke(cx),
             Op::Acquire { name, expiry, owner, .. } => self.acquire(name, expiry, owner, false, cx),
             Op::ReadLock(name) => Ok(self.read_lock(name)),
             Op::Release(name, proof) => self.release(name, proof),
