@@ -49,6 +49,7 @@ pub(super) fn run(
                 reply.more = true;
                 break;
             }
+            batch.hold_lease(id, row);
             reply.keys += lease::end(batch, id)?;
             reply.expired += 1;
         }

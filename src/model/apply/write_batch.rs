@@ -267,6 +267,11 @@ impl<'a> EntryWriteBatch<'a> {
         Ok(self.view.get(&lease_key(id))?.map(|bytes| LeaseRow::decode(&bytes)).transpose()?)
     }
 
+    /// Keeps the present row of a lease that the entry is about to change, so that it is not read again.
+    pub(super) fn hold_lease(&mut self, id: LeaseId, row: LeaseRow) {
+        self.changes.leases.insert(id, Some(row));
+    }
+
     /// Creates, changes or removes a lease.
     pub(super) fn set_lease(
         &mut self,
