@@ -10,7 +10,6 @@ use bytes::Bytes;
 
 use tetrarch_client::BatchOp;
 use tetrarch_model::{LeaseId, LeaseRow, NamespaceId, Row, rows};
-use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_storage::checkpoint::{KeyChange, decode_changes};
 use tetrarch_wire::Op;
 
@@ -39,7 +38,8 @@ pub(super) async fn key_ops(
         let ttl_ms = row.lease.map(|lease| leases.get(lease)).transpose()?;
         // Without its lease the key was deleted while the backup was made.
         if ttl_ms != Some(None) {
-            ops.entry(namespace).or_default().push(put(key, &row, ttl_ms.flatten()));
+            let ttl = ttl_ms.flatten().and_then(|ms| leases.ttl(ms));
+            ops.entry(namespace).or_default().push(put(key, &row, ttl));
         }
     }
     Ok(ops)
@@ -74,24 +74,20 @@ fn change(key: &[u8], row: Option<&Row>, leases: &LeaseTimes) -> Result<BatchOp,
         // A key with a lease of its own was written again, or deleted, before that lease was read.
         // Another unknown lease ended before it was read, and with it all its keys.
         let ttl_ms = leases.get(lease)?.or_else(|| lease.is_own().then_some(UNKNOWN_TTL_MS));
-        if ttl_ms.is_some() {
-            return Ok(put(key, row, ttl_ms));
+        if let Some(ttl_ms) = ttl_ms {
+            return Ok(put(key, row, leases.ttl(ttl_ms)));
         }
     }
     let op = Op { delete64: Some(URL_SAFE_NO_PAD.encode(key)), ..Op::default() };
     Ok(BatchOp { op, ..BatchOp::default() })
 }
 
-fn put(key: &[u8], row: &Row, ttl_ms: Option<u64>) -> BatchOp {
+fn put(key: &[u8], row: &Row, ttl: Option<String>) -> BatchOp {
     let op = Op {
         put64: Some(URL_SAFE_NO_PAD.encode(key)),
         value64: Some(STANDARD.encode(&row.value)),
         content_type: row.content_type.clone(),
-        // A lease of etcd's API may be longer than a TTL can be. Its key must not expire early.
-        ttl: ttl_ms
-            .map(u128::from)
-            .filter(|ms| *ms <= LEASE_TTL_MAX.as_millis())
-            .map(|ms| format!("{}ms", ms.max(LEASE_TTL_MIN.as_millis()))),
+        ttl,
         ..Op::default()
     };
     BatchOp { op, ..BatchOp::default() }

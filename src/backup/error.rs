@@ -213,6 +213,17 @@ pub enum BackupError {
         /// The free space.
         free_mib: u64,
     },
+    /// The cluster has no TTL index yet.
+    #[error(
+        "the restore has {keys} keys with a TTL where this cluster takes {limit}, so nothing was written: upgrade all \
+         nodes and run `tetrarch cluster finalize`, which removes that limit, or restore fewer namespaces (--ns)"
+    )]
+    TooManyTtlKeys {
+        /// Their number.
+        keys: u64,
+        /// The most that their groups take.
+        limit: u64,
+    },
     /// The target has a part of other data.
     #[error(
         "the namespace {namespace} has an unfinished restore of other data, from the backup {backup}: continue \

@@ -56,7 +56,7 @@ pub use points::{Archive, Archived};
 pub use prune::{Planned, PruneError, PrunePlan, Pruned};
 pub use record::{NotRecorded, record_backup};
 pub use repository::{Change, Repository, sha256_hex};
-pub use restore::disk_space::check_disk_space;
+pub use restore::capacity::check_capacity;
 pub use restore::{Counts, Restored, Selection, restore, restore_warning, unfinished, verify};
 pub use retention::{KeptFor, Removal};
 pub use schedule::{Host, Schedule, ScheduleStatus, run_schedule};

@@ -12,7 +12,7 @@
 //! A cluster of release 0.2.0, or one whose upgrade is not finalized, cannot close namespaces. There a
 //! restore is a series of ordinary writes, and fails if a client has created one of its keys first.
 
-pub(super) mod disk_space;
+pub(super) mod capacity;
 pub(super) mod etcd;
 pub(super) mod leases;
 pub(super) mod requests;
@@ -219,6 +219,10 @@ pub async fn restore(
         BackupError::Skipped(_) | BackupError::Seen(_) => error,
         _ => BackupError::Partial(Box::new(error)),
     })?;
+    if writer.has_dropped_ttl {
+        let warning = "keys whose lease had more than 366 days left were restored without a TTL, and do not expire";
+        restored.warnings.push(warning.to_owned());
+    }
     restored.counts = Counts { namespaces, bytes: writer.bytes, ..Counts::default() };
     for target in targets.into_iter().flatten() {
         restored.warnings.extend(topology::restore(&target, client).await);

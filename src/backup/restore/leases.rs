@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tetrarch_model::{LeaseId, LeaseRow, rows};
+use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 use super::{damaged, read_rows};
 use crate::apply::changed_leases;
@@ -34,6 +36,8 @@ pub(crate) struct LeaseTimes {
     file_bytes: u64,
     /// The blocks of each run, from the oldest run on.
     runs: Vec<Vec<Block>>,
+    /// Whether a key has lost its lease, because no TTL is that long.
+    pub(super) has_dropped_ttl: AtomicBool,
 }
 
 /// Leases in the file, in the order of their ids.
@@ -47,7 +51,14 @@ struct Block {
 
 impl LeaseTimes {
     fn new(in_memory_max: usize) -> Self {
-        Self { in_memory_max, newest: BTreeMap::new(), file: None, file_bytes: 0, runs: Vec::new() }
+        Self {
+            in_memory_max,
+            newest: BTreeMap::new(),
+            file: None,
+            file_bytes: 0,
+            runs: Vec::new(),
+            has_dropped_ttl: AtomicBool::new(false),
+        }
     }
 
     /// Reads the leases of a backup.
@@ -107,6 +118,15 @@ impl LeaseTimes {
         Ok(())
     }
 
+    /// Returns the `ttl` for a key with this time left. A lease of etcd's API may be longer than a TTL can be, and
+    /// its key must not expire early.
+    pub(crate) fn ttl(&self, left_ms: u64) -> Option<String> {
+        let ms = u128::from(left_ms).max(LEASE_TTL_MIN.as_millis());
+        let fits = ms <= LEASE_TTL_MAX.as_millis();
+        self.has_dropped_ttl.fetch_or(!fits, Ordering::Relaxed);
+        fits.then(|| format!("{ms}ms"))
+    }
+
     /// Returns the time of a lease; `None` if the backup does not have the lease.
     pub(crate) fn get(&self, LeaseId(id): LeaseId) -> Result<Option<u64>, BackupError> {
         let known = self.newest.get(&id).copied();
@@ -129,6 +149,13 @@ impl LeaseTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn time_beyond_the_longest_ttl_is_dropped_and_noted() {
+        let times = LeaseTimes::new(1);
+        let ttl = |ms| (times.ttl(ms), times.has_dropped_ttl.load(Ordering::Relaxed));
+        assert_eq!([5_000, u64::MAX].map(ttl), [(Some("5000ms".to_owned()), false), (None, true)]);
+    }
 
     #[test]
     fn leases_beyond_the_memory_limit_keep_their_newest_time() {

@@ -7,6 +7,7 @@
 //! a cluster without runs gets them.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -30,6 +31,8 @@ pub(super) struct Writer<'a> {
     progress: &'a dyn Fn(u64, &str),
     /// The bytes of the chunks that are done.
     pub(super) bytes: u64,
+    /// Whether a key was written without its lease, because no TTL is that long.
+    pub(super) has_dropped_ttl: bool,
     /// The keys that a client had created first.
     skipped: u64,
     /// The number of the part at which the last run has stopped, and its leases: reading them takes all its changes.
@@ -57,6 +60,7 @@ impl<'a> Writer<'a> {
             requests: Requests { repository, client, run, env },
             progress,
             bytes: 0,
+            has_dropped_ttl: false,
             skipped: 0,
             leases: None,
         }
@@ -156,6 +160,7 @@ impl<'a> Writer<'a> {
                 break;
             }
         }
+        self.has_dropped_ttl |= leases.has_dropped_ttl.load(Ordering::Relaxed);
         self.leases = (stop == Stop::NewRunNeeded).then_some((part, leases));
         requests.record(&targets).await.map(|()| stop)
     }

@@ -12,7 +12,7 @@ use super::{Progress, existing, failed, warn_about};
 use crate::connection::ConnectionArgs;
 use crate::namespaces::ClusterArgs;
 use crate::{CommandError, print};
-use tetrarch_backup::{Selection, Wanted, check_disk_space, restore, restore_warning, unfinished};
+use tetrarch_backup::{Selection, Wanted, check_capacity, restore, restore_warning, unfinished};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub(crate) struct RestoreArgs {
     /// The cluster whose backups are used, if the place has several: its id, or the beginning of it.
     #[arg(long = "cluster", value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     source_cluster: Option<String>,
-    /// Restores also if a node seems to lack the disk space.
+    /// Restores also if a node seems to lack the disk space, or room for the keys with a TTL.
     #[arg(long)]
     skip_disk_check: bool,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
         print::note(format!("warning: {warning}"));
     }
     if !skip_disk_check {
-        check_disk_space(&repository, &choice.parts(), &client).await.map_err(failed)?;
+        check_capacity(&repository, &choice.parts(), &client).await.map_err(failed)?;
     }
     let progress = Progress::new();
     let on_progress = |bytes, what: &str| progress.set(bytes, what);

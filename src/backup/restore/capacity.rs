@@ -1,15 +1,18 @@
-//! Checks before a restore that the nodes have the disk space for it.
+//! Checks before a restore that the nodes have the disk space for it, and room for its keys with a TTL.
 //!
 //! Why it exists: a node whose disk fills up refuses the writes of all namespaces. Promises: it changes nothing, and
-//! reads no chunk if each node has ample room for the whole backup. The need is an estimate, so the caller may skip it.
+//! reads no chunk if the cluster has a TTL index and each node has ample room for the whole backup. The need is an
+//! estimate, so the caller may skip it.
 
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_client::Client;
+use tetrarch_model::limits::LEASES_MAX;
 use tetrarch_model::{Row, Slot, rows};
-use tetrarch_wire::{GroupView, OverviewDocument};
+use tetrarch_placement::Feature;
+use tetrarch_wire::{GroupView, OverviewDocument, UpgradeView};
 
 use super::steps::{self, Step};
 use super::targets::{self, Target};
@@ -24,13 +27,25 @@ use crate::repository::Repository;
 
 const MIB: u64 = 1024 * 1024;
 
-/// The bytes that a restore has yet to write.
+/// What a restore has yet to write, in bytes.
 #[derive(Debug, Default)]
 struct Sizes {
     linearizable: u64,
     /// Those of the largest namespace that may be in a single group.
     undivided: u64,
     eventual: u64,
+    /// The keys with a TTL, and the most of one ordered namespace.
+    ttl_keys: u64,
+    ordered_ttl_keys: u64,
+}
+
+/// A key that a step creates or deletes.
+#[derive(Clone, Copy, Debug)]
+struct NewRow {
+    namespace: u64,
+    /// `None` for a deletion.
+    bytes: Option<u64>,
+    has_ttl: bool,
 }
 
 /// The keys that a restore writes into one namespace.
@@ -41,6 +56,7 @@ struct Growth {
     created_bytes: u64,
     created: u64,
     deleted: u64,
+    ttl_keys: u64,
 }
 
 impl Growth {
@@ -70,6 +86,14 @@ impl Sizes {
         (linearizable + self.eventual) * RESTORE_DISK_FACTOR
     }
 
+    /// Checks that so many groups without a TTL index take the keys with a TTL.
+    fn check_ttl_keys(&self, groups: u64) -> Result<(), BackupError> {
+        [(self.ttl_keys, groups * LEASES_MAX), (self.ordered_ttl_keys, LEASES_MAX)]
+            .into_iter()
+            .find(|(keys, limit)| keys > limit)
+            .map_or(Ok(()), |(keys, limit)| Err(BackupError::TooManyTtlKeys { keys, limit }))
+    }
+
     async fn add(
         &mut self,
         repository: &Repository,
@@ -84,17 +108,23 @@ impl Sizes {
             .map(|step| async move { new_rows(repository, step).await.map(|rows| (step, rows)) })
             .buffer_unordered(READ_PARALLEL_MAX);
         while let Some((step, rows)) = read.try_next().await? {
-            for (namespace, bytes) in rows {
+            for NewRow { namespace, bytes, has_ttl } in rows {
                 if let Some((target, sum)) = missing.get_mut(&namespace)
                     && target.progress.steps <= step.number
                 {
                     sum.add(step.has_changes, bytes);
+                    sum.ttl_keys += u64::from(has_ttl);
                 }
             }
         }
         for (target, growth) in missing.into_values() {
             let bytes = growth.bytes();
             self.linearizable += bytes;
+            let ttl_keys = growth.ttl_keys.saturating_sub(growth.deleted);
+            self.ttl_keys += ttl_keys;
+            if target.namespace.layout == "ordered" {
+                self.ordered_ttl_keys = self.ordered_ttl_keys.max(ttl_keys);
+            }
             if target.namespace.layout != "spread" {
                 self.undivided = self.undivided.max(bytes);
             }
@@ -108,11 +138,8 @@ impl Sizes {
     }
 }
 
-/// Returns the namespace and the bytes of each key that a step creates; no bytes for one that it deletes.
-async fn new_rows(
-    repository: &Repository,
-    step: Step<'_>,
-) -> Result<Vec<(u64, Option<u64>)>, BackupError> {
+/// Returns the keys that a step creates or deletes.
+async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<NewRow>, BackupError> {
     let written: Vec<_> = if step.has_changes {
         read_changes(repository, step.chunk)
             .await?
@@ -128,10 +155,13 @@ async fn new_rows(
     };
     let sizes = written.iter().filter_map(|(key, bytes)| {
         let namespace = rows::split_data_key(key)?.0.0;
-        let Some(bytes) = bytes else { return Some((namespace, None)) };
+        let Some(bytes) = bytes else {
+            return Some(NewRow { namespace, bytes: None, has_ttl: false });
+        };
         let row = Row::decode(bytes).ok().filter(|row| !step.has_changes || row.version == 1)?;
         let of_ttl = row.lease.map_or(0, |_| key.len() + RESTORE_TTL_BYTES);
-        Some((namespace, Some((key.len() + bytes.len() + of_ttl) as u64)))
+        let bytes = Some((key.len() + bytes.len() + of_ttl) as u64);
+        Some(NewRow { namespace, bytes, has_ttl: row.lease.is_some() && row.etcd_lease.is_none() })
     });
     Ok(sizes.collect())
 }
@@ -143,12 +173,13 @@ fn slots_of(node: u64, groups: &[GroupView]) -> u64 {
     hosted.flat_map(|it| &it.slots).map(|[first, last]| u64::from(last.abs_diff(*first)) + 1).sum()
 }
 
-/// Checks that each node that reports its free disk space has enough for its part of a restore.
+/// Checks that each node that reports its free disk space has enough for its part of a restore, and that the
+/// keys with a TTL fit.
 ///
 /// # Errors
 ///
-/// `NoDiskSpace`, or why the restore would be refused anyway.
-pub async fn check_disk_space(
+/// `NoDiskSpace`, `TooManyTtlKeys`, or why the restore would be refused anyway.
+pub async fn check_capacity(
     repository: &Repository,
     parts: &[Part<'_>],
     client: &Client,
@@ -162,13 +193,24 @@ pub async fn check_disk_space(
         Some((load.node, available.or(load.disk_free_bytes)?))
     });
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
-    if nodes.clone().all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX) {
+    let is_before_index = |it: &UpgradeView| it.format < Feature::TtlIndex.min_format();
+    let limits_ttls =
+        disks.is_empty() || overview.status.upgrade.as_ref().is_some_and(is_before_index);
+    if !limits_ttls
+        && nodes
+            .clone()
+            .all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX)
+    {
         return Ok(());
     }
     let targets = targets::find(parts, client, &restores(client).await?).await?;
     let mut sizes = Sizes::default();
     for (part, targets) in parts.iter().zip(&targets) {
         sizes.add(repository, part.manifest, targets).await?;
+    }
+    let groups = overview.status.view.groups.iter().filter(|it| !it.slots.is_empty()).count();
+    if limits_ttls && groups > 0 {
+        sizes.check_ttl_keys(groups as u64)?;
     }
     for (node, free) in nodes {
         let needed = sizes.needed(slots_of(node, &overview.status.view.groups));
@@ -196,8 +238,17 @@ mod tests {
     }
 
     #[test]
+    fn ttl_keys_must_fit_the_groups_that_can_have_them() {
+        let fits = |(ttl_keys, ordered_ttl_keys)| {
+            Sizes { ttl_keys, ordered_ttl_keys, ..Sizes::default() }.check_ttl_keys(3).is_ok()
+        };
+        let cases = [(786_432, 262_144), (786_433, 0), (262_145, 262_145)];
+        assert_eq!(cases.map(fits), [true, false, false]);
+    }
+
+    #[test]
     fn node_needs_its_share_and_all_eventual_data() {
-        let sizes = Sizes { linearizable: 1_000, undivided: 300, eventual: 7 };
+        let sizes = Sizes { linearizable: 1_000, undivided: 300, eventual: 7, ..Sizes::default() };
         let rows = [0, 4_096, 8_192, 16_384].map(|slots| sizes.needed(slots) / RESTORE_DISK_FACTOR);
         assert_eq!(rows, [7, 307, 507, 1_007]);
     }
