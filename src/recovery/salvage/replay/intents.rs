@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::{Known, Lost, Replay, Targets, Uncertain, invalid, of_kind};
 use tetrarch_model::transaction::{Intent, LockTable, Settle, TxnId, decode_table};
+use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{Command, NamespaceSpec, Request, Txn, rows};
 use tetrarch_storage::StorageError;
 
@@ -35,6 +36,7 @@ impl Replay<'_> {
         // An intent also locks the leases of its keys.
         let leases = of_kind(rows::LEASE);
         let has_leases = self.doubts.touches(&leases)
+            || TtlSummary::read(&self.group).map_err(invalid)?.keys() > 0
             || !tetrarch_model::leases(&self.group).map_err(invalid)?.is_empty();
         let lacks_key = txn.keys().any(|key| !self.doubts.is_known(&rows::data_key(space.id, key)));
         self.intents.are_doubtful |= self.admission(request) != Known || (has_leases && lacks_key);
