@@ -160,17 +160,13 @@ impl LocalExecution<'_> {
         self.coordinator
             .routing_table()
             .filter(|routes| routes.catalog.allows(Feature::TtlIndex))?;
-        // A write since the read has ended the lease. The time is then that of the newer row, or over.
+        // A write since the read has ended the lease. The time is then that of the newer row, if it has one.
         for _ in 0..TTL_LOOKUPS_MAX {
             if let Some(remaining) = groups.lease_remaining(self.group, id) {
                 return Some(ceil_ms(remaining));
             }
-            let Some(newer) =
-                groups.get(self.group, row_key).ok()?.value.as_ref().and_then(lease_of)
-            else {
-                return Some(0);
-            };
-            id = newer;
+            let Some(newer) = groups.get(self.group, row_key).ok()?.value else { return Some(0) };
+            id = lease_of(&newer)?;
         }
         None
     }
