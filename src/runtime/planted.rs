@@ -129,6 +129,8 @@ pub enum Bug {
     CutAcceptsIntents,
     /// A full disk refuses the renewal of a lease.
     RenewalNeedsRoom,
+    /// The TTL index counts each TTL from the start of the lease clock.
+    TtlIndexedEarly,
     /// A fence gives a sealed parent its slots again.
     FenceUnseals,
     /// A group that does not own a lease reports it as ended.

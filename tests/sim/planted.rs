@@ -219,6 +219,11 @@ fn swarm_finds_a_clock_that_stays_ahead() {
 }
 
 #[test]
+fn swarm_finds_a_key_that_expires_early() {
+    feature_finds("ttls", "ttl-indexed-early", |_| true, "ended before");
+}
+
+#[test]
 fn swarm_finds_a_wrong_row_that_health_reports() {
     swarm_finds("wrong-row", |_| true, "health reports it");
 }

@@ -151,7 +151,7 @@ impl LeaseDeadlines {
     pub fn starts(&self) -> impl Iterator<Item = (TtlStart, u64)> {
         self.of_keys.iter().map(|(&id, &LeaseDeadline { renewed, ttl_ms, due })| {
             let deadline_ms = due.0.div_ceil(NANOS_PER_MS);
-            let start_ms = if planted::active(Bug::LeaseEarly) {
+            let start_ms = if planted::active(Bug::TtlIndexedEarly) {
                 0
             } else {
                 deadline_ms.saturating_sub(ttl_ms)
