@@ -223,6 +223,7 @@ fn correct_histories_pass_all_algorithms() {
 }
 
 fn check_correct(histories: u64) {
+    let mut given_up = 0;
     let mut rng = fastrand::Rng::with_seed(seed());
     for _ in 0..cases(histories) {
         let unique = rng.bool();
@@ -232,7 +233,10 @@ fn check_correct(histories: u64) {
         assert_eq!(deep, Outcome::Linearizable, "{ops:#?}");
         // This search keeps a state for each subset of the open operations, so many of them exceed its steps.
         let may_give_up = ops.iter().filter(|op| op.ret == OPEN).count() >= 16;
-        if !(may_give_up && just_in_time == Outcome::Unfinished) {
+        if may_give_up && just_in_time == Outcome::Unfinished {
+            given_up += 1;
+            assert!(given_up <= 2 + cases(histories) / 1_000, "the search gives up too often");
+        } else {
             assert_eq!(just_in_time, Outcome::Linearizable, "{ops:#?}");
         }
         let log_order = log_order::check(&ops);
