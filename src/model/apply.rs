@@ -64,6 +64,17 @@ pub trait View {
 
     /// Returns at most `limit` rows of `[from, to)`, in key order.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, ViewError>;
+
+    /// Returns the row of a range that has at most one. Each entry that removes or replaces it must also change the
+    /// row `companion`, by which storage can skip files.
+    fn only_row(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        _companion: &[u8],
+    ) -> Result<Option<(Bytes, Bytes)>, ViewError> {
+        Ok(self.scan(from, to, 1)?.pop())
+    }
 }
 
 /// The rows cannot be read.

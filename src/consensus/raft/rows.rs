@@ -18,6 +18,15 @@ impl View for BatchRows<'_, '_> {
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
         self.0.scan(from, to, limit).map_err(|error| ViewError(error.to_string()))
     }
+
+    fn only_row(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        companion: &[u8],
+    ) -> Result<Option<(Bytes, Bytes)>, ViewError> {
+        self.0.only_row(from, to, companion).map_err(|error| ViewError(error.to_string()))
+    }
 }
 
 /// The applied rows of a group, for readers.

@@ -15,7 +15,8 @@ use crate::op::LeaseOp;
 use crate::rejection::WriteRejection;
 use crate::reply::LeaseReply;
 use crate::rows::{
-    ETCD_LEASE, attached_rows, lease_user_key, split_attached_key, split_data_key, split_lock_key,
+    ETCD_LEASE, attached_rows, lease_key, lease_user_key, split_attached_key, split_data_key,
+    split_lock_key,
 };
 
 /// Applies an operation on a lease.
@@ -98,8 +99,12 @@ fn grant(
 /// Ends a lease. Returns how many keys and lock queue places were removed with it.
 pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, ApplyError> {
     let (from, to) = attached_rows(id);
-    // Prepared transactions may have added some beyond `LEASE_KEYS_MAX`.
-    let rows = batch.view.scan(&from, &to, if id.is_own() { 1 } else { usize::MAX })?;
+    let rows = if id.is_own() {
+        Vec::from_iter(batch.view.only_row(&from, &to, &lease_key(id))?)
+    } else {
+        // Prepared transactions may have added some beyond `LEASE_KEYS_MAX`.
+        batch.view.scan(&from, &to, usize::MAX)?
+    };
     let (mut keys, mut expiry) = (0, Expiry::default());
     for (attached, ordered) in rows {
         // An earlier step of this entry may have removed it.

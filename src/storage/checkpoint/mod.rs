@@ -214,6 +214,12 @@ impl Checkpoint {
         files.find_map(|file| file.get(key).transpose()).unwrap_or(Ok(None))
     }
 
+    /// Returns the files that may have a change of a key, oldest first.
+    pub(crate) fn files_with(&self, key: &[u8]) -> impl Iterator<Item = RowsFile> {
+        let hash = KeyHash::of(key);
+        self.0.rows.iter().filter(move |file| file.may_have(hash)).cloned()
+    }
+
     /// Returns the table that a lookup of a key reads first. It is nearly always the only one.
     pub(crate) fn likely_table(&self, key: &[u8]) -> Option<&Table> {
         let hash = KeyHash::of(key);

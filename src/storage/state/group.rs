@@ -21,7 +21,7 @@ use super::history::History;
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
 use crate::changed_row::untag;
-use crate::checkpoint::{Applied, Checkpoint, RowTotals};
+use crate::checkpoint::{Applied, Checkpoint, Cursor, RowTotals, RowsFile};
 use crate::engine::Engine;
 use crate::window::Window;
 use crate::{GroupId, StorageError};
@@ -188,14 +188,24 @@ impl Layers {
         group: GroupId,
         window: Window,
     ) -> Result<Merge<'a>, StorageError> {
+        let files = self.base.as_ref().map_or(&[][..], |base| &base.parts().rows);
+        self.merge_with(engine, group, window, files)
+    }
+
+    /// Merges the layers above the checkpoint with some of its files.
+    pub(super) fn merge_with<'a>(
+        &'a self,
+        engine: &'a dyn Engine,
+        group: GroupId,
+        window: Window,
+        files: &[RowsFile],
+    ) -> Result<Merge<'a>, StorageError> {
         let mut sources = vec![Source::memtable(&self.active, &window)];
         sources.extend(self.frozen.iter().rev().map(|table| Source::memtable(table, &window)));
         if self.delta.rows > 0 {
             sources.push(Source::index(engine, group, &window));
         }
-        if let Some(base) = &self.base {
-            sources.push(Source::checkpoint(base, &window)?);
-        }
+        sources.push(Source::Checkpoint(Cursor::new(files, &window)?));
         Ok(Merge::new(sources, window)?.counting_removed(&self.skipped_rows))
     }
 }

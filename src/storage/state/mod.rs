@@ -163,6 +163,24 @@ impl Applying<'_> {
         Ok(rows)
     }
 
+    /// Returns the row of a range that has at most one; `from` is below `to`. Filters do not answer for ranges, so it
+    /// first reads only the files that have `companion`: a row that changes whenever that one is removed or replaced.
+    pub fn only_row(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        companion: &[u8],
+    ) -> Result<Option<(Bytes, Bytes)>, StorageError> {
+        let copy = Bytes::copy_from_slice;
+        let window = Window { from: copy(from), to: Some(copy(to)), reverse: false };
+        let files: Vec<_> =
+            self.layers.base.iter().flat_map(|it| it.files_with(companion)).collect();
+        match self.layers.merge_with(&*self.inner.engine, self.group, window, &files)?.next()? {
+            Some((key, value)) => Ok(Some((copy(&key), copy(&value)))),
+            None => Ok(self.scan(from, to, 1)?.pop()),
+        }
+    }
+
     /// Applies the changes of the entry `index`; they become visible when the closure returns.
     /// Changes with a `history` are recorded in the group's history. Keys and values are kept
     /// without a copy, so they should own their memory and not be part of a larger buffer.

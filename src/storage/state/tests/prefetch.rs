@@ -104,3 +104,22 @@ async fn new_key_is_seldom_searched_on_the_disk() {
     assert!((0..KEYS).all(|key| value_of(&state, 1, &format!("{} new", name(key))).is_none()));
     assert!(disk.uncached_reads() < KEYS / 20, "{} reads", disk.uncached_reads());
 }
+
+#[tokio::test]
+async fn only_row_of_a_range_is_read_from_the_files_of_its_companion() {
+    let disk = SimDisk::new();
+    let state = filled(&disk);
+    let read = |key, companion: &str| {
+        disk.empty_page_cache();
+        let (from, to) = (name(key), name(key + 1));
+        let row =
+            state.apply(1, |it| it.only_row(from.as_bytes(), to.as_bytes(), companion.as_bytes()));
+        (row.unwrap().map(|(_, value)| value.len()), disk.uncached_reads())
+    };
+    let (filtered, whole) = (read(300, &name(303)), read(300, "in no file"));
+    assert_eq!([filtered.0, whole.0, read(301, &name(304)).0], [Some(500), Some(500), Some(300)]);
+    assert!(filtered.1 < whole.1, "{filtered:?}, {whole:?}");
+    write(&state, [300, 303].into_iter(), None);
+    state.checkpoint(1).unwrap();
+    assert_eq!(read(300, &name(303)).0, None);
+}
