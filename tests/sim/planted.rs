@@ -229,7 +229,6 @@ fn swarm_finds_a_wrong_row_that_health_reports() {
 }
 
 #[test]
-#[ignore = "long: fills the disks of a swarm run twice"]
 fn swarm_finds_a_lease_that_ends_on_a_full_disk() {
     feature_finds("full_disks", "renewal-needs-room", |_| true, "a renewed lease has ended");
 }

@@ -139,7 +139,7 @@ fn recover(cluster: &Cluster, nodes: &[u64]) -> (String, [u64; 2]) {
     let mut keys = [0, 0];
     directory
         .for_each_key(&KeySelection::default(), &mut |key| {
-            keys[usize::from(key.namespace == "default")] += 1
+            keys[usize::from(key.namespace == "default")] += 1;
         })
         .unwrap();
     (plan.report().notes.join("\n"), keys)
