@@ -138,6 +138,18 @@ impl CatalogCommand {
     /// Returns the first format of the catalog in which the command may be proposed. The commands that set
     /// the format are exempt: their proposer asks the nodes what they know.
     pub fn min_format(&self) -> u64 {
+        // No recursion: with many codegen units, Rust 1.95 compiles `command.min_format().max(3)` so that this
+        // function returns 3 for every command.
+        let (mut inner, mut format) = (self, self.own_format());
+        while let Self::Authorized { command, .. } = inner {
+            inner = command;
+            format = format.max(inner.own_format());
+        }
+        format
+    }
+
+    /// Returns the format of the command without one that it wraps.
+    fn own_format(&self) -> u64 {
         match self {
             Self::CreateNamespace { layout, .. } if layout.is_etcd() => 3,
             Self::Found { .. }
@@ -156,8 +168,8 @@ impl CatalogCommand {
             | Self::StepSwitch { .. } => 1,
             Self::Placement(command) => command.min_format(),
             Self::Access(command) => command.min_format(),
-            Self::Authorized { command, .. } => command.min_format().max(3),
-            Self::Restore(_)
+            Self::Authorized { .. }
+            | Self::Restore(_)
             | Self::Join { .. }
             | Self::Activate { .. }
             | Self::Reshard(_)
