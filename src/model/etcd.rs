@@ -245,10 +245,14 @@ pub enum Refusal {
 }
 
 impl EtcdRequest {
-    /// Returns whether the request only removes data, or reads.
+    /// Returns whether the request removes data, and adds none.
     pub fn frees_space(&self) -> bool {
         match &self.op {
-            EtcdOp::Txn(txn) => !txn.all_steps().iter().any(|step| matches!(step, Step::Put(_))),
+            EtcdOp::Txn(txn) => {
+                let steps = txn.all_steps();
+                steps.iter().any(|step| matches!(step, Step::Delete(_)))
+                    && !steps.iter().any(|step| matches!(step, Step::Put(_)))
+            }
             EtcdOp::Compact { .. } | EtcdOp::Trim => true,
             EtcdOp::Put(_) | EtcdOp::Grant(_) | EtcdOp::Load(_) => false,
         }

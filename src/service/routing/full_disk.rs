@@ -34,14 +34,18 @@ impl LocalExecution<'_> {
         if leader.is_some_and(|leader| leader != coordinator.node) {
             return Err(ForwardError::NotLeader { leader });
         }
+        let refusal = if coordinator.names_full_disks() {
+            ForwardError::DiskFull
+        } else {
+            ForwardError::Overloaded
+        };
         let Some(command) = Command::decode(command).ok().filter(only_reads) else {
-            let is_known = coordinator.names_full_disks();
-            return Err(if is_known { ForwardError::DiskFull } else { ForwardError::Overloaded });
+            return Err(refusal);
         };
         self.barrier().await?;
         let groups = Arc::clone(&coordinator.groups);
         let execute = move || read(&ReplicaRows { groups: &*groups, group }, &command);
-        coordinator.env.tasks.blocking(execute).await
+        coordinator.env.tasks.blocking(execute).await?.ok_or(refusal)
     }
 }
 
@@ -67,8 +71,9 @@ fn only_reads(command: &Command) -> bool {
     })
 }
 
-/// Executes a command as if it were the next entry, and again if an entry was applied meanwhile. Blocks.
-fn read(rows: &ReplicaRows<'_>, command: &Command) -> Result<(Bytes, u64), ForwardError> {
+/// Executes a command as if it were the next entry, and again if an entry was applied meanwhile; `None` if that
+/// happened each time. Blocks.
+fn read(rows: &ReplicaRows<'_>, command: &Command) -> Result<Option<(Bytes, u64)>, ForwardError> {
     let applied =
         || rows.groups.get(rows.group, OWNED_KEY).map(|row| row.index).map_err(read_rejection);
     for _ in 0..UNLOGGED_READ_TRIES {
@@ -86,7 +91,7 @@ fn read(rows: &ReplicaRows<'_>, command: &Command) -> Result<(Bytes, u64), Forwa
             reply.at = index;
             reply.revision -= u64::from(!space.ordered);
         }
-        return Ok((reply.encode(), index));
+        return Ok(Some((reply.encode(), index)));
     }
-    Err(ForwardError::Overloaded)
+    Ok(None)
 }
