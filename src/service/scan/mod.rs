@@ -205,9 +205,7 @@ impl Service {
                 result => return result,
             };
             if self.env().clock.now() + RETRY_PAUSE_FIRST >= context.deadline {
-                let reason =
-                    format!("no view lasted until it was read: {error}; read a smaller range");
-                return Err(ServiceError { kind: ErrorKind::Unavailable { reason }, ..error });
+                return Err(error);
             }
             tokio::time::sleep(RETRY_PAUSE_FIRST).await;
         }
