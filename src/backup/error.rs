@@ -215,8 +215,9 @@ pub enum BackupError {
     },
     /// The cluster has no TTL index yet.
     #[error(
-        "the restore has {keys} keys with a TTL where this cluster takes {limit}, so nothing was written: upgrade all \
-         nodes and run `tetrarch cluster finalize`, which removes that limit, or restore fewer namespaces (--ns)"
+        "the restore has about {keys} keys with a TTL where this cluster takes {limit}, so nothing was written: upgrade all \
+         nodes and run `tetrarch cluster finalize`, which removes that limit, restore fewer namespaces (--ns), \
+         or try it with --skip-disk-check"
     )]
     TooManyTtlKeys {
         /// Their number.

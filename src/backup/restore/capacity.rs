@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_client::Client;
-use tetrarch_model::limits::LEASES_MAX;
+use tetrarch_model::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use tetrarch_model::{Row, Slot, rows};
 use tetrarch_placement::Feature;
 use tetrarch_wire::{GroupView, OverviewDocument, UpgradeView};
@@ -86,9 +86,10 @@ impl Sizes {
         (linearizable + self.eventual) * RESTORE_DISK_FACTOR
     }
 
-    /// Checks that so many groups without a TTL index take the keys with a TTL.
-    fn check_ttl_keys(&self, groups: u64) -> Result<(), BackupError> {
-        [(self.ttl_keys, groups * LEASES_MAX), (self.ordered_ttl_keys, LEASES_MAX)]
+    /// Checks that groups with these limits of leases take the keys with a TTL.
+    fn check_ttl_keys(&self, limits: &[u64]) -> Result<(), BackupError> {
+        let Some(&largest) = limits.iter().max() else { return Ok(()) };
+        [(self.ttl_keys, limits.iter().sum()), (self.ordered_ttl_keys, largest)]
             .into_iter()
             .find(|(keys, limit)| keys > limit)
             .map_or(Ok(()), |(keys, limit)| Err(BackupError::TooManyTtlKeys { keys, limit }))
@@ -170,7 +171,20 @@ async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<NewRow>
 fn slots_of(node: u64, groups: &[GroupView]) -> u64 {
     let hosted =
         groups.iter().filter(|it| it.voters.contains(&node) || it.learners.contains(&node));
-    hosted.flat_map(|it| &it.slots).map(|[first, last]| u64::from(last.abs_diff(*first)) + 1).sum()
+    hosted.map(slots).sum()
+}
+
+fn slots(group: &GroupView) -> u64 {
+    group.slots.iter().map(|[first, last]| u64::from(last.abs_diff(*first)) + 1).sum()
+}
+
+/// Returns the most leases that each group may take before catalog format 4. After a resharding, which leaves a gap
+/// in the ids, that grows with its slots.
+fn lease_limits(groups: &[GroupView]) -> Vec<u64> {
+    let groups: Vec<_> = groups.iter().filter(|it| !it.slots.is_empty()).collect();
+    let is_resharded = groups.iter().any(|it| it.id > groups.len() as u64);
+    let shares = |group| if is_resharded { slots(group).div_ceil(LEASES_MAX_SLOTS) } else { 1 };
+    groups.into_iter().map(|group| shares(group) * LEASES_MAX).collect()
 }
 
 /// Checks that each node that reports its free disk space has enough for its part of a restore, and that the
@@ -208,9 +222,8 @@ pub async fn check_capacity(
     for (part, targets) in parts.iter().zip(&targets) {
         sizes.add(repository, part.manifest, targets).await?;
     }
-    let groups = overview.status.view.groups.iter().filter(|it| !it.slots.is_empty()).count();
-    if limits_ttls && groups > 0 {
-        sizes.check_ttl_keys(groups as u64)?;
+    if limits_ttls {
+        sizes.check_ttl_keys(&lease_limits(&overview.status.view.groups))?;
     }
     for (node, free) in nodes {
         let needed = sizes.needed(slots_of(node, &overview.status.view.groups));
@@ -240,7 +253,9 @@ mod tests {
     #[test]
     fn ttl_keys_must_fit_the_groups_that_can_have_them() {
         let fits = |(ttl_keys, ordered_ttl_keys)| {
-            Sizes { ttl_keys, ordered_ttl_keys, ..Sizes::default() }.check_ttl_keys(3).is_ok()
+            Sizes { ttl_keys, ordered_ttl_keys, ..Sizes::default() }
+                .check_ttl_keys(&[LEASES_MAX; 3])
+                .is_ok()
         };
         let cases = [(786_432, 262_144), (786_433, 0), (262_145, 262_145)];
         assert_eq!(cases.map(fits), [true, false, false]);
