@@ -129,7 +129,7 @@ async fn count_begins_again_when_its_view_is_gone() {
     let count = |ms| far.count("default", request.clone(), within(&far, ms));
     assert_eq!(count(400).await.unwrap().count, keys);
     let (hasty, patient, ()) = tokio::join!(count(400), count(5_000), trimming);
-    assert_eq!(hasty.unwrap_err().code(), "unavailable");
+    assert_eq!(hasty.unwrap_err().code(), "view_gone");
     assert_eq!(patient.unwrap().count, keys);
 }
 
