@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Shows each anomaly that eventual namespaces permit (docs/consistency.md), on a cluster of its own: three
+# Shows each anomaly that eventual namespaces permit (docs/reference/consistency.md), on a cluster of its own: three
 # nodes whose links of mode `manual` carry only when they are asked to, so that what is concurrent is chosen
 # here and not by luck. Fails if one does not show, or does not heal as it is promised.
 set -euo pipefail

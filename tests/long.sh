@@ -108,7 +108,7 @@ check_prerequisites() {
   wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
   [ "${#missing[@]}" -gt 0 ] || return 0
   echo "MISSING: ${missing[*]}"
-  echo "docs/testing.md says where to get them. With CI set to the empty text, the run begins without them."
+  echo "docs/internals/testing.md says where to get them. With CI set to the empty text, the run begins without them."
   [ -z "$CI" ]
 }
 

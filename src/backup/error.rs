@@ -23,7 +23,7 @@ pub enum BackupError {
     Address(String),
     /// The environment has no credentials for an object store.
     #[error(
-        "there are no credentials for {place}: {advice}, or see `Object stores` in docs/backups.md"
+        "there are no credentials for {place}: {advice}, or see `Object stores` in docs/guides/backups.md"
     )]
     Credentials {
         /// The place.

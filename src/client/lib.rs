@@ -140,7 +140,7 @@ pub use tetrarch_wire as wire;
 
 /// Compiles the examples of the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/client.md")]
+#[doc = include_str!("../../docs/guides/rust-client.md")]
 struct Guide;
 
 /// The old name of [`ClientOptions`].

@@ -1,7 +1,7 @@
 //! The channels of the consensus module, each with the types of its messages.
 //!
 //! Its numbers are those that neither the service (16 to 19, 22, 24, 40 to 63) nor the eventual module
-//! (32 to 39) has. `docs/peer-protocol.md` says what older releases do with each.
+//! (32 to 39) has. `docs/internals/peer-protocol.md` says what older releases do with each.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-# A cluster of three or more nodes. Read docs/kubernetes.md first.
+# A cluster of three or more nodes. Read docs/guides/kubernetes.md first.
 #
 # A new cluster: apply this file, then run `kubectl scale statefulset tetrarch --replicas=3`.
 # A cluster that was created with the file of release 0.2.0, which had `replicas`: run the following command once,

@@ -2,7 +2,7 @@
 #
 # Scrape each cluster in a job of its own whose name begins with "tetrarch", such as tetrarch-orders.
 # Severity critical: clients are refused, or soon will be. Severity warning: the cluster serves all
-# requests, but somebody must act. docs/monitoring.md says more.
+# requests, but somebody must act. docs/guides/monitoring.md says more.
 
 groups:
   - name: tetrarch-nodes
@@ -23,7 +23,7 @@ groups:
           description: >-
             Each node either does not answer Prometheus, or cannot read and write some linearizable keys. /readyz of
             a node that runs says why. Start the missing nodes, or restore the network; do not restart those that run.
-          runbook: docs/monitoring.md#health-checks
+          runbook: docs/guides/monitoring.md#health-checks
 
       - alert: TetrarchNotMonitored
         expr: absent(up{job=~"tetrarch.*"})
@@ -35,7 +35,7 @@ groups:
           description: >-
             No job whose name begins with tetrarch has a target, so an outage would cause no alert. Look at the name
             of the job and at its service discovery.
-          runbook: docs/monitoring.md#alerts-and-dashboard
+          runbook: docs/guides/monitoring.md#alerts-and-dashboard
 
       - alert: TetrarchClusterDown
         expr: max by (job) (up{job=~"tetrarch.*"}) == 0
@@ -47,7 +47,7 @@ groups:
           description: >-
             Clients get no responses, or Prometheus reaches no node. Start the nodes again. If they run, look
             at the network and at the token with which Prometheus asks.
-          runbook: docs/operations.md#start-stop-restart
+          runbook: docs/reference/operations.md#start-stop-restart
 
       - alert: TetrarchNodeDown
         expr: up{job=~"tetrarch.*"} == 0 and on (job) max by (job) (up{job=~"tetrarch.*"}) == 1
@@ -59,7 +59,7 @@ groups:
           description: >-
             Other nodes lead its groups, and these have a copy less: the failure of another node can stop them.
             Start the node again, or replace it if its disk is lost.
-          runbook: docs/membership.md#replacing-a-node
+          runbook: docs/guides/membership.md#replacing-a-node
 
       - alert: TetrarchNodeNotServing
         # If no node serves, that is another alert.
@@ -74,7 +74,7 @@ groups:
           description: >-
             Other nodes serve them, but clients that ask only this node are refused. Its /readyz says why; the usual
             cause is that it is cut off from the others.
-          runbook: docs/monitoring.md#health-checks
+          runbook: docs/guides/monitoring.md#health-checks
 
       - alert: TetrarchNodeRestarts
         # Such a node may never be down for long enough for another alert.
@@ -86,7 +86,7 @@ groups:
           description: >-
             Each end of the process delays requests, and ends the node's watches. Its log, or that of the kernel, says
             why it ends.
-          runbook: docs/operations.md#troubleshooting
+          runbook: docs/reference/operations.md#troubleshooting
 
       - alert: TetrarchGroupWithoutLeader
         # The first part also counts the groups of which no node that answers has a copy. The second part is for
@@ -102,7 +102,7 @@ groups:
           description: >-
             The keys of these groups can be neither read nor written, because a majority of their copies is down
             or unreachable. Start the missing nodes, or restore the network between them.
-          runbook: docs/recovery.md#when-a-majority-is-lost
+          runbook: docs/guides/recovery.md#when-a-majority-is-lost
 
       - alert: TetrarchZoneHoldsMajority
         # Replicas need a while to move after nodes have joined.
@@ -115,7 +115,7 @@ groups:
           description: >-
             They have half of their votes or more there. Keep at least three copies, and run nodes that vote in at
             least three zones.
-          runbook: docs/membership.md#zones
+          runbook: docs/guides/membership.md#zones
 
       - alert: TetrarchNodesDisconnected
         # A node that no other one reaches is down, which is another alert.
@@ -128,7 +128,7 @@ groups:
           description: >-
             Other nodes reach it, so requests take a longer way, and groups may lack a copy that counts. Look at
             the network between the two. A node that refuses another one says why in its log.
-          runbook: docs/proxies.md#network-and-access-control
+          runbook: docs/guides/proxies.md#network-and-access-control
 
       - alert: TetrarchLeadersChange
         expr: >-
@@ -142,7 +142,7 @@ groups:
           description: >-
             Each change delays the requests to a group. The usual causes are a network that loses packets, a disk
             that hangs, and a machine without processor time.
-          runbook: docs/operations.md#elections-and-idle-groups
+          runbook: docs/reference/operations.md#elections-and-idle-groups
 
       - alert: TetrarchReplicasBehind
         # A copy that is just being made has applied nothing.
@@ -159,7 +159,7 @@ groups:
           description: >-
             Until they have caught up, the failure of another node can stop their groups, and reads with
             read=stale return old values there. Look at the load and the disk of this node.
-          runbook: docs/monitoring.md#slow-and-lagging-nodes
+          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
 
       - alert: TetrarchClockAhead
         expr: tetrarch_eventual_clock_lead_ms > 500
@@ -171,7 +171,7 @@ groups:
           description: >-
             While the node is cut off, its writes to eventual namespaces can win against later ones. Look at its
             time synchronization (NTP).
-          runbook: docs/monitoring.md#slow-and-lagging-nodes
+          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
 
       - alert: TetrarchReplicasDiverged
         expr: tetrarch_group_diverged > 0
@@ -182,7 +182,7 @@ groups:
           description: >-
             Clients can get different values at different nodes, or acknowledged writes are missing. The majority may
             be wrong, so delete no data directory. `tetrarch cluster health` names the nodes; replace the wrong one.
-          runbook: docs/recovery.md#diverged-replicas
+          runbook: docs/guides/recovery.md#diverged-replicas
 
   - name: tetrarch-disks
     rules:
@@ -195,7 +195,7 @@ groups:
           description: >-
             The node stops, and other nodes lead its groups. Check its disk, then start the node again; if the disk
             is gone, replace the node.
-          runbook: docs/operations.md#troubleshooting
+          runbook: docs/reference/operations.md#troubleshooting
 
       - alert: TetrarchDiskInTrouble
         expr: tetrarch_disk_in_trouble > 0
@@ -207,7 +207,7 @@ groups:
           description: >-
             Other nodes lead the groups of this node, which counts as failed for them. Free disk space, or look for
             what keeps the disk busy.
-          runbook: docs/operations.md#data-directory-and-disk-space
+          runbook: docs/reference/operations.md#data-directory-and-disk-space
 
       - alert: TetrarchDiskNearlyFull
         expr: (tetrarch_disk_available_bytes or tetrarch_disk_free_bytes) / tetrarch_disk_total_bytes < 0.1
@@ -219,7 +219,7 @@ groups:
           description: >-
             A node whose disk is full gives up histories, and takes only deletions and renewals. Delete keys or
             namespaces, shorten histories, or enlarge the disk.
-          runbook: docs/operations.md#data-directory-and-disk-space
+          runbook: docs/reference/operations.md#data-directory-and-disk-space
 
       - alert: TetrarchDiskSlow
         expr: >-
@@ -232,7 +232,7 @@ groups:
           description: >-
             Each write waits until a majority of the copies is on disk, so clients notice slow disks. Look for other
             programs that use this disk.
-          runbook: docs/operations.md#data-directory-and-disk-space
+          runbook: docs/reference/operations.md#data-directory-and-disk-space
 
   - name: tetrarch-requests
     rules:
@@ -250,7 +250,7 @@ groups:
           description: >-
             The nodes answer them with a status of 500 or above. The other alerts, GET /v1/cluster/overview and the
             logs of the nodes say why.
-          runbook: docs/operations.md#troubleshooting
+          runbook: docs/reference/operations.md#troubleshooting
 
       - alert: TetrarchRequestsRefused
         # By route, so that many reads do not hide that all locks are refused.
@@ -266,7 +266,7 @@ groups:
           description: >-
             An application has an expired token, lacks a right, or has reached a limit. The audit log names the
             client, and `tetrarch cluster health` a shared limit.
-          runbook: docs/monitoring.md#refused-requests
+          runbook: docs/guides/monitoring.md#refused-requests
 
       - alert: TetrarchRequestsSlow
         expr: >-
@@ -280,7 +280,7 @@ groups:
           description: >-
             Clients wait, and may give up. The usual causes are a slow disk, a busy machine, and nodes that are far
             from each other.
-          runbook: docs/monitoring.md#slow-and-lagging-nodes
+          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
 
       - alert: TetrarchQuotaNearlyUsed
         expr: max by (job, namespace) (tetrarch_namespace_quota_used_bytes / tetrarch_namespace_quota_bytes) >= 0.9
@@ -291,7 +291,7 @@ groups:
           summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota"
           description: >-
             Writes that need more space will be refused with 507. Delete keys, shorten the history, or raise the quota.
-          runbook: docs/monitoring.md#quotas
+          runbook: docs/guides/monitoring.md#quotas
 
       - alert: TetrarchLimitNearlyReached
         expr: max by (job, limit) (tetrarch_limit_used / tetrarch_limit_max) >= 0.8
@@ -302,7 +302,7 @@ groups:
           summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}"
           description: >-
             At the limit, new work can be refused. `tetrarch cluster health` names the remedy.
-          runbook: docs/monitoring.md#shared-limits
+          runbook: docs/guides/monitoring.md#shared-limits
 
       - alert: TetrarchQuotaUsedUp
         expr: max by (job, namespace) (tetrarch_namespace_quota_used_bytes / tetrarch_namespace_quota_bytes) >= 1
@@ -313,7 +313,7 @@ groups:
           summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} has used up its quota"
           description: >-
             Writes that need more space are refused with 507. Delete keys, shorten the history, or raise the quota.
-          runbook: docs/monitoring.md#quotas
+          runbook: docs/guides/monitoring.md#quotas
 
       # A write that would cross a quota is refused too, so the usage may never reach it.
       - alert: TetrarchQuotaRefusesWrites
@@ -325,7 +325,7 @@ groups:
           summary: "{{ $labels.job }} refuses writes because of a quota"
           description: >-
             `tetrarch ns list` shows usage and quotas. Delete keys, shorten the history, or raise the quota.
-          runbook: docs/monitoring.md#quotas
+          runbook: docs/guides/monitoring.md#quotas
 
       - alert: TetrarchConnectionsRefused
         expr: increase(tetrarch_http_connections_refused_total[5m]) > 0
@@ -337,7 +337,7 @@ groups:
           description: >-
             It has as many as its limit of open files allows. Raise the limit, or find the client that opens
             connections and does not reuse them.
-          runbook: docs/operations.md#open-file-limit
+          runbook: docs/reference/operations.md#open-file-limit
 
   - name: tetrarch-eventual-namespaces
     rules:
@@ -351,7 +351,7 @@ groups:
           description: >-
             The nodes know the same writes but hold different data, so clients get different values. The cause is a
             bug or a disk that returns wrong data: report it, and replace the wrong node.
-          runbook: docs/operations.md#troubleshooting
+          runbook: docs/reference/operations.md#troubleshooting
 
       - alert: TetrarchDigestsWrong
         expr: tetrarch_eventual_distrusted > 0
@@ -362,7 +362,7 @@ groups:
           description: >-
             It cannot tell whether it has the same data as the other nodes. Restart the node, which computes the
             digests again.
-          runbook: docs/operations.md#troubleshooting
+          runbook: docs/reference/operations.md#troubleshooting
 
       - alert: TetrarchNamespacesBehind
         # If the other node is down, that is another alert.
@@ -375,7 +375,7 @@ groups:
           description: >-
             Clients of that node read old values of eventual namespaces, and its own writes may replace newer ones.
             Look at the network between the two, and at the load of both.
-          runbook: docs/monitoring.md#slow-and-lagging-nodes
+          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
 
   - name: tetrarch-backups-and-certificates
     rules:
@@ -392,7 +392,7 @@ groups:
           description: >-
             At least one backup was not made. Look at the job that runs `backup create` or `backup archive`, or with
             a schedule at the log of the node that leads group 0; also look whether the place can be written to.
-          runbook: docs/backups.md#the-last-backup
+          runbook: docs/guides/backups.md#the-last-backup
 
       - alert: TetrarchBackupMissing
         expr: max by (job) (tetrarch_backup_last_success_timestamp_seconds) == 0
@@ -404,7 +404,7 @@ groups:
           description: >-
             The cluster knows of no complete backup of itself. Run `tetrarch backup create PLACE`. If backups are
             scheduled, the log of the node that leads group 0 says why none was made.
-          runbook: docs/backups.md#the-last-backup
+          runbook: docs/guides/backups.md#the-last-backup
 
       - alert: TetrarchBackupNotShared
         expr: max by (job) (tetrarch_backup_not_found) > 0
@@ -416,7 +416,7 @@ groups:
           description: >-
             The backup exists only on the local disk of one machine, or was removed. Mount one network file system
             at all nodes, or use an object store.
-          runbook: docs/backups.md#scheduled-backups
+          runbook: docs/guides/backups.md#scheduled-backups
 
       - alert: TetrarchCertificateExpires
         expr: tetrarch_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -427,7 +427,7 @@ groups:
           description: >-
             Afterwards neither clients nor other nodes accept connections to this node. Put a new certificate into its
             file: the node reads it without a restart.
-          runbook: docs/security.md#new-certificates
+          runbook: docs/guides/tls.md#new-certificates
 
       - alert: TetrarchTokenExpires
         expr: max by (job) (tetrarch_tokens_expiring) > 0
@@ -438,7 +438,7 @@ groups:
           summary: "A token that is in use is about to expire"
           description: >-
             Afterwards its requests get 401. `tetrarch cluster health` names it: give the application a new one.
-          runbook: docs/access.md#tokens-and-certificates
+          runbook: docs/guides/access.md#tokens-and-certificates
 
       - alert: TetrarchAuditRecordsLost
         expr: increase(tetrarch_audit_records_lost_total{kind="admin"}[10m]) > 0
@@ -448,4 +448,4 @@ groups:
           summary: "The audit log of {{ $labels.instance }} lacks administrative records"
           description: >-
             Its disk is full, has failed, or is too slow. The node's log names the error.
-          runbook: docs/access.md#audit-log
+          runbook: docs/guides/access.md#audit-log

@@ -18,7 +18,7 @@
 //! they were made.
 //!
 //! Relies on hyper's HTTP/1.1 upgrade, on tokio, and on `runtime` for time, randomness and tasks.
-//! `docs/peer-protocol.md` describes the bytes on the wire.
+//! `docs/internals/peer-protocol.md` describes the bytes on the wire.
 
 mod backlog;
 mod bulk;

@@ -1,6 +1,6 @@
 //! The channels of the service, each with the types of its messages.
 //!
-//! `docs/peer-protocol.md` says what older releases do with each.
+//! `docs/internals/peer-protocol.md` says what older releases do with each.
 
 use bytes::Bytes;
 

@@ -17,7 +17,7 @@
 //! durable; a failed write or sync is never retried in place.
 //!
 //! Relies on: a disk whose syncs are durable, and callers that purge the log only up to a
-//! checkpoint. `docs/data-layout.md` has the byte formats and the order of syncs.
+//! checkpoint. `docs/internals/data-layout.md` has the byte formats and the order of syncs.
 
 pub mod budget;
 mod changed_row;

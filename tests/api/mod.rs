@@ -24,8 +24,12 @@ use page::{Example, Page};
 use runner::Runner;
 
 /// The pages, in the order in which they are run.
-const PAGES: [&str; 4] =
-    ["docs/api.md", "docs/api-eventual.md", "docs/command-line.md", "tests/api/routes.md"];
+const PAGES: [&str; 4] = [
+    "docs/reference/api.md",
+    "docs/reference/api-eventual.md",
+    "docs/reference/command-line.md",
+    "tests/api/routes.md",
+];
 
 /// The longest line of an example in the manual, in characters.
 const LINE_MAX: usize = 160;

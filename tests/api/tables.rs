@@ -27,7 +27,7 @@ fn the_page_of_settings_has_what_the_help_says() {
         let range = range(name).map(|range| format!(" ({range})")).unwrap_or_default();
         [format!("`{name}`"), with_flags_as_code(&default), with_flags_as_code(&meaning) + &range]
     });
-    check("docs/settings.md", ["setting", "default", "meaning"], rows);
+    check("docs/reference/settings.md", ["setting", "default", "meaning"], rows);
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn the_page_of_errors_has_every_code() {
     let rows = ErrorCode::ALL.iter().map(|code| {
         [code.status().to_string(), format!("`{}`", code.as_str()), code.title().to_owned()]
     });
-    check("docs/errors.md", ["status", "code", "title"], rows);
+    check("docs/reference/errors.md", ["status", "code", "title"], rows);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,7 +49,7 @@ async fn the_page_of_limits_has_what_a_node_reports() {
     let rows = view.limits.iter().map(|(name, limit)| {
         [format!("`{name}`"), amount(limit.value, &limit.unit), limit.what.clone()]
     });
-    check("docs/limits.md", ["limit", "value", "meaning"], rows);
+    check("docs/reference/limits.md", ["limit", "value", "meaning"], rows);
 }
 
 /// Compares the generated table of a page with these rows, or replaces it.

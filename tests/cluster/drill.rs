@@ -1,4 +1,4 @@
-//! The drill of `docs/backups.md` leads from the loss of all disks to a cluster that serves again.
+//! The drill of `docs/guides/backups.md` leads from the loss of all disks to a cluster that serves again.
 //!
 //! Its commands run as printed, in one shell. Only the ports, the place and the id of the lost cluster are
 //! exchanged.
@@ -25,7 +25,7 @@ const AFTER: &str = "curl -s -o /dev/null -w '\\nno token: %{http_code}\\n' http
 
 /// Returns the commands of the drill.
 fn commands() -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/backups.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides/backups.md");
     let page = std::fs::read_to_string(page).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with("Drill")).unwrap();
     let blocks = section.split("```sh\n").skip(1);

@@ -1,6 +1,6 @@
 //! Slow, endless, broken and numerous clients: each costs little and affects no other client.
 //!
-//! There is one scenario for each limit in docs/limits.md: thousands of silent connections, heads that
+//! There is one scenario for each limit in docs/reference/limits.md: thousands of silent connections, heads that
 //! never end, bodies that never end or never arrive, broken chunks, bytes that are not UTF-8, giant
 //! and repeated headers. During each, a normal client at the same node must be served, and
 //! afterwards the node's memory must be near its earlier size.

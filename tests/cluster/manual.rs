@@ -99,47 +99,47 @@ pub(super) async fn run_page(name: &str, start: Start<'_>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_tutorial_runs_as_printed() {
-    run_page("tutorial.md", Start::Nothing).await;
+    run_page("guides/tutorial.md", Start::Nothing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts three nodes"]
 async fn operations_run_as_printed() {
-    run_page("operations.md", Start::Nothing).await;
+    run_page("reference/operations.md", Start::Nothing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: waits while replicas move and groups are split"]
 async fn membership_runs_as_printed() {
-    run_page("membership.md", Start::Nothing).await;
+    run_page("guides/membership.md", Start::Nothing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: runs two clusters, one after the other"]
 async fn recovery_runs_as_printed() {
-    run_page("recovery.md", Start::StoppedDev).await;
+    run_page("guides/recovery.md", Start::StoppedDev).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts three nodes"]
 async fn backups_run_as_printed() {
-    run_page("backups.md", Start::Dev).await;
+    run_page("guides/backups.md", Start::Dev).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn security_runs_as_printed() {
-    run_page("security.md", Start::Nothing).await;
+    run_page("guides/tls.md", Start::Nothing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn access_runs_as_printed() {
-    run_page("access.md", Start::Dev).await;
+    run_page("guides/access.md", Start::Dev).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts three nodes"]
 async fn etcd_runs_as_printed() {
-    run_page("etcd.md", Start::Nothing).await;
+    run_page("guides/etcd.md", Start::Nothing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -48,7 +48,7 @@ async fn start(older: &Path) -> Cluster {
     Cluster::start(&Shape { program: Some(older.to_owned()), ..Shape::default() }).await
 }
 
-/// Restarts a node with another binary (`None` for the one under test), as `docs/upgrading.md`
+/// Restarts a node with another binary (`None` for the one under test), as `docs/guides/upgrading.md`
 /// says.
 async fn change(cluster: &mut Cluster, node: u64, to: Option<&Path>) {
     cluster.terminate(node).await;

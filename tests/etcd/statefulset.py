@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the commands of docs/kubernetes.md against a real API server and controller manager, with real nodes.
+"""Runs the commands of docs/guides/kubernetes.md against a real API server and controller manager, with real nodes.
 
 The cluster is created, loses a disk, grows, is updated and shrinks. Meanwhile it keeps its size and its keys, and
 the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
@@ -62,7 +62,7 @@ def address(pod: str) -> str:
 
 def printed(heading: str) -> str:
     """Returns the commands under a heading of the page."""
-    section = (ROOT / "docs/kubernetes.md").read_text().split(f"# {heading}\n")[1]
+    section = (ROOT / "docs/guides/kubernetes.md").read_text().split(f"# {heading}\n")[1]
     return section.split("```sh\n")[1].split("```")[0]
 
 

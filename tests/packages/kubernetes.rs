@@ -112,7 +112,7 @@ fn applying_again_resets_neither_size_nor_ids() {
     let documents = serde_yaml_ng::Deserializer::from_str(MANIFEST);
     let mut objects = documents.map(|document| Value::deserialize(document).unwrap());
     assert!(objects.all(|object| object["metadata"]["name"] != name));
-    let page = include_str!("../../docs/kubernetes.md");
+    let page = include_str!("../../docs/guides/kubernetes.md");
     assert!(page.contains(&format!("configmap {name} --from-literal=NODE_ID_OFFSET=100 ")));
 }
 

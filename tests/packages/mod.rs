@@ -42,7 +42,7 @@ fn build(out: &Path) -> (PathBuf, Option<PathBuf>) {
 
 /// Returns the first block of code after a heading of the page on installing.
 fn printed(heading: &str) -> &'static str {
-    let page = include_str!("../../docs/install.md");
+    let page = include_str!("../../docs/guides/install.md");
     let (_, section) = page.split_once(&format!("\n## {heading}\n")).unwrap();
     section.split("```").nth(1).unwrap().split_once('\n').unwrap().1
 }

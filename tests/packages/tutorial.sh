@@ -17,7 +17,7 @@ deb)
   export TETRARCH_MANUAL_BIN=$place/usr/bin/tetrarch TETRARCH_MANUAL_DOCS=$place/usr/share/doc/tetrarch/docs
   ;;
 cargo)
-  command=$(grep '^cargo install ' docs/install.md)
+  command=$(grep '^cargo install ' docs/guides/install.md)
   CARGO_INSTALL_ROOT=$place bash -c "$command"
   export TETRARCH_MANUAL_BIN=$place/bin/tetrarch
   ;;

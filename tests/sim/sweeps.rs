@@ -1,4 +1,4 @@
-//! Random runs whose seeds, number and duration the variables of `docs/testing.md` choose, and the
+//! Random runs whose seeds, number and duration the variables of `docs/internals/testing.md` choose, and the
 //! replay of one run.
 //!
 //! Promises: a sweep that fails names the faults that its first failure needs, and the command that

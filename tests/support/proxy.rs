@@ -1,4 +1,4 @@
-//! Runs nginx and HAProxy before a node, with the configurations that docs/proxies.md prints.
+//! Runs nginx and HAProxy before a node, with the configurations that docs/guides/proxies.md prints.
 //!
 //! Promises: only the addresses of a configuration are replaced. The proxy ends with the value.
 
@@ -12,7 +12,7 @@ use super::command::require_tool;
 use super::ports;
 use super::wait::wait_until;
 
-const PAGE: &str = include_str!("../../docs/proxies.md");
+const PAGE: &str = include_str!("../../docs/guides/proxies.md");
 
 /// What people usually write for a sub-path. nginx then decodes and normalises paths, and has its
 /// default limits.

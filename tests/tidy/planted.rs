@@ -19,7 +19,7 @@ fn a_file_without_a_header_is_caught() {
     caught(rule, "src/model/row.rs", "use x;\n//! late\n", "header");
     caught(rule, "tests/tidy.rs", "", "header");
     passes(rule, "src/model/row.rs", "//! Rows.\n");
-    passes(rule, "docs/glossary.md", "# Words\n");
+    passes(rule, "docs/reference/glossary.md", "# Words\n");
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn a_long_file_is_caught() {
     let rule = is_not_too_long;
     caught(rule, "src/model/row.rs", &"x\n".repeat(501), "501 lines");
     passes(rule, "src/model/row.rs", &"x\n".repeat(500));
-    passes(rule, "docs/benchmarks.md", &"x\n".repeat(501));
+    passes(rule, "docs/reference/benchmarks.md", &"x\n".repeat(501));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The programs of docs/programs.md: `cargo run --example programs -- COMMAND`.
+//! The programs of docs/guides/recipes.md: `cargo run --example programs -- COMMAND`.
 //!
 //! They need only the packages `tetrarch-client` and `tokio`.
 

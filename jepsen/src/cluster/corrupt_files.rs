@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// Starts a damaged node and waits for the result; returns a description of it. A node that
-    /// refuses to start is replaced, as `docs/recovery.md` says, now or at the latest when the
+    /// refuses to start is replaced, as `docs/guides/recovery.md` says, now or at the latest when the
     /// cluster heals.
     ///
     /// # Errors

@@ -116,9 +116,12 @@ fn absent_settings_have_their_defaults() {
 
 #[test]
 fn the_manual_names_every_setting() {
-    let manual = include_str!("../../../docs/settings.md");
+    let manual = include_str!("../../../docs/reference/settings.md");
     for setting in SETTINGS.iter() {
-        assert!(manual.contains(&format!("`{setting}`")), "docs/settings.md lacks {setting}");
+        assert!(
+            manual.contains(&format!("`{setting}`")),
+            "docs/reference/settings.md lacks {setting}"
+        );
     }
 }
 

@@ -10,7 +10,7 @@
 //! counts against the node that it names, once that node proves itself.
 //!
 //! Promises: `seen` never decreases. Does not promise: to detect a copy that is so recent that no
-//! live node has seen a newer LSN (docs/decisions/membership.md describes the consequences).
+//! live node has seen a newer LSN (docs/internals/decisions/membership.md describes the consequences).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,7 +8,7 @@
 //! Does not promise: that it still leads. openraft takes a late answer for the answer to newer
 //! requests, so `raft::group::reads` asks the peers once more.
 //! Costs: one quorum round trip, shared by all reads that wait together. It uses no leases:
-//! openraft's are unsafe after a follower restarts (docs/decisions).
+//! openraft's are unsafe after a follower restarts (docs/internals/decisions).
 
 use std::sync::Arc;
 use std::time::Duration;

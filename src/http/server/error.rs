@@ -294,12 +294,15 @@ mod tests {
 
     #[test]
     fn every_code_is_documented() {
-        let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md");
+        let docs = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/errors.md");
         let docs = std::fs::read_to_string(docs).unwrap();
         for code in ErrorCode::ALL {
             let (text, status) = (format!("`{}`", code.as_str()), code.status().to_string());
             let has_row = docs.lines().any(|line| line.contains(&text) && line.contains(&status));
-            assert!(has_row, "the errors in docs/errors.md lack {text} with status {status}");
+            assert!(
+                has_row,
+                "the errors in docs/reference/errors.md lack {text} with status {status}"
+            );
         }
     }
 

@@ -8,7 +8,7 @@ use tetrarch_model::{GroupId, NodeId};
 use super::text::nodes;
 use super::{Facts, Problem, Severity, Subject};
 
-const GUIDE: &str = "See \"Diverged replicas\" in docs/recovery.md.";
+const GUIDE: &str = "See \"Diverged replicas\" in docs/guides/recovery.md.";
 
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     let mut found = Vec::new();

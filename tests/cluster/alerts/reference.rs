@@ -1,4 +1,4 @@
-//! `docs/metrics.md` lists the metrics that nodes declare, and both text formats are well-formed.
+//! `docs/reference/metrics.md` lists the metrics that nodes declare, and both text formats are well-formed.
 //!
 //! `TETRARCH_UPDATE_DOCS=1 cargo test --test cluster alerts::reference` writes the tables of the page.
 
@@ -12,7 +12,7 @@ use super::scrape::{Declaration, declarations};
 use super::{scrape_everything, text};
 use crate::support::command::{require_tool, tool};
 
-const PAGE: &str = "docs/metrics.md";
+const PAGE: &str = "docs/reference/metrics.md";
 
 /// The line after which the page is generated.
 const MARK: &str =

@@ -26,7 +26,7 @@ tests:
             exp_annotations:
               summary: Node n2 of tetrarch-a does not answer
               description: "Other nodes lead its groups, and these have a copy less: the failure of another node can stop them. Start the node again, or replace it if its disk is lost."
-              runbook: docs/membership.md#replacing-a-node
+              runbook: docs/guides/membership.md#replacing-a-node
 
   - name: all nodes are down
     interval: 1m

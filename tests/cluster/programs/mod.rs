@@ -1,4 +1,4 @@
-//! The programs of docs/programs.md stay right when a node dies and the response to a write is lost.
+//! The programs of docs/guides/recipes.md stay right when a node dies and the response to a write is lost.
 //!
 //! Each scenario runs the Rust program and the Python program alike, as processes.
 

@@ -1,11 +1,11 @@
-//! The code in docs/programs.md is that of the files that the tests run.
+//! The code in docs/guides/recipes.md is that of the files that the tests run.
 
 use std::path::Path;
 
 #[test]
 fn the_page_shows_the_code_of_the_files() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let page = std::fs::read_to_string(docs.join("programs.md")).unwrap();
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides");
+    let page = std::fs::read_to_string(docs.join("recipes.md")).unwrap();
     let parts: Vec<&str> = page.split("```").collect();
     let mut shown = Vec::new();
     for pair in parts.chunks_exact(2) {
@@ -20,7 +20,8 @@ fn the_page_shows_the_code_of_the_files() {
         shown.push(path);
     }
     for program in ["registry", "election", "transfer"] {
-        for path in [format!("examples/rust/{program}.rs"), format!("examples/python/{program}.py")]
+        for path in
+            [format!("../examples/rust/{program}.rs"), format!("../examples/python/{program}.py")]
         {
             assert!(shown.contains(&path.as_str()), "the page does not show {path}");
         }

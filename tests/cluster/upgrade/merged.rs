@@ -1,5 +1,5 @@
 //! A cluster with the default groups of release 0.2.0 is upgraded under load, finalized as
-//! `docs/upgrading.md` prints, and merged to three groups. No request fails.
+//! `docs/guides/upgrading.md` prints, and merged to three groups. No request fails.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ async fn upgraded_cluster_is_merged_and_takes_a_transaction() {
         clients.progress(ROUNDS).await;
         change(&mut cluster, node, None).await;
     }
-    run_page("upgrading.md", Start::At(&cluster.url(1))).await;
+    run_page("guides/upgrading.md", Start::At(&cluster.url(1))).await;
     wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
     clients.progress(ROUNDS).await;
     reshard(&cluster, 3).await;

@@ -5,7 +5,7 @@
 //!
 //! Promises: the node must serve or stop. A log that has lost durable entries must not open, except that
 //! of an old copy, which must not vote. A node that stops at each start is replaced, as
-//! `docs/membership.md` says.
+//! `docs/guides/membership.md` says.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

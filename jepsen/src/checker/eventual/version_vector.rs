@@ -5,7 +5,7 @@
 //! is far more exact than clocks and the order of responses.
 //!
 //! Promises: what cannot be parsed is ignored, which makes less certain, but never anything wrong.
-//! Relies on `docs/api-eventual.md`: a receipt is `node-home-run.counter`; a vector is the
+//! Relies on `docs/reference/api-eventual.md`: a receipt is `node-home-run.counter`; a vector is the
 //! base64url form of a version, the number of writers, for each writer node, home, run and the
 //! highest counter as variable-length numbers, and a check value; it has no gaps.
 
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn vectors_and_receipts_of_answers_are_read() {
-        // From docs/api-eventual.md.
+        // From docs/reference/api-eventual.md.
         let vector = VersionVector::read("AQEB_KnbtgaX-ofYBgGKfnsjo-fHfg").unwrap();
         let first = Dot::read("1-66d6d4fc-1795292439.1").unwrap();
         assert!(vector.has(first), "{vector:?}");

@@ -2,7 +2,7 @@
 //!
 //! Promises: a missing key is a successful response to a read and to a deletion. The final requests
 //! are repeated until they have a result, within a time limit; after it, the last state is
-//! recorded. Relies on the bodies that `docs/api-eventual.md` describes.
+//! recorded. Relies on the bodies that `docs/reference/api-eventual.md` describes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

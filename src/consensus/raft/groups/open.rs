@@ -42,7 +42,7 @@ pub enum OpenError {
     /// The replica has contradicted its leader.
     #[error(
         "the replica of group {group} is quarantined, since it has writes that its leader lacks: keep the data \
-         directory, and replace this node; see \"Diverged replicas\" in docs/recovery.md"
+         directory, and replace this node; see \"Diverged replicas\" in docs/guides/recovery.md"
     )]
     Quarantined {
         /// The group.

@@ -108,7 +108,7 @@ fn unanswered_write_stays_a_rival() {
     assert_eq!(record(&script)[2], (Some(0), vec![1]));
 }
 
-/// From docs/api-eventual.md: of one writer, its first write.
+/// From docs/reference/api-eventual.md: of one writer, its first write.
 const FIRST: &str = "AQEB_KnbtgaX-ofYBgGKfnsjo-fHfg";
 
 #[test]
