@@ -66,7 +66,7 @@ pub(super) async fn ask(
             // Adding the same directory again changes nothing, so any failed request may be repeated.
             Err(error) if tries < JOIN_RETRIES && is_transient(&error) => {
                 tracing::info!(%error, "cannot join the cluster, retrying");
-                progress.set(format!("it retries to join the cluster: {error}"));
+                progress.set(format!("it is trying again to join the cluster: {error}"));
                 tokio::time::sleep(ANNOUNCE_RETRY).await;
             }
             Err(error) => return Err(failed(error.to_string())),

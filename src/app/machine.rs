@@ -41,7 +41,7 @@ fn disk_trouble(groups: &Groups) -> Option<(String, u64)> {
     let age = groups.env().clock.now().since(since);
     let reason = match groups.log().disk_problem(groups.follower_pressure()) {
         Some(trouble) => trouble.to_string(),
-        None => "it was in trouble a moment ago".to_owned(),
+        None => "it was in trouble recently".to_owned(),
     };
     Some((reason, u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
 }

@@ -85,8 +85,7 @@ pub(super) fn warn_if_open(config: &Config, listen: SocketAddr) {
     }
     tracing::warn!(
         %listen,
-        "any program that reaches this address can pose as a node, change all data, and make healthy \
-         nodes stop for good: set tls-cert or cluster-secret-file, or insecure = true if you trust \
-         the network"
+        "anyone who can reach this address can impersonate a node, change all data, and make healthy nodes stop \
+         permanently: set tls-cert or cluster-secret-file, or insecure = true if you trust the network"
     );
 }

@@ -326,11 +326,11 @@ fn object_advice(place: &str, error: &object_store::Error) -> &'static str {
         }
         Error::NotFound { .. } => "check that the place exists, or use another backup",
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
-            "check the credentials and their rights"
+            "check the credentials and their permissions"
         }
         // The library does not tell a refused list from other failures.
         _ if place.contains("://") => {
-            "check its address, the credentials and their rights, and run the command again"
+            "check its address, the credentials and their permissions, and run the command again"
         }
         _ => "check its free space, and run the command again",
     }

@@ -251,15 +251,14 @@ pub(super) fn tls_advice(error: &(dyn Error + 'static)) -> Option<String> {
     use rustls::{CertificateError, Error as TlsError};
     if let Some(alert) = refused_certificate(error) {
         return Some(format!(
-            "it refuses the certificate of this client ({alert:?}): use one that the cluster's authority \
-             has signed"
+            "it refuses the certificate of this client ({alert:?}): use one that the cluster's CA has signed"
         ));
     }
     match tls_error(error)? {
         TlsError::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => Some(
-            "no trusted authority has signed its certificate: name the cluster's CA file (--ca-file)"
+            "no trusted CA has signed its certificate: name the cluster's CA file (--ca-file)"
                 .to_owned(),
         ),
         TlsError::InvalidMessage(_) => {

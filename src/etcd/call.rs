@@ -171,7 +171,7 @@ impl<'a> Call<'a> {
     pub(crate) async fn admit(&mut self) -> Result<EtcdNamespace, Failure> {
         let name = &self.listener.options.namespace;
         self.authorize(|access| {
-            (!access.knows_namespace(name)).then(|| format!("any right in namespace {name:?}"))
+            (!access.knows_namespace(name)).then(|| format!("any permission in namespace {name:?}"))
         })
         .await?;
         self.namespace().await

@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::limits::{RENEWALS_PARALLEL_MAX, TIMEOUT_MAX};
 
 fn lacks_write(access: &Access) -> Option<String> {
-    (!access.has_any(&[Right::Write])).then(|| "the right `write` for any key".to_owned())
+    (!access.has_any(&[Right::Write])).then(|| "the permission `write` for any key".to_owned())
 }
 
 pub(crate) async fn grant(
@@ -29,7 +29,7 @@ pub(crate) async fn grant(
 ) -> Result<LeaseResponse, Failure> {
     let lacks = |access: &Access| {
         let may_write = access.allows_some_keys(Right::Write, namespace.name());
-        (!may_write).then(|| "the right `write` for any key of this namespace".to_owned())
+        (!may_write).then(|| "the permission `write` for any key of this namespace".to_owned())
     };
     call.authorize(lacks).await?;
     let (revision, id, ttl) = namespace.grant(request.id, request.ttl, &call.context()).await?;

@@ -208,8 +208,8 @@ fn decide(
     let verdict = match admission.access() {
         Access::Open if !state.must_require_auth || enables_tokens(entry) => Ok(()),
         Access::Open => Err(unavailable(
-            "the cluster does not require tokens yet, as this node's settings demand: try again soon; \
-             after an upgrade from release 0.1.0, run `tetrarch cluster finalize` first",
+            "the cluster does not require tokens yet, as this node's settings specify: try again soon; after an \
+             upgrade from release 0.1.0, run `tetrarch cluster finalize` first",
         )),
         access => check(&access, need, request.uri),
     };
@@ -278,7 +278,7 @@ fn unauthenticated(reason: Unauthenticated, request: RequestHead<'_>) -> HttpErr
 /// Creates the refusal of what the client's user may not do.
 fn forbidden(access: &Access, what: &str) -> HttpError {
     let detail = format!(
-        "user {} lacks {what}: an administrator can give it with a role",
+        "user {} lacks {what}: an administrator can grant it with a role",
         access.user().unwrap_or_default()
     );
     HttpError::refused(ErrorCode::Forbidden, detail)
@@ -295,7 +295,8 @@ pub(super) fn check_key(
         return Ok(());
     }
     let key = String::from_utf8_lossy(key);
-    let what = format!("the right `{}` for key {key:?} of namespace {namespace:?}", right.name());
+    let what =
+        format!("the permission `{}` for key {key:?} of namespace {namespace:?}", right.name());
     Err(forbidden(access, &what))
 }
 
@@ -309,7 +310,7 @@ fn check_range(
         return Ok(());
     }
     let what = format!(
-        "the right `{}` for a part of this range of keys of namespace {namespace:?}",
+        "the permission `{}` for a part of this range of keys of namespace {namespace:?}",
         right.name()
     );
     Err(forbidden(access, &what))
@@ -324,7 +325,7 @@ pub(super) fn check_namespace(
     if access.allows_namespace(right, namespace) {
         return Ok(());
     }
-    let what = format!("the right `{}` for all keys of namespace {namespace:?}", right.name());
+    let what = format!("the permission `{}` for all keys of namespace {namespace:?}", right.name());
     Err(forbidden(access, &what))
 }
 
@@ -333,7 +334,7 @@ pub(super) fn check_known(access: &Access, namespace: &str) -> Result<(), HttpEr
     if access.knows_namespace(namespace) {
         return Ok(());
     }
-    Err(forbidden(access, &format!("any right in namespace {namespace:?}")))
+    Err(forbidden(access, &format!("any permission in namespace {namespace:?}")))
 }
 
 /// Returns the rights for its key that a step needs. A patch can test the whole value, and returns it.
@@ -410,9 +411,9 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
         Need::Namespace(right) => check_namespace(access, right, &namespace_of(path)?),
         Need::Known => check_known(access, &namespace_of(path)?),
         Need::Lease if access.has_any(&[Right::Write, Right::Lock]) => Ok(()),
-        Need::Lease => Err(forbidden(access, "the right `write` or `lock` in any namespace")),
+        Need::Lease => Err(forbidden(access, "the permission `write` or `lock` in any namespace")),
         Need::Cluster if access.allows_cluster() => Ok(()),
-        Need::Cluster => Err(forbidden(access, "the right `admin` for the whole cluster")),
+        Need::Cluster => Err(forbidden(access, "the permission `admin` for the whole cluster")),
     }
 }
 

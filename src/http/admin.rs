@@ -109,7 +109,8 @@ pub(super) async fn join(
     if let Some(CertificateOwner::Nodes(nodes)) = &owner
         && !nodes.iter().any(|node| node.0 == id)
     {
-        let detail = format!("the certificate is not that of node {id}: give the node its own one");
+        let detail =
+            format!("the certificate is not that of node {id}: give the node its own certificate");
         return Err(HttpError::refused(ErrorCode::Forbidden, detail));
     }
     let digits = incarnation.len() == 16 && incarnation.bytes().all(|b| b.is_ascii_hexdigit());
@@ -143,8 +144,8 @@ async fn check_candidate(state: &ApiState, node: NodeId, address: &str) -> Resul
         CandidateError::Unreachable(reason) => HttpError::refused(
             ErrorCode::Unavailable,
             format!(
-                "node {node} was not added, since it cannot prove who it is: {reason}; start it, and give \
-                 it an --advertise address that node {own} reaches"
+                "node {node} was not added, since it cannot authenticate itself: {reason}; start it, and give it an \
+                 --advertise address that node {own} reaches"
             ),
         ),
     })

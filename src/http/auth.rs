@@ -39,7 +39,7 @@ pub(super) async fn show(
     Ok(answer(state, request_ctx, view(&access)))
 }
 
-/// Returns the user of this request, and what the user may do.
+/// Returns the user of this request, and the user's permissions.
 #[utoipa::path(get, path = "/v1/auth/self", operation_id = "get_auth_self", tag = "auth",
     responses((status = 200, description = "The user", body = AuthSelf)))]
 pub(super) async fn own(
@@ -56,11 +56,11 @@ pub(super) async fn own(
     Ok(answer(state, request_ctx, AuthSelf { user, rules }))
 }
 
-/// Requires authentication from now on.
+/// Enables authentication.
 ///
 /// Returns a token of an administrator, who is created if there is no such user. A client that sends a
 /// token of its own keeps it even if the response is lost. Otherwise an error with the outcome `unknown`
-/// has the generated token in its member `token`.
+/// has the generated token in its field `token`.
 #[utoipa::path(post, path = "/v1/auth/require", operation_id = "require_auth", tag = "auth",
     request_body = TokenRequest,
     responses((status = 200, description = "Every request needs a token now", body = TokenCreated)))]
@@ -81,7 +81,7 @@ pub(super) async fn require(
     .await
 }
 
-/// Serves requests without a token again.
+/// Disables authentication: requests no longer need a token.
 #[utoipa::path(post, path = "/v1/auth/open", operation_id = "open_auth", tag = "auth",
     responses((status = 200, description = "No request needs a token now", body = ChangeReply)))]
 pub(super) async fn open(
@@ -153,7 +153,7 @@ pub(super) async fn delete_role(
 
 /// Creates a token.
 ///
-/// An error with the outcome `unknown` has a generated token in its member `token`.
+/// An error with the outcome `unknown` has a generated token in its field `token`.
 #[utoipa::path(post, path = "/v1/auth/tokens", operation_id = "create_token", tag = "auth",
     request_body = TokenRequest,
     responses((status = 200, description = "The token, shown this once", body = TokenCreated)))]
@@ -278,7 +278,7 @@ async fn create(
         Err(error) => {
             let mut error = HttpError::from(error);
             if error.outcome != Outcome::NotApplied {
-                error.detail.push_str("; keep the member `token`, and send it with the repetition");
+                error.detail.push_str("; keep the field `token`, and send it with the retry");
                 error.extras.token = Some(token);
             }
             return Err(error);
@@ -336,7 +336,7 @@ fn rule(rule: AuthRule) -> Result<Rule, HttpError> {
     let right = |name: String| {
         Right::from_name(&name).ok_or_else(|| {
             let known = Right::ALL.map(Right::name).join(", ");
-            HttpError::invalid(format!("there is no right {name:?} (known: {known})"))
+            HttpError::invalid(format!("there is no permission {name:?} (known: {known})"))
         })
     };
     let rights = rights.into_iter().map(right).collect::<Result<_, _>>()?;

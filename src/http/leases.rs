@@ -71,8 +71,8 @@ pub(super) fn check_may_read(request_ctx: &RequestContext) -> Result<(), HttpErr
     // A user who is shown the lease of a key or a lock may learn when it ends.
     if !request_ctx.access.has_any(&[Right::Read, Right::Watch, Right::Write, Right::Lock]) {
         let detail = format!(
-            "user {} lacks the right `read`, `watch`, `write` or `lock` in any namespace: an \
-             administrator can give it with a role",
+            "user {} lacks the permission `read`, `watch`, `write` or `lock` in any namespace: an administrator can \
+             grant it with a role",
             request_ctx.access.user().unwrap_or_default()
         );
         return Err(HttpError::refused(ErrorCode::Forbidden, detail));

@@ -205,7 +205,8 @@ impl OtherAudit {
 
     /// Writes a record of its own for a key of a stream: if it is refused, or all requests are recorded.
     pub fn streamed(&self, right: Right, key: &[u8], is_allowed: bool) {
-        let reason = (!is_allowed).then(|| format!("the user lacks the right `{}`", right.name()));
+        let reason =
+            (!is_allowed).then(|| format!("the user lacks the permission `{}`", right.name()));
         self.0.message(Some((std::slice::from_ref(&right), key)), reason.as_deref());
     }
 

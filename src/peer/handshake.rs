@@ -132,7 +132,7 @@ fn tls_advice(error: &io::Error) -> &'static str {
         }
         Some(rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        )) => ": no authority in the file of --tls-ca has signed the certificate of that node",
+        )) => ": no CA in the file of --tls-ca has signed the certificate of that node",
         _ => "",
     }
 }

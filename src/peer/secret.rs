@@ -38,7 +38,7 @@ pub enum SecretError {
     /// The secret is too short or too long.
     #[error(
         "the cluster secret in {path} has {bytes} bytes, not {CLUSTER_SECRET_BYTES_MIN} to \
-         {CLUSTER_SECRET_BYTES_MAX}: make one with `openssl rand -hex 32`, the same for all nodes"
+         {CLUSTER_SECRET_BYTES_MAX}: create one with `openssl rand -hex 32`, the same for all nodes"
     )]
     Length {
         /// The file.

@@ -59,8 +59,8 @@ pub enum Unauthenticated {
     BadToken,
     /// The certificate is that of a node.
     #[error(
-        "a node's certificate proves no user: send `Authorization: Bearer TOKEN`, or use the certificate of \
-         a user"
+        "a node's certificate does not identify a user: send `Authorization: Bearer TOKEN`, or use the certificate \
+         of a user"
     )]
     NodeCertificate,
     /// The certificate names no user of this cluster.

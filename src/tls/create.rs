@@ -47,7 +47,7 @@ pub enum CreateError {
     },
     /// The directory has no authority.
     #[error(
-        "cannot read {path}: name the directory of the authority, which `tetrarch cert ca DIR` makes"
+        "cannot read {path}: name the directory of the CA, which `tetrarch cert ca DIR` creates"
     )]
     Authority {
         /// The file.
@@ -65,10 +65,10 @@ pub enum CreateError {
         remedy: &'static str,
     },
     /// The files of the authority are not a certificate and its key.
-    #[error("the authority cannot sign: {0}")]
+    #[error("the CA cannot sign: {0}")]
     Unfit(#[from] TlsError),
     /// The certificate of the authority has ended.
-    #[error("the authority in {0} has expired: make a new one with `tetrarch cert ca DIR`")]
+    #[error("the CA in {0} has expired: create a new one with `tetrarch cert ca DIR`")]
     Expired(PathBuf),
     /// The certificate cannot be signed.
     #[error("cannot sign the certificate with {authority}: {reason}")]
@@ -157,7 +157,7 @@ impl CertificateDirectory {
         let names = [vec![node_name(node)], hosts.to_vec()].concat();
         let named = CertificateParams::new(names).map_err(|_why| CreateError::Name {
             name: hosts.join(", "),
-            remedy: "give names of hosts and IP addresses",
+            remedy: "give host names and IP addresses",
         })?;
         let mut params = self.params(&name, valid);
         params.subject_alt_names = named.subject_alt_names;
@@ -284,7 +284,7 @@ fn check_host(host: &str) -> Result<(), CreateError> {
         return Ok(());
     }
     if is_in_node_domain(host) {
-        return refuse("names of this domain prove which node it is, and are added by themselves");
+        return refuse("names in this domain identify the node, and are added automatically");
     }
     let is_label = |label: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
@@ -292,7 +292,7 @@ fn check_host(host: &str) -> Result<(), CreateError> {
     };
     let labels = host.strip_prefix("*.").unwrap_or(host);
     if host.len() > 253 || !labels.split('.').all(is_label) {
-        return refuse("give the name of a host or an IP address, without a port");
+        return refuse("give a host name or an IP address, without a port");
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ pub enum TlsError {
         remedy: &'static str,
     },
     /// A file has a certificate or key of an unknown kind.
-    #[error("{path} cannot be used ({reason}): make a new one, for example with `tetrarch cert`")]
+    #[error("{path} cannot be used ({reason}): create a new one, for example with `tetrarch cert`")]
     Unsupported {
         /// The file.
         path: PathBuf,
@@ -45,8 +45,8 @@ pub enum TlsError {
     },
     /// Other nodes would refuse the certificate.
     #[error(
-        "other nodes would refuse the certificate in {certificate}, because {reason}: make one with \
-         `tetrarch cert node {node}`"
+        "other nodes would refuse the certificate in {certificate}, because {reason}: create one with `tetrarch cert \
+         node {node}`"
     )]
     Unfit {
         /// The file with the certificate.
@@ -57,9 +57,7 @@ pub enum TlsError {
         node: u64,
     },
     /// Neither the user nor the system names an authority to trust.
-    #[error(
-        "the system has no certificates of authorities: name the cluster's with --ca-file FILE"
-    )]
+    #[error("the system has no CA certificates: give the cluster's CA with --ca-file FILE")]
     NoAuthority,
     /// A client certificate needs its key, and a key its certificate.
     #[error("{given} is of no use without {missing}: give both or none")]

@@ -215,7 +215,7 @@ impl Follower {
             Ok(is_new) => {
                 let was_reported = matches!(self.unfit.take(), Some((_, true)));
                 if was_reported && !is_new {
-                    tracing::info!("the TLS files have again what this node uses");
+                    tracing::info!("the TLS files match those in use again");
                 }
                 if is_new {
                     self.warned_at = None;
@@ -247,10 +247,10 @@ impl Follower {
         let NodeFiles { certificate, authority, .. } = &tls.0.files;
         let (file, ca_file) = (certificate.display(), authority.display());
         if self.has_ended {
-            tracing::error!(%file, %ca_file, "the TLS certificate has ended, or another one in its chain: replace it");
+            tracing::error!(%file, %ca_file, "the TLS certificate has expired, or another one in its chain: rotate it");
         } else {
             let days = left.as_secs() / 86_400;
-            tracing::warn!(%file, %ca_file, days, "the TLS certificate ends soon, or another one in its chain: replace it");
+            tracing::warn!(%file, %ca_file, days, "the TLS certificate expires soon, or another one in its chain: rotate it");
         }
     }
 }
@@ -288,7 +288,7 @@ fn configure(
     let owner = certified.cert.first().and_then(CertificateOwner::of);
     if !owner.is_some_and(|owner| owner.is_node(node)) {
         return Err(unfit(format!(
-            "it does not have exactly the name {name}: a wildcard or another spelling proves no node"
+            "it does not have exactly the name {name}: a wildcard or another spelling does not identify a node"
         )));
     }
     let end = authorities.end(&certified.cert, now);

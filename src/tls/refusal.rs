@@ -16,7 +16,7 @@ pub fn refusal_reason(error: &rustls::Error) -> String {
             "it is not valid yet, or the clock of this machine is wrong".to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "no authority in the CA file has signed it".to_owned()
+            "no CA in the CA file has signed it".to_owned()
         }
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "it is not both for servers and for clients".to_owned()
@@ -31,12 +31,11 @@ pub fn refusal_reason(error: &rustls::Error) -> String {
         CertificateError::BadEncoding => "it is damaged".to_owned(),
         CertificateError::Other(other) => match other.0.downcast_ref() {
             Some(webpki::Error::CaUsedAsEndEntity) => {
-                "it is the certificate of an authority (CA:TRUE), as self-signed ones usually are, and \
-                 not one that an authority has signed"
+                "it is a CA certificate (CA:TRUE), as self-signed ones usually are, and not one that a CA has signed"
                     .to_owned()
             }
             Some(webpki::Error::EndEntityUsedAsCa) => {
-                "the certificate that has signed it is not that of an authority (CA:TRUE)".to_owned()
+                "the certificate that has signed it is not a CA certificate (CA:TRUE)".to_owned()
             }
             Some(webpki::Error::UnsupportedCertVersion) => {
                 "it is of X.509 version 1, without the extensions of version 3 for names and purposes"

@@ -16,7 +16,7 @@ pub struct AuthView {
     pub required: bool,
     /// The users.
     pub users: Vec<AuthUser>,
-    /// The roles. The role `admin` has all rights everywhere, and is not listed.
+    /// The roles. The role `admin` has all permissions everywhere, and is not listed.
     pub roles: Vec<AuthRole>,
     /// The tokens, without their secrets.
     pub tokens: Vec<AuthToken>,
@@ -49,7 +49,7 @@ pub struct AuthRole {
 pub struct AuthRule {
     /// The name of a namespace. Each `*` in it stands for any characters.
     pub namespace: String,
-    /// The beginning of the keys; without it, the rule is for all keys.
+    /// The key prefix; without it, the rule is for all keys.
     pub prefix: Option<String>,
     /// The same in base64url, for a prefix that is not text.
     pub prefix64: Option<String>,
@@ -63,7 +63,7 @@ pub struct AuthRule {
 pub struct AuthToken {
     /// Its id, with which it is revoked.
     pub id: String,
-    /// The user whom it proves.
+    /// The user that it authenticates.
     pub user: String,
     /// What it is for.
     pub label: String,
@@ -79,7 +79,7 @@ pub struct AuthToken {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TokenRequest {
-    /// The user whom it proves.
+    /// The user that it authenticates.
     pub user: String,
     /// What it is for.
     #[serde(default)]
@@ -88,7 +88,7 @@ pub struct TokenRequest {
     #[serde(default)]
     pub ttl: Option<String>,
     /// The token itself: 32 to 255 printable characters without spaces. Without it, the node creates
-    /// one. A client that repeats the request with its own token gets the same result.
+    /// one. A client that retries the request with its own token gets the same result.
     #[serde(default)]
     pub token: Option<String>,
 }
@@ -99,7 +99,7 @@ pub struct TokenRequest {
 pub struct TokenCreated {
     /// Its id.
     pub id: String,
-    /// The user whom it proves.
+    /// The user that it authenticates.
     pub user: String,
     /// The secret, for `Authorization: Bearer`.
     pub token: String,

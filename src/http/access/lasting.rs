@@ -81,7 +81,7 @@ async fn serve_lasting<F: Future<Output = Response>>(
         response = serve(request) => response,
         () = ended.clone(), if is_read => {
             // The repetition gets the result that is right for the client now.
-            return Err(unavailable("what this client may do has changed: repeat the request"));
+            return Err(unavailable("the permissions of this client have changed: retry the request"));
         }
     };
     let is_stream = response.body().size_hint().exact().is_none();

@@ -80,7 +80,8 @@ fn node_of(query: &Query<'_>, eventual: &EventualRequest) -> Result<NodeId, Http
     let own = eventual.state.service.node();
     let node = query.get(&NODE)?.map_or(own, NodeId);
     if node != own && !eventual.request_ctx.access.allows_cluster() {
-        let detail = "`node` needs the right `admin` for the whole cluster: ask that node itself";
+        let detail =
+            "`node` needs the permission `admin` for the whole cluster: ask that node itself";
         return Err(HttpError::refused(ErrorCode::Forbidden, detail));
     }
     Ok(node)

@@ -32,8 +32,8 @@ impl UnfitCertificate {
                 "the certificate has expired, or another one in its chain: connect again with a new one"
             }
             Self::Nameless => {
-                "the certificate proves no user: it needs the purpose client authentication, and the user's \
-                 name as its only common name, or else as its only DNS name or e-mail address"
+                "the certificate does not identify a user: it needs the purpose client authentication, and the \
+                 user's name as its only common name, or else as its only DNS name or e-mail address"
             }
         }
     }

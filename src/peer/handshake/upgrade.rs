@@ -106,7 +106,7 @@ impl Wanted<'_> {
         }
         let end = tls.end_of(chain, &*env.clock);
         if end.has_passed(&*env.clock) {
-            return Err(refused("its certificate or its authority has expired: replace it"));
+            return Err(refused("its certificate or its CA has expired: replace it"));
         }
         Ok((stream, end.min(own_end)))
     }

@@ -317,11 +317,13 @@ impl Service {
 }
 
 fn forbidden(user: &str, id: LeaseId, wanted: LeaseUse, has_owner: bool) -> ServiceError {
-    let attached = "the right `write` for all its keys and `lock` for all its locks";
+    let attached = "the permission `write` for all its keys and `lock` for all its locks";
     let (verb, rights) = match wanted {
         LeaseUse::Renew => ("renew", attached),
         LeaseUse::Attach => ("attach to", attached),
-        LeaseUse::End if has_owner => ("end", "the rights `delete` and `lock` for all namespaces"),
+        LeaseUse::End if has_owner => {
+            ("end", "the permissions `delete` and `lock` for all namespaces")
+        }
         LeaseUse::End => ("end", attached),
     };
     let owner = if has_owner { "the user who granted it, or " } else { "" };

@@ -9,8 +9,7 @@ use super::{AuthView, RoleChange};
 pub const KV_WARNING: &str = "kv-warning";
 
 /// The warning about a token whose time to live is zero.
-pub const ZERO_TTL_WARNING: &str =
-    "the ttl is 0, so the token has expired already; leave the ttl out for a token without an end";
+pub const ZERO_TTL_WARNING: &str = "the ttl is 0, so the token has expired already; leave the ttl out for a token that never expires";
 
 /// Returns the warning about the name of a user or role.
 pub fn name_warning(name: &str) -> Option<&'static str> {
@@ -27,8 +26,8 @@ impl RoleChange {
             let prefix = rule.prefix.as_deref().unwrap_or_default();
             if prefix.contains('*') {
                 warnings.push(format!(
-                    "rule {number}: a `*` in a prefix stands for itself; a prefix without it allows all keys \
-                     that begin so"
+                    "rule {number}: a `*` in a prefix is not a wildcard; a prefix without it allows all keys that \
+                     start with the prefix"
                 ));
             }
             let has_prefix =
@@ -38,7 +37,7 @@ impl RoleChange {
             let is_all = ["read", "write", "delete", "watch", "lock"].into_iter().all(has);
             if has_prefix && has("admin") && !is_all {
                 warnings.push(format!(
-                    "rule {number}: `admin` allows nothing in a rule with a prefix, since it is a right for \
+                    "rule {number}: `admin` allows nothing in a rule with a prefix, since it is a permission for \
                      whole namespaces"
                 ));
             }
