@@ -205,7 +205,7 @@ impl<'a> Call<'a> {
                 needs.iter().find(|(right, span)| !allows(access, *right, name, span))?;
             let (right, key) = (right.name(), String::from_utf8_lossy(&span.from));
             let keys = if span.is_single() { "key" } else { "a part of the keys from" };
-            Some(format!("the right `{right}` for {keys} {key:?} of namespace {name:?}"))
+            Some(format!("the permission `{right}` for {keys} {key:?} of namespace {name:?}"))
         };
         match lacks(self.request.access()) {
             None => Ok(()),

@@ -295,7 +295,7 @@ fn configure(
     let end = end.ok_or_else(|| unfit("its chain cannot be read".to_owned()))?;
     if end.has_passed(clock) {
         let authority = files.authority.display();
-        return Err(unfit(format!("it has expired, or its authority in {authority} has")));
+        return Err(unfit(format!("it has expired, or its CA in {authority} has")));
     }
     let identity = Arc::new(SingleCertAndKey::from(certified));
     let failed = |error: rustls::Error| unfit(error.to_string());
