@@ -107,7 +107,7 @@ pub(super) async fn verify_changes(
                     continue;
                 }
                 if change.index < last || change.index > changes.last {
-                    return Err(damaged(chunk, "its changes are not in their order"));
+                    return Err(damaged(chunk, "its changes are out of order"));
                 }
                 last = change.index;
                 count += 1;

@@ -96,7 +96,7 @@ fn s3(variables: &Variables) -> Result<AmazonS3Builder, BackupError> {
     };
     if !variables::is_address(&endpoint) {
         let name = "AWS_REGION or AWS_DEFAULT_REGION".to_owned();
-        return Err(BackupError::Variable { name, fault: "is no region of Amazon S3" });
+        return Err(BackupError::Variable { name, fault: "is not a region of Amazon S3" });
     }
     // Object Lock demands a checksum. Other stores get one when they ask for it: see `http`.
     if endpoint.contains(".amazonaws.com") && value(S3Key::Checksum).is_none() {

@@ -81,7 +81,7 @@ impl BackupReader<'_> {
 
     /// Returns one index of each group, and the namespaces of the same moment.
     async fn cut(&self) -> Result<(CutView, Vec<NamespaceView>), BackupError> {
-        let what = "cannot read the indexes of all groups at one moment";
+        let what = "cannot read the indexes of all groups at one point in time";
         let mut before = self.namespaces().await?;
         for _ in 0..MOMENT_TRIES {
             let cut = patiently(what, self.env, || self.client().cut()).await?;

@@ -181,7 +181,7 @@ fn if_possible<T>(
 ) -> Result<Option<T>, BackupError> {
     match moment {
         Err(error @ (BackupError::Gone(_) | BackupError::Changing)) if !is_required => {
-            warn(&format!("each group has its own moment: {error}"));
+            warn(&format!("each group has its own point in time: {error}"));
             Ok(None)
         }
         moment => moment.map(Some),

@@ -12,12 +12,13 @@ use super::prune::PruneError;
 pub enum BackupError {
     /// A scheduled backup would take space that its node needs.
     #[error(
-        "the place is on the disk of the data directory, and the node needs the rest of that disk: remove old backups, or set `backup-to` to another disk"
+        "the backup location is on the disk of the data directory, and the node needs the rest of that disk: remove \
+         old backups, or set `backup-to` to another disk"
     )]
     NodeNeedsRoom,
     /// An address has an unknown form.
     #[error(
-        "{0:?} is no place for backups: give a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
+        "{0:?} is not a backup location: give a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
          az://CONTAINER/PREFIX"
     )]
     Address(String),
@@ -32,7 +33,7 @@ pub enum BackupError {
         advice: &'static str,
     },
     /// A variable of an object store has an impossible value.
-    #[error("the variable {name} {fault}: correct it, or remove it")]
+    #[error("the environment variable {name} {fault}: correct it, or remove it")]
     Variable {
         /// The name of the variable. Its value may be a secret.
         name: String,
@@ -41,12 +42,12 @@ pub enum BackupError {
     },
     /// A call on the place has not returned.
     #[error(
-        "{0} does not answer: check its file system or its network; backups go on when it answers"
+        "{0} does not answer: check its file system or its network; backups resume when it answers"
     )]
     Hangs(String),
     /// The code of backups or one of its libraries has panicked.
     #[error(
-        "an internal error ended the backup ({0}): check the settings of the place, and report it"
+        "an internal error ended the backup ({0}): check the settings of the backup location, and report it"
     )]
     Panic(String),
     /// The lock of a bucket is still there after a change.
@@ -79,11 +80,11 @@ pub enum BackupError {
     #[error("{0} is the data directory of a node: give another directory for backups")]
     DataDirectory(String),
     /// Another process adds or removes backups.
-    #[error("another process changes the backups in {0}: wait until it has ended")]
+    #[error("another process is changing the backups in {0}: wait until it has finished")]
     Busy(String),
     /// Another process has the lock of a bucket.
     #[error(
-        "another process changes the backups in {place}: wait until it has ended, or {} minutes if it was \
+        "another process is changing the backups in {place}: wait until it has finished, or {} minutes if it was \
          killed",
         LOCK_EXPIRES.as_secs() / 60
     )]
@@ -156,12 +157,12 @@ pub enum BackupError {
     Finalized,
     /// The cluster no longer has the changes of some groups.
     #[error(
-        "there is no common moment: the nodes no longer have all changes of the groups {0:?} since these were \
+        "there is no common point in time: the nodes no longer have all changes of the groups {0:?} since these were \
          read. Read faster (--limit), or keep changes longer (`tetrarch ns set NAME --history 1h`)"
     )]
     Gone(Vec<u64>),
     /// The rows of a group did not arrive whole.
-    #[error("the rows of group {group} did not arrive whole: run the command again")]
+    #[error("the rows of group {group} did not arrive completely: run the command again")]
     Rows {
         /// The group.
         group: u64,
@@ -215,9 +216,9 @@ pub enum BackupError {
     },
     /// The cluster has no TTL index yet.
     #[error(
-        "the restore has about {keys} keys with a TTL where this cluster takes {limit}, so nothing was written: upgrade all \
-         nodes and run `tetrarch cluster finalize`, which removes that limit, restore fewer namespaces (--ns), \
-         or try it with --skip-disk-check"
+        "the restore has about {keys} keys with a TTL where this cluster allows {limit}, so nothing was written: \
+         upgrade all nodes and run `tetrarch cluster finalize`, which removes that limit, restore fewer namespaces \
+         (--ns), or try it with --skip-disk-check"
     )]
     TooManyTtlKeys {
         /// Their number.
@@ -227,9 +228,9 @@ pub enum BackupError {
     },
     /// The target has a part of other data.
     #[error(
-        "the namespace {namespace} has an unfinished restore of other data, from the backup {backup}: continue \
-         it with the command that began it, if `backup list` still shows that backup; else give it up with \
-         `tetrarch ns abort-restore {namespace}`, and restore again"
+        "the namespace {namespace} has an unfinished restore of other data, from the backup {backup}: continue it \
+         with the command that began it, if `backup list` still shows that backup; otherwise abort it with `tetrarch \
+         ns abort-restore {namespace}`, and restore again"
     )]
     OtherSource {
         /// The namespace in the cluster.
@@ -239,8 +240,8 @@ pub enum BackupError {
     },
     /// A restore has failed after it had closed its namespaces.
     #[error(
-        "the restore is not finished, and its namespaces answer 503: run the same command again to continue \
-         (over a slow link with a longer --timeout), or give up with `tetrarch ns abort-restore NAME`"
+        "the restore is not finished, and its namespaces answer 503: run the same command again to continue (over a \
+         slow link with a longer --timeout), or abort it with `tetrarch ns abort-restore NAME`"
     )]
     Interrupted(#[source] Box<Self>),
     /// A restore has failed in a cluster that cannot close namespaces.
@@ -251,7 +252,7 @@ pub enum BackupError {
     Partial(#[source] Box<Self>),
     /// A restore may not write any more.
     #[error(
-        "another process has taken this restore over, or it was given up: `tetrarch ns list` shows the state"
+        "another process has taken this restore over, or it was aborted: `tetrarch ns list` shows the state"
     )]
     Superseded,
     /// Clients have written into a namespace that the cluster could not close.
@@ -303,7 +304,7 @@ fn emptying_command(namespace: &str) -> String {
 /// Returns what to do about a place that cannot be used.
 fn place_advice(place: &str) -> &'static str {
     if place.contains("://") {
-        "check the variables with its address and credentials"
+        "check the environment variables with its address and credentials"
     } else {
         "give a directory that this user may write to"
     }
@@ -324,7 +325,7 @@ fn object_advice(place: &str, error: &object_store::Error) -> &'static str {
         _ if names(&["SlowDown", "ServerBusy", "Too Many Requests"]) => {
             "the store asks for fewer requests; run the command again later"
         }
-        Error::NotFound { .. } => "check that the place exists, or use another backup",
+        Error::NotFound { .. } => "check that the backup location exists, or use another backup",
         Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
             "check the credentials and their permissions"
         }

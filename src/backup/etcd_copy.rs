@@ -38,18 +38,18 @@ use crate::restore::requests::is_transient;
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdCopyError {
     /// The source has refused a request, or has not answered.
-    #[error("cannot read the etcd: {0}; for TLS and users see the flags --from-*")]
+    #[error("cannot read etcd: {0}; for TLS and users see the flags --from-*")]
     Source(Status),
     /// The source has compacted the revision that was being copied.
     #[error(
-        "the etcd has compacted the revision that was being copied; stop its clients, and try again"
+        "etcd has compacted the revision that was being copied; stop its clients, and try again"
     )]
     Compacted,
     /// The cluster has refused a request, or has not answered.
     #[error("cannot write the namespace: {0}")]
     Cluster(#[from] ClientError),
     /// Another process has taken the namespace over, or has deleted it.
-    #[error("another process has taken the copy over, or has given it up")]
+    #[error("another process has taken the copy over, or has aborted it")]
     Superseded,
     /// The caller has stopped the copy.
     #[error("stopped; the unfinished copy is deleted")]
@@ -61,14 +61,14 @@ pub enum EtcdCopyError {
     NotDeleted(String),
     /// A key or its value is too long.
     #[error(
-        "the key {0:?} is longer than {KEY_BYTES_MAX} bytes, or its value longer than 1.5 MiB; remove it from the etcd, and try again"
+        "the key {0:?} is longer than {KEY_BYTES_MAX} bytes, or its value longer than 1.5 MiB; remove it from etcd, and try again"
     )]
     TooLong(String),
     /// The request that opens the namespace has failed.
     #[error("the copy is complete, but may not be open: {0}; look with `tetrarch ns get`")]
     NotOpened(ClientError),
     /// The namespace does not have what was read.
-    #[error("the copy differs from the etcd: {written} keys were written, and {found} are found")]
+    #[error("the copy differs from etcd: {written} keys were written, and {found} are found")]
     Differs {
         /// The number of keys that were written.
         written: u64,

@@ -186,8 +186,8 @@ impl Requests {
         }
         let tls = ClientTls::load(&ClientFiles::default()).map_err(|_no_authority| {
             fatal(
-                "this machine has no certificate authorities: install the package ca-certificates, or set \
-                 SSL_CERT_FILE to a file with the authority of the store",
+                "this machine has no CA certificates: install the package ca-certificates, or set SSL_CERT_FILE to a \
+                 file with the CA of the store",
             )
         })?;
         let mut tcp = tcp();

@@ -186,7 +186,7 @@ impl Manifest {
         let follows = point.follows_ms.is_none_or(|follows| Some(follows) == self.moment_ms);
         let continues = |new: &GroupChanges| indexes.get(&new.group) == Some(&new.after);
         if point.backup != self.id || !follows || !point.changes.iter().all(continues) {
-            return Err("it does not continue the point before it");
+            return Err("it does not continue the restore point before it");
         }
         indexes.extend(point.changes.iter().map(|changes| (changes.group, changes.last)));
         self.namespaces = point.namespaces;

@@ -124,7 +124,7 @@ impl Repository {
         if last == Some(point_ms) || self.is_unchanged_after(&backup, point_ms).await? {
             return Ok(backup);
         }
-        Err(damaged(&Path::from(format!("{POINTS}/{id}")), "a point is missing"))
+        Err(damaged(&Path::from(format!("{POINTS}/{id}")), "a restore point is missing"))
     }
 
     /// Returns the last moment that a backup has; `None` if it is not of one moment.

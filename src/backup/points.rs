@@ -189,7 +189,7 @@ impl Archive {
             Err(error) if is_lost(&error) => {
                 let (id, error) = (&lead.backup.id, causes(&error));
                 warn(&format!(
-                    "the backup {id} has lost a part, so the archive makes a new one: {error}"
+                    "the backup {id} has lost a part, so continuous backup creates a new one: {error}"
                 ));
                 Ok(None)
             }
@@ -226,7 +226,9 @@ impl Archive {
         };
         match removed.await {
             Ok(_) => self.idle = vec![newest],
-            Err(error) => tracing::warn!(error = causes(&error), "cannot remove idle points"),
+            Err(error) => {
+                tracing::warn!(error = causes(&error), "cannot remove idle restore points")
+            }
         }
     }
 

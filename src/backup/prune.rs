@@ -38,7 +38,7 @@ pub enum PruneError {
     /// The order would leave the place without a backup.
     #[error(
         "nothing was removed, since no backup would be left that can be restored: make another backup first, or \
-         delete the whole place"
+         delete the whole backup location"
     )]
     LastOfPlace,
     /// The store lists a manifest whose removal it has confirmed.
@@ -229,7 +229,7 @@ impl Repository {
         let ids: BTreeSet<&str> = points.iter().filter_map(backup_id).collect();
         for folder in ids.into_iter().map(|id| directory.join(POINTS).join(id)) {
             let removed = on_disk(move || std::fs::remove_dir(folder));
-            self.waits.during("remove", &"a folder of points", removed).await.ok();
+            self.waits.during("remove", &"a folder of restore points", removed).await.ok();
         }
     }
 }

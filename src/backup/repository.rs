@@ -206,7 +206,7 @@ impl Repository {
             .map_err(|error| damaged(&name, &error.to_string()))?;
         let content = Bytes::from(content);
         if sha256_hex(&content) != chunk.sha256 {
-            return Err(damaged(&name, "its hash is another one"));
+            return Err(damaged(&name, "its hash does not match"));
         }
         Ok(content)
     }
@@ -249,7 +249,7 @@ impl Repository {
         let hash = sha256_hex(&text);
         let known = name.filename().and_then(|name| name.strip_suffix(".json")?.rsplit('-').next());
         if known != hash.get(..HASH_DIGITS) {
-            return Err(damaged(name, "its hash is another one"));
+            return Err(damaged(name, "its hash does not match"));
         }
         let wrong = |error: serde_json::Error| damaged(name, &error.to_string());
         let Version { format } = serde_json::from_slice(&text).map_err(wrong)?;

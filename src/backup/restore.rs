@@ -85,7 +85,7 @@ pub async fn verify(
         if (totals.rows, totals.digest) != (group.rows, group.digest) {
             return Err(BackupError::Damaged {
                 object: format!("the rows of group {}", group.group),
-                reason: "their number or their hash is another one".to_owned(),
+                reason: "their number or their hash does not match".to_owned(),
             });
         }
     }
@@ -149,10 +149,9 @@ pub async fn unfinished(client: &Client) -> Result<Vec<Unfinished>, BackupError>
 ///
 /// When the cluster does not answer.
 pub async fn restore_warning(client: &Client) -> Result<Option<&'static str>, BackupError> {
-    let warning = "the cluster has release 0.2.0, or its upgrade is not finalized: keep all clients away \
-        until the restore has ended, since they would see a part of the keys. An interrupted restore \
-        cannot be continued. Fencing tokens, revisions and ETags begin anew, and may repeat those of \
-        the old cluster";
+    let warning = "the cluster has release 0.2.0, or its upgrade is not finalized: keep all clients away until the \
+        restore has ended, since they would see a part of the keys. An interrupted restore cannot be continued. \
+        Fencing tokens, revisions and ETags start over, and may repeat those of the old cluster";
     Ok((!restores(client).await?.supported).then_some(warning))
 }
 

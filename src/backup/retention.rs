@@ -61,7 +61,7 @@ impl fmt::Display for KeptFor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Newest => "it is one of the newest of its cluster",
-            Self::Archive => "an archive continues it",
+            Self::Archive => "`backup archive` is adding to it",
             Self::FutureDate => "its date is in the future",
             Self::LaterWrites => "it has later writes than the backup with the newest date",
             Self::Incomplete => "it lacks a part or has a damaged one, and does not count",

@@ -110,14 +110,13 @@ struct LastCheck {
 impl ScheduleStatus {
     /// Registers the metrics of the schedule.
     pub fn register(schedule: &Schedule, metrics: &Metrics) -> Self {
-        let help = "Time from one scheduled backup to the next";
+        let help = "Interval between scheduled backups";
         let interval: Gauge = metrics.register(|registry| {
             registry.add_with_unit("backup_interval", help, Unit::Seconds, Gauge::default())
         });
         interval.set(i64::try_from(schedule.every.as_secs()).unwrap_or(i64::MAX));
         let (every, place) = (schedule.every, schedule.place.clone());
-        let help =
-            "1 while this node does not find the last recorded backup in the place of its schedule";
+        let help = "1 while this node does not find the last recorded backup in its configured backup location";
         let lacks_backup =
             metrics.register(|registry| registry.add("backup_not_found", help, Gauge::default()));
         Self {
@@ -175,8 +174,8 @@ impl ScheduleStatus {
         self.last_check.lock().hangs = hangs;
         let place = self.place.to_string();
         match hangs {
-            true => tracing::error!(place, "the place of the backups does not answer"),
-            false => tracing::info!(place, "the place of the backups answers again"),
+            true => tracing::error!(place, "the backup location does not answer"),
+            false => tracing::info!(place, "the backup location answers again"),
         }
     }
 }
@@ -201,7 +200,7 @@ pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus
             }
             Err(error) => {
                 let failure = format!("cannot start the thread for backups: {error}");
-                tracing::error!(error = failure, "a scheduled backup failed, and is tried again");
+                tracing::error!(error = failure, "a scheduled backup failed, and will be retried");
                 status.last_check.lock().failure = Some(failure);
             }
         }
@@ -230,7 +229,7 @@ async fn run_checks(schedule: &Schedule, host: &Host, status: &ScheduleStatus, e
             }
             Err(error) => {
                 let (place, error) = (schedule.place.to_string(), causes(error));
-                tracing::error!(place, error, "a scheduled backup failed, and is tried again");
+                tracing::error!(place, error, "a scheduled backup failed, and will be retried");
                 SCHEDULE_RETRY
             }
         };

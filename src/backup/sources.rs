@@ -353,8 +353,8 @@ fn warnings(choice: &Choice, candidates: &Candidates<'_>, wanted: &Wanted) -> Ve
     let mut warnings = Vec::new();
     for backup in candidates.of_future() {
         warnings.push(format!(
-            "the backup {} or some of its moments are dated in the future, and are left out: a clock was or is \
-             wrong; to use them, give that id",
+            "the backup {} or some of its restore points are dated in the future, and are left out: a clock was or \
+             is wrong; to use them, give that id",
             backup.id
         ));
     }

@@ -17,7 +17,7 @@ use tetrarch_wire::{
 pub(super) type Authorization = Arc<HeaderValue>;
 
 impl Client {
-    /// Returns the client with this token, which proves who it is to a cluster that requires
+    /// Returns the client with this token, which authenticates it to a cluster that requires
     /// authentication.
     ///
     /// # Errors

@@ -95,7 +95,7 @@ impl Client {
         self.batch_with(ns, ops, Idempotency::Generated)
     }
 
-    /// Executes a batch under a given idempotency key, for a program that restarts with the same
+    /// Executes a batch under a given idempotency key, for an application that restarts with the same
     /// operations.
     pub fn batch_with(
         &self,

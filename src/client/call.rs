@@ -19,7 +19,7 @@ pub enum Idempotency {
     /// A random key of 128 bits: the client may retry as often as needed.
     #[default]
     Generated,
-    /// This key: for a program that itself restarts after a crash.
+    /// This key: for an application that itself restarts after a crash.
     Key(String),
     /// No key: a request that may have taken effect is not sent again.
     Off,

@@ -137,7 +137,7 @@ impl Client {
         self.change_irreversibly(NODES_PATH, request).await
     }
 
-    /// One index of each group, all of one moment. All writes of the cluster wait meanwhile.
+    /// One index of each group, all from the same point in time. All writes of the cluster wait meanwhile.
     ///
     /// # Errors
     ///
@@ -250,7 +250,7 @@ impl Client {
         self.call(call).await?.json()
     }
 
-    /// The number of groups, and how far its change has come.
+    /// The number of groups, and the progress of resharding.
     ///
     /// # Errors
     ///

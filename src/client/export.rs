@@ -1,7 +1,7 @@
 //! Export and import of eventual namespaces between clusters.
 //!
 //! Promises: memory holds only the data in transit, and a transfer without progress fails after a
-//! time limit. An import may be repeated any number of times, so the caller starts over after an
+//! time limit. An import may be retried any number of times, so the caller starts over after an
 //! error.
 //!
 //! ```no_run
@@ -74,7 +74,7 @@ pub fn lacks(has: &str, other: &str) -> Option<bool> {
 
 impl Client {
     /// Returns a client whose vectors, exports, rows and changes are those of this node; the node that gets
-    /// the request relays them. That needs release 0.3.0, and the right `admin` for the cluster.
+    /// the request relays them. That needs release 0.3.0, and the permission `admin` for the cluster.
     #[must_use]
     pub fn relayed_to(self, node: u64) -> Self {
         Self { relayed_to: Some(node), ..self }

@@ -26,7 +26,7 @@ pub enum HttpVersion {
     /// HTTP/1.1, with a connection for each request that is under way.
     #[default]
     Http1,
-    /// HTTP/2, with or without TLS, with one connection to each endpoint: cheaper when a program sends many
+    /// HTTP/2, with or without TLS, with one connection to each endpoint: cheaper when an application sends many
     /// requests at the same time.
     ///
     /// The client uses HTTP/1.1 for an endpoint that does not speak HTTP/2. It finds this out with a

@@ -43,7 +43,7 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub struct ConnectionOptions {
     /// The local address of the connections; `None` leaves the choice to the system.
     pub source: Option<IpAddr>,
-    /// Whom the client trusts, and its certificate; `None` for the authorities of the system and no
+    /// Whom the client trusts, and its certificate; `None` for the CAs of the system and no
     /// certificate. If it has files, an endpoint without a scheme uses TLS, and so does every request with a
     /// token.
     pub tls: Option<ClientTls>,

@@ -1,6 +1,6 @@
 //! The leaders of the keys of one namespace, as one cluster view showed them.
 //!
-//! Why it exists: a program with its own connections, such as a load generator, can send requests
+//! Why it exists: an application with its own connections, such as a load generator, can send requests
 //! directly to leaders without the routing table of the client, which is shared and behind a lock.
 //!
 //! Promises: a wrong leader costs a hop, never a wrong answer. The table does not change; a caller

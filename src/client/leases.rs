@@ -69,7 +69,7 @@ pub struct LeaseKeeper {
 }
 
 impl Client {
-    /// Creates a lease. `near` names a key that will expire in the same moment as the lease.
+    /// Creates a lease. `near` names a key that will expire at the same time as the lease.
     ///
     /// # Errors
     ///
@@ -241,7 +241,7 @@ impl LeaseKeeper {
     }
 
     /// Waits until at most `remaining` of the time to live is left because renewals fail, or until
-    /// the lease is lost. A program can then end its work before another client begins.
+    /// the lease is lost. An application can then end its work before another client begins.
     pub async fn runs_out(&self, remaining: Duration) {
         let clock = &*self.client.inner.env.clock;
         let mut state = self.state.clone();
@@ -274,7 +274,7 @@ impl LeaseKeeper {
         ClientError::LeaseLost { id: self.id.clone(), reason }
     }
 
-    /// A receiver of the state changes, for a program that watches many leases.
+    /// A receiver of the state changes, for an application that watches many leases.
     pub fn states(&self) -> watch::Receiver<LeaseState> {
         self.state.clone()
     }

@@ -49,13 +49,13 @@
 //! | change several keys at once, or none | [`Txn`], [`Client::txn`] |
 //! | write many keys fast | [`Client::batch`] |
 //! | follow changes | [`Client::watch`] |
-//! | let keys end with a process | [`Client::grant_lease`], [`LeaseKeeper`] |
+//! | let keys expire when a process exits | [`Client::grant_lease`], [`LeaseKeeper`] |
 //! | let one process at a time work | [`Client::lock`], [`LockGuard`] |
 //! | record the requests of clients | [`Client::trace`] |
 //! | use TLS | [`Client::with_connections`], [`ClientTls`] |
 //! | send many requests at the same time | [`Client::with_http_version`] |
 //! | send requests to leaders on connections of your own | [`Leaders`] |
-//! | prove who the client is | [`Client::with_token`] |
+//! | authenticate | [`Client::with_token`] |
 //! | create and delete namespaces | [`Client::create_namespace`] |
 //!
 //! Every error says whether the request took effect: [`ClientError::outcome`].

@@ -38,7 +38,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// When no endpoint answered, or the user lacks the right `lock` for the prefix.
+    /// When no endpoint answered, or the user lacks the permission `lock` for the prefix.
     pub async fn locks_page(
         &self,
         ns: &str,

@@ -39,7 +39,7 @@ impl Client {
         self.switch_call(Method::POST, name, "/check", Some(wanted)).await?.json()
     }
 
-    /// Starts to switch the mode of a namespace. Repeating the same request is harmless.
+    /// Starts to switch the mode of a namespace. Retrying the same request is harmless.
     ///
     /// # Errors
     ///

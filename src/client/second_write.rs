@@ -24,7 +24,10 @@ pub struct PossibleDuplicate {
 impl fmt::Display for PossibleDuplicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (receipt, endpoints) = (&self.receipt, self.endpoints.join(", "));
-        write!(f, "write {receipt} may also have taken effect at {endpoints}, whose answer is lost")
+        write!(
+            f,
+            "write {receipt} may also have taken effect at {endpoints}, whose response is lost"
+        )
     }
 }
 

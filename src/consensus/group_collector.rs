@@ -35,7 +35,7 @@ const GROUP_GAUGES: [GroupGauge; 7] = [
     ("group_committed_index", "The last committed entry", |s| s.committed.unwrap_or(0)),
     ("group_applied_index", "The last applied entry", |s| s.applied.unwrap_or(0)),
     ("group_apply_lag", "Committed entries not yet applied", GroupStatus::apply_lag),
-    ("group_waiting_proposals", "Proposals that wait", |s| s.waiting as u64),
+    ("group_waiting_proposals", "Queued proposals", |s| s.waiting as u64),
 ];
 
 impl GroupCollector {

@@ -84,7 +84,7 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
         (None, "/health" | "/readyz") => return Box::pin(cluster::health(&listener)).await,
         (None, "/livez") => return Protocol::json(200, &json!({"health": "true"})),
         (None, _) => {
-            let text = "this port serves etcd's v3 API below /v3/; the native API, the page and /metrics are at the node's own port";
+            let text = "this port serves etcd's v3 API below /v3/; the native API, the web UI and /metrics are at the node's own port";
             return Protocol::Gateway.refuse(&Failure::new(Code::NOT_FOUND, text));
         }
     };

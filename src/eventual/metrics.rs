@@ -51,7 +51,7 @@ const GAUGES: [ShardGauge; 18] = [
     ("eventual_bytes", "Bytes of the stored entries", |s| s.stats().bytes),
     ("eventual_siblings", "Registers with concurrent versions", |s| s.stats().siblings),
     ("eventual_open_losses", "Writes removed unseen, not yet final", |s| s.stats().marks),
-    ("eventual_open_removals", "Removals whose fate is not final", |s| s.stats().open_removals),
+    ("eventual_open_removals", "Removals whose outcome is not final", |s| s.stats().open_removals),
     ("eventual_untracked_removals", "Removals since the start whose loss is not reported", |s| {
         s.inner.counts.untracked.load(Ordering::Relaxed)
     }),

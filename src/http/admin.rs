@@ -93,8 +93,9 @@ pub(super) async fn route(
 
 /// Adds a node to the cluster.
 ///
-/// If nodes must prove who they are, the request needs the certificate of the node, or else the member
-/// connects to the address, where the node must show its certificate or prove the cluster secret.
+/// If nodes must authenticate, the request needs the certificate of the node, or else the
+/// node that gets the request connects to the address, where the node must show its certificate or prove the cluster
+/// secret.
 #[utoipa::path(post, path = "/v1/cluster/nodes", operation_id = "add_node", tag = "cluster",
     request_body = NewNode,
     responses((status = 200, description = "The node has joined", body = ChangeReply)))]

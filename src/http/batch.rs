@@ -174,9 +174,8 @@ impl BatchRun {
 impl From<Unread> for BodyEnd {
     fn from(Unread { bytes }: Unread) -> Self {
         let detail = format!(
-            "{bytes} bytes of results wait, and the client read none of them for {BATCH_UNREAD_MAX:?}: \
-             lines without a result were not run; send them again in a smaller batch, or read the \
-             answer while sending"
+            "{bytes} bytes of results wait, and the client read none of them for {BATCH_UNREAD_MAX:?}: lines without \
+             a result were not run; send them again in a smaller batch, or read the response while sending"
         );
         Self { code: Some(ErrorCode::ResultsUnread), detail: Some(detail) }
     }

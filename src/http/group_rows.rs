@@ -43,7 +43,7 @@ pub(super) async fn rows(
 
 /// Returns the changes of the keys of a group after an index.
 ///
-/// The page may end before the newest change: its last index tells from where to go on.
+/// The page may end before the newest change: its last index tells where to continue.
 #[utoipa::path(get, path = "/v1/cluster/groups/{group}/changes", operation_id = "get_group_changes",
     tag = "cluster",
     responses((status = 200, description = "A page of changes",
@@ -65,9 +65,9 @@ pub(super) async fn changes(
     Ok(response)
 }
 
-/// Returns one index of each group, all of one moment.
+/// Returns one index of each group, all from the same point in time.
 ///
-/// All writes of the cluster wait meanwhile, as a rule for some milliseconds.
+/// All writes of the cluster wait meanwhile, usually for a few milliseconds.
 #[utoipa::path(post, path = "/v1/cluster/cut", operation_id = "cut", tag = "cluster",
     responses((status = 200, description = "The indexes", body = CutView)))]
 pub(super) async fn cut(

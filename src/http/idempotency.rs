@@ -66,8 +66,8 @@ pub(super) fn refuse_tried_elsewhere(headers: &HeaderMap) -> Result<(), HttpErro
     if !headers.contains_key(KV_TRIED_ELSEWHERE) {
         return Ok(());
     }
-    let detail = "only the node of the first try knows whether this write to an eventual namespace \
-                  took effect: repeat the request there";
+    let detail = "only the node of the first attempt knows whether this write to an eventual namespace took effect: \
+                  retry the request there";
     let mut refusal = HttpError::refused(ErrorCode::Undetermined, detail);
     refusal.outcome = Outcome::Unknown;
     Err(refusal)

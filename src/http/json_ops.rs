@@ -101,7 +101,7 @@ pub(super) fn reject_foreign_members(verb: Verb, op: &Op) -> Result<(), HttpErro
         || op.set_remove.is_some()
         || op.fields.is_some();
     if (of_put && verb != Verb::Put) || (of_patch && verb != Verb::Patch) {
-        let detail = format!("the operation has members that a {} does not take", verb.name());
+        let detail = format!("the operation has fields that a {} does not take", verb.name());
         return Err(HttpError::invalid(detail));
     }
     Ok(())

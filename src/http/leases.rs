@@ -94,7 +94,7 @@ pub(super) async fn renew(
     Ok(granted_lease(StatusCode::OK, &lease, state, request_ctx))
 }
 
-/// Ends a lease; keys and locks attached to it end too.
+/// Revokes a lease, which deletes its keys and releases its locks.
 #[utoipa::path(delete, path = "/v1/leases/{id}", operation_id = "end_lease", tag = "leases",
     responses((status = 200, description = "Ended", body = LeaseEnded)))]
 pub(super) async fn end(

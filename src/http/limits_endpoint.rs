@@ -59,15 +59,14 @@ type LimitEntry = (&'static str, u64, &'static str, &'static str);
 
 fn view(memory_budget: usize, allows: impl Fn(Feature) -> bool) -> LimitsView {
     let leases = if allows(Feature::LeaseReserve) { GRANTED_LEASES_MAX } else { LEASES_MAX };
-    let what =
-        "For bodies, results and unsent events at this node; beyond it requests wait or get 503";
+    let what = "Memory for bodies, results and unsent events at this node; beyond it requests wait or get 503";
     let memory = ("memory_budget", u64::try_from(memory_budget).unwrap_or(u64::MAX), "bytes", what);
     let view = |(name, value, unit, what): LimitEntry| {
         (name.to_owned(), LimitView { value, unit: unit.to_owned(), what: what.to_owned() })
     };
     let limits = sizes()
         .into_iter()
-        .chain([memory, ("leases", leases, "leases", "Granted and alive, in any group")])
+        .chain([memory, ("leases", leases, "leases", "Active granted leases in any group")])
         .chain(counts())
         .chain(records(allows(Feature::RequestsV2)))
         .chain([overviews()])
@@ -84,12 +83,16 @@ fn sizes() -> Vec<LimitEntry> {
     };
     vec![
         bytes("key_bytes", KEY_BYTES_MAX, "Longest key that a namespace can allow"),
-        bytes("value_bytes", VALUE_BYTES_MAX, "Longest value, unless a namespace says less"),
+        bytes("value_bytes", VALUE_BYTES_MAX, "Longest value, unless a namespace lowers it"),
         bytes("content_type_bytes", CONTENT_TYPE_BYTES_MAX, "Longest Content-Type of a value"),
         bytes("idempotency_key_bytes", IDEMPOTENCY_KEY_BYTES_MAX, "Longest Idempotency-Key"),
-        bytes("request_id_bytes", limits::REQUEST_ID_BYTES_MAX, "Longest Request-Id that is taken"),
+        bytes(
+            "request_id_bytes",
+            limits::REQUEST_ID_BYTES_MAX,
+            "Longest Request-Id that is accepted",
+        ),
         bytes("session_bytes", SESSION_TEXT_BYTES_MAX, "Longest KV-Session"),
-        bytes("context_bytes", OPAQUE_TEXT_BYTES_MAX, "Longest KV-Context, and vector"),
+        bytes("context_bytes", OPAQUE_TEXT_BYTES_MAX, "Longest KV-Context or version vector"),
         bytes(
             "field_bytes",
             FIELD_BYTES_MAX,
@@ -106,7 +109,7 @@ fn sizes() -> Vec<LimitEntry> {
         bytes("txn_body_bytes", limits::TXN_BODY_BYTES_MAX, "Longest JSON body of a transaction"),
         bytes("batch_line_bytes", limits::BATCH_LINE_BYTES_MAX, "Longest line of a batch"),
         bytes("lock_owner_bytes", LOCK_OWNER_BYTES_MAX, "Longest name of a lock's owner"),
-        bytes("cursor_bytes", CURSOR_TEXT_BYTES_MAX, "Longest cursor that is taken"),
+        bytes("cursor_bytes", CURSOR_TEXT_BYTES_MAX, "Longest cursor that is accepted"),
         bytes("scan_page_bytes", SCAN_PAGE_BYTES_MAX, "Size at which a scan's page ends"),
         bytes("watch_poll_bytes", limits::WATCH_POLL_BYTES, "Size at which a poll ends"),
         bytes(
@@ -125,7 +128,7 @@ fn records(is_finalized: bool) -> Vec<LimitEntry> {
             "once_records",
             if is_finalized { NAMESPACE_RECORDS_MIN } else { IDEMPOTENCY_RECORDS_MAX },
             "results",
-            "Kept for repeats, of a namespace in any group",
+            "Idempotency records of a namespace in any group",
         ),
         (
             "once_records_per_slot",
@@ -137,13 +140,13 @@ fn records(is_finalized: bool) -> Vec<LimitEntry> {
             "once_result_bytes",
             RECORD_REPLY_BYTES_MAX as u64,
             "bytes",
-            "Longest result with values that is always kept for repeats",
+            "Longest result with values that is always kept for retries",
         ),
         (
             "once_large_results_bytes",
             LARGE_REPLIES_BYTES_MAX,
             "bytes",
-            "Longer results that are kept, of a namespace in one group",
+            "Longer results kept for retries, of a namespace in one group",
         ),
     ]
 }
@@ -161,7 +164,7 @@ fn counts() -> Vec<LimitEntry> {
             "key_cells",
             KEY_CELLS_MAX,
             "cells",
-            "Elements or fields of a key that a read of an eventual namespace gives out",
+            "Elements or fields of a key that a read of an eventual namespace returns",
         ),
         count(
             "op_cells",
@@ -170,19 +173,14 @@ fn counts() -> Vec<LimitEntry> {
             "Elements or fields that one write of an eventual namespace changes",
         ),
         count("txn_ops", TXN_OPS_MAX, "ops", "Conditions and operations of a transaction"),
-        count(
-            "requests",
-            limits::HTTP_REQUESTS_MAX,
-            "requests",
-            "Served by a node at the same time",
-        ),
+        count("requests", limits::HTTP_REQUESTS_MAX, "requests", "Concurrent requests at a node"),
         count(
             "connections",
             HTTP_CONNECTIONS_MAX,
             "connections",
-            "Open at a node; for more, the idlest are closed",
+            "Open at a node; beyond it, the longest idle are closed",
         ),
-        count("watches", WATCHES_MAX, "watches", "Served by a node at the same time"),
+        count("watches", WATCHES_MAX, "watches", "Concurrent requests at a node"),
         count("batches", limits::BATCHES_MAX, "batches", "Of one user, at a node at the same time"),
         count(
             "scan_streams",
@@ -190,24 +188,29 @@ fn counts() -> Vec<LimitEntry> {
             "scans",
             "Of one user, at a node at the same time",
         ),
-        count(
-            "row_streams",
-            limits::ROW_STREAMS_MAX,
-            "backups",
-            "Served by a node at the same time",
-        ),
-        count("scan_limit", SCAN_LIMIT_MAX, "keys", "On a page of a scan"),
+        count("row_streams", limits::ROW_STREAMS_MAX, "backups", "Concurrent requests at a node"),
+        count("scan_limit", SCAN_LIMIT_MAX, "keys", "Items on a page of a scan"),
         count("scan_limit_default", limits::SCAN_LIMIT_DEFAULT, "keys", "Default limit= of a scan"),
-        count("watch_poll_events", limits::WATCH_POLL_EVENTS, "events", "In one poll of a watch"),
+        count(
+            "watch_poll_events",
+            limits::WATCH_POLL_EVENTS,
+            "events",
+            "Events in one poll of a watch",
+        ),
         count("patch_steps", PATCH_STEPS_MAX, "steps", "Of a JSON patch"),
-        count("patch_depth", JSON_DEPTH_MAX, "levels", "Of a JSON value that is patched"),
+        count(
+            "patch_depth",
+            JSON_DEPTH_MAX,
+            "levels",
+            "Nesting depth of a JSON value that is patched",
+        ),
         count(
             "patch_work",
             PATCH_WORK_MAX,
             "units",
-            "Bytes read and members passed by the patches of one request; beyond: patch_invalid",
+            "Bytes read and fields visited by the patches of one request; beyond: patch_invalid",
         ),
-        count("lock_queue", LOCK_QUEUE_MAX, "requests", "Waiting for one lock"),
+        count("lock_queue", LOCK_QUEUE_MAX, "requests", "Clients waiting for one lock"),
         ("lease_keys", LEASE_KEYS_MAX, "keys", "Attached to one lease"),
         count("imports", limits::IMPORTS_MAX, "imports", "Of eventual namespaces, at a node"),
         count("lock_waits", limits::LOCK_WAITS_MAX, "requests", "Waiting for locks at a node"),
@@ -215,7 +218,7 @@ fn counts() -> Vec<LimitEntry> {
             "slow_bodies",
             limits::HTTP_SLOW_BODIES_MAX,
             "requests",
-            "Whose bodies are still coming, at a node; for more, the oldest is refused",
+            "Whose bodies are still arriving, at a node; beyond it, the oldest is refused",
         ),
     ]
 }
@@ -249,22 +252,26 @@ fn times() -> Vec<LimitEntry> {
         time(
             "header_timeout",
             limits::HTTP_HEADER_TIMEOUT,
-            "For a request's head, from its first byte",
+            "Timeout for a request's headers, from its first byte",
         ),
         time(
             "tls_handshake",
             limits::TLS_HANDSHAKE_MAX,
-            "For a TLS handshake, from its first byte",
+            "Timeout for a TLS handshake, from its first byte",
         ),
-        time("idle_timeout", limits::HTTP_IDLE_TIMEOUT, "For a connection without a request"),
+        time("idle_timeout", limits::HTTP_IDLE_TIMEOUT, "Timeout for an idle connection"),
         time("body_stall", limits::HTTP_BODY_STALL_MAX, "Longest pause within a body"),
         time("write_stall", limits::HTTP_WRITE_STALL_MAX, "Longest pause in reading a response"),
         time("batch_stall", limits::BATCH_STALL_MAX, "Longest pause within a batch"),
-        time("once_keep", IDEMPOTENCY_KEEP, "How long a repetition is recognised"),
-        time("watch_unconfirmed", WATCH_UNCONFIRMED_MAX, "Without a confirmed leader, for a watch"),
-        time("watch_bookmark", WATCH_BOOKMARK_EVERY, "Between bookmarks of a watch"),
-        time("lease_ttl_min", LEASE_TTL_MIN, "Shortest life of a lease or key with a ttl"),
-        time("lease_ttl", LEASE_TTL_MAX, "Longest life of a lease or key with a ttl"),
+        time("once_keep", IDEMPOTENCY_KEEP, "How long a retry is recognised"),
+        time(
+            "watch_unconfirmed",
+            WATCH_UNCONFIRMED_MAX,
+            "How long a watch continues without a confirmed leader",
+        ),
+        time("watch_bookmark", WATCH_BOOKMARK_EVERY, "Interval between bookmarks of a watch"),
+        time("lease_ttl_min", LEASE_TTL_MIN, "Shortest TTL of a lease or key"),
+        time("lease_ttl", LEASE_TTL_MAX, "Longest TTL of a lease or key"),
     ]
 }
 

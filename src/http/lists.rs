@@ -51,7 +51,7 @@ pub(super) async fn leases(
     Ok(answer(state, request_ctx, list))
 }
 
-/// Lists the keys and locks that end with a lease.
+/// Lists the keys and locks that are attached to a lease.
 #[utoipa::path(get, path = "/v1/leases/{id}/keys", operation_id = "list_lease_keys", tag = "leases",
     responses((status = 200, description = "A page of keys and locks", body = LeaseKeys)))]
 pub(super) async fn lease_keys(

@@ -14,7 +14,7 @@ use super::{ApiState, RequestContext};
 use tetrarch_placement::{Catalog, Feature, NodeState};
 use tetrarch_wire::{KV_SAFE_RETRIES, MembersView};
 
-/// Returns the addresses of the members.
+/// Returns the addresses of the cluster's nodes.
 ///
 /// The header `KV-Safe-Retries` says that every node recognises the `Idempotency-Key` of a change of the
 /// cluster, and of the deletion of a prefix.

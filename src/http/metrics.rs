@@ -79,7 +79,7 @@ impl HttpMetrics {
             ),
             seconds: r.add(
                 "http_request_seconds",
-                "Time from the head of a request to the head of its response",
+                "Time from the headers of a request to the headers of its response",
                 Family::new_with_constructor(|| Histogram::new(BUCKETS)),
             ),
             frequent: Arc::default(),

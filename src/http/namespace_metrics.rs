@@ -92,7 +92,8 @@ impl Collector for NamespaceCollector {
                 }
             }
         }
-        let help = "Time from the head of a request to the head of its response, by namespace";
+        let help =
+            "Time from the headers of a request to the headers of its response, by namespace";
         let name = "namespace_request_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (namespace, requests) in &all {

@@ -97,7 +97,7 @@ impl OtherApi {
             (handling, Err(response)) => Err(match handling.finish(response).status() {
                 StatusCode::SERVICE_UNAVAILABLE => Refused::new(
                     ErrorCode::Overloaded,
-                    "this node serves as many requests as it can",
+                    "this node is at its limit of concurrent requests",
                 ),
                 StatusCode::BAD_REQUEST => {
                     Refused::new(ErrorCode::Invalid, "a header of the native API is invalid")

@@ -37,7 +37,7 @@ use crate::parameters::sets;
 
 /// Returns the state of the cluster, its problems and its load.
 ///
-/// With `follow=1` the response is a stream of such documents, one a line: a new one when something
+/// With `follow=1` the response is a stream of such documents, one per line: a new one when something
 /// has changed, and at least every ten seconds.
 #[utoipa::path(get, path = "/v1/cluster/overview", operation_id = "get_overview", tag = "cluster",
     responses((status = 200, description = "The state, the problems and the load",

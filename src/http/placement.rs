@@ -83,7 +83,7 @@ pub(super) async fn finalize(
     Ok(changed(state, request_ctx, &change))
 }
 
-/// Returns the settings that decide about replicas and leaders.
+/// Returns the settings for the placement of replicas and leaders.
 #[utoipa::path(get, path = "/v1/cluster/settings", operation_id = "get_settings", tag = "cluster",
     responses((status = 200, description = "The settings", body = SettingsView)))]
 pub(super) async fn settings(
@@ -96,7 +96,7 @@ pub(super) async fn settings(
     Ok(answer(state, request_ctx, view(&settings)))
 }
 
-/// Changes the settings that decide about replicas and leaders.
+/// Changes the settings for the placement of replicas and leaders.
 #[utoipa::path(patch, path = "/v1/cluster/settings", operation_id = "change_settings",
     tag = "cluster", request_body = SettingsChange,
     responses((status = 200, description = "The settings are changed", body = ChangeReply)))]
@@ -151,7 +151,7 @@ pub(super) fn group_in(path: &str) -> Result<GroupId, HttpError> {
     Ok(GroupId(group))
 }
 
-/// Explains why a group lies and is led where it is.
+/// Explains the placement of a group's replicas and leader.
 #[utoipa::path(get, path = "/v1/cluster/groups/{group}", operation_id = "explain_group",
     tag = "cluster",
     responses((status = 200, description = "The reasons", body = GroupExplanation)))]

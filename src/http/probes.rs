@@ -28,7 +28,7 @@ const OPENMETRICS_ESSENCE: &str = "application/openmetrics-text";
 /// The classic text format of Prometheus.
 const CLASSIC_METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Returns 200 if the process answers at all.
+/// Returns 200 if the process is alive.
 ///
 /// The header `KV-Cluster` has the id of the node's cluster, if the node knows it.
 #[utoipa::path(get, path = "/livez", operation_id = "livez", tag = "operations",
@@ -110,7 +110,7 @@ pub(super) fn not_ready(response: Response, problem: Problem, readiness: Readine
     response.map(|_plain| Body::from(body))
 }
 
-/// Returns all metrics of this node. Namespaces have names in them if the user has a right in every one.
+/// Returns all metrics of this node. Namespace names appear only if the user has a permission in every one.
 ///
 /// The format is OpenMetrics. A client that accepts `text/plain` but not OpenMetrics gets the same samples in
 /// the classic text format of Prometheus.

@@ -14,9 +14,9 @@ use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
 
-/// Returns the number of groups, and how far its change has come.
+/// Returns the number of groups, and the progress of resharding.
 #[utoipa::path(get, path = "/v1/cluster/resharding", operation_id = "get_resharding", tag = "cluster",
-    responses((status = 200, description = "The number and its change", body = ReshardingView)))]
+    responses((status = 200, description = "The number of groups and the progress of resharding", body = ReshardingView)))]
 pub(super) async fn read(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -53,7 +53,7 @@ pub(super) async fn list(
     Ok(json(StatusCode::OK, &wire::RestoresView { supported, unfinished: unfinished.collect() }))
 }
 
-/// Closes namespaces for clients, and begins a run that fills them or continues to.
+/// Starts or resumes a restore, and closes its namespaces to clients.
 #[utoipa::path(post, path = "/v1/restores", operation_id = "begin_restore", tag = "namespaces",
     request_body = wire::RestoreBegin,
     responses((status = 200, description = "The run may write", body = wire::RestoreRun)))]
@@ -78,7 +78,7 @@ pub(super) async fn begin(
     ))
 }
 
-/// Records what a run has written.
+/// Records what a restore run has written.
 #[utoipa::path(patch, path = "/v1/restores/{run}", operation_id = "advance_restore",
     tag = "namespaces", request_body = wire::RestoreAdvance,
     responses((status = 204, description = "A later run continues from there")))]
@@ -152,7 +152,7 @@ fn parse_key(asked: wire::RestoredKey) -> Result<KeyValue, HttpError> {
     })
 }
 
-/// Opens all namespaces of a run for clients.
+/// Opens all namespaces of a restore run for clients.
 #[utoipa::path(post, path = "/v1/restores/{run}/finish", operation_id = "finish_restore",
     tag = "namespaces", request_body = wire::RestoreFinish,
     responses((status = 204, description = "Clients can use the namespaces")))]
@@ -170,7 +170,7 @@ pub(super) async fn finish(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Gives up the restore of a namespace, and deletes what it has written.
+/// Aborts the restore of a namespace, and deletes what it has written.
 #[utoipa::path(delete, path = "/v1/namespaces/{ns}/restore", operation_id = "abort_restore",
     tag = "namespaces",
     responses((status = 204, description = "The name is as before the restore")))]

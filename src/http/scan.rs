@@ -264,7 +264,7 @@ fn lines(
 /// Deletes all keys with a prefix.
 ///
 /// This is not atomic: keys that are written meanwhile may remain. With an `Idempotency-Key`, neither
-/// the request nor a repetition deletes a key that was written after the first try began. Eventual
+/// the request nor a retry deletes a key that was written after the first attempt began. Eventual
 /// namespaces ignore the key, and so does a cluster whose upgrade is not finalized.
 #[utoipa::path(
     delete,

@@ -29,7 +29,7 @@ use super::{ApiState, RequestContext};
 use crate::parameters::query::SINGLE_GROUP;
 use crate::parameters::sets;
 
-/// Executes operations atomically, depending on conditions.
+/// Executes a transaction: several operations atomically, depending on conditions.
 #[utoipa::path(
     post,
     path = "/v1/ns/{ns}/txn",

@@ -42,8 +42,7 @@ impl Protection {
 pub enum SecureFilesError {
     /// A certificate was not made.
     #[error(
-        "cannot make the certificates of the nodes ({}); remove {} to get a new authority and new \
-         certificates",
+        "cannot create the certificates of the nodes ({}); remove {} to get a new CA and new certificates",
         causes(source),
         dir.display()
     )]
@@ -57,7 +56,7 @@ pub enum SecureFilesError {
     #[error("{}", causes(.0))]
     Authority(TlsError),
     /// A file cannot be read or written.
-    #[error("cannot use {} ({source}); give this user the right to write there", path.display())]
+    #[error("cannot use {} ({source}); give this user permission to write there", path.display())]
     File {
         /// Its path.
         path: PathBuf,

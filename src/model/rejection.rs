@@ -61,7 +61,7 @@ pub enum WriteRejection {
         limit: u64,
     },
     /// The lock's queue is full.
-    #[error("the lock's queue is full: it has {limit} places")]
+    #[error("the lock's queue is full: it has {limit} entries")]
     LockQueueFull {
         /// The limit.
         limit: u64,

@@ -56,7 +56,7 @@ spec:
     metadata:
       labels: {app: tetrarch}
     spec:
-      enableServiceLinks: false # its variables would begin with TETRARCH_, as the settings do
+      enableServiceLinks: false # its environment variables would begin with TETRARCH_, as the settings do
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 60
       securityContext:

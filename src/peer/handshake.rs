@@ -85,11 +85,11 @@ pub(super) enum ConnectError {
     NoProof(String),
     #[error("the system has no random numbers")]
     NoRandomness,
-    #[error("a node says that it is node {0}, and has proven to be another one")]
+    #[error("a node claims to be node {0}, but authenticated as another one")]
     OtherIdentity(NodeId),
     #[error(
-        "a connection without a proof is refused, because {0} has proven itself on another one: if this \
-         is that node, give it its certificate (--tls-cert) or the cluster secret (--cluster-secret-file)"
+        "an unauthenticated connection is refused, because {0} has authenticated on another one: if this is that \
+         node, give it its certificate (--tls-cert) or the cluster secret (--cluster-secret-file)"
     )]
     Unproven(NodeId),
     #[error("handshake failed: {0}")]
@@ -106,7 +106,7 @@ pub(super) enum ConnectError {
     Refused(HandshakeRejection),
     #[error("the peer is not admitted: {0}")]
     NotAdmitted(HandshakeRejection),
-    #[error("the certificates end no later than those of the present connection")]
+    #[error("the certificates expire no later than those of the present connection")]
     NotRenewed,
     #[error("no connection within the time limit")]
     TimedOut,

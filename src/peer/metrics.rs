@@ -90,7 +90,7 @@ impl PeerMetrics {
                 // 20 us to 10 s, in factors of 2.
                 round_trip: r.add(
                     "round_trip_seconds",
-                    "Time from a call to its answer",
+                    "Time from a call to its response",
                     Histogram::new(exponential_buckets(0.000_02, 2.0, 20)),
                 ),
             }

@@ -148,10 +148,10 @@ pub(super) fn edge_within(edge: Bytes, from: &Bytes, to: Option<&Bytes>) -> Byte
 
 fn check_scope(found: CursorScope, scope: CursorScope) -> Result<(), CursorError> {
     if found.cluster != scope.cluster {
-        return Err(CursorError { why: "it is of another cluster" });
+        return Err(CursorError { why: "it is from another cluster" });
     }
     if found.namespace != scope.namespace {
-        return Err(CursorError { why: "it is of another namespace" });
+        return Err(CursorError { why: "it is from another namespace" });
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ pub(super) fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, Cu
     let wrong = |why| CursorError { why };
     let (found, content) = sealed_text::open(text, CURSOR_TEXT_BYTES_MAX).map_err(wrong)?;
     if found != version {
-        return Err(wrong("it is of another kind or release"));
+        return Err(wrong("it is from another kind or release"));
     }
     let (cursor, rest) = postcard::take_from_bytes(&content)
         .map_err(|_error| wrong("its content cannot be read"))?;
@@ -243,11 +243,11 @@ mod tests {
         let text = watch(&vector).encode();
         let refused = |text: &str, scope| WatchCursor::decode(text, scope).unwrap_err().why;
         let elsewhere = CursorScope { cluster: 8, ..SCOPE };
-        assert_eq!(refused(&text, elsewhere), "it is of another cluster");
+        assert_eq!(refused(&text, elsewhere), "it is from another cluster");
         let elsewhere = CursorScope { namespace: NamespaceId(4), ..SCOPE };
-        assert_eq!(refused(&text, elsewhere), "it is of another namespace");
+        assert_eq!(refused(&text, elsewhere), "it is from another namespace");
         let why = ScanCursor::decode(&text, SCOPE, 0).unwrap_err().why;
-        assert_eq!(why, "it is of another kind or release");
+        assert_eq!(why, "it is from another kind or release");
         for at in 0..text.len() {
             let mut bytes = text.clone().into_bytes();
             bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };

@@ -135,7 +135,8 @@ fn unstable(unheld: &[NodeId]) -> ServiceError {
             format!("these nodes did not hold back their writes: {}", names.join(", "))
         }
     };
-    let reason =
-        format!("the groups have no common moment, since writes go on in some ({why}): try again");
+    let reason = format!(
+        "the groups have no common point in time, since writes go on in some ({why}): try again"
+    );
     ErrorKind::Unavailable { reason }.into()
 }

@@ -52,7 +52,7 @@ pub enum ErrorKind {
         name: String,
     },
     /// The mode of the namespace is being switched: nothing was done.
-    #[error("the namespace's mode is being switched; repeat the request when that is done")]
+    #[error("the namespace's mode is being switched; retry the request when that is done")]
     Switching,
     /// No mode switch of the namespace is in progress, or there never was one.
     #[error("no switch of namespace {name:?} is under way")]
@@ -96,7 +96,10 @@ pub enum ErrorKind {
     },
     /// The namespace has reached its quota: deletes are accepted, writes that need more space are
     /// not.
-    #[error("namespace {name:?} uses {used} bytes of its quota of {limit}: delete something first")]
+    #[error(
+        "the write does not fit: namespace {name:?} uses {used} bytes of its quota of {limit}, and would exceed \
+             it with this write; write less, delete keys, or raise the quota"
+    )]
     Quota {
         /// The namespace.
         name: String,
@@ -207,7 +210,7 @@ pub enum ErrorKind {
         changed: bool,
     },
     /// The lease does not exist, or has ended.
-    #[error("lease {id} does not exist or has ended")]
+    #[error("lease {id} does not exist: it may have expired or been revoked")]
     NoLease {
         /// The lease.
         id: LeaseId,
@@ -271,7 +274,7 @@ pub enum ErrorKind {
     },
     /// The groups that the request needs are being split or merged. The service repeats such a request until its
     /// deadline.
-    #[error("the groups are being split or merged: repeat the request")]
+    #[error("the groups are being split or merged: retry the request")]
     Resharded,
     /// A queue is full.
     #[error("{reason}")]

@@ -29,8 +29,8 @@ impl Coordinator {
     /// Returns a sentence that names the unreachable voters and the remedy.
     pub(super) fn describe_unreachable(&self, silent: &[&NodeId]) -> String {
         format!(
-            "node {} does not reach {}: start what is stopped, or restore the network \
-             between the nodes; if their disks are lost for good, see `tetrarch recover`",
+            "node {} does not reach {}: start what is stopped, or restore the network between the nodes; if their \
+             disks are permanently lost, see `tetrarch recover`",
             self.node,
             names(silent),
         )

@@ -58,7 +58,7 @@ impl MemoryMetrics {
         let reserved = bytes("memory_reserved", "The part of the memory budget that is in use");
         let help = "Requests that wait for a part of the memory budget";
         let waiting = registry.add("memory_waiting", help, Gauge::default());
-        let help = "Requests that waited for a part of the memory budget in vain";
+        let help = "Requests that gave up waiting for a part of the memory budget";
         let refused = registry.add("memory_refusals", help, Counter::default());
         Self { limit, reserved, waiting, refused }
     }

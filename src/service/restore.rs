@@ -47,7 +47,7 @@ pub(crate) fn missing_namespace(catalog: &Catalog, name: &str) -> ServiceError {
 /// Returns the error for a request to a namespace that is being restored.
 pub(crate) fn restoring(name: &str) -> ErrorKind {
     let reason = format!(
-        "namespace {name:?} is being restored from a backup; repeat the request when that is done"
+        "namespace {name:?} is being restored from a backup; retry the request when that is done"
     );
     ErrorKind::Rejected { code: ErrorCode::Restoring, reason }
 }

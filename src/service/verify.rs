@@ -81,7 +81,7 @@ impl Service {
             let position: Position =
                 cursor::open(cursor::VERIFY, text).map_err(|error| invalid(error.why))?;
             if (position.cluster, position.only) != (catalog.cluster, only) {
-                return Err(invalid("it is of another cluster or group").into());
+                return Err(invalid("it is from another cluster or group").into());
             }
             return Ok(position);
         }

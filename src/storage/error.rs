@@ -69,7 +69,7 @@ pub enum StorageError {
     #[error("the group has no rows on this node")]
     NoGroup,
     /// The file was written by a newer version of the program.
-    #[error("{path}: format version {found}, this program reads up to {known}", path = path.display())]
+    #[error("{path}: format version {found}, this binary reads up to {known}", path = path.display())]
     Version {
         /// The file, relative to the data directory.
         path: PathBuf,

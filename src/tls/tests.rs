@@ -162,7 +162,7 @@ fn certificates_that_peers_refuse_are_not_loaded() {
     let missing = root.path().join("missing.pem");
     for (files, id, text) in [
         (files.clone(), 2, "it is not for the name node-2.tetrarch.internal"),
-        (NodeFiles { authority: foreign.authority, ..files.clone() }, 1, "no authority"),
+        (NodeFiles { authority: foreign.authority, ..files.clone() }, 1, "no CA"),
         (NodeFiles { key: foreign.key, ..files.clone() }, 1, "does not belong"),
         (NodeFiles { key: files.certificate.clone(), ..files.clone() }, 1, "no private key"),
         (NodeFiles { certificate: files.key.clone(), ..files.clone() }, 1, "no certificate"),

@@ -31,11 +31,11 @@ pub struct BackupRecorded {
     pub last_success_ms: u64,
 }
 
-/// Longest text of a place that the cluster stores and shows, in bytes.
+/// Longest text of a backup location that the cluster stores and shows, in bytes.
 const PLACE_BYTES_MAX: usize = 256;
 
-/// Returns the address of a place as it may be stored and shown: without the credentials before an `@`, a query,
-/// a fragment and control characters.
+/// Returns the address of a backup location as it may be stored and shown: without the credentials before an `@`, a
+/// query, a fragment and control characters.
 pub fn public_place(address: &str) -> String {
     let (scheme, rest) = address.split_at(address.find("://").map_or(0, |at| at + "://".len()));
     // A password may contain `/`, `?` and `#`. The name of a directory may contain `@`.

@@ -8,7 +8,7 @@ use serde_with::skip_serializing_none;
 
 use super::{Op, Outcome, Sibling};
 
-/// One line of a request: an operation, and members that only a batch has.
+/// One line of a request: an operation, and fields that only a batch has.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -63,7 +63,7 @@ pub struct BatchResult {
     pub receipt: Option<String>,
     /// Eventual namespaces: what is shown or was written, for the context of the next write.
     pub context: Option<String>,
-    /// Whether this repeats the result of an earlier request with the same idempotency key.
+    /// Whether this replays the result of an earlier request with the same idempotency key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replayed: bool,
 }

@@ -124,11 +124,11 @@ pub struct GroupDigest {
     pub digest: String,
 }
 
-/// One index of each group, all of one moment.
+/// One index of each group, all from the same point in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CutView {
-    /// The moment by the wall clock of the node that answered, in milliseconds since 1970.
+    /// The time by the wall clock of the node that answered, in milliseconds since 1970.
     pub wall_ms: u64,
     /// The groups, in the order of their ids.
     pub groups: Vec<GroupIndex>,

@@ -1,7 +1,7 @@
-//! Bodies of the orders with which a node leaves the cluster, or stays.
+//! Bodies of the requests with which a node leaves the cluster, or stays.
 //!
 //! Why it exists: [`RemoveRequest`](crate::RemoveRequest) and [`ReplaceRequest`](crate::ReplaceRequest)
-//! keep their fields, since programs construct them. The types here have all members of the same
+//! keep their fields, since programs construct them. The types here have all fields of the same
 //! bodies.
 
 use serde::{Deserialize, Serialize};

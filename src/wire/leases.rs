@@ -11,7 +11,7 @@ pub struct LeaseGrant {
     /// How long the lease lives without a renewal, such as `30s`.
     #[cfg_attr(feature = "openapi", schema(pattern = "^[0-9]{1,15}(ms|s|m|h)$"))]
     pub ttl: String,
-    /// A key that will be attached to it. Keys of the same group are then deleted in the moment the
+    /// A key that will be attached to it. Keys of the same group are then deleted as soon as the
     /// lease ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]

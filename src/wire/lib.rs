@@ -107,7 +107,7 @@ pub const KV_CLUSTER: &str = "kv-cluster";
 pub const KV_LEADER_ZONE: &str = "kv-leader-zone";
 /// The id of the group that answered. Present on every response that belongs to a group.
 pub const KV_GROUP: &str = "kv-group";
-/// The exact position in the group's order that the response reflects.
+/// The exact position in the group's log that the response reflects.
 pub const KV_INDEX: &str = "kv-index";
 /// The kind of read: `linearizable`, `stale; age-ms=180` or `stale; age=unknown`.
 pub const KV_READ: &str = "kv-read";
@@ -117,7 +117,7 @@ pub const KV_LEADER: &str = "kv-leader";
 pub const KV_SERVED_BY: &str = "kv-served-by";
 /// What the client has seen, in requests and responses: a response to it is never older than that.
 pub const KV_SESSION: &str = "kv-session";
-/// `?1` if the response repeats that of an earlier request with the same idempotency key.
+/// `?1` if the response is replayed from an earlier request with the same idempotency key.
 pub const KV_REPLAYED: &str = "kv-replayed";
 /// The revision of a key that was read or written.
 pub const KV_REVISION: &str = "kv-revision";
@@ -131,7 +131,7 @@ pub const KV_EXPIRES_IN: &str = "kv-expires-in-ms";
 pub const KV_CURSOR: &str = "kv-cursor";
 /// `prefix` confirms that all keys with a prefix are to be deleted.
 pub const KV_CONFIRM: &str = "kv-confirm";
-/// Identifies a request, so that repeating it has no second effect.
+/// Identifies a request, so that retrying it has no second effect.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// In a request: an earlier try at another node may have taken effect.
 pub const KV_TRIED_ELSEWHERE: &str = "kv-tried-elsewhere";
@@ -174,7 +174,7 @@ pub const REMOVE_PATH: &str = "/v1/cluster/remove";
 pub const FINALIZE_PATH: &str = "/v1/cluster/finalize";
 /// The path that moves a replica.
 pub const MOVE_PATH: &str = "/v1/cluster/move";
-/// The path that returns one index of each group, all of one moment.
+/// The path that returns one index of each group, all from the same point in time.
 pub const CUT_PATH: &str = "/v1/cluster/cut";
 /// The path of the settings that decide about replicas and leaders.
 pub const SETTINGS_PATH: &str = "/v1/cluster/settings";
@@ -204,7 +204,7 @@ pub const OPENAPI_PATH: &str = "/openapi.json";
 pub enum Outcome {
     /// It took effect.
     Applied,
-    /// It certainly took no effect: repeating it is safe.
+    /// It certainly took no effect: retrying it is safe.
     NotApplied,
     /// It may have taken effect, or may still do so.
     Unknown,

@@ -1,6 +1,6 @@
 //! Bodies about namespaces.
 //!
-//! Why it exists: the bodies for creating, reading and changing a namespace share their members. A
+//! Why it exists: the bodies for creating, reading and changing a namespace share their fields. A
 //! change may leave out any of them.
 
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ pub struct NamespaceLimits {
     pub value_bytes: Option<u64>,
 }
 
-/// The body of `PATCH /v1/namespaces/{ns}`: members that are left out stay as they are.
+/// The body of `PATCH /v1/namespaces/{ns}`: fields that are left out stay as they are.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

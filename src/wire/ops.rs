@@ -1,10 +1,10 @@
 //! Operations as JSON, in transactions and in the lines of a batch.
 //!
-//! Why it exists: one form of an operation serves both. The first member of an operation names its
+//! Why it exists: one form of an operation serves both. The first field of an operation names its
 //! kind and its key: `put`, `delete`, `get`, `patch`, or one of these with `64` and a key in
 //! base64url.
 //!
-//! Promises: unknown members are refused, since a misspelt condition would otherwise be ignored.
+//! Promises: unknown fields are refused, since a misspelt condition would otherwise be ignored.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub enum Amount {
     Text(String),
 }
 
-/// An operation on one field of a map: exactly one member, but `set_add` and `set_remove` may occur
+/// An operation on one field of a map: exactly one field, but `set_add` and `set_remove` may occur
 /// together.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ pub struct FieldOp {
 /// bracket is written as a JSON array, `["a.b"]`.
 pub type FieldOps = BTreeMap<String, FieldOp>;
 
-/// The body of a PATCH with `application/kv-op+json`: exactly one member, but `set_add` and
+/// The body of a PATCH with `application/kv-op+json`: exactly one field, but `set_add` and
 /// `set_remove` may occur together. Only eventual namespaces support those two and `fields`; of the
 /// others they support `add` only.
 #[skip_serializing_none]
@@ -95,7 +95,7 @@ pub struct KvOp {
 }
 
 /// One operation: exactly one of `put`, `put64`, `delete`, `delete64`, `get`, `get64`, `patch` and
-/// `patch64`, and the members that belong to it.
+/// `patch64`, and the fields that belong to it.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -314,11 +314,11 @@ pub struct TxnReply {
     pub revision: u64,
     /// The group that executed it; of several, the one that decided it.
     pub group: u64,
-    /// Its position in the group's order.
+    /// Its position in the group's log.
     pub index: u64,
 }
 
-/// Deserializes a member that is present, even if it is `null`, which a Merge Patch may be.
+/// Deserializes a field that is present, even if it is `null`, which a Merge Patch may be.
 pub(super) fn present<'de, T, D>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     T: Deserialize<'de>,

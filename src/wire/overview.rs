@@ -1,6 +1,6 @@
 //! The overview of the cluster for operators: its state, what is wrong, its load, its backups.
 //!
-//! Why it exists: the page `/ui` and `tetrarch cluster status` show it.
+//! Why it exists: the web UI at `/ui` and `tetrarch cluster status` show it.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,11 +20,11 @@ pub struct ClusterOverview {
     pub health: String,
     /// What is wrong, the worst first.
     pub problems: Vec<ProblemView>,
-    /// The load of each node that reports it; nodes of an older release do not.
+    /// The load of each node that reports it.
     pub load: Vec<NodeLoad>,
     /// The upper ends of the buckets of `read_seconds` and `write_seconds`, in seconds.
     pub bucket_ends: Vec<f64>,
-    /// The namespaces in which the user has a right.
+    /// The namespaces in which the user has a permission.
     pub namespaces: Vec<NamespaceSummary>,
     /// The last backup, and the schedule.
     pub backup: BackupView,

@@ -79,7 +79,7 @@ pub struct PlacementView {
     pub seconds_left: Option<u64>,
     /// Why replicas cannot move, if they cannot.
     pub waits_for: Option<String>,
-    /// The nodes that have a zone, or are readers.
+    /// The nodes that have a zone, or are read replicas.
     pub nodes: Vec<NodePlacement>,
 }
 
@@ -133,7 +133,7 @@ pub struct SettingsView {
     pub copy_bytes_per_s: Option<u64>,
 }
 
-/// Changes of these settings. Members that are left out stay as they are.
+/// Changes of these settings. Fields that are left out stay as they are.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -14,7 +14,7 @@ pub struct Serves {
     pub eventual: bool,
 }
 
-/// The response of `/readyz` in JSON; the body of a 503 also has the last two members.
+/// The response of `/readyz` in JSON; the body of a 503 also has the last two fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Readiness {

@@ -1,11 +1,11 @@
-//! Bodies about the number of groups: the order to change it, and how far splits and merges have come.
+//! Bodies about the number of groups: the request to change it, and how far splits and merges have come.
 
 use serde::{Deserialize, Serialize};
 
 /// The number of groups.
 pub const RESHARDING_PATH: &str = "/v1/cluster/resharding";
 
-/// An order to split and merge the groups.
+/// A request to split and merge the groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]

@@ -22,7 +22,7 @@ pub struct RestoreSource {
     /// The id of the cluster that the backup is of.
     #[serde(default)]
     pub cluster: Option<String>,
-    /// The moment, in milliseconds since 1970.
+    /// The time, in milliseconds since 1970.
     #[serde(default)]
     pub moment_ms: Option<u64>,
 }
@@ -115,8 +115,8 @@ pub struct UnfinishedRestore {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RestoresView {
-    /// Whether the cluster can close namespaces for a restore: not before an upgrade from 0.2.0 is
-    /// finalized.
+    /// Whether the cluster can close namespaces for a restore: an
+    /// unfinalized upgrade can prevent this.
     pub supported: bool,
     /// The unfinished restores, by name.
     pub unfinished: Vec<UnfinishedRestore>,

@@ -21,7 +21,7 @@ pub enum ScanItem {
     Name(ScanName),
 }
 
-/// The name of a key, or the prefix of grouped keys: exactly one member.
+/// The name of a key, or the prefix of grouped keys: exactly one field.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -5,7 +5,7 @@
 //! not for that of a benchmark. A live namespace is recorded, and the recording is replayed in each
 //! mode.
 //!
-//! Promises: a reader can distinguish the lines by their first member (`trace`, `op`, `missed`,
+//! Promises: a reader can distinguish the lines by their first field (`trace`, `op`, `missed`,
 //! `end`), and refuses a `trace` other than [`TRACE_VERSION`].
 
 use serde::{Deserialize, Serialize};
@@ -110,7 +110,7 @@ pub enum TraceLine {
     Head(TraceHead),
     /// A request.
     Record(TraceRecord),
-    /// The last line. It precedes `Missed`, whose members are a subset of it.
+    /// The last line. It precedes `Missed`, whose fields are a subset of it.
     End(TraceEnd),
     /// A gap: missing requests.
     Missed(TraceMissed),

@@ -145,7 +145,7 @@ async fn killed_backup_to_s3_is_completed() {
     // The killed process may still run, as far as others know.
     let prune = ["backup", "prune", "--keep", "1", &location];
     let refused = tetrarch_with(&server.variables, &prune).await;
-    assert!(refused.stderr.contains("another process changes"), "{refused:?}");
+    assert!(refused.stderr.contains("another process is changing"), "{refused:?}");
     for lock in std::fs::read_dir(dir.join("locks")).unwrap() {
         let lock = std::fs::OpenOptions::new().write(true).open(lock.unwrap().path()).unwrap();
         lock.set_modified(SystemTime::now() - Duration::from_secs(700)).unwrap();
@@ -180,7 +180,7 @@ async fn s3_clean_up_waits_for_a_running_backup() {
     let prune = ["backup", "prune", "--keep", "1", &location];
     let refused = tetrarch_with(&server.variables, &prune).await;
     assert!(running.try_wait().unwrap().is_none(), "the backup ended before the clean-up");
-    assert!(refused.stderr.contains("another process changes"), "{refused:?}");
+    assert!(refused.stderr.contains("another process is changing"), "{refused:?}");
 
     // Another backup does not have to wait.
     is_completed_with(&cluster, &server.variables, &location, KEYS + 1).await;

@@ -193,7 +193,9 @@ async fn broken_streams_are_read_again_and_never_from_another_cluster() {
     let (_dir, place) = directory();
     let balancer = balancer.await.unwrap();
     let made = run(&balancer.url(), &["backup", "create", &place]).await;
-    for broken in ["the rows of group 1 broke off", "an export of the namespace notes broke off"] {
+    for broken in
+        ["the rows of group 1 were interrupted", "an export of the namespace notes was interrupted"]
+    {
         assert!(made.stderr.contains(broken), "{made:?}");
     }
     assert_ne!(unread.0.lock().front(), Some(&300), "the other cluster answered no request");

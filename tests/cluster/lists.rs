@@ -158,7 +158,7 @@ async fn a_user_lists_its_own_leases_and_the_locks_of_its_prefix() {
     let keys = by(0, &["lease", "keys", id.trim()]).await;
     assert_eq!(keys.stdout, "default\tkey\town/key\n");
     assert!(keys.stderr.contains("1 more"), "{}", keys.stderr);
-    assert!(by(0, &["locks"]).await.stderr.contains("lacks the right `lock`"));
+    assert!(by(0, &["locks"]).await.stderr.contains("lacks the permission `lock`"));
     let locks = by(0, &["locks", "--prefix", "own/"]).await.stdout;
     assert!(
         locks.starts_with("own/a: held by me, token ") && locks.lines().count() == 1,

@@ -224,7 +224,11 @@ async fn archive_restores_any_point_in_time() {
     files.sort();
     std::fs::rename(&files[1], location.path().join("lost")).unwrap();
     let lost = tetrarch(&["backup", "verify", &dir]).await;
-    assert!(lost.stderr.contains("does not continue the point before it"), "{}", lost.stderr);
+    assert!(
+        lost.stderr.contains("does not continue the restore point before it"),
+        "{}",
+        lost.stderr
+    );
 }
 
 /// Sends a request to a node, and returns the text of the response.

@@ -89,12 +89,12 @@ fn checked(name: &str, value: &OsString) -> Result<Option<String>, BackupError> 
     let ends_with = |endings: &[&str]| endings.iter().any(|ending| name.ends_with(ending));
     let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     if (is_store || OTHER_ADDRESSES.contains(&name.as_str())) && !is_address(value) {
-        Err(wrong("is no address such as https://HOST or http://HOST:PORT"))
+        Err(wrong("is not an address such as https://HOST or http://HOST:PORT"))
     } else if name.starts_with("GCE_METADATA_") && !is_address(&format!("http://{given}/")) {
         // The library reads these itself, so they are checked with their white space.
-        Err(wrong("is no address such as HOST or HOST:PORT"))
+        Err(wrong("is not an address such as HOST or HOST:PORT"))
     } else if ends_with(&NAMES) && !value.chars().all(is_name) {
-        Err(wrong("has a character that no such name has"))
+        Err(wrong("has a character that is not allowed in such a name"))
     } else if ends_with(&WORDS) && !value.chars().all(|c| c.is_ascii_graphic()) {
         Err(wrong("has a space, a line break or a character outside of ASCII"))
     } else if name != "GOOGLE_SERVICE_ACCOUNT_KEY" && value.chars().any(char::is_control) {

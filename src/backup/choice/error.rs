@@ -33,7 +33,7 @@ pub enum ChoiceError {
     Missing(Option<String>),
     /// The backups are of several clusters.
     #[error(
-        "the place has backups of {} clusters: choose one with --cluster ID, or give the id of a backup{}",
+        "the backup location has backups of {} clusters: choose one with --cluster ID, or give the id of a backup{}",
         .0.len(),
         lines(.0)
     )]
@@ -57,8 +57,8 @@ pub enum ChoiceError {
     OnlyFuture(String),
     /// No backup is of one moment.
     #[error(
-        "no backup is of one moment: leave out --one-moment; `backup create --one-moment` and `backup archive` \
-         make such backups"
+        "no backup is consistent across all groups: leave out --one-moment; `backup create --one-moment` and `backup \
+         archive` make such backups"
     )]
     NoMoment,
     /// The wanted time is before the first backup.

@@ -197,7 +197,7 @@ impl BackupReader<'_> {
             Ok(stored) => stored,
             Err(reason) => {
                 merge.is_given_up = !merge.patience.allows_break(download.bytes);
-                self.warn(&format!("an export of the namespace {name} broke off: {reason}"));
+                self.warn(&format!("an export of the namespace {name} was interrupted: {reason}"));
                 self.finish_uploads().await?;
                 return Ok(Err(ClientError::CutOff { endpoint, reason }));
             }

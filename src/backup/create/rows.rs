@@ -46,7 +46,7 @@ impl BackupReader<'_> {
                 let cause = std::error::Error::source(&error);
                 let cause = cause.map_or_else(|| "their end is missing".to_owned(), causes);
                 self.warn(&format!(
-                    "the rows of group {group} broke off, and are read again: {cause}"
+                    "the rows of group {group} were interrupted, and are read again: {cause}"
                 ));
                 // The next stream does not wait for the chunks of this one.
                 self.finish_uploads().await?;

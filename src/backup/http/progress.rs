@@ -95,7 +95,7 @@ where
         let Ok(part) = frame.map_err(transient)?.into_data() else { continue };
         let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         if announced.saturating_add(content.len() + part.len()) > limit {
-            return Err(fatal(format!("the answer has more than {limit} bytes")));
+            return Err(fatal(format!("the response has more than {limit} bytes")));
         }
         content.extend_from_slice(&part);
     }

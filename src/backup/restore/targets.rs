@@ -105,7 +105,7 @@ impl Target<'_> {
         let name = &found.name;
         let first = ScanRequest { limit: Some(1), keys_only: true, ..ScanRequest::default() };
         let page = client.scan_page(name, &first, None).await;
-        if !page.map_err(failed(format!("cannot look at the namespace {name}")))?.items.is_empty() {
+        if !page.map_err(failed(format!("cannot read the namespace {name}")))?.items.is_empty() {
             return Err(BackupError::NotEmpty(name.clone()));
         }
         let kind = |namespace: &NamespaceView| {

@@ -219,7 +219,7 @@ async fn a_missing_point_is_found_whatever_groups_it_changed() {
     let after_lost = Point { changes: Vec::new(), ..point(12, 14, &three()) };
     repository.put_point(&after_lost).await.unwrap();
     let error = repository.choose(&wanted(None), &Selection::new(), &[]).await.unwrap_err();
-    assert!(error.to_string().contains("does not continue the point before it"), "{error}");
+    assert!(error.to_string().contains("does not continue the restore point before it"), "{error}");
     assert_eq!(Archive::newest(&repository, Some("aa"), NOW, &|_| {}).await.unwrap(), None);
 }
 

@@ -241,7 +241,7 @@ fn security_and_backup_settings_are_checked() {
         ("cors-origins", "https://a/b", "not the origin"),
         ("cors-origins", "a.example", "not the origin"),
         ("audit-data", "true", "no audit log"),
-        ("backup-to", "ftp://a/b", "no place for backups"),
+        ("backup-to", "ftp://a/b", "not a backup location"),
         ("backup-every", "1h", "makes no backups by itself"),
         ("backup-every", "100ms", "too short"),
         ("backup-every", "daily", "not a duration"),

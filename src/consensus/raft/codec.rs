@@ -29,7 +29,7 @@ pub enum CodecError {
         what: &'static str,
     },
     /// The bytes were written by another version of the program.
-    #[error("{what}: format version {found}, this program reads {VERSION}")]
+    #[error("{what}: format version {found}, this binary reads {VERSION}")]
     Version {
         /// What was being read.
         what: &'static str,

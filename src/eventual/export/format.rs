@@ -78,7 +78,7 @@ pub(super) enum ExportSection {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportFormatError {
     /// It is not an export file.
-    #[error("it does not begin as a copy of a namespace does")]
+    #[error("it does not begin as an export of a namespace does")]
     Other,
     /// It was written by a later release.
     #[error("its format version {0} is unknown to this release, which supports {COPY_VERSION}")]

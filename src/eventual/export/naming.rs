@@ -34,8 +34,8 @@ pub struct ImportOptions {
 pub enum NameConflict {
     /// The file is of another namespace of the same cluster.
     #[error(
-        "it is a copy of another namespace of this cluster ({0:?}): to import its writes as new ones, add new=1 (--as-new). \
-         Counters that a mode switch has rewritten in one of the two are then added twice"
+        "it is an export of another namespace of this cluster ({0:?}): to import its writes as new ones, add new=1 \
+         (--as-new). Counters that a mode switch has rewritten in one of the two are then added twice"
     )]
     SameCluster(String),
     /// One dot stands for two writes.

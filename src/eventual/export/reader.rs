@@ -55,7 +55,7 @@ pub enum ImportErrorKind {
     #[error(transparent)]
     Damaged(#[from] ExportFormatError),
     /// The file is of another data type.
-    #[error("it is a copy of a namespace of type {theirs:?}, and this one is of type {ours:?}")]
+    #[error("it is an export of a namespace of type {theirs:?}, and this one is of type {ours:?}")]
     Type {
         /// The type of the file.
         theirs: DataType,

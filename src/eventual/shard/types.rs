@@ -63,8 +63,8 @@ pub enum WriteError {
     IdempotencyMismatch,
     /// The shard has the most idempotency keys that it may have, and must still remember all.
     #[error(
-        "the namespace has {limit} idempotency records at this node, and each is kept for 15 minutes: \
-         repeat the request later"
+        "the namespace has {limit} idempotency records at this node, and each is kept for 15 minutes: retry the \
+         request later"
     )]
     RecordsFull {
         /// The limit.

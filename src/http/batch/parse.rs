@@ -38,7 +38,7 @@ pub(super) fn refusal_by_counts(text: &[u8]) -> Option<Parsed> {
 }
 
 fn not_a_line(error: &serde_json::Error) -> Parsed {
-    (None, Err(HttpError::invalid(format!("the line is not the JSON expected: {error}"))))
+    (None, Err(HttpError::invalid(format!("the line is not the expected JSON: {error}"))))
 }
 
 /// Returns the memory of the names in an operation on a set or a map, beside their text.

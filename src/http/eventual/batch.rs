@@ -38,7 +38,7 @@ pub(in super::super) fn result(
 }
 
 fn missing(number: u64) -> BatchResult {
-    let detail = "the key does not exist, as far as this node has heard";
+    let detail = "the key does not exist, as far as this node knows";
     failed_result(number, ErrorCode::KeyNotFound, detail.to_owned())
 }
 

@@ -60,8 +60,8 @@ pub(in super::super) async fn pass(
         Some(LinkMode::Manual) => Ok(json(StatusCode::ACCEPTED, &PassView { from, to })),
         Some(LinkMode::Push | LinkMode::Interval(_)) => {
             let detail = format!(
-                "the link from node {from} to node {to} carries by itself: only links of mode \
-                 manual are asked"
+                "the link from node {from} to node {to} replicates automatically: a pass can be requested only for \
+                 links of mode manual"
             );
             Err(HttpError::refused(ErrorCode::LinkNotManual, detail))
         }

@@ -188,7 +188,7 @@ fn import_error(error: ImportError) -> HttpError {
         ImportErrorKind::Stop(_) => ErrorCode::Unavailable,
     };
     let (detail, outcome) = if partly {
-        let detail = format!("{why}; a part was applied before that and stays: repeat the import");
+        let detail = format!("{why}; a part was applied before that and stays: retry the import");
         (detail, Outcome::Unknown)
     } else {
         (why.to_string(), Outcome::NotApplied)

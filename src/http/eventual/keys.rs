@@ -191,7 +191,7 @@ impl EventualRequest {
 
     /// Returns the error for a key that does not exist, as far as this node knows.
     fn missing(&self, vector: &Vector) -> HttpError {
-        let detail = "the key does not exist, as far as this node has heard";
+        let detail = "the key does not exist, as far as this node knows";
         let error = HttpError::refused(ErrorCode::KeyNotFound, detail);
         HttpError { kv_headers: Box::new(self.kv_headers(vector, false)), ..error }
     }

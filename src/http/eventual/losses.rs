@@ -37,10 +37,10 @@ use crate::server::memory::hold;
 
 const JSON: &str = "application/json";
 
-/// Returns the fate of a write.
+/// Returns the status of a write.
 #[utoipa::path(get, path = "/v1/ns/{ns}/receipts/{receipt}", operation_id = "get_receipt",
     tag = "eventual",
-    responses((status = 200, description = "Its fate, as far as this node knows",
+    responses((status = 200, description = "Its status, as far as this node knows",
         body = ReceiptView)))]
 pub(in super::super) async fn receipt(
     state: &ApiState,
@@ -54,10 +54,10 @@ pub(in super::super) async fn receipt(
     Ok(eventual.read(response, &eventual.namespace.vector()))
 }
 
-/// Lists writes that were lost for good.
+/// Lists writes that were lost permanently.
 ///
 /// Returns pages, or with `Accept: application/x-ndjson` a stream of all losses, one per line. With
-/// `follow=1` the stream goes on with new losses.
+/// `follow=1` the stream continues with new losses.
 #[utoipa::path(get, path = "/v1/ns/{ns}/conflicts", operation_id = "list_conflicts",
     tag = "eventual",
     responses((status = 200, description = "A page, or one line per loss",

@@ -92,7 +92,7 @@ fn check_complete(name: &str, amount: &Amount) -> Result<i64, HttpError> {
         Amount::Text(text) => text.parse().ok(),
         Amount::Number(number) => number.as_i64(),
     };
-    read.ok_or_else(|| invalid(format!("{name} is a whole number of at most 64 bits")))
+    read.ok_or_else(|| invalid(format!("{name} must be an integer of at most 64 bits")))
 }
 
 fn field(path: &str, op: FieldOp, exact: &Exact<'_>) -> Result<FieldChange, HttpError> {

@@ -20,7 +20,7 @@ pub(crate) fn encode(
     let help = "1, with the release that the node runs";
     family(encoder, "build_info", help, "version", [(env!("CARGO_PKG_VERSION"), 1)])?;
     let Readiness { overall, linearizable, stale, eventual, .. } = service.readiness();
-    single(encoder, "ready", "1 while `/readyz` answers 200", u64::from(overall))?;
+    single(encoder, "ready", "1 while `/readyz` responds with 200", u64::from(overall))?;
     let help = "1 while this node can serve `linearizable`, `stale` or `eventual` requests";
     let serves = [("linearizable", linearizable), ("stale", stale), ("eventual", eventual)];
     family(encoder, "serves", help, "requests", serves.map(|(kind, can)| (kind, u64::from(can))))?;

@@ -195,8 +195,8 @@ fn finish(path: &str, method: &str, codes: BTreeMap<u16, Vec<&str>>, operation: 
         let timeout = json!({
             "name": "Request-Timeout",
             "in": "header",
-            "description": "How long the client waits, in seconds: 5s or 5. Also taken: 500ms; \
-                longer than 60s counts as 60s. When it is over, 503 or 504 is the answer.",
+            "description": "The request's timeout in seconds (5s or 5) or milliseconds (500ms). More than 60s counts \
+                as 60s. When it expires, the response is 503 or 504.",
             "schema": { "type": "string", "pattern": "^([1-9]|[1-5][0-9]|60)s?$" },
         });
         match operation["parameters"].as_array_mut() {
@@ -338,7 +338,7 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
         |what: &str| json!({ "description": what, "schema": { "type": "integer", "minimum": 0 } });
     let mut headers = Map::new();
     let mut add = |name: &str, header| headers.insert(name.to_owned(), header);
-    add("Request-Id", text("Names the request in logs."));
+    add("Request-Id", text("Identifies the request in logs."));
     add("Cache-Control", text("`no-cache` on reads of keys, `no-store` on everything else."));
     if path.contains("/key") && matches!(status, "200" | "201" | "300" | "304") {
         add("Content-Security-Policy", text("`sandbox`: a browser runs no stored value."));
@@ -352,12 +352,12 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
     }
     if path.starts_with("/v1/ns/") || path.starts_with("/v1/leases") {
         add("KV-Group", number("The group that answered."));
-        add("KV-Index", number("The position in the group's order that the answer reflects."));
+        add("KV-Index", number("The position in the group's log that the response reflects."));
         add("KV-Leader", text("Base URL of the leader's node, as a hint."));
         add("KV-Leader-Zone", text("`writers`: leaders follow the writes, so ask a near node."));
         add("KV-Session", text("What the client has seen now: send it with the next request."));
         add("KV-Read", text("The kind of read."));
-        add("KV-Replayed", text("`?1`: the response repeats that of an earlier request."));
+        add("KV-Replayed", text("`?1`: the response is replayed from an earlier request."));
         add("KV-Revision", number("The revision of the row that was read or written."));
     }
     if path.starts_with("/v1/ns/") {
@@ -367,7 +367,7 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
         add("ETag", text("Identifies the key's newest write."));
         add("Last-Modified", text("When the newest write was accepted, by the node's clock."));
         add("KV-Version", number("Writes of the key since it was created."));
-        add("KV-Expires-In-Ms", number("Reads: about how long a key with a TTL still lives."));
+        add("KV-Expires-In-Ms", number("Reads: the approximate remaining TTL of the key."));
         add("KV-Lease", text("The lease that the key is attached to."));
         add("KV-Receipt", text("Eventual namespaces: the id of the write."));
         add("KV-Context", text("Eventual namespaces: what is shown, for the next write."));

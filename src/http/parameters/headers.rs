@@ -11,26 +11,27 @@ const fn header(name: &'static str) -> Parameter {
 }
 
 pub(super) const IF_MATCH: Parameter = header("If-Match")
-    .describe("Only if the newest write is one of these; `*`: if there is one.")
+    .describe("Only if the key's ETag is one of these; `*`: if the key exists.")
     .max(1024);
 pub(super) const IF_NONE_MATCH: Parameter = header("If-None-Match")
-    .describe("Only if the newest write is none of these; `*`: if there is none.")
+    .describe("Only if the key's ETag is none of these; `*`: if the key does not exist.")
     .max(1024);
 pub(super) const IF_MODIFIED_SINCE: Parameter = header("If-Modified-Since")
     .describe("Only if it was written later; otherwise 304. Ignored if `If-None-Match` is present.")
     .max(64);
-pub(super) const SESSION: Parameter =
-    header("KV-Session").describe("What the client has seen.").max(24_576);
+pub(super) const SESSION: Parameter = header("KV-Session")
+    .describe("The session from an earlier response: what the client has seen.")
+    .max(24_576);
 pub(super) const LEASE: Parameter =
     header("KV-Lease").describe("The lease to attach the key to.").pattern(LEASE_PATTERN);
 pub(super) const PREFER: Parameter =
     header("Prefer").describe("`return=representation`: returns the new value.").max(255);
 pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
-    .describe("Allows the client to repeat the request without a second effect.")
+    .describe("Allows the client to retry the request without applying it twice.")
     .min(1)
     .max(IDEMPOTENCY_KEY_BYTES_MAX as u64);
 pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere")
-    .describe("`?1`: a try at another node may have taken effect; eventual namespaces answer 504.")
+    .describe("`?1`: an attempt at another node may have taken effect; eventual namespaces respond with 504.")
     .max(2);
 pub(super) const CONTEXT: Parameter = header("KV-Context")
     .describe(

@@ -54,8 +54,8 @@ pub(crate) const MIN_VECTOR: QueryParameter<Vector> = vector("min_vector")
 // Writes.
 pub(crate) const TTL: QueryParameter<KeyExpiry> = custom("ttl", |_, raw| key_ttl(&form_text(raw)?))
     .describe(
-        "How long the key lives, such as `30s`. `keep` keeps its TTL or lease, and `keep,30s` also gives a TTL \
-         to a key without either.",
+        "The key's TTL, such as `30s`. `keep` keeps its TTL or lease, and `keep,30s` also gives a TTL to a key \
+         without either.",
     )
     .pattern("^(keep|(keep,)?[0-9]{1,15}(ms|s|m|h))$");
 pub(crate) const PREV: QueryParameter<bool> =
@@ -90,7 +90,7 @@ pub(crate) const DELIMITER: QueryParameter<Option<Bytes>> = custom("delimiter", 
     )
     .max(DELIMITER_BYTES_MAX as u64);
 pub(crate) const CURSOR: QueryParameter<String> = text("cursor")
-    .describe("`next` of the previous page; the rest of the query must be the same.")
+    .describe("The pagination cursor, `next` of the previous page; the rest of the query must be the same.")
     .max(CURSOR_LENGTH_MAX);
 pub(crate) const SINCE: QueryParameter<String> =
     text("since").describe("`now` (the default), `start`, or a cursor.").max(CURSOR_LENGTH_MAX);
@@ -100,13 +100,14 @@ pub(crate) const KINDS: QueryParameter<Kinds> = custom("kinds", parse_kinds)
     .describe("Only these kinds, separated by commas: `put`, `delete`, `expire`.")
     .pattern("^(put|delete|expire)(,(put|delete|expire))*$");
 pub(crate) const FOLLOW: QueryParameter<bool> =
-    flag("follow").describe("`1`: returns one line per loss, and goes on with new losses.");
+    flag("follow").describe("`1`: returns one line per loss, and continues with new losses.");
 
 // Locks.
-pub(crate) const TOKEN: QueryParameter<u64> = number("token").describe("The one with this token.");
+pub(crate) const TOKEN: QueryParameter<u64> =
+    number("token").describe("The holder or waiter with this token.");
 pub(crate) const LEASE: QueryParameter<LeaseId> =
     custom("lease", |_, raw| lease_id(&form_text(raw)?))
-        .describe("The one with this lease.")
+        .describe("The holder or waiter with this lease.")
         .pattern(LEASE_PATTERN);
 
 // Exports, imports and links.

@@ -20,9 +20,9 @@ sets! {
         query::READ,
         query::MAX_STALENESS,
         query::MIN_VECTOR,
-        headers::IF_MATCH.describe("Only if the newest write is one of these."),
+        headers::IF_MATCH.describe("Only if the key's ETag is one of these."),
         headers::IF_NONE_MATCH
-            .describe("Only if the newest write is none of these; otherwise 304."),
+            .describe("Only if the key's ETag is none of these; otherwise 304."),
         headers::IF_MODIFIED_SINCE,
         headers::SESSION,
     ];

@@ -21,8 +21,8 @@ use super::accept::Form;
 const OF_ENVELOPE: &str = "-entry";
 
 /// Explains why a weak tag does not match where only a strong one can.
-pub(in super::super) const WEAK: &str = "a weak ETag (W/) never matches, and a proxy that compresses \
-    answers makes ETags weak: leave the W/ out, or ask with Accept-Encoding: identity";
+pub(in super::super) const WEAK: &str = "a weak ETag (W/) never matches, and a proxy that compresses responses makes \
+    ETags weak: leave the W/ out, or ask with Accept-Encoding: identity";
 
 /// A tag that a client has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

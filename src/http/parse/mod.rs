@@ -210,7 +210,7 @@ impl<'a> Query<'a> {
         match (read.as_deref().unwrap_or("linearizable"), bound) {
             ("bounded", Some(bound)) => Ok(ReadMode::Bounded(bound)),
             ("bounded", None) => Err(HttpError::invalid("read=bounded needs max_staleness=")),
-            (_, Some(_)) => Err(HttpError::invalid("max_staleness goes with read=bounded only")),
+            (_, Some(_)) => Err(HttpError::invalid("max_staleness requires read=bounded")),
             ("linearizable", None) => Ok(ReadMode::Linearizable),
             ("stale", None) => Ok(ReadMode::Stale),
             ("session", None) => Ok(ReadMode::Session),

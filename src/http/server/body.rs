@@ -173,7 +173,7 @@ async fn read_json_text(
 /// Parses a JSON body.
 pub(crate) fn parse_json<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, HttpError> {
     serde_json::from_slice(body)
-        .map_err(|error| HttpError::invalid(format!("the body is not the JSON expected: {error}")))
+        .map_err(|error| HttpError::invalid(format!("the body is not the expected JSON: {error}")))
 }
 
 /// Accepts a missing content type as JSON, and refuses every other type.

@@ -37,7 +37,7 @@ pub(crate) enum LimitClass {
     Own,
 }
 
-const TOO_MANY_REQUESTS: &str = "this node serves as many requests as it can";
+const TOO_MANY_REQUESTS: &str = "this node is at its limit of concurrent requests";
 
 /// Permission to serve one request of [`LimitClass::Request`]. Below the limit a counter is enough,
 /// which costs less than a place of a user.
@@ -156,7 +156,8 @@ impl ConcurrencyLimits {
     /// Returns a permit for the rows of a group.
     pub(crate) fn rows(&self) -> Result<OwnedSemaphorePermit, HttpError> {
         let permit = Arc::clone(&self.rows).try_acquire_owned().ok();
-        permit.ok_or_else(|| HttpError::overloaded("this node serves as many backups as it can"))
+        permit
+            .ok_or_else(|| HttpError::overloaded("this node is at its limit of concurrent backups"))
     }
 
     /// Returns a place for an overview of the cluster.
@@ -178,7 +179,7 @@ impl ConcurrencyLimits {
 fn take(places: &SharedPlaces, access: &Access, what: &str) -> Result<Place, HttpError> {
     places.take(access).ok_or_else(|| {
         HttpError::overloaded(format!(
-            "this node serves as many {what} of this user as it can: try again later, or at another node"
+            "this node is at its limit of {what} for this user: try again later, or at another node"
         ))
     })
 }

@@ -283,7 +283,7 @@ async fn doubtful_changes_are_made_with_a_warning() {
     let (api, _) = two_nodes(true).await;
     let role = |prefix: &str, right: &str| json!({"rules": [{"namespace": "shop", "prefix": prefix, "rights": [right]}]});
     for (request, body, warning) in [
-        (("PUT", "/v1/auth/roles/r"), role("eu/*", "read"), "stands for itself"),
+        (("PUT", "/v1/auth/roles/r"), role("eu/*", "read"), "is not a wildcard"),
         (("PUT", "/v1/auth/roles/r"), role("eu/", "admin"), "allows nothing"),
         (("PUT", "/v1/auth/roles/r"), role("eu/", "read"), ""),
         (("PUT", "/v1/auth/users/%2E%2E"), json!({"roles": []}), "from a path"),

@@ -179,8 +179,9 @@ pub(super) async fn trace(
     let missed = AtomicU64::new(0);
     let recording = Recording { namespace, began, salt, queue, missed };
     let guard = state.traces.begin(recording);
-    let guard = guard
-        .ok_or_else(|| HttpError::overloaded("this node runs as many recordings as it can"))?;
+    let guard = guard.ok_or_else(|| {
+        HttpError::overloaded("this node is at its limit of concurrent recordings")
+    })?;
     let lines = lines(head, guard, receiver, Instant::now() + duration, max, env.clone());
     let mut response = Response::new(Body::from_stream(lines));
     let headers = response.headers_mut();

@@ -110,7 +110,7 @@ impl Planner<'_> {
             text.push_str(&format!(" in zone {zone}"));
         }
         if self.lost.contains(&node) {
-            text.push_str("; it was silent for too long, so its copies are made anew elsewhere");
+            text.push_str("; it was silent for too long, so its copies are rebuilt elsewhere");
         } else if !self.eligible.contains(&node) {
             text.push_str("; it leaves, so its copies move to other nodes");
         } else if self.facts.silent_ms(node) > 0 {

@@ -256,7 +256,7 @@ impl fmt::Display for LostKeys {
         }
         if self.idempotency_records {
             f.write_str(
-                "\n  idempotency records may be lost: a repeated request may take effect again",
+                "\n  idempotency records may be lost: a retried request may take effect again",
             )?;
         }
         Ok(())

@@ -272,7 +272,9 @@ impl Service {
     fn check_relay_to(&self, node: NodeId) -> Result<(), ServiceError> {
         let catalog = self.catalog().ok_or_else(no_catalog)?;
         if catalog.nodes.get(&node).is_none_or(|entry| entry.state == NodeState::Removed) {
-            let reason = format!("node {node} is no member: `tetrarch cluster status` lists them");
+            let reason = format!(
+                "node {node} is not in the cluster: `tetrarch cluster status` lists its nodes"
+            );
             return Err(ErrorKind::Invalid { reason }.into());
         }
         if !catalog.allows(Feature::BackupRelay) {

@@ -87,7 +87,7 @@ impl Service {
         match read {
             Read::Rows { group } => {
                 let permit = Arc::clone(row_permits).try_acquire_owned().map_err(|_none| {
-                    unavailable("it serves as many backups as it can".to_owned())
+                    unavailable("it is at its limit of concurrent backups".to_owned())
                 })?;
                 let rows = self.group_rows(group, context).await?;
                 Ok((Vector::default(), streams::rows(rows, permit)))

@@ -19,9 +19,9 @@ use crate::limits::READY_AGE_MAX;
 use crate::{Context, ErrorKind, Service, ServiceError, no_catalog};
 
 /// Why a reader may not join a cluster whose catalog cannot record its role at once.
-pub const READER_WOULD_VOTE: &str = "the cluster would give this reader votes, since it has fewer \
-    voting nodes than copies and follows the rules of release 0.2.0: upgrade all nodes and run \
-    `tetrarch cluster finalize`, or add voting nodes first";
+pub const READER_WOULD_VOTE: &str = "the cluster would give this read replica votes, since it has fewer voting nodes \
+    than copies and follows the rules of release 0.2.0: upgrade all nodes and run `tetrarch cluster finalize`, or \
+    add voting nodes first";
 
 impl Service {
     /// Refuses a node that the catalog of this node would refuse for good.

@@ -47,9 +47,9 @@ error_codes! {
     InvalidCursor = "invalid_cursor", 400, "The cursor is invalid, or belongs to another request";
     TlsRequired = "tls_required", 400, "The node requires TLS";
     RefusedInvalid = "refused", 400, "The cluster refused the change";
-    Unauthenticated = "unauthenticated", 401, "The client has not proven who it is";
-    Forbidden = "forbidden", 403, "The client may not do this";
-    CrossOrigin = "cross_origin", 403, "The change is asked for by a web page of another origin";
+    Unauthenticated = "unauthenticated", 401, "The client is not authenticated";
+    Forbidden = "forbidden", 403, "The client lacks the permission";
+    CrossOrigin = "cross_origin", 403, "The change is requested by a web page of another origin";
     NotFound = "not_found", 404, "There is no such resource";
     KeyNotFound = "key_not_found", 404, "There is no such key";
     NamespaceNotFound = "namespace_not_found", 404, "There is no such namespace";
@@ -58,29 +58,29 @@ error_codes! {
     LinkNotFound = "link_not_found", 404, "There is no such link to this node";
     RefusedNotFound = "refused", 404, "The cluster refused the change";
     MethodNotAllowed = "method_not_allowed", 405, "The resource does not support this method";
-    NotAcceptable = "not_acceptable", 406, "No form of the answer is acceptable";
+    NotAcceptable = "not_acceptable", 406, "None of the accepted media types is available";
     RequestTimeout = "request_timeout", 408, "The request's body did not arrive in time";
     // Only in the last line of a batch, whose response has status 200 by then.
     ResultsUnread = "results_unread", 408, "The client does not read the results of its batch";
     NamespaceDeleted = "namespace_deleted", 409, "The namespace was deleted meanwhile";
     NamespaceExists = "namespace_exists", 409, "There is another namespace of this name";
     NamespaceNotEmpty = "namespace_not_empty", 409, "The namespace to restore has keys";
-    RestoreSuperseded = "restore_superseded", 409, "The restore was taken over or given up";
-    LockHeld = "lock_held", 409, "Another one holds the lock";
+    RestoreSuperseded = "restore_superseded", 409, "The restore was taken over or aborted";
+    LockHeld = "lock_held", 409, "Another client holds the lock";
     LockNotHeld = "lock_not_held", 409, "The client does not hold the lock";
-    LeaseExists = "lease_exists", 409, "The lease exists with another time";
+    LeaseExists = "lease_exists", 409, "The lease exists with a different TTL";
     LeaseKeysExceeded = "lease_keys_exceeded", 409, "Too many keys and locks depend on the lease";
     LeasesExceeded = "leases_exceeded", 409, "The group has too many leases";
     LockQueueFull = "lock_queue_full", 409, "Too many clients wait for the lock";
-    PatchConflict = "patch_conflict", 409, "The patch does not fit the value";
+    PatchConflict = "patch_conflict", 409, "The patch cannot be applied to the value";
     SwitchBlocked = "switch_blocked", 409, "Some keys block the switch of the mode";
     Refused = "refused", 409, "The cluster refused the change";
     TooManySiblings = "too_many_siblings", 409, "The key has too many concurrent values";
     NothingToRestore = "nothing_to_restore", 409, "There is no such lost write";
-    CopyMismatch = "copy_mismatch", 409, "The copy is of a namespace that does not fit";
-    CopyGap = "copy_gap", 409, "The copy begins after what is here";
-    LinkNotManual = "link_not_manual", 409, "The link does not wait to be asked";
-    ReadReplica = "read_replica", 409, "The node only reads this namespace";
+    CopyMismatch = "copy_mismatch", 409, "The export is from an incompatible namespace";
+    CopyGap = "copy_gap", 409, "The export begins after writes that this node lacks";
+    LinkNotManual = "link_not_manual", 409, "The link is not a manual link";
+    ReadReplica = "read_replica", 409, "The node is a read replica of this namespace";
     ResultNotKept = "result_not_kept", 409,
         "The request was executed, and its result was not kept";
     ViewGone = "view_gone", 410, "The view that the cursor belongs to is gone";
@@ -97,23 +97,23 @@ error_codes! {
     PatchInvalid = "patch_invalid", 422, "The patch is invalid";
     ResultTooLarge = "result_too_large", 422, "The result would be too large";
     WatchOff = "watch_off", 422, "The namespace keeps no history";
-    ModeUnsupported = "mode_unsupported", 422, "The namespace's mode or type does not promise this";
-    CopyDamaged = "copy_damaged", 422, "The copy is damaged, or of an unknown form";
+    ModeUnsupported = "mode_unsupported", 422, "The namespace's mode or type does not support this";
+    CopyDamaged = "copy_damaged", 422, "The export is damaged, or has an unknown format";
     ConfirmationMissing = "confirmation_missing", 428, "The request needs a confirmation";
-    Internal = "internal", 500, "Something is broken in the node";
+    Internal = "internal", 500, "The node had an internal error";
     SessionBehind = "session_behind", 503,
         "No replica has reached the index that the session requires";
-    TooStale = "too_stale", 503, "No replica can keep the bound on staleness";
-    TooManyWatches = "too_many_watches", 503, "The node serves as many watches as it can";
+    TooStale = "too_stale", 503, "No replica can meet the staleness bound";
+    TooManyWatches = "too_many_watches", 503, "The node is at its limit of watches";
     Switching = "switching", 503, "The mode of the namespace is being switched";
     Restoring = "restoring", 503, "The namespace is being restored from a backup";
     NotReady = "not_ready", 503, "The node is not ready";
     Unavailable = "unavailable", 503, "The request cannot be served now";
     Overloaded = "overloaded", 503, "The node is overloaded";
     Unacknowledged = "unacknowledged", 504,
-        "The write is done here, and not confirmed by others in time";
+        "The write is applied here, but other nodes did not confirm it in time";
     Undetermined = "undetermined", 504, "The outcome of the request is unknown";
-    QuotaExceeded = "quota_exceeded", 507, "The namespace's quota is used up";
+    QuotaExceeded = "quota_exceeded", 507, "The write would exceed the namespace's quota";
 }
 
 #[cfg(test)]

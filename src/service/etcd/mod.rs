@@ -133,7 +133,7 @@ impl EtcdNamespace {
     fn entry<'a>(&self, routes: &'a RoutingTable) -> Result<&'a NamespaceEntry, ServiceError> {
         let entry = routes.namespace(&self.name)?;
         if entry.id != self.id {
-            let reason = format!("namespace {:?} was replaced: repeat the request", self.name);
+            let reason = format!("namespace {:?} was replaced: retry the request", self.name);
             return Err(ErrorKind::Unavailable { reason }.into());
         }
         Ok(entry)

@@ -98,8 +98,8 @@ impl EventualNamespace {
 
 fn too_many() -> ServiceError {
     let reason = format!(
-        "the key has more than {KEY_CELLS_MAX} elements or fields, more than one answer can hold: \
-         spread them over several keys; they can still be added and removed by name"
+        "the key has more than {KEY_CELLS_MAX} elements or fields, more than one response can hold: spread them over \
+         several keys; they can still be added and removed by name"
     );
     ErrorKind::ModeUnsupported { reason }.into()
 }

@@ -45,6 +45,6 @@ pub(super) fn problem(facts: &Facts) -> Option<Problem> {
         since_ms: None,
         effect,
         remedy: "Mount one network file system there at all nodes, or set `backup-to` to an object store. Then make a backup.".to_owned(),
-        command: Some("tetrarch backup create PLACE".to_owned()),
+        command: Some("tetrarch backup create LOCATION".to_owned()),
     })
 }

@@ -19,14 +19,14 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
     if 2 * wrong.clone().count() >= leads.len() {
         let ms = high.abs_diff(*low);
         let title = format!("The clocks of nodes {earliest} and {latest} differ by {ms} ms");
-        let remedy = "No majority of the clocks shows which is right. Let each machine follow a \
-                      time server, for example with chrony.";
+        let remedy = "No majority of the clocks shows which is right. Synchronize each machine's clock with NTP, for \
+                      example with chrony.";
         return vec![problem(Subject::default(), title, remedy)];
     }
     let of_node = |(lead, node): &(i64, NodeId)| {
         let side = if lead > median { "ahead" } else { "behind" };
         let title = format!("The clock of node {node} is {} ms {side}", lead.abs_diff(*median));
-        let remedy = "Let the machine follow a time server, for example with chrony.";
+        let remedy = "Synchronize the machine's clock with NTP, for example with chrony.";
         problem((*node).into(), title, remedy)
     };
     wrong.map(of_node).collect()

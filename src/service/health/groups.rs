@@ -212,8 +212,8 @@ fn no_majority(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
         since_ms: since(facts, groups),
         effect: effect(facts, groups),
         remedy: format!(
-            "{start} again, or restore the network between the nodes. If their disks are lost for \
-             good, make a new cluster from what is left: `tetrarch recover`."
+            "{start} again, or restore the network between the nodes. If their disks are permanently lost, create a \
+             new cluster from what is left: `tetrarch recover`."
         ),
         command: None,
     })
@@ -228,8 +228,8 @@ fn no_leader(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
         title: title(groups, "no leader"),
         since_ms: since(facts, groups),
         effect: effect(facts, groups),
-        remedy: "Enough nodes run, so an election should end this within seconds. If it does not, \
-                 look for errors in the logs of the nodes, and at the network between them."
+        remedy: "Enough nodes run, so an election should end this within seconds. If it does not, check the logs of \
+                 the nodes for errors, and the network between them."
             .to_owned(),
         command: None,
     })
@@ -285,7 +285,8 @@ fn lagging(facts: &Facts) -> Vec<Problem> {
             }
         }
     }
-    let problem = |(node, (groups, most)): (NodeId, (usize, u64))| Problem {
+    let problem = |(node, (groups, most)): (NodeId, (usize, u64))| {
+        Problem {
         code: "replicas_lag",
         severity: Severity::Warning,
         subject: node.into(),
@@ -297,10 +298,10 @@ fn lagging(facts: &Facts) -> Vec<Problem> {
             capitalized(&count(groups, "copy").replace("copys", "copies"))
         ),
         remedy:
-            "Nothing, if the lag becomes smaller. Otherwise look at the load and the disk of this \
-                 node."
+            "Nothing, if the lag becomes smaller. Otherwise check the load and the disk of this node."
                 .to_owned(),
         command: Some("tetrarch cluster status --watch".to_owned()),
+    }
     };
     by_node.into_iter().map(problem).collect()
 }
@@ -333,7 +334,7 @@ fn copying(facts: &Facts) -> Option<Problem> {
             left.unwrap_or_default()
         ),
         remedy: waits.map_or_else(
-            || "Nothing: the cluster does it by itself.".to_owned(),
+            || "Nothing: the cluster does this automatically.".to_owned(),
             |reason| format!("The moves wait: {reason}."),
         ),
         command: Some("tetrarch cluster status --watch".to_owned()),

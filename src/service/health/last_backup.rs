@@ -25,12 +25,12 @@ pub(super) fn problem(last: &LastBackup, now_ms: u64) -> Option<Problem> {
         title: "The newest backup is too old".to_owned(),
         since_ms: Some(last.at_ms.saturating_add(ms(every))),
         effect: format!(
-            "A backup would bring back the state of {age} ago. One is expected every {}.",
+            "A backup would restore the state of {age} ago. One is expected every {}.",
             time(every)
         ),
-        remedy: "Look at the job that runs `backup create` or `backup archive`. If backups are meant to \
-                 be this rare, give `backup create` their interval with `--expect-every`."
+        remedy: "Check the job that runs `backup create` or `backup archive`. If backups are meant to be this rare, \
+                 give `backup create` their interval with `--expect-every`."
             .to_owned(),
-        command: Some("tetrarch backup create PLACE".to_owned()),
+        command: Some("tetrarch backup create LOCATION".to_owned()),
     })
 }

@@ -56,8 +56,8 @@ fn disk_trouble(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<
              fail: {reason}."
         ),
         remedy:
-            "Free disk space, or look for what keeps the disk busy. The node leads again when its \
-                 disk has been well for 10 seconds."
+            "Free disk space, or look for what keeps the disk busy. The node leads again when its disk has been \
+                 healthy for 10 seconds."
                 .to_owned(),
         command: None,
     };
@@ -87,8 +87,8 @@ fn old_intent(facts: &Facts, node: NodeId, age: u64) -> Option<Problem> {
         subject: node.into(),
         title: format!("A transaction keeps keys locked at node {node}"),
         since_ms: Some(facts.at(age)),
-        effect: "Requests for its keys wait, and fail at their deadline. Backups have no common moment.".to_owned(),
-        remedy: "Bring back the majority of each group. The transaction ends as soon as all its groups have a leader.".to_owned(),
+        effect: "Requests for its keys wait, and fail at their deadline. Backups have no common point in time.".to_owned(),
+        remedy: "Restore the quorum of each group. The transaction ends as soon as all its groups have a leader.".to_owned(),
         command: None,
     })
 }
@@ -118,7 +118,8 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
         title: format!("The disk of node {node} is nearly full"),
         since_ms: None,
         effect: format!(
-            "{} of {} are left for writes{}. Then the node gives up histories, and takes only deletions and renewals.",
+            "{} of {} are left for writes{}. Then the node drops change history, and accepts only deletions and \
+             renewals.",
             size(available),
             size(total),
             used.unwrap_or_default()
@@ -150,10 +151,10 @@ fn full_disks(facts: &Facts) -> Option<Problem> {
         title: "Writes are refused, since disks are full".to_owned(),
         since_ms: None,
         effect:
-            "Groups without a majority of nodes with room take only reads, deletions and renewals."
+            "Groups without a majority of nodes with free space accept only reads, deletions and renewals."
                 .to_owned(),
         remedy:
-            "Delete keys or namespaces, or enlarge the disks. Writes then resume by themselves."
+            "Delete keys or namespaces, or enlarge the disks. Writes then resume automatically."
                 .to_owned(),
         command: Some("tetrarch cluster status".to_owned()),
     })
@@ -173,19 +174,19 @@ fn certificate(facts: &Facts, node: NodeId, machine: &MachineReport) -> Option<P
         severity: if is_over { Severity::Critical } else { Severity::Warning },
         subject: node.into(),
         title: if is_over {
-            format!("The certificate of node {node} has ended")
+            format!("The certificate of node {node} has expired")
         } else {
             let left = time(Duration::from_millis(left));
-            format!("The certificate of node {node} ends in {left}")
+            format!("The certificate of node {node} expires in {left}")
         },
         since_ms: is_over.then_some(end),
-        effect: "From its end on, no client and no other node can connect to this node. Its \
-                 connections with other nodes end too."
+        effect: "Once it has expired, no client and no other node can connect to this node. Its connections with \
+                 other nodes are closed too."
             .to_owned(),
         remedy:
-            "Create a new certificate in a directory with the files of the authority, and put it in the \
-             place of the old one. The node uses it within a minute, without a restart. If it is \
-             the authority or an intermediate certificate that ends, replace that first."
+            "Rotate the certificate: create a new one in a directory with the files of the CA, and replace the old \
+             files. The node uses it within a minute, without a restart. If it is the CA or an intermediate \
+             certificate that expires, replace that first."
                 .to_owned(),
         command: Some(format!("tetrarch cert node {node} --host {host} DIRECTORY")),
     })
@@ -237,7 +238,7 @@ fn backup(facts: &Facts) -> Option<Problem> {
         since_ms,
         effect,
         remedy,
-        command: Some("tetrarch backup create PLACE".to_owned()),
+        command: Some("tetrarch backup create LOCATION".to_owned()),
     };
     let Some(schedule) = schedule(facts) else {
         if let Some(last) = &facts.last_backup {
@@ -248,8 +249,8 @@ fn backup(facts: &Facts) -> Option<Problem> {
         if facts.reports.is_empty() || facts.reports.len() < answered {
             return None;
         }
-        let effect = "Copies on several nodes do not help against a wrong command or a faulty program: \
-                      only a backup does.";
+        let effect = "Replication does not protect against a mistaken command or a faulty application: only a backup \
+                      does.";
         let remedy =
             "Set `backup-to` and `backup-every` at all nodes, or run `backup create` regularly.";
         let title = "No backup is known, and none is scheduled";
@@ -258,14 +259,14 @@ fn backup(facts: &Facts) -> Option<Problem> {
     };
     let every = Duration::from_secs(schedule.every_s);
     let remedy = match (failed_node(facts), &schedule.place) {
-        (Some((node, _)), place) => format!("Look at the log of node {node}, and at {place}."),
+        (Some((node, _)), place) => format!("Check the log of node {node}, and {place}."),
         (None, place) => format!(
-            "Look at the log of the node that leads group 0, which makes the backups in {place}."
+            "Check the log of the node that leads group 0, which makes the backups in {place}."
         ),
     };
     let Some(last) = schedule.last_success_ms else {
         let effect = schedule.failure.map(|_| "The cluster makes no backups.".to_owned())?;
-        let title = "The place of the backups cannot be used";
+        let title = "The backup location cannot be used";
         return Some(problem(Severity::Warning, BACKUP_LATE, title, None, effect, remedy));
     };
     // Before the first backup, the time counts since the start of the nodes.
@@ -283,15 +284,13 @@ fn backup(facts: &Facts) -> Option<Problem> {
     }
     let last = facts.last_backup.as_ref().map_or(last, |recorded| recorded.at_ms.max(last));
     if last == 0 {
-        let effect = "Nothing brings back deleted or overwritten keys.".to_owned();
+        let effect = "Deleted or overwritten keys cannot be restored.".to_owned();
         let title = "There is no backup yet";
         return Some(problem(Severity::Warning, BACKUP_LATE, title, None, effect, remedy));
     }
     let age = time(Duration::from_millis(facts.now_ms.saturating_sub(last)));
-    let effect = format!(
-        "A backup would bring back the state of {age} ago. One is due every {}.",
-        time(every)
-    );
+    let effect =
+        format!("A backup would restore the state of {age} ago. One is due every {}.", time(every));
     let due = is_late.then(|| last.saturating_add(ms(every)));
     let title = if is_late { "The newest backup is too old" } else { "The last backup has failed" };
     Some(problem(Severity::Warning, BACKUP_LATE, title, due, effect, remedy))

@@ -57,8 +57,8 @@ fn restoring(namespace: &NamespaceFacts) -> Option<Problem> {
         effect: "Requests to the namespace are refused with 503, and backups leave it out."
             .to_owned(),
         remedy: format!(
-            "If `tetrarch backup restore` does not run any more, run it again: it continues with the \
-             backup {backup}. To give up, run `tetrarch ns abort-restore {name}`."
+            "If `tetrarch backup restore` does not run any more, run it again: it continues with the backup \
+             {backup}. To abort it, run `tetrarch ns abort-restore {name}`."
         ),
         command: None,
     })
@@ -206,8 +206,8 @@ fn lagging(
             "Reads at other nodes lack writes that node {from} has accepted. If node {from} loses its \
              disk, they are lost."
         ),
-        remedy: "Start the nodes that do not answer. If all answer, look at the links of the namespace: \
-                 they may transfer at certain hours or on request only."
+        remedy: "Start the nodes that do not answer. If all answer, check the links of the namespace: they may \
+                 transfer at certain hours or on request only."
             .to_owned(),
         command: Some(format!("tetrarch ns convergence {name}")),
     })

@@ -111,12 +111,12 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
             return (format!("Nothing: node {by} takes over its replicas."), progress());
         }
         NodeState::Leaving => {
-            let text = "Nothing: it is being removed, and its replicas are made anew elsewhere.";
+            let text = "Nothing: it is being removed, and its replicas are rebuilt elsewhere.";
             return (text.to_owned(), progress());
         }
         NodeState::Active | NodeState::Joining | NodeState::Removed => {}
     }
-    let start = format!("Start the node at {address} again, with the command that it had.");
+    let start = format!("Start the node at {address} again, with the same command as before.");
     if is_critical {
         // Without a majority, no replica can move.
         return (start, None);
@@ -158,7 +158,8 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
             }
         }
     }
-    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| Problem {
+    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| {
+        Problem {
         code: "nodes_disconnected",
         severity: Severity::Warning,
         subject: one.into(),
@@ -169,10 +170,11 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
                  may lack a copy that counts."
                 .to_owned(),
         remedy:
-            "Look at the network and the firewalls between the two, and at their logs: a node says \
-                 there why it refuses another one."
+            "Check the network and the firewalls between the two, and their logs: a node says there why it refuses \
+                 another one."
                 .to_owned(),
         command: None,
+    }
     };
     pairs.into_iter().map(problem).collect()
 }
@@ -196,7 +198,7 @@ fn silent(facts: &Facts) -> Vec<Problem> {
         effect: "It is connected, but has not answered within a second: it is overloaded, or hangs. \
                  Requests that it receives may fail."
             .to_owned(),
-        remedy: "Look at the load, the memory and the disk of its machine. If it stays so, restart the node."
+        remedy: "Check the load, the memory and the disk of its machine. If it stays so, restart the node."
             .to_owned(),
         command: None,
     }
@@ -226,8 +228,7 @@ fn releases(facts: &Facts) -> Option<Problem> {
         since_ms: None,
         effect: format!("All requests are served. The releases are {}.", list.join(", ")),
         remedy:
-            "Go on with the upgrade: restart the other nodes with the new release, one after the \
-                 other."
+            "Continue the upgrade: restart the other nodes with the new release, one after the other."
                 .to_owned(),
         command: None,
     })
@@ -298,8 +299,8 @@ fn too_few(facts: &Facts) -> Option<Problem> {
         since_ms: None,
         effect: effect.to_owned(),
         remedy: format!(
-            "Start {} more with `tetrarch serve --join`: the replicas are then made by themselves. If \
-             fewer copies are enough, change the setting.",
+            "Start {} more with `tetrarch serve --join`: the replicas are then created automatically. If a lower \
+             replication factor is enough, change the setting.",
             count(wanted - nodes, "node")
         ),
         command: Some(format!("tetrarch cluster set --replicas {nodes}")),
@@ -316,8 +317,8 @@ fn too_few_voters(voters: &[&NodeId], readers: Vec<NodeId>) -> Problem {
         title: format!("Only {} {vote}", names(voters)),
         since_ms: None,
         effect: format!(
-            "While {one} is down, nothing can be written to linearizable namespaces. Readers have \
-             copies, but do not take over."
+            "While {one} is down, nothing can be written to linearizable namespaces. Read replicas have copies, but \
+             do not take over."
         ),
         remedy: format!(
             "Restart {} without `--reader`, or start more nodes with `tetrarch serve --join`.",

@@ -39,8 +39,8 @@ fn majority(facts: &Facts) -> Option<Problem> {
     } else if facts.replicas < 3 {
         "Keep at least three copies of each key, on nodes in at least three zones."
     } else {
-        "Run nodes that vote in at least three zones, with enough nodes in each that no zone needs half \
-         of the copies. The replicas then move by themselves."
+        "Run voting nodes in at least three zones, with enough nodes in each that no zone needs half of the copies. \
+         The replicas then move automatically."
     };
     Some(Problem {
         code: "zone_holds_majority",
@@ -63,10 +63,10 @@ fn single_zone(facts: &Facts) -> Option<Problem> {
         code: "zone_holds_majority",
         severity: Severity::Notice,
         subject: Subject::default(),
-        title: format!("All nodes that vote are in zone {name}"),
+        title: format!("All voting nodes are in zone {name}"),
         since_ms: None,
         effect: "The cluster does not survive the loss of this zone.".to_owned(),
-        remedy: "If it has to, run nodes that vote in at least three zones.".to_owned(),
+        remedy: "If it has to, run voting nodes in at least three zones.".to_owned(),
         command: None,
     })
 }
@@ -78,7 +78,7 @@ fn leader_zone(facts: &Facts) -> Option<Problem> {
         code: "leader_zone_empty",
         severity: Severity::Warning,
         subject: Subject::default(),
-        title: format!("No node that votes is in the leader zone {wanted}"),
+        title: format!("No voting node is in the leader zone {wanted}"),
         since_ms: None,
         effect: "The setting has no effect: groups are led in any zone.".to_owned(),
         remedy: format!("Correct the setting, or start nodes with `--zone {wanted}`."),
@@ -124,7 +124,7 @@ mod tests {
         }
         let title = "The cluster does not survive the loss of zone eu".to_owned();
         assert_eq!(found(&in_zones(["eu/a", "eu/b", "us"])), [(Severity::Warning, title)]);
-        let title = "All nodes that vote are in zone eu/a".to_owned();
+        let title = "All voting nodes are in zone eu/a".to_owned();
         assert_eq!(found(&in_zones(["eu/a"; 3])), [(Severity::Notice, title)]);
     }
 

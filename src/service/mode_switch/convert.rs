@@ -138,7 +138,7 @@ impl SeedSettings {
 fn number(value: &[u8]) -> Result<i64, String> {
     let text = std::str::from_utf8(value).ok().map(str::trim);
     let number = text.and_then(|text| text.parse().ok());
-    number.ok_or_else(|| "it is no whole number of 64 bits".to_owned())
+    number.ok_or_else(|| "it is not a 64-bit integer".to_owned())
 }
 
 /// A digest of keys and values in their order: equal for equal contents.

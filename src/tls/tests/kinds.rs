@@ -81,8 +81,8 @@ fn unfit_kinds_of_certificates_are_refused_with_their_cause() {
     for (node, text) in [
         (&node("*.tetrarch.internal", &root), "a wildcard or another spelling"),
         (&node("NODE-1.tetrarch.internal", &root), "a wildcard or another spelling"),
-        (&node(NODE, &ended), "it has expired, or its authority"),
-        (&root, "it is the certificate of an authority"),
+        (&node(NODE, &ended), "it has expired, or its CA"),
+        (&root, "it is a CA certificate"),
     ] {
         let error = loaded(&[node], &[&root, &ended]).unwrap_err().to_string();
         assert!(error.contains(text), "{text}: {error}");

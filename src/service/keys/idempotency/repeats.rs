@@ -120,8 +120,8 @@ impl Coordinator {
             Reply::RecordsExpired if !is_uncertain => return Ok(None),
             Reply::RecordsFull { limit } => {
                 let reason = format!(
-                    "the namespace has {limit} idempotency records in this group, and each is kept for 15 \
-                     minutes: repeat the request later"
+                    "the namespace has {limit} idempotency records in this group, and each is kept for 15 minutes: \
+                     retry the request later"
                 );
                 ErrorKind::Overloaded { reason }
             }
