@@ -173,14 +173,14 @@ fn counts() -> Vec<LimitEntry> {
             "Elements or fields that one write of an eventual namespace changes",
         ),
         count("txn_ops", TXN_OPS_MAX, "ops", "Conditions and operations of a transaction"),
-        count("requests", limits::HTTP_REQUESTS_MAX, "requests", "Concurrent requests at a node"),
+        count("requests", limits::HTTP_REQUESTS_MAX, "requests", "Served concurrently by a node"),
         count(
             "connections",
             HTTP_CONNECTIONS_MAX,
             "connections",
             "Open at a node; beyond it, the longest idle are closed",
         ),
-        count("watches", WATCHES_MAX, "watches", "Concurrent requests at a node"),
+        count("watches", WATCHES_MAX, "watches", "Served concurrently by a node"),
         count("batches", limits::BATCHES_MAX, "batches", "Of one user, at a node at the same time"),
         count(
             "scan_streams",
@@ -188,7 +188,7 @@ fn counts() -> Vec<LimitEntry> {
             "scans",
             "Of one user, at a node at the same time",
         ),
-        count("row_streams", limits::ROW_STREAMS_MAX, "backups", "Concurrent requests at a node"),
+        count("row_streams", limits::ROW_STREAMS_MAX, "backups", "Served concurrently by a node"),
         count("scan_limit", SCAN_LIMIT_MAX, "keys", "Items on a page of a scan"),
         count("scan_limit_default", limits::SCAN_LIMIT_DEFAULT, "keys", "Default limit= of a scan"),
         count(
@@ -198,12 +198,7 @@ fn counts() -> Vec<LimitEntry> {
             "Events in one poll of a watch",
         ),
         count("patch_steps", PATCH_STEPS_MAX, "steps", "Of a JSON patch"),
-        count(
-            "patch_depth",
-            JSON_DEPTH_MAX,
-            "levels",
-            "Nesting depth of a JSON value that is patched",
-        ),
+        count("patch_depth", JSON_DEPTH_MAX, "levels", "Nesting depth of a patched JSON value"),
         count(
             "patch_work",
             PATCH_WORK_MAX,

@@ -136,8 +136,7 @@ impl AccessState {
             AccessCommand::SetRole { name, rules } => {
                 check_name("role", name)?;
                 if name == ADMIN_ROLE {
-                    let reason =
-                        format!("the role {ADMIN_ROLE} has all permissions and cannot change");
+                    let reason = format!("the role {ADMIN_ROLE} has all rights and cannot change");
                     return refuse(RejectionCode::Invalid, reason);
                 }
                 check_rules(rules)?;
@@ -149,8 +148,7 @@ impl AccessState {
                     return refuse(RejectionCode::Invalid, reason);
                 }
                 if let Some((user, _)) = self.users.iter().find(|(_, roles)| roles.contains(name)) {
-                    let reason =
-                        format!("user {user} has the role {name}; remove it from the user first");
+                    let reason = format!("user {user} has the role {name}; take it away first");
                     return refuse(RejectionCode::Invalid, reason);
                 }
                 if self.roles.remove(name).is_none() {
@@ -273,7 +271,7 @@ fn check_rules(rules: &[Rule]) -> Result<(), CatalogRejection> {
         } else if rule.prefix.len() > ACCESS_PREFIX_BYTES_MAX {
             format!("the prefix of a rule has at most {ACCESS_PREFIX_BYTES_MAX} bytes")
         } else if rule.rights.is_empty() {
-            "a rule must grant at least one permission".to_owned()
+            "a rule gives at least one right".to_owned()
         } else {
             continue;
         };

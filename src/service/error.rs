@@ -94,11 +94,10 @@ pub enum ErrorKind {
         /// The name.
         name: String,
     },
-    /// The namespace has reached its quota: deletes are accepted, writes that need more space are
-    /// not.
+    /// The write needs more space than the namespace's quota leaves. Deletes are accepted.
     #[error(
-        "the write does not fit: namespace {name:?} uses {used} bytes of its quota of {limit}, and would exceed \
-             it with this write; write less, delete keys, or raise the quota"
+        "the write would exceed the quota: namespace {name:?} uses {used} bytes of its quota of {limit}; \
+         write less, delete keys, or raise the quota"
     )]
     Quota {
         /// The namespace.

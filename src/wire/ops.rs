@@ -23,7 +23,7 @@ pub enum Amount {
     Text(String),
 }
 
-/// An operation on one field of a map: exactly one field, but `set_add` and `set_remove` may occur
+/// An operation on one field of a map: exactly one of these, but `set_add` and `set_remove` may occur
 /// together.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

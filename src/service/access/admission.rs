@@ -116,7 +116,7 @@ impl Admission {
 /// Returns the error for a client whose request may or may not be allowed now; the repetition is decided
 /// anew. It is not `ErrorKind::Unavailable`, after which callers try again with the same admission.
 fn rights_changed() -> ErrorKind {
-    let reason = "what this client may do has changed: repeat the request".to_owned();
+    let reason = "the permissions of this client have changed: retry the request".to_owned();
     ErrorKind::Rejected { code: ErrorCode::Unavailable, reason }
 }
 

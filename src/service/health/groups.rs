@@ -285,8 +285,7 @@ fn lagging(facts: &Facts) -> Vec<Problem> {
             }
         }
     }
-    let problem = |(node, (groups, most)): (NodeId, (usize, u64))| {
-        Problem {
+    let problem = |(node, (groups, most)): (NodeId, (usize, u64))| Problem {
         code: "replicas_lag",
         severity: Severity::Warning,
         subject: node.into(),
@@ -297,11 +296,10 @@ fn lagging(facts: &Facts) -> Vec<Problem> {
              can stop these groups, and reads with `read=stale` are old there.",
             capitalized(&count(groups, "copy").replace("copys", "copies"))
         ),
-        remedy:
-            "Nothing, if the lag becomes smaller. Otherwise check the load and the disk of this node."
-                .to_owned(),
+        remedy: "Nothing, if the lag becomes smaller. Otherwise check the load and the disk \
+             of this node."
+            .to_owned(),
         command: Some("tetrarch cluster status --watch".to_owned()),
-    }
     };
     by_node.into_iter().map(problem).collect()
 }

@@ -158,8 +158,7 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
             }
         }
     }
-    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| {
-        Problem {
+    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| Problem {
         code: "nodes_disconnected",
         severity: Severity::Warning,
         subject: one.into(),
@@ -169,12 +168,10 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
             "Both run and reach other nodes, so requests find a way, but they take longer. Groups \
                  may lack a copy that counts."
                 .to_owned(),
-        remedy:
-            "Check the network and the firewalls between the two, and their logs: a node says there why it refuses \
-                 another one."
-                .to_owned(),
+        remedy: "Check the network and the firewalls between the two, and their logs: a node says \
+             there why it refuses another one."
+            .to_owned(),
         command: None,
-    }
     };
     pairs.into_iter().map(problem).collect()
 }

@@ -209,7 +209,7 @@ impl LockWaiter {
     /// lease ends; any other client's entry is removed.
     fn stopping_error(&self, context: &Context) -> ServiceError {
         let kind = if context.idempotency_key.is_some() {
-            let reason = "the node is stopping: repeat the request, with the same Idempotency-Key, at \
+            let reason = "the node is stopping: retry the request, with the same Idempotency-Key, at \
                 another node to keep the queue entry; otherwise the entry ends with its lease";
             ErrorKind::OutcomeUnknown { reason: reason.to_owned() }
         } else {

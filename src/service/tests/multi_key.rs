@@ -218,7 +218,7 @@ async fn full_namespace_refuses_only_growth() {
     let error = grow("longer").await.unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("quota_exceeded", Outcome::NotApplied));
     assert!(error.to_string().contains("uses 100 bytes of its quota of 100"), "{error}");
-    assert!(error.to_string().contains("would exceed it with this write"), "{error}");
+    assert!(error.to_string().contains("the write would exceed the quota"), "{error}");
     assert!(grow("w").await.is_ok(), "a write that does not increase the usage is accepted");
     let delete = KeyRequest::from(WriteOp::Delete);
     let context = within(&service, 1_000);
