@@ -1,4 +1,4 @@
-//! The drill of `docs/guides/backups.md` leads from the loss of all disks to a cluster that serves again.
+//! The drill of `docs/guides/recovery.md` leads from the loss of all disks to a cluster that serves again.
 //!
 //! Its commands run as printed, in one shell. Only the ports, the place and the id of the lost cluster are
 //! exchanged.
@@ -21,11 +21,11 @@ const CLUSTER: &str = "48b8b8f0fa355fd8";
 const BEFORE: &str = "set -euo pipefail\ntrap 'kill $(jobs -p); wait' EXIT\n";
 
 /// Prints the status of a request without a token.
-const AFTER: &str = "curl -s -o /dev/null -w '\\nno token: %{http_code}\\n' http://127.0.0.1:7103/v1/ns/orders/keys/order/1\n";
+const AFTER: &str = "curl -s --cacert cluster/ca/ca.pem -o /dev/null -w '\\nno token: %{http_code}\\n' https://127.0.0.1:7103/v1/ns/orders/keys/order/1\n";
 
 /// Returns the commands of the drill.
 fn commands() -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides/backups.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides/recovery.md");
     let page = std::fs::read_to_string(page).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with("Drill")).unwrap();
     let blocks = section.split("```sh\n").skip(1);
