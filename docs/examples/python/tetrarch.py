@@ -41,7 +41,7 @@ class Client:
         return self.write("POST", "/v1/ns/default/txn", body)
 
     def renew(self, lease: str) -> None:
-        """A renewal has no key: a second one is harmless, and a replayed response would renew nothing."""
+        """A renewal needs no idempotency key: a second one is harmless."""
         self.call("POST", f"/v1/leases/{lease}/renew", None, {})
 
     def call(self, method: str, path: str, body: object, headers: dict[str, str], wait: int = 0) -> Any:

@@ -1,11 +1,12 @@
-//! The code in docs/guides/recipes.md is that of the files that the tests run.
+//! The code in docs/guides/recipes.md and clients.md is that of the files that the tests run.
 
 use std::path::Path;
 
 #[test]
 fn the_page_shows_the_code_of_the_files() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guides");
-    let page = std::fs::read_to_string(docs.join("recipes.md")).unwrap();
+    let read = |name| std::fs::read_to_string(docs.join(name)).unwrap();
+    let page = ["recipes.md", "clients.md"].map(read).concat();
     let parts: Vec<&str> = page.split("```").collect();
     let mut shown = Vec::new();
     for pair in parts.chunks_exact(2) {
