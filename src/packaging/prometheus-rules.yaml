@@ -1,8 +1,8 @@
 # Alerts for Tetrarch: copy this file beside prometheus.yml and list it there under rule_files.
 #
 # Scrape each cluster in a job of its own whose name begins with "tetrarch", such as tetrarch-orders.
-# Severity critical: clients are refused, or soon will be. Severity warning: the cluster serves all
-# requests, but somebody must act. docs/guides/monitoring.md says more.
+# Severity critical: requests fail or return wrong data, or soon will. Severity warning: the cluster
+# works, but needs attention. docs/guides/troubleshooting.md has a runbook for each alert.
 
 groups:
   - name: tetrarch-nodes
@@ -21,9 +21,9 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} is known to serve all keys"
           description: >-
-            Each node either does not answer Prometheus, or cannot read and write some linearizable keys. /readyz of
-            a node that runs says why. Start the missing nodes, or restore the network; do not restart those that run.
-          runbook: docs/guides/monitoring.md#health-checks
+            Every node is either unreachable from Prometheus or unable to read and write some linearizable keys. /readyz
+            on a running node says why. Start the missing nodes or restore the network; do not restart running nodes.
+          runbook: docs/guides/troubleshooting.md#tetrarchclusterunavailable
 
       - alert: TetrarchNotMonitored
         expr: absent(up{job=~"tetrarch.*"})
@@ -31,11 +31,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Prometheus scrapes no cluster of Tetrarch"
+          summary: "Prometheus is not scraping any Tetrarch cluster"
           description: >-
-            No job whose name begins with tetrarch has a target, so an outage would cause no alert. Look at the name
-            of the job and at its service discovery.
-          runbook: docs/guides/monitoring.md#alerts-and-dashboard
+            No job whose name starts with tetrarch has a target, so an outage would go unnoticed. Check the job name and
+            its service discovery.
+          runbook: docs/guides/troubleshooting.md#tetrarchnotmonitored
 
       - alert: TetrarchClusterDown
         expr: max by (job) (up{job=~"tetrarch.*"}) == 0
@@ -43,11 +43,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No node of {{ $labels.job }} answers"
+          summary: "All nodes of {{ $labels.job }} are down"
           description: >-
-            Clients get no responses, or Prometheus reaches no node. Start the nodes again. If they run, look
-            at the network and at the token with which Prometheus asks.
-          runbook: docs/reference/operations.md#start-stop-restart
+            Prometheus cannot scrape any node. Start the nodes. If they are running, check the network and the token and
+            CA certificate that Prometheus uses.
+          runbook: docs/guides/troubleshooting.md#tetrarchclusterdown
 
       - alert: TetrarchNodeDown
         expr: up{job=~"tetrarch.*"} == 0 and on (job) max by (job) (up{job=~"tetrarch.*"}) == 1
@@ -55,11 +55,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }} of {{ $labels.job }} does not answer"
+          summary: "Node {{ $labels.instance }} of {{ $labels.job }} is down"
           description: >-
-            Other nodes lead its groups, and these have a copy less: the failure of another node can stop them.
-            Start the node again, or replace it if its disk is lost.
-          runbook: docs/guides/membership.md#replacing-a-node
+            Its groups have one replica fewer, so another node failure can cost them their quorum. Start the node, or
+            replace it if its disk is lost.
+          runbook: docs/guides/troubleshooting.md#tetrarchnodedown
 
       - alert: TetrarchNodeNotServing
         # If no node serves, that is another alert.
@@ -70,11 +70,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }} of {{ $labels.job }} runs, but does not serve all keys"
+          summary: "Node {{ $labels.instance }} of {{ $labels.job }} is running but cannot serve all keys"
           description: >-
-            Other nodes serve them, but clients that ask only this node are refused. Its /readyz says why; the usual
-            cause is that it is cut off from the others.
-          runbook: docs/guides/monitoring.md#health-checks
+            Other nodes can, but requests to this node fail. Its /readyz says why; the usual cause is a network
+            partition.
+          runbook: docs/guides/troubleshooting.md#tetrarchnodenotserving
 
       - alert: TetrarchNodeRestarts
         # Such a node may never be down for long enough for another alert.
@@ -82,14 +82,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.instance }} of {{ $labels.job }} has started {{ $value }} times in half an hour"
+          summary: "Node {{ $labels.instance }} of {{ $labels.job }} has restarted {{ $value }} times in 30 minutes"
           description: >-
-            Each end of the process delays requests, and ends the node's watches. Its log, or that of the kernel, says
-            why it ends.
-          runbook: docs/reference/operations.md#troubleshooting
+            Each restart delays requests and interrupts the node's watches. Check the node's log, and the kernel log for
+            out-of-memory kills.
+          runbook: docs/guides/troubleshooting.md#tetrarchnoderestarts
 
       - alert: TetrarchGroupWithoutLeader
-        # The first part also counts the groups of which no node that answers has a copy. The second part is for
+        # The first part also counts the groups of which no node that responds has a replica. The second part is for
         # nodes that do not know the number of groups.
         expr: >-
           (max by (job) (tetrarch_groups) - sum by (job) (max by (job, group) (tetrarch_group_has_leader)) > 0)
@@ -100,9 +100,9 @@ groups:
         annotations:
           summary: "{{ $value }} groups of {{ $labels.job }} have no leader"
           description: >-
-            The keys of these groups can be neither read nor written, because a majority of their copies is down
-            or unreachable. Start the missing nodes, or restore the network between them.
-          runbook: docs/guides/recovery.md#when-a-majority-is-lost
+            Their keys cannot be read or written, because a majority of their replicas is down or unreachable. Start the
+            missing nodes or restore the network between them.
+          runbook: docs/guides/troubleshooting.md#tetrarchgroupwithoutleader
 
       - alert: TetrarchZoneHoldsMajority
         # Replicas need a while to move after nodes have joined.
@@ -111,11 +111,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} groups of {{ $labels.job }} do not survive the loss of zone {{ $labels.zone }}"
+          summary: "{{ $value }} groups of {{ $labels.job }} would lose their quorum without zone {{ $labels.zone }}"
           description: >-
-            They have half of their votes or more there. Keep at least three copies, and run nodes that vote in at
-            least three zones.
-          runbook: docs/guides/membership.md#zones
+            At least half of their voters are in that zone. Use a replication factor of 3 or more, and run voting nodes
+            in at least three zones.
+          runbook: docs/guides/troubleshooting.md#tetrarchzoneholdsmajority
 
       - alert: TetrarchNodesDisconnected
         # A node that no other one reaches is down, which is another alert.
@@ -124,11 +124,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not reach node {{ $labels.peer }} of {{ $labels.job }}"
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }} of {{ $labels.job }}"
           description: >-
-            Other nodes reach it, so requests take a longer way, and groups may lack a copy that counts. Look at
-            the network between the two. A node that refuses another one says why in its log.
-          runbook: docs/guides/proxies.md#network-and-access-control
+            Other nodes can reach it, so requests take a longer route and groups may tolerate fewer failures. Check the
+            network between the two. A node logs why it rejects a peer.
+          runbook: docs/guides/troubleshooting.md#tetrarchnodesdisconnected
 
       - alert: TetrarchLeadersChange
         expr: >-
@@ -138,14 +138,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Leaders change again and again, as {{ $labels.instance }} sees it"
+          summary: "{{ $labels.instance }} sees frequent leader changes"
           description: >-
-            Each change delays the requests to a group. The usual causes are a network that loses packets, a disk
-            that hangs, and a machine without processor time.
-          runbook: docs/reference/operations.md#elections-and-idle-groups
+            Each leader change delays the requests to a group. The usual causes are packet loss, a stalling disk and CPU
+            starvation.
+          runbook: docs/guides/troubleshooting.md#tetrarchleaderschange
 
       - alert: TetrarchReplicasBehind
-        # A copy that is just being made has applied nothing.
+        # A replica that is being created has applied nothing.
         expr: >-
           count by (job, instance) (
             (tetrarch_group_applied_index > 0)
@@ -155,11 +155,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} copies on {{ $labels.instance }} are more than five minutes behind"
+          summary: "{{ $value }} replicas on {{ $labels.instance }} lag by more than five minutes"
           description: >-
-            Until they have caught up, the failure of another node can stop their groups, and reads with
-            read=stale return old values there. Look at the load and the disk of this node.
-          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
+            Until they catch up, another node failure can stall their groups, and read=stale returns old values on this
+            node. Check its load, disk and network.
+          runbook: docs/guides/troubleshooting.md#tetrarchreplicasbehind
 
       - alert: TetrarchClockAhead
         expr: tetrarch_eventual_clock_lead_ms > 500
@@ -169,9 +169,9 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value }} ms ahead of the others"
           description: >-
-            While the node is cut off, its writes to eventual namespaces can win against later ones. Look at its
-            time synchronization (NTP).
-          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
+            During a network partition, its writes to eventual namespaces can win over later ones. Check its time
+            synchronization (NTP).
+          runbook: docs/guides/troubleshooting.md#tetrarchclockahead
 
       - alert: TetrarchReplicasDiverged
         expr: tetrarch_group_diverged > 0
@@ -180,9 +180,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found that the replicas of group {{ $labels.group }} have diverged"
           description: >-
-            Clients can get different values at different nodes, or acknowledged writes are missing. The majority may
-            be wrong, so delete no data directory. `tetrarch cluster health` names the nodes; replace the wrong one.
-          runbook: docs/guides/recovery.md#diverged-replicas
+            Nodes can return different values, or acknowledged writes are missing. The majority may be wrong, so do not
+            delete any data directory. `tetrarch cluster health` names the nodes; replace the wrong one.
+          runbook: docs/guides/troubleshooting.md#tetrarchreplicasdiverged
 
   - name: tetrarch-disks
     rules:
@@ -191,11 +191,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} cannot write its log"
+          summary: "{{ $labels.instance }} cannot write its write-ahead log"
           description: >-
-            The node stops, and other nodes lead its groups. Check its disk, then start the node again; if the disk
-            is gone, replace the node.
-          runbook: docs/reference/operations.md#troubleshooting
+            The node exits, and other nodes take over its groups. Check its disk, then start the node; if the disk is
+            gone, replace the node.
+          runbook: docs/guides/troubleshooting.md#tetrarchlogfailed
 
       - alert: TetrarchDiskInTrouble
         expr: tetrarch_disk_in_trouble > 0
@@ -203,11 +203,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} hangs or is full"
+          summary: "The disk of {{ $labels.instance }} is stalled or full"
           description: >-
-            Other nodes lead the groups of this node, which counts as failed for them. Free disk space, or look for
-            what keeps the disk busy.
-          runbook: docs/reference/operations.md#data-directory-and-disk-space
+            Other nodes have taken over its groups, which cannot count on this replica. Free disk space, or find what
+            keeps the disk busy.
+          runbook: docs/guides/troubleshooting.md#tetrarchdiskintrouble
 
       - alert: TetrarchDiskNearlyFull
         expr: (tetrarch_disk_available_bytes or tetrarch_disk_free_bytes) / tetrarch_disk_total_bytes < 0.1
@@ -215,11 +215,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are left for writes"
+          summary: "Only {{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} is available for writes"
           description: >-
-            A node whose disk is full gives up histories, and takes only deletions and renewals. Delete keys or
-            namespaces, shorten histories, or enlarge the disk.
-          runbook: docs/reference/operations.md#data-directory-and-disk-space
+            When the disk fills, the node drops history and rejects writes other than deletions and lease renewals.
+            Enlarge the disk, delete keys or namespaces, or shorten their history.
+          runbook: docs/guides/troubleshooting.md#tetrarchdisknearlyfull
 
       - alert: TetrarchDiskSlow
         expr: >-
@@ -228,11 +228,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Writes to the disk of {{ $labels.instance }} take {{ $value | humanizeDuration }}"
+          summary: "The p99 fsync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
-            Each write waits until a majority of the copies is on disk, so clients notice slow disks. Look for other
-            programs that use this disk.
-          runbook: docs/reference/operations.md#data-directory-and-disk-space
+            Every write waits for an fsync on a majority of its replicas, so slow disks slow down clients. Look for
+            other programs that use this disk.
+          runbook: docs/guides/troubleshooting.md#tetrarchdiskslow
 
   - name: tetrarch-requests
     rules:
@@ -246,11 +246,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.namespace }} of {{ $labels.job }} fail"
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.namespace }} of {{ $labels.job }} are failing"
           description: >-
-            The nodes answer them with a status of 500 or above. The other alerts, GET /v1/cluster/overview and the
-            logs of the nodes say why.
-          runbook: docs/reference/operations.md#troubleshooting
+            The nodes respond with a 5xx status. Check the other alerts, `tetrarch cluster health` and the nodes' logs.
+          runbook: docs/guides/troubleshooting.md#tetrarchrequestsfail
 
       - alert: TetrarchRequestsRefused
         # By route, so that many reads do not hide that all locks are refused.
@@ -262,11 +261,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} refuses {{ $value | humanizePercentage }} of the requests to {{ $labels.route }}: {{ $labels.reason }}"
+          summary: "{{ $labels.job }} is rejecting {{ $value | humanizePercentage }} of the requests to {{ $labels.route }}: {{ $labels.reason }}"
           description: >-
-            An application has an expired token, lacks a right, or has reached a limit. The audit log names the
-            client, and `tetrarch cluster health` a shared limit.
-          runbook: docs/guides/monitoring.md#refused-requests
+            An application has an invalid token, lacks a permission or has reached a limit. The audit log identifies the
+            client, and `tetrarch cluster health` names a shared limit.
+          runbook: docs/guides/troubleshooting.md#tetrarchrequestsrefused
 
       - alert: TetrarchRequestsSlow
         expr: >-
@@ -276,11 +275,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "One {{ $labels.kind }} in a hundred to {{ $labels.namespace }} of {{ $labels.job }} takes {{ $value | humanizeDuration }}"
+          summary: "The p99 {{ $labels.kind }} latency of {{ $labels.namespace }} in {{ $labels.job }} is {{ $value | humanizeDuration }}"
           description: >-
-            Clients wait, and may give up. The usual causes are a slow disk, a busy machine, and nodes that are far
-            from each other.
-          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
+            Clients may time out. The usual causes are a slow disk, a busy machine and high latency between nodes.
+          runbook: docs/guides/troubleshooting.md#tetrarchrequestsslow
 
       - alert: TetrarchQuotaNearlyUsed
         expr: max by (job, namespace) (tetrarch_namespace_quota_used_bytes / tetrarch_namespace_quota_bytes) >= 0.9
@@ -288,10 +286,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its quota"
+          summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} is at {{ $value | humanizePercentage }} of its quota"
           description: >-
-            Writes that need more space will be refused with 507. Delete keys, shorten the history, or raise the quota.
-          runbook: docs/guides/monitoring.md#quotas
+            At the quota, writes that need more space are rejected with 507. Delete keys, shorten the history or raise
+            the quota.
+          runbook: docs/guides/troubleshooting.md#tetrarchquotanearlyused
 
       - alert: TetrarchLimitNearlyReached
         expr: max by (job, limit) (tetrarch_limit_used / tetrarch_limit_max) >= 0.8
@@ -299,10 +298,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}"
+          summary: "{{ $labels.job }} is at {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}"
           description: >-
-            At the limit, new work can be refused. `tetrarch cluster health` names the remedy.
-          runbook: docs/guides/monitoring.md#shared-limits
+            At the limit, new requests can be rejected. `tetrarch cluster health` suggests a remedy.
+          runbook: docs/guides/troubleshooting.md#tetrarchlimitnearlyreached
 
       - alert: TetrarchQuotaUsedUp
         expr: max by (job, namespace) (tetrarch_namespace_quota_used_bytes / tetrarch_namespace_quota_bytes) >= 1
@@ -310,10 +309,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} has used up its quota"
+          summary: "Namespace {{ $labels.namespace }} of {{ $labels.job }} has reached its quota"
           description: >-
-            Writes that need more space are refused with 507. Delete keys, shorten the history, or raise the quota.
-          runbook: docs/guides/monitoring.md#quotas
+            Writes that need more space are rejected with 507. Delete keys, shorten the history or raise the quota.
+          runbook: docs/guides/troubleshooting.md#tetrarchquotausedup
 
       # A write that would cross a quota is refused too, so the usage may never reach it.
       - alert: TetrarchQuotaRefusesWrites
@@ -322,10 +321,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }} refuses writes because of a quota"
+          summary: "{{ $labels.job }} is rejecting writes because of a quota"
           description: >-
-            `tetrarch ns list` shows usage and quotas. Delete keys, shorten the history, or raise the quota.
-          runbook: docs/guides/monitoring.md#quotas
+            `tetrarch ns list` shows usage and quotas. Delete keys, shorten the history or raise the quota.
+          runbook: docs/guides/troubleshooting.md#tetrarchquotarefuseswrites
 
       - alert: TetrarchConnectionsRefused
         expr: increase(tetrarch_http_connections_refused_total[5m]) > 0
@@ -333,11 +332,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} refuses connections of clients"
+          summary: "{{ $labels.instance }} is refusing client connections"
           description: >-
-            It has as many as its limit of open files allows. Raise the limit, or find the client that opens
-            connections and does not reuse them.
-          runbook: docs/reference/operations.md#open-file-limit
+            It has as many connections as its open file limit allows. Raise the limit, or find the client that does not
+            reuse its connections.
+          runbook: docs/guides/troubleshooting.md#tetrarchconnectionsrefused
 
   - name: tetrarch-eventual-namespaces
     rules:
@@ -349,20 +348,19 @@ groups:
         annotations:
           summary: "{{ $value }} eventual namespaces differ between {{ $labels.instance }} and another node"
           description: >-
-            The nodes know the same writes but hold different data, so clients get different values. The cause is a
-            bug or a disk that returns wrong data: report it, and replace the wrong node.
-          runbook: docs/reference/operations.md#troubleshooting
+            The nodes have received the same writes but hold different data, so clients get different values. The cause
+            is a bug or a disk that returns wrong data: report it, and replace the wrong node.
+          runbook: docs/guides/troubleshooting.md#tetrarchnamespacesdiverged
 
       - alert: TetrarchDigestsWrong
         expr: tetrarch_eventual_distrusted > 0
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has digests that do not fit its data"
+          summary: "{{ $labels.instance }} has digests that do not match its data"
           description: >-
-            It cannot tell whether it has the same data as the other nodes. Restart the node, which computes the
-            digests again.
-          runbook: docs/reference/operations.md#troubleshooting
+            It cannot tell whether it has the same data as the other nodes. Restart the node to recompute the digests.
+          runbook: docs/guides/troubleshooting.md#tetrarchdigestswrong
 
       - alert: TetrarchNamespacesBehind
         # If the other node is down, that is another alert.
@@ -371,11 +369,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Node {{ $labels.peer }} lacks writes that {{ $labels.instance }} has had for {{ $value | humanizeDuration }}"
+          summary: "Replication from {{ $labels.instance }} to node {{ $labels.peer }} lags by {{ $value | humanizeDuration }}"
           description: >-
-            Clients of that node read old values of eventual namespaces, and its own writes may replace newer ones.
-            Look at the network between the two, and at the load of both.
-          runbook: docs/guides/monitoring.md#slow-and-lagging-nodes
+            Clients of that node read old values from eventual namespaces, and its writes may overwrite newer ones.
+            Check the network between the two nodes, and their load.
+          runbook: docs/guides/troubleshooting.md#tetrarchnamespacesbehind
 
   - name: tetrarch-backups-and-certificates
     rules:
@@ -388,11 +386,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The newest backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
+          summary: "The latest backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old"
           description: >-
-            At least one backup was not made. Look at the job that runs `backup create` or `backup archive`, or with
-            a schedule at the log of the node that leads group 0; also look whether the place can be written to.
-          runbook: docs/guides/backups.md#the-last-backup
+            At least one backup was missed. Check the job that runs `backup create` or `backup archive`, or for
+            scheduled backups the log of the leader of group 0. Check that the backup location is writable.
+          runbook: docs/guides/troubleshooting.md#tetrarchbackuptooold
 
       - alert: TetrarchBackupMissing
         expr: max by (job) (tetrarch_backup_last_success_timestamp_seconds) == 0
@@ -402,9 +400,9 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has no backup"
           description: >-
-            The cluster knows of no complete backup of itself. Run `tetrarch backup create PLACE`. If backups are
-            scheduled, the log of the node that leads group 0 says why none was made.
-          runbook: docs/guides/backups.md#the-last-backup
+            The cluster has no record of a complete backup. Run `tetrarch backup create` with a backup location. If
+            backups are scheduled, the log of the leader of group 0 says why they fail.
+          runbook: docs/guides/troubleshooting.md#tetrarchbackupmissing
 
       - alert: TetrarchBackupNotShared
         expr: max by (job) (tetrarch_backup_not_found) > 0
@@ -412,22 +410,22 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A node of {{ $labels.job }} does not find the newest backup"
+          summary: "A node of {{ $labels.job }} cannot find the latest backup"
           description: >-
-            The backup exists only on the local disk of one machine, or was removed. Mount one network file system
-            at all nodes, or use an object store.
-          runbook: docs/guides/backups.md#scheduled-backups
+            The backup exists only on one machine's local disk, or was deleted. Mount the same network file system on
+            all nodes, or use an object store.
+          runbook: docs/guides/troubleshooting.md#tetrarchbackupnotshared
 
       - alert: TetrarchCertificateExpires
         expr: tetrarch_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels:
           severity: warning
         annotations:
-          summary: "The certificate of {{ $labels.instance }} is valid for {{ $value | humanizeDuration }} more"
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            Afterwards neither clients nor other nodes accept connections to this node. Put a new certificate into its
-            file: the node reads it without a restart.
-          runbook: docs/guides/tls.md#new-certificates
+            After that, clients and other nodes cannot connect to this node. Rotate the certificate by replacing its
+            files; the node reloads them without a restart.
+          runbook: docs/guides/troubleshooting.md#tetrarchcertificateexpires
 
       - alert: TetrarchTokenExpires
         expr: max by (job) (tetrarch_tokens_expiring) > 0
@@ -437,15 +435,15 @@ groups:
         annotations:
           summary: "A token that is in use is about to expire"
           description: >-
-            Afterwards its requests get 401. `tetrarch cluster health` names it: give the application a new one.
-          runbook: docs/guides/access.md#tokens-and-certificates
+            After that, its requests get 401. `tetrarch cluster health` names the token: give the application a new one.
+          runbook: docs/guides/troubleshooting.md#tetrarchtokenexpires
 
       - alert: TetrarchAuditRecordsLost
         expr: increase(tetrarch_audit_records_lost_total{kind="admin"}[10m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "The audit log of {{ $labels.instance }} lacks administrative records"
+          summary: "The audit log of {{ $labels.instance }} has lost records of administrative changes"
           description: >-
-            Its disk is full, has failed, or is too slow. The node's log names the error.
-          runbook: docs/guides/access.md#audit-log
+            Its disk is full, has failed or is too slow. The node's log has the error.
+          runbook: docs/guides/troubleshooting.md#tetrarchauditrecordslost

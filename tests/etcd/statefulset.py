@@ -60,9 +60,9 @@ def address(pod: str) -> str:
     return f"127.0.0.1:{FIRST_POD_PORT + int(pod.removeprefix('tetrarch-'))}"
 
 
-def printed(heading: str) -> str:
-    """Returns the commands under a heading of the page."""
-    section = (ROOT / "docs/guides/kubernetes.md").read_text().split(f"# {heading}\n")[1]
+def printed(heading: str, guide: str = "kubernetes.md") -> str:
+    """Returns the commands under a heading of a guide."""
+    section = (ROOT / "docs/guides" / guide).read_text().split(f"# {heading}\n")[1]
     return section.split("```sh\n")[1].split("```")[0]
 
 
@@ -239,7 +239,7 @@ def upgrade_keeps_the_size(operator: Operator) -> None:
         kubectl config set-context --current --namespace=older
         git -C '{ROOT}' show {RELEASE_0_2_0}:{MANIFEST} | kubectl apply -f -
         kubectl scale statefulset tetrarch --replicas=5
-        {printed("From release 0.2.0")}
+        {printed("Kubernetes", "upgrading.md")}
         kubectl apply -f kubernetes.yaml
         kubectl apply -f kubernetes.yaml
         }} >upgrade.log 2>&1
@@ -268,7 +268,7 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     operator.check(3, [1, 3, 102])
     expect("pods started for the lost disk", kubelet.started, ["tetrarch-1"])
 
-    operator.follow("Grow")
+    operator.follow("Scale up")
     operator.check(5, [1, 3, 102, 104, 105])
 
     operator.run("sed -i 's|tetrarch:0.4.0|tetrarch:next|' kubernetes.yaml")
@@ -276,7 +276,7 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     expect("pods started for the update", kubelet.started, [f"tetrarch-{number}" for number in (4, 3, 2, 1, 0)])
     operator.check(5, [1, 3, 102, 104, 105])
 
-    operator.follow("Shrink")
+    operator.follow("Scale down")
     operator.check(4, [1, 3, 102, 104])
     upgrade_keeps_the_size(operator)
 

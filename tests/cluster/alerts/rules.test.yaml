@@ -24,9 +24,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: tetrarch-a, instance: n2}
             exp_annotations:
-              summary: Node n2 of tetrarch-a does not answer
-              description: "Other nodes lead its groups, and these have a copy less: the failure of another node can stop them. Start the node again, or replace it if its disk is lost."
-              runbook: docs/guides/membership.md#replacing-a-node
+              summary: Node n2 of tetrarch-a is down
+              description: "Its groups have one replica fewer, so another node failure can cost them their quorum. Start the node, or replace it if its disk is lost."
+              runbook: docs/guides/troubleshooting.md#tetrarchnodedown
 
   - name: all nodes are down
     interval: 1m

@@ -23,7 +23,7 @@ const ALERTS: [(&str, &[State]); 4] = [
 const GREEN_WITHOUT_A_NODE: [&str; 3] = ["Cluster", "Groups without leader", "Failed requests"];
 
 /// The graph that needs no answer of a node.
-const GRAPH_OF_TARGETS: &str = "Nodes that serve";
+const GRAPH_OF_TARGETS: &str = "Node availability";
 
 /// Returns the case that a query has a result at a minute, or has none. `what` appears in the report of a
 /// failure.
