@@ -74,7 +74,7 @@ def picture(page: str) -> str:
     """Returns the SVG document for a report."""
     card = find(r'<p class="legend">.*?x: round-trip time', page, "chart by distance")[0]
     plot = rf'<svg class="plot" viewBox="0 0 {CHART_WIDTH} {CHART_HEIGHT}"[^>]*>(.*?)</svg>'
-    latency = find(rf"Write latency, median[^<]*</p>{plot}", card, "chart of latencies")[0]
+    latency = find(rf"Write latency, p50[^<]*</p>{plot}", card, "chart of latencies")[0]
     loss = find(rf"share of acknowledged writes</p>{plot}", card, "chart of losses")[0]
     loss_title = find(r">(\w+ loss, share of acknowledged writes)<", card, "chart of losses")[0]
     return "\n".join([
@@ -83,7 +83,7 @@ def picture(page: str) -> str:
         f"<style>{colours(page)}{STYLE}</style>",
         f'<rect class="back" x="0.5" y="0.5" width="{WIDTH - 1}" height="{HEIGHT - 1}" rx="8"/>',
         legend(card),
-        chart(0, "Median write latency, logarithmic", latency),
+        chart(0, "p50 write latency, log scale", latency),
         chart(1, loss_title, loss),
         "</svg>",
     ])

@@ -145,7 +145,7 @@ impl EtcdCaller {
         let body = Some(calls::body(request));
         let response = self.timeout.wait(self.connection.send(head, body)).await;
         let (response, trailers) =
-            response.unwrap_or_else(|| Err(OperationError::unknown("no answer in time")))?;
+            response.unwrap_or_else(|| Err(OperationError::unknown("the request timed out")))?;
         calls::message(response, trailers.as_ref()).map_err(|status| failure(&status))
     }
 }

@@ -50,7 +50,7 @@ pub enum ResultsFileError {
         what: &'static str,
     },
     /// The file is no report.
-    #[error("{} is no report of this version ({reason}); give another --out", path.display())]
+    #[error("{} is not a report of this version ({reason}); give another --out", path.display())]
     Report {
         /// The file.
         path: PathBuf,

@@ -70,7 +70,7 @@ pub async fn run(context: &RunContext<'_>, spec: &RunSpec) -> Run {
     namespace.topology = namespace.mode.is_some().then(|| spec.topology.wire());
     let created = first.create_namespace(&namespace).await;
     if let Err(error) = created {
-        let trouble = Some(format!("the namespace could not be made: {error}"));
+        let trouble = Some(format!("cannot create the namespace: {error}"));
         let nodes = u64::try_from(context.clients.len()).unwrap_or(u64::MAX);
         return Run { trouble, ..empty_run(spec, context, nodes) };
     }
@@ -156,7 +156,7 @@ async fn measure(
     }
     context
         .progress
-        .on_event(ProgressEvent::Step(format!("{}: waiting until all nodes are equal", run.name)));
+        .on_event(ProgressEvent::Step(format!("{}: waiting for the nodes to converge", run.name)));
     wait_for_convergence(env, &*load.runner.target).await?;
     if !spec.mode.is_strong() {
         run.converge_ms = Some(env.clock.now().since(ended).as_secs_f64() * 1_000.0);
@@ -230,7 +230,7 @@ async fn fill(runner: &WorkloadRunner, spec: &RunSpec) -> Result<u64, String> {
             }
             _ => runner.write_blind(1, key, true, spec.value_bytes).await,
         };
-        written.map_err(|error| format!("{name} could not be written first: {error}"))
+        written.map_err(|error| format!("{name} could not be preloaded: {error}"))
     };
     let mut filling =
         stream::iter((0..spec.keys).map(fill)).buffer_unordered(BENCH_CHECK_CONCURRENCY);
@@ -248,7 +248,7 @@ async fn wait_for_convergence(env: &Env, target: &dyn Target) -> Result<(), Stri
             NodeAgreement::Reached => return Ok(()),
             NodeAgreement::Broken => return Err("the nodes have DIVERGED".to_owned()),
             NodeAgreement::NotYet if env.clock.now() > deadline => {
-                return Err(format!("the nodes are not equal after {BENCH_CONVERGE_MAX:?}"));
+                return Err(format!("the nodes did not converge within {BENCH_CONVERGE_MAX:?}"));
             }
             NodeAgreement::NotYet => sleep(Duration::from_millis(10)).await,
         }

@@ -162,7 +162,7 @@ impl RunSpec {
         #[allow(clippy::cast_precision_loss, reason = "the bound is a round number")]
         let max = BENCH_OPS_MAX as f64;
         if !workload.fits(mode) {
-            return Some(format!("{workload} makes no sense in {mode}"));
+            return Some(format!("the workload {workload} does not support the mode {mode}"));
         }
         if ops > max {
             return Some(format!("more than {BENCH_OPS_MAX} operations; make it shorter"));

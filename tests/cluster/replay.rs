@@ -155,5 +155,5 @@ fn replayed(trace: &Path, all: u64) {
     }
     assert!(report.remarks[0].contains("namespace \"default\""), "{:?}", report.remarks);
     let page = std::fs::read_to_string(dir.path().join("report.html")).unwrap();
-    assert!(page.contains("One trace, every mode"), "the page has its table");
+    assert!(page.contains("Modes side by side"), "the page has its table");
 }

@@ -182,7 +182,7 @@ impl LoadDriver {
             if start_before(&self.env, self.until).is_some() {
                 self.put(caller, intended).await;
             } else {
-                let late = OperationError::NotApplied("no caller was free in time".to_owned());
+                let late = OperationError::NotApplied("no client was free in time".to_owned());
                 self.shard(caller.number).lock().record_failure(1, &late);
             }
         }
@@ -240,7 +240,7 @@ impl LoadDriver {
             self.expected.end(key, version, applied(result.as_ref().copied()));
             return self.record(caller.number, intended, result.map(|()| true)).await;
         }
-        let busy = OperationError::NotApplied("there are fewer keys than callers".to_owned());
+        let busy = OperationError::NotApplied("there are fewer keys than clients".to_owned());
         self.record(caller.number, intended, Err(busy)).await;
     }
 

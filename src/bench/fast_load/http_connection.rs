@@ -79,19 +79,19 @@ impl Connection {
                 break head;
             }
             if self.filled > HEAD_BYTES_MAX {
-                return Err(invalid_response("the head of the answer has no end"));
+                return Err(invalid_response("the response headers are too long"));
             }
         };
         self.body = match length {
             BodyLength::Bytes(count) => {
                 let end = at
                     .checked_add(count)
-                    .ok_or_else(|| invalid_response("the answer is too long"))?;
+                    .ok_or_else(|| invalid_response("the response is too long"))?;
                 while self.filled < end {
                     self.read_more().await?;
                 }
                 if self.filled > end {
-                    return Err(invalid_response("more was answered than asked"));
+                    return Err(invalid_response("unexpected data after the response"));
                 }
                 at..end
             }
@@ -133,7 +133,7 @@ impl Connection {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut head = httparse::Response::new(&mut headers);
         let parsed =
-            head.parse(self.read()).map_err(|_why| invalid_response("the answer is not HTTP"))?;
+            head.parse(self.read()).map_err(|_why| invalid_response("the response is not HTTP"))?;
         let Status::Complete(at) = parsed else { return Ok(None) };
         let status = head.code.unwrap_or_default();
         let mut response = ResponseHead { status, ..ResponseHead::default() };
@@ -149,7 +149,7 @@ impl Connection {
                     let text = std::str::from_utf8(header.value).unwrap_or_default();
                     let count = text.trim().parse();
                     length = BodyLength::Bytes(
-                        count.map_err(|_why| invalid_response("its length is none"))?,
+                        count.map_err(|_why| invalid_response("invalid Content-Length"))?,
                     );
                 }
                 17 if is("transfer-encoding") => length = BodyLength::Chunks,
@@ -170,7 +170,7 @@ impl Connection {
         loop {
             let rest = self.buffer.get(next..self.filled).unwrap_or_default();
             let size = httparse::parse_chunk_size(rest);
-            match size.map_err(|_why| invalid_response("the size of a chunk is none"))? {
+            match size.map_err(|_why| invalid_response("invalid chunk size"))? {
                 Status::Partial => self.read_more().await?,
                 Status::Complete((line, size)) => {
                     let size = usize::try_from(size).unwrap_or(usize::MAX);

@@ -71,7 +71,7 @@ impl ConnectionSettings {
         };
         let header = |token: &String| {
             let mut value = HeaderValue::try_from(format!("Bearer {token}"))
-                .map_err(|_why| "the token has characters that no token has".to_owned())?;
+                .map_err(|_why| "the token contains invalid characters".to_owned())?;
             value.set_sensitive(true);
             Ok::<_, String>(value)
         };

@@ -196,7 +196,7 @@ impl TetrarchConnection {
     async fn exchange(&mut self, site: usize) -> Result<ResponseHead, OperationError> {
         let connection = self.connections.get_mut(site).expect(CONNECTED);
         let response = self.timeout.wait(connection.send()).await;
-        let timed_out = || Err(OperationError::unknown("no answer in time"));
+        let timed_out = || Err(OperationError::unknown("the request timed out"));
         response.unwrap_or_else(timed_out).map_err(|error| {
             let url = self.shared.endpoints.get(site).map_or("", String::as_str);
             match error {

@@ -170,7 +170,7 @@ fn newest(runner: &WorkloadRunner, key: u64, view: &ReadView, findings: &mut Fin
     findings.loss.writes += findings.acked_by_load(cell.writes());
     let Some(returned) = returned else {
         let was_written = cell.writes().iter().any(Write::is_acked);
-        findings.check(!was_written, || format!("{}: what was acknowledged is not there", name()));
+        findings.check(!was_written, || format!("{}: an acknowledged write is missing", name()));
         return;
     };
     if returned.is_unknown() {
@@ -283,8 +283,7 @@ fn sum(runner: &WorkloadRunner, key: u64, view: &ReadView, findings: &mut Findin
         let oversold = (-added).saturating_sub(STOCK).max(0).unsigned_abs();
         findings.oversold += oversold;
         let right = !runner.mode.is_strong() || oversold == 0;
-        findings
-            .check(right, || format!("{}: {oversold} sold that were not there", runner.key(key)));
+        findings.check(right, || format!("{}: {oversold} items were oversold", runner.key(key)));
     }
 }
 
@@ -295,15 +294,15 @@ fn cart(runner: &WorkloadRunner, cart: u64, view: &ReadView, findings: &mut Find
     findings.cart.lost += check.lost;
     findings.cart.resurrected += check.resurrected;
     findings.check(check.invented == 0, || {
-        format!("{}: {} items that were never put in", runner.key(cart), check.invented)
+        format!("{}: {} items that were never added", runner.key(cart), check.invented)
     });
     let keeps_additions = runner.mode.is_strong() || matches!(runner.mode, Mode::Set | Mode::Mv);
     findings.check(!keeps_additions || check.lost == 0, || {
-        format!("{}: {} items are gone", runner.key(cart), check.lost)
+        format!("{}: {} items were lost", runner.key(cart), check.lost)
     });
     let keeps_removals = runner.mode.is_strong() || runner.mode == Mode::Set;
     findings.check(!keeps_removals || check.resurrected == 0, || {
-        format!("{}: {} items are back", runner.key(cart), check.resurrected)
+        format!("{}: {} removed items reappeared", runner.key(cart), check.resurrected)
     });
 }
 
@@ -322,8 +321,9 @@ fn profile(runner: &WorkloadRunner, key: u64, view: &ReadView, findings: &mut Fi
             ReadAge::Behind(behind, _) => {
                 findings.fields_lost += 1;
                 let is_allowed = runner.mode.is_lww();
-                findings
-                    .check(is_allowed, || format!("{}: the last {behind} writes are gone", name()));
+                findings.check(is_allowed, || {
+                    format!("{}: the last {behind} writes were lost", name())
+                });
             }
             ReadAge::Unknown => findings.verified.blurred += 1,
             ReadAge::Wrong => {

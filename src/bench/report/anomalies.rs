@@ -6,20 +6,15 @@ use maud::{Markup, html};
 
 use super::faults::bar;
 use super::format::{count, part, share};
-use super::not_measured;
-use super::selection::{colour, label, valid_runs};
+use super::selection::{colour, label, row_label, valid_runs};
+use super::titled;
 use crate::oracle::counters::MoneyFigures;
 use crate::results::{Report, Run};
 
 /// Returns the section.
 pub(super) fn section(report: &Report) -> Markup {
-    html! {
-        h2 { "What an application notices" }
-        (counters(report))
-        (carts(report))
-        (others(report))
-        (money(report))
-    }
+    let content = html! { (counters(report)) (carts(report)) (others(report)) (money(report)) };
+    titled("Application anomalies", &content)
 }
 
 fn head(what: &str, of: &[&str]) -> Markup {
@@ -32,8 +27,8 @@ fn head(what: &str, of: &[&str]) -> Markup {
     }
 }
 
-fn leading_cells(run: &Run) -> Markup {
-    html! { td { (label(run)) } td.n { (run.rtt_ms) " ms" } td { (run.fault) } }
+fn leading_cells(report: &Report, run: &Run) -> Markup {
+    html! { td { (row_label(report, run)) } td.n { (run.rtt_ms) " ms" } td { (run.fault) } }
 }
 
 fn counters(report: &Report) -> Markup {
@@ -42,17 +37,17 @@ fn counters(report: &Report) -> Markup {
         .filter(|(run, _)| run.workload != "inventory")
         .collect();
     if runs.is_empty() {
-        return not_measured("Counters");
+        return html! {};
     }
     let longest = runs.iter().map(|(_, sum)| sum.error).fold(0.0, f64::max);
     html! {
         div.card {
-            p { b { "Counters" } span.soft { " · what was added and acknowledged, against what they say at the end" } }
+            p { b { "Counters" } span.soft { " · acknowledged increments compared with the final values" } }
             div.wide { table {
-                (head("", &["added", "shown", "unknown", "missing"]))
+                (head("", &["expected", "actual", "unknown", "missing"]))
                 @for (run, sum) in &runs {
                     tr {
-                        (leading_cells(run))
+                        (leading_cells(report, run))
                         td.n { (sum.expected) } td.n { (sum.actual) } td.n { (sum.unknown) } td.n { (share(sum.error)) }
                         (bar(sum.error, longest, &colour(&label(run))))
                     }
@@ -66,19 +61,19 @@ fn carts(report: &Report) -> Markup {
     let runs: Vec<_> =
         valid_runs(report).filter_map(|run| Some((run, run.cart.as_ref()?))).collect();
     if runs.is_empty() {
-        return not_measured("Carts");
+        return html! {};
     }
     let wrong = |lost: u64, back: u64| count(lost.saturating_add(back));
     let longest =
         runs.iter().map(|(_, cart)| wrong(cart.lost, cart.resurrected)).fold(0.0, f64::max);
     html! {
         div.card {
-            p { b { "Carts" } span.soft { " · items that were put in and are gone, and items that were taken out and are back" } }
+            p { b { "Carts" } span.soft { " · added items that were lost, and removed items that reappeared" } }
             div.wide { table {
-                (head("", &["carts", "items expected", "gone", "share", "back"]))
+                (head("", &["carts", "items expected", "lost", "share", "reappeared"]))
                 @for (run, cart) in &runs {
                     tr {
-                        (leading_cells(run))
+                        (leading_cells(report, run))
                         td.n { (cart.carts) } td.n { (cart.expected) } td.n { (cart.lost) }
                         td.n { (share(part(cart.lost, cart.expected))) } td.n { (cart.resurrected) }
                         (bar(wrong(cart.lost, cart.resurrected), longest, &colour(&label(run))))
@@ -94,7 +89,7 @@ fn others(report: &Report) -> Markup {
         |run: &Run| run.profile_fields_lost.is_some() || run.invariant_breaks.is_some();
     let runs: Vec<_> = valid_runs(report).filter(|run| has_figures(run)).collect();
     if runs.is_empty() {
-        return not_measured("Profiles and stocks");
+        return html! {};
     }
     let wrong = |run: &Run| {
         count(
@@ -107,12 +102,12 @@ fn others(report: &Report) -> Markup {
     };
     html! {
         div.card {
-            p { b { "Profiles and stocks" } span.soft { " · fields whose acknowledged last value is not there, and stocks that ended below zero" } }
+            p { b { "Profiles and inventory" } span.soft { " · fields that lost their last acknowledged value, and oversold items" } }
             div.wide { table {
                 (head("", &["workload", "keys", "fields lost", "oversold"]))
                 @for run in &runs {
                     tr {
-                        (leading_cells(run))
+                        (leading_cells(report, run))
                         td.n { (run.workload) } td.n { (run.keys) }
                         td.n { (dash(run.profile_fields_lost)) } td.n { (dash(run.invariant_breaks)) }
                         (bar(wrong(run), longest, &colour(&label(run))))
@@ -126,18 +121,18 @@ fn others(report: &Report) -> Markup {
 fn money(report: &Report) -> Markup {
     let runs: Vec<_> = valid_runs(report).filter_map(|run| Some((run, run.money?))).collect();
     if runs.is_empty() {
-        return not_measured("Transfers");
+        return html! {};
     }
     let wrong = |money: &MoneyFigures| part(money.created + money.destroyed, money.moved);
     let longest = runs.iter().map(|(_, money)| wrong(money)).fold(0.0, f64::max);
     html! {
         div.card {
-            p { b { "Transfers" } span.soft { " · money that accounts have too much or too little at the end; their total should be 0" } }
+            p { b { "Transfers" } span.soft { " · errors in the final account balances; the total should be 0" } }
             div.wide { table {
                 (head("", &["moved", "created", "destroyed", "total", "transfer p50"]))
                 @for (run, money) in &runs {
                     tr {
-                        (leading_cells(run))
+                        (leading_cells(report, run))
                         td.n { (money.moved) } td.n { (money.created) } td.n { (money.destroyed) } td.n { (money.total) }
                         td.n { @if let Some(op) = run.writes() { (format!("{:.1} ms", op.latency.p50)) } }
                         (bar(wrong(money), longest, &colour(&label(run))))

@@ -18,10 +18,13 @@ const AXIS: RGBColor = RGBColor(1, 0, 1);
 const GRID: RGBColor = RGBColor(1, 0, 2);
 const TEXT: RGBColor = RGBColor(1, 0, 3);
 
-const LEFT: u32 = 62;
-const BOTTOM: u32 = 26;
+/// The line height of axis labels, which gives letters of the size of the page's text.
+const LABEL_HEIGHT: i32 = 18;
+
+const LEFT: u32 = 76;
+const BOTTOM: u32 = 30;
 const TOP: u32 = 10;
-const RIGHT: u32 = 24;
+const RIGHT: u32 = 32;
 /// Lines with more points than this have no marks.
 const MARKED_MAX: usize = 24;
 
@@ -121,7 +124,7 @@ impl Chart<'_> {
             .x_label_area_size(BOTTOM)
             .y_label_area_size(LEFT)
             .build_cartesian_2d(x, y)?;
-        let text = ("sans-serif", 13).into_font().color(&TEXT);
+        let text = ("sans-serif", LABEL_HEIGHT).into_font().color(&TEXT);
         chart
             .configure_mesh()
             .disable_x_mesh()

@@ -37,17 +37,17 @@ fn latency_sentence(report: &Report) -> Option<String> {
     let losses = cells(rewrites, |run| run.loss.as_ref().map(|loss| loss.effective));
     let loss = losses.get(&(WEAK.to_owned(), rtt)).map_or_else(String::new, |lost| {
         let lost = share(*lost);
-        format!(", which loses {lost} of the writes that replace a value after reading it")
+        format!(", which loses {lost} of read-modify-write updates")
     });
     Some(format!(
-        "With {rtt} ms between sites and back, the median write takes {} in mode {STRONG} and {} in mode \
-         {WEAK}{loss}.",
+        "At a round-trip time of {rtt} ms, p50 write latency is {} in {STRONG} mode and {} in {WEAK} \
+         mode{loss}.",
         ms(strong),
         ms(weak)
     ))
 }
 
-/// Names the runs that other programs have disturbed.
+/// Names the runs that other processes have disturbed.
 fn disturbed(report: &Report) -> Option<String> {
     let names: Vec<_> = report.runs.iter().filter(|run| run.is_disturbed()).collect();
     let first = names.first()?;
@@ -56,8 +56,8 @@ fn disturbed(report: &Report) -> Option<String> {
         count => format!(" and {} others", count - 1),
     };
     Some(format!(
-        "Other programs used this machine during {}{others}, so that these figures are too bad: measure \
-         again on an idle machine, with another --out.",
+        "Other processes competed for the CPU during {}{others}, so these results are unreliable. Run \
+         the benchmark again on an idle machine, with a different --out.",
         first.name
     ))
 }

@@ -7,11 +7,11 @@ use maud::{Markup, html};
 
 use super::faults::bar;
 use super::format::{self, count, digits, ms, or_dash, part, share};
-use super::not_measured;
 use super::selection::{
-    baseline_runs, cells, colour, fault_free_runs, is_mesh, is_peak, label, labels, usual_load,
-    valid_runs, workloads,
+    baseline_runs, cells, colour, fault_free_runs, is_mesh, is_peak, label, labels, row_label,
+    usual_load, valid_runs, workloads,
 };
+use super::titled;
 use crate::results::{Report, Run, Totals};
 use crate::run_spec::TRACE;
 use crate::stats::{median, per_second};
@@ -22,8 +22,8 @@ pub(super) fn peaks(report: &Report) -> Markup {
     let found = cells(runs(), |run| Some(per_second(run.totals().ok, run.seconds)));
     let highest = found.values().copied().fold(0.0, f64::max);
     html! {
-        h2 { "The highest throughput" }
-        @if found.is_empty() { (not_measured("The highest throughput")) } @else {
+        @if !found.is_empty() {
+            h2 { "Peak throughput" }
             div.card {
                 p.soft { "Each connection sends its next request after the response. The load generator checks every operation, and shares the machine." }
                 div.wide { table {
@@ -47,9 +47,7 @@ pub(super) fn peaks(report: &Report) -> Markup {
 pub(super) fn bytes(report: &Report) -> Markup {
     let known = || baseline_runs(report).filter(|run| run.wire_bytes_per_op.is_some());
     let workloads = workloads(known());
-    html! {
-        h2 { "Bytes between nodes" }
-        @if workloads.is_empty() { (not_measured("Bytes per operation")) }
+    let content = html! {
         @for workload in workloads {
             @let here = || known().filter(move |run| run.workload == workload);
             @let load = usual_load(here());
@@ -57,7 +55,7 @@ pub(super) fn bytes(report: &Report) -> Markup {
             @let longest = found.values().copied().fold(0.0, f64::max);
             @let nodes = here().map(|run| run.nodes).max().unwrap_or(0);
             div.card {
-                p { b { (workload) } span.soft { " · for one acknowledged operation, " (nodes) " nodes, each with links to all others" } }
+                p { b { (workload) } span.soft { " · per acknowledged operation, " (nodes) " nodes in a full mesh" } }
                 div.wide { table {
                     tr { th { "mode" } th.n { "round trip" } th.n { "bytes" } th {} }
                     @for mode in labels(here()) {
@@ -69,7 +67,8 @@ pub(super) fn bytes(report: &Report) -> Markup {
             }
         }
         (by_topology(report))
-    }
+    };
+    titled("Replication traffic", &content)
 }
 
 /// Returns the same by topology, for runs with enough nodes for a difference.
@@ -82,18 +81,18 @@ fn by_topology(report: &Report) -> Markup {
     };
     let longest = linked().filter_map(|run| run.wire_bytes_per_op).fold(0.0, f64::max);
     html! {
-        @if linked().next().is_none() { (not_measured("Bytes per operation by topology")) } @else {
+        @if linked().next().is_some() {
             div.card {
                 p {
                     b { "By topology" }
-                    span.soft { " · for one acknowledged operation, each reaching all nodes; the time is until half of the others show a write" }
+                    span.soft { " · bytes per acknowledged operation, replicated to all nodes" }
                 }
                 div.wide { table {
-                    tr { th { "links" } th.n { "nodes" } th { "mode" } th { "workload" } th.n { "bytes" } th {} th.n { "visible p50" } th.n { "until all agreed" } }
+                    tr { th { "topology" } th.n { "nodes" } th { "mode" } th { "workload" } th.n { "bytes" } th {} th.n { "lag p50" } th.n { "convergence time" } }
                     @for run in linked() {
                         @let value = run.wire_bytes_per_op.unwrap_or(0.0);
                         tr {
-                            td { (run.topology) } td.n { (run.nodes) } td { (label(run)) } td { (run.workload) }
+                            td { (run.topology) } td.n { (run.nodes) } td { (row_label(report, run)) } td { (run.workload) }
                             td.n { (format::bytes(value)) } (bar(value, longest, &colour(&label(run))))
                             td.n { (or_dash(visible(run), ms)) } td.n { (or_dash(run.converge_ms, ms)) }
                         }
@@ -119,23 +118,23 @@ pub(super) fn trace(report: &Report) -> Markup {
         .rev()
         .max_by_key(|workload| (*workload == TRACE, modes_of(workload)));
     let Some(workload) = best else {
-        return html! { h2 { "One trace, every mode" } (not_measured("One trace through every mode")) };
+        return html! {};
     };
     let here = || baseline_runs(report).filter(move |run| run.workload == workload);
     let rtt = here().map(|run| run.rtt_ms).max().unwrap_or(0);
     let load = usual_load(here());
     let runs = || here().filter(move |run| run.rtt_ms == rtt && Some(run.load) == load);
     html! {
-        h2 { "One trace, every mode" }
+        h2 { "Modes side by side" }
         div.card {
             p {
                 b { (workload) }
-                span.soft { " · round trip " (rtt) " ms, " (load.map(super::method::load).unwrap_or_default()) ", the same operations for all" }
+                span.soft { " · round trip " (rtt) " ms, " (load.map(super::method::load).unwrap_or_default()) ", the same workload in each mode" }
             }
             div.wide { table {
                 tr {
-                    th { "mode" } th.n { "write p50" } th.n { "p99" } th.n { "read p50" } th.n { "refused" }
-                    th.n { "direct loss" } th.n { "effective" } th.n { "stale reads" } th.n { "siblings" }
+                    th { "mode" } th.n { "write p50" } th.n { "p99" } th.n { "read p50" } th.n { "failed" }
+                    th.n { "direct loss" } th.n { "effective loss" } th.n { "stale reads" } th.n { "siblings" }
                     th.n { "bytes/op" } th.n { "fsyncs/op" } th.n { "CPU/op" }
                 }
                 @for mode in labels(runs()) {
@@ -177,14 +176,14 @@ fn refused(run: &Run) -> Option<f64> {
 /// Returns the table of all runs.
 pub(super) fn all(report: &Report) -> Markup {
     html! {
-        h2 { "Every run" }
-        @if report.runs.is_empty() { (not_measured("Every run")) } @else {
+        @if !report.runs.is_empty() {
+            h2 { "All runs" }
             details.card {
                 summary { (report.runs.len()) " runs" }
                 div.wide { table.tight {
                     tr {
                         th { "run" } th { "load" } th.n { "ok/s" } th.n { "write p50" } th.n { "p99" } th.n { "p99.9" }
-                        th.n { "available" } th.n { "visible p50" } th.n { "RSS" } th.n { "checked" } th.n { "wrong" }
+                        th.n { "available" } th.n { "lag p50" } th.n { "RSS" } th.n { "checked" } th.n { "wrong" }
                     }
                     @for run in &report.runs { (row(run)) }
                 } }
@@ -199,7 +198,7 @@ fn row(run: &Run) -> Markup {
     let visible = visible(run);
     html! {
         tr.bad[run.trouble.is_some() || run.verified.wrong > 0] {
-            td { (run.name) @if let Some(trouble) = &run.trouble { br; span.invalid { (trouble) } } }
+            td { (run.name) @if let Some(trouble) = &run.trouble { br; span.invalid { (trouble) } } @if run.is_disturbed() { br; span.soft { "disturbed by other processes" } } }
             td { (super::method::load(run.load)) }
             td.n { (digits(per_second(ok, run.seconds))) }
             td.n { (or_dash(write.map(|t| t.p50), ms)) } td.n { (or_dash(write.map(|t| t.p99), ms)) }

@@ -8,8 +8,8 @@ use maud::{Markup, html};
 
 use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_ms, axis_s, axis_share, count, ms, or_dash, part, share};
-use super::selection::{label, lines, valid_runs};
-use super::{PageError, not_measured};
+use super::selection::{label, lines, row_label, valid_runs};
+use super::{PageError, titled};
 use crate::results::{Report, Run};
 
 const HALF: (u32, u32) = (540, 220);
@@ -30,26 +30,23 @@ pub(super) fn availability(report: &Report) -> Result<Markup, PageError> {
     runs.sort_by_key(|run| (run.fault != "partition", run.fault.clone(), run.workload.clone()));
     let mut pictures = Vec::new();
     for run in &runs {
-        pictures.push(picture(run)?);
+        pictures.push(picture(report, run)?);
     }
-    Ok(html! {
-        h2 { "Through a fault" }
-        @if pictures.is_empty() {
-            (not_measured("Availability through a fault"))
-        } @else {
+    let content = html! {
+        @if !pictures.is_empty() {
             div.card {
                 p.soft {
-                    "Share of the operations planned in each second that were answered with success within a \
-                     second, by site. Shaded: the fault."
+                    "Share of each second's operations that succeeded within one second, by site. The fault is shaded."
                 }
                 div.pair { @for picture in &pictures { (picture) } }
-                (during(&runs))
+                (during(report, &runs))
             }
         }
-    })
+    };
+    Ok(titled("Availability during faults", &content))
 }
 
-fn picture(run: &Run) -> Result<Markup, PageError> {
+fn picture(report: &Report, run: &Run) -> Result<Markup, PageError> {
     let mut sites: Vec<u64> =
         run.per_second.iter().flat_map(|second| second.sites.keys().copied()).collect();
     sites.sort_unstable();
@@ -60,7 +57,7 @@ fn picture(run: &Run) -> Result<Markup, PageError> {
             // In the middle of its second.
             Some((count(second.t) + 0.5, part(here.in_time, here.wanted)))
         });
-        let hit = if run.fault_sites.contains(&site) { " (hit)" } else { "" };
+        let hit = if run.fault_sites.contains(&site) { " (affected)" } else { "" };
         let name = format!("site {site}{hit}");
         Line { name, colour: format!("s-{}", site.min(6)), dashed: false, points: points.collect() }
     };
@@ -70,26 +67,26 @@ fn picture(run: &Run) -> Result<Markup, PageError> {
     let chart = Chart { lines: &lines, x, y, shade: run.fault_s, size: HALF }.draw()?;
     Ok(html! {
         div {
-            p.small { b { (label(run)) } ", " (run.workload) ", " (run.fault) ", round trip " (run.rtt_ms) " ms" }
+            p.small { b { (row_label(report, run)) } ", " (run.workload) ", " (run.fault) ", round trip " (run.rtt_ms) " ms" }
             (legend(&lines))
             (chart)
         }
     })
 }
 
-fn during(runs: &[&Run]) -> Markup {
+fn during(report: &Report, runs: &[&Run]) -> Markup {
     html! {
         div.wide { table {
             tr {
                 th { "fault" } th { "workload" } th { "mode" } th { "site" }
-                th.n { "answered in time while it lasted" } th.n { "longest time without an answer" }
+                th.n { "availability during the fault" } th.n { "longest outage" }
             }
             @for run in runs {
                 @for (site, answered) in &run.availability.during_fault {
                     @let gap = run.availability.longest_gap_ms.get(site).copied();
                     tr {
-                        td { (run.fault) } td { (run.workload) } td { (label(run)) }
-                        td { (site) @if run.fault_sites.contains(site) { " (hit)" } }
+                        td { (run.fault) } td { (run.workload) } td { (row_label(report, run)) }
+                        td { (site) @if run.fault_sites.contains(site) { " (affected)" } }
                         td.n { (share(*answered)) } td.n { (or_dash(gap, ms)) }
                     }
                 }
@@ -116,25 +113,22 @@ pub(super) fn converge(report: &Report) -> Result<Markup, PageError> {
     };
     let known: Vec<&Run> = valid_runs(report).filter(|run| run.converge_ms.is_some()).collect();
     let longest = known.iter().filter_map(|run| run.converge_ms).fold(0.0, f64::max);
-    Ok(html! {
-        h2 { "Until all agree" }
-        @if known.is_empty() {
-            (not_measured("Time to converge"))
-        } @else {
+    let content = html! {
+        @if !known.is_empty() {
             div.card {
-                p.soft { "From the last operation (or the end of the fault, if that was later) until all nodes held the same." }
+                p.soft { "From the last operation (or the end of the fault, if that was later) until all nodes had the same data." }
                 @if let Some(chart) = chart {
-                    p.small { "By the length of the partition, logarithmic" }
+                    p.small { "By partition duration, log scale" }
                     (legend(&by_length))
                     div.pair { div { (chart) } }
                 }
                 div.wide { table {
-                    tr { th { "workload" } th { "mode" } th { "fault" } th.n { "lasted" } th.n { "round trip" } th.n { "until all agreed" } th {} }
+                    tr { th { "workload" } th { "mode" } th { "fault" } th.n { "fault duration" } th.n { "round trip" } th.n { "convergence time" } th {} }
                     @for run in known {
                         @let lasted = length(run).map(|s| s * 1_000.0);
                         @let took = run.converge_ms.unwrap_or(0.0);
                         tr {
-                            td { (run.workload) } td { (label(run)) } td { (run.fault) }
+                            td { (run.workload) } td { (row_label(report, run)) } td { (run.fault) }
                             td.n { (or_dash(lasted, ms)) } td.n { (run.rtt_ms) " ms" } td.n { (ms(took)) }
                             (bar(took, longest, &super::selection::colour(&label(run))))
                         }
@@ -142,7 +136,8 @@ pub(super) fn converge(report: &Report) -> Result<Markup, PageError> {
                 } }
             }
         }
-    })
+    };
+    Ok(titled("Convergence time", &content))
 }
 
 /// Returns a table cell with a bar in proportion to the value.

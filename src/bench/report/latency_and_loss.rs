@@ -6,10 +6,10 @@
 
 use maud::{Markup, html};
 
+use super::PageError;
 use super::chart::{Axis, Chart, Line, legend};
 use super::format::{axis_ms, axis_rate, axis_share, count};
 use super::selection::{baseline_runs, distinct, lines, usual_load, workloads};
-use super::{PageError, not_measured};
 use crate::results::{Load, Loss, Report, Run};
 
 const HALF: (u32, u32) = (540, 300);
@@ -107,15 +107,17 @@ pub(super) fn section(report: &Report) -> Result<Markup, PageError> {
             rows.push(row);
         }
     }
+    if rows.is_empty() {
+        return Ok(html! {});
+    }
     Ok(html! {
-        h2 { "The price and the loss" }
+        h2 { "Write latency and lost writes" }
         p.soft {
-            "First how long a write takes, half of them and 99 of 100, by the time from one site to another and back. Then \
-             which share of the acknowledged writes was lost. " b { "Direct" } " loss: never seen by a later \
-             writer, and not what is shown. " b { "Effective" } " loss: without effect on what is shown, also \
-             through a chain of writers who built on something else. Dashed: what the model expects."
+            "p50 and p99 write latency and the share of acknowledged writes that were lost, by the round-trip time \
+             between sites. " b { "Direct loss" } " counts writes that were overwritten by a client that had not seen \
+             them. " b { "Effective loss" } " counts all writes that had no effect on the final value. Dashed lines \
+             are the model's predictions."
         }
-        @if rows.is_empty() { (not_measured("Latency and loss by distance")) }
         @for row in rows { (row) }
     })
 }
@@ -139,12 +141,11 @@ fn row(report: &Report, workload: &str) -> Result<Option<Markup>, PageError> {
         div.card {
             p { b { (workload) } span.soft { " · " (load) } }
             (legend(latency.iter().chain(&loss)))
-            div.pair.three {
-                div { p.small { "Write latency, median, logarithmic" } (first) }
-                div { p.small { "Write latency, p99, logarithmic" } (left) }
-                div {
-                    p.small { (kind.title()) ", share of acknowledged writes" }
-                    @if loss.is_empty() { (not_measured("Loss")) } @else { (right) }
+            div.pair {
+                div { p.small { "Write latency, p50, log scale" } (first) }
+                div { p.small { "Write latency, p99, log scale" } (left) }
+                @if !loss.is_empty() {
+                    div { p.small { (kind.title()) ", share of acknowledged writes" } (right) }
                 }
             }
             p.small.soft.axis { "x: round-trip time between sites" }
@@ -175,16 +176,13 @@ pub(super) fn visibility(report: &Report) -> Result<Markup, PageError> {
         pictures.push((distance, lines, chart));
     }
     Ok(html! {
-        h2 { "When others see a write" }
-        @if pictures.is_empty() {
-            (not_measured("Time to visibility"))
-        } @else {
+        @if !pictures.is_empty() {
+            h2 { "Replication lag" }
             div.card {
                 p {
                     b { (workload.unwrap_or_default()) }
                     span.soft {
-                        " · share of writes that another site shows, by the time since their \
-                         acknowledgement; one clock for all, so measured and not estimated"
+                        " · share of writes that are visible at another site, by the time since they were acknowledged"
                     }
                 }
                 (legend(pictures.iter().flat_map(|(_, lines, _)| lines)))
@@ -259,10 +257,8 @@ pub(super) fn by_rate(report: &Report) -> Result<Markup, PageError> {
         });
     }
     Ok(html! {
-        h2 { "Loss by the rate of operations" }
-        @if pictures.is_empty() {
-            (not_measured("Loss by rate"))
-        } @else {
+        @if !pictures.is_empty() {
+            h2 { "Lost writes by request rate" }
             div.card { div.pair { @for picture in &pictures { (picture) } } }
         }
     })

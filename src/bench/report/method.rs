@@ -1,6 +1,7 @@
 //! The sections about method and validity.
 //!
-//! Promises: a report with wrong results says so first. The page contains everything that is needed
+//! Promises: a report with wrong results says so first, and only a complete, undisturbed one is
+//! green. The page contains everything that is needed
 //! to assess and repeat the measurements: machine, build, command, seed, rules, the cost of the
 //! load generator, and the report as JSON.
 
@@ -22,17 +23,16 @@ const LAST_SECOND: u64 = 253_402_300_799;
 
 /// Rules that hold for every report.
 const FIXED_REMARKS: &[&str] = &[
-    "Latency counts from the moment at which an operation was meant to begin, not from when the \
-     concurrency limit let it begin.",
-    "All written keys are verified at the end; a run whose figures do not match them is marked.",
+    "Latency is measured from an operation's scheduled start, which avoids coordinated omission.",
+    "All written keys are verified at the end; a run that fails this check is marked.",
 ];
 
 /// Rules that a report's own remarks replace, if it has any.
 const DEFAULT_REMARKS: &[&str] = &[
     "All modes run on the same binary, with the same storage, durability and batching: every acknowledged \
      write is synced to disk first.",
-    "The load generator runs on the same machine as all nodes, and competes with them for its processors.",
-    "An eventual namespace answers before it replicates, which is why it is faster.",
+    "The load generator runs on the same machine as all nodes, and competes with them for CPU.",
+    "An eventual namespace responds before it replicates, which is why it is faster.",
 ];
 
 /// Describes how a system was loaded.
@@ -53,21 +53,25 @@ pub(super) fn banner(report: &Report) -> Markup {
     let bad: Vec<&Run> = report.runs.iter().filter(|run| is_bad(run)).collect();
     let checked =
         report.runs.iter().fold(0_u64, |sum, run| sum.saturating_add(run.verified.checked));
-    let status = match (bad.is_empty(), measured) {
-        (_, 0) => "unknown",
-        (true, _) => "valid",
+    let disturbed = report.runs.iter().filter(|run| run.is_disturbed()).count();
+    let is_complete = u64::try_from(measured).is_ok_and(|runs| runs >= report.planned.max(1));
+    let status = match (bad.is_empty(), is_complete && disturbed == 0) {
+        (true, true) => "valid",
+        (true, false) => "unknown",
         (false, _) => "invalid",
     };
     html! {
         header class={ "banner " (status) } {
-            h1 { "What linearizability costs, and what is lost without it" }
+            h1 { "Latency and lost writes by consistency mode" }
             p.reason {
                 @if measured == 0 {
                     "Nothing has been measured yet."
                 } @else if bad.is_empty() {
-                    "Every run was verified: " (checked) " statements checked, none wrong."
+                    @if disturbed > 0 { (disturbed) " of " (measured) " runs were disturbed by other processes. " }
+                    @if !is_complete { "Only " (measured) " of " (report.planned) " runs have finished. " }
+                    "All " (checked) " correctness checks passed."
                 } @else {
-                    (bad.len()) " of " (measured) " runs cannot be relied on:"
+                    (bad.len()) " of " (measured) " runs failed:"
                 }
             }
             @if !bad.is_empty() {
@@ -87,7 +91,7 @@ fn problem(run: &Run) -> String {
     run.trouble.clone().unwrap_or_else(|| {
         let verified = &run.verified;
         format!(
-            "{} of {} statements wrong: {}",
+            "{} of {} checks failed: {}",
             verified.wrong,
             verified.checked,
             verified.examples.join("; ")
@@ -108,25 +112,22 @@ pub(super) fn section(report: &Report) -> Markup {
     }
     rules.extend(FIXED_REMARKS);
     html! {
-        h2 { "How it was measured" }
+        h2 { "Method" }
         div.card {
             ul { @for rule in rules { li { (rule) } } }
             table.facts {
                 tr { td.soft { "command" } td { code { (report.command) } } }
-                tr { td.soft { "build" } td { (report.build.version) ", " (report.build.profile) ", commit " (report.build.commit.as_deref().unwrap_or("not known to the build")) } }
+                tr { td.soft { "build" } td { (report.build.version) ", " (report.build.profile) ", commit " (report.build.commit.as_deref().unwrap_or("unknown")) } }
                 tr { td.soft { "machine" } td { (machine.cores) " cores, " (machine.cpu) ", " (bytes(count(machine.memory))) " of memory, Linux " (machine.kernel) } }
-                tr { td.soft { "data on" } td { (machine.disk) } }
+                tr { td.soft { "disk" } td { (machine.disk) } }
                 tr { td.soft { "seed" } td { (report.seed) } }
-                tr {
-                    td.soft { "load generator" }
-                    td {
-                        @match &report.generator {
-                            Some(cost) => { (digits(cost.cpu_us_per_op)) " µs of CPU an operation without a store, " (digits(cost.ops_per_s)) " operations/s on one processor" }
-                            None => "its own cost was not measured in this run",
-                        }
+                @if let Some(cost) = &report.generator {
+                    tr {
+                        td.soft { "load generator" }
+                        td { (digits(cost.cpu_us_per_op)) " µs of CPU per operation without a store, " (digits(cost.ops_per_s)) " operations/s on one core" }
                     }
                 }
-                tr { td.soft { "all figures" } td { (embedded_json(report)) } }
+                tr { td.soft { "raw results" } td { (embedded_json(report)) } }
             }
         }
     }

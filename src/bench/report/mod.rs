@@ -5,8 +5,8 @@
 //! and the method.
 //!
 //! Promises: the page is one file that needs no other file, no script and no network, in light and
-//! dark mode. The same report gives the same bytes. A section without figures says that they were
-//! not measured. The page contains the report as JSON.
+//! dark mode. The same report gives the same bytes. A section without figures is left out.
+//! The page contains the report as JSON.
 //!
 //! Relies on: [`super::results`] for the data, plotters for axes, maud for markup.
 
@@ -28,6 +28,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 pub use self::conclusion::conclusion;
 pub use self::scale::scale_page;
+pub use self::selection::row_label;
 use super::results::Report;
 
 /// The name of the page in the output directory.
@@ -39,7 +40,7 @@ const STYLE: &str = include_str!("style.css");
 #[derive(Debug, thiserror::Error)]
 pub enum PageError {
     /// A chart could not be drawn.
-    #[error("a picture could not be drawn: {0}")]
+    #[error("cannot draw a chart: {0}")]
     Plot(String),
     /// The file cannot be written.
     #[error("{} cannot be written: {source}", path.display())]
@@ -104,9 +105,9 @@ pub fn write_page(path: &Path, report: &Report) -> Result<(), PageError> {
     std::fs::rename(&new, path).map_err(unwritten)
 }
 
-/// Returns the text for missing figures.
-fn not_measured(what: &str) -> Markup {
-    html! { div.card.none { p.soft { (what) ": not measured in this run." } } }
+/// Returns a section with its heading, or nothing if it has no content.
+fn titled(title: &str, content: &Markup) -> Markup {
+    html! { @if !content.0.is_empty() { h2 { (title) } (content) } }
 }
 
 #[cfg(test)]

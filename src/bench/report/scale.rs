@@ -41,22 +41,22 @@ pub fn scale_page(report: &ScaleReport) -> Result<String, PageError> {
     let cost = draw(&measured, |us| format!("{us:.0} µs"))?;
     let projected = draw(&lines(ScaleRow::projected_per_s, true), axis_rate)?;
     let body = html! {
-        h1 { "What a write costs the busiest node" }
+        h1 { "CPU per write on the busiest node" }
         p.soft {
             "All nodes ran on one machine with " (report.machine.cores) " cores, so their throughput could not grow. \
-             The busiest node is what would limit separate machines. Each store had " (CALLERS_PER_NODE) " callers for each node: \
+             The busiest node is what would limit separate machines. Each store had " (CALLERS_PER_NODE) " clients per node: \
              Tetrarch plain HTTP/1.1 clients, etcd gRPC clients."
         }
         div.card {
             (legend(&measured))
             div.pair {
-                div { p.small { "Measured: CPU time of the busiest node for a PUT" } (cost) }
-                div { p.small { "Projection: PUTs that would fill one core of that node" } (projected) }
+                div { p.small { "Measured: CPU time of the busiest node per PUT" } (cost) }
+                div { p.small { "Projection: PUTs that would saturate one core of that node" } (projected) }
             }
             p.small.soft.axis { "x: nodes" }
         }
         div.card { div.wide { table {
-            tr { th { "store" } th.n { "nodes" } th.n { "busiest node, µs a PUT" } th.n { "PUT/s here" } }
+            tr { th { "store" } th.n { "nodes" } th.n { "busiest node, µs per PUT" } th.n { "measured PUT/s" } }
             @for row in &report.rows {
                 tr {
                     td { (row.store) } td.n { (row.nodes) }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::chart::Line;
+use super::format::axis_rate;
 use crate::mode::Mode;
 use crate::results::{Load, Report, Run};
 use crate::stats::median;
@@ -69,6 +70,36 @@ pub(super) fn label(run: &Run) -> String {
     } else {
         format!("{} {}", run.system, run.mode)
     }
+}
+
+/// Returns the label of a run in a table that also shows its workload, round-trip time and fault:
+/// the mode, followed by whatever distinguishes the run from others that agree in all four.
+pub fn row_label(report: &Report, run: &Run) -> String {
+    let columns = |run: &Run| (label(run), run.workload.clone(), run.rtt_ms, run.fault.clone());
+    let similar: Vec<_> =
+        report.runs.iter().filter(|other| columns(other) == columns(run)).collect();
+    let own = conditions(run);
+    let differs =
+        |condition: &&String| similar.iter().any(|other| !conditions(other).contains(condition));
+    let mut parts = vec![label(run)];
+    parts.extend(own.iter().filter(differs).cloned());
+    let repeated: Vec<_> = similar.iter().filter(|other| conditions(other) == own).collect();
+    if repeated.len() > 1 {
+        let before = repeated.iter().take_while(|other| other.name != run.name).count();
+        parts.push(format!("run {}", before + 1));
+    }
+    parts.join(", ")
+}
+
+/// Describes the conditions of a run for which tables have no column.
+fn conditions(run: &Run) -> Vec<String> {
+    let load = match run.load {
+        Load::Open { rate } => axis_rate(rate),
+        Load::Closed { connections } => format!("{connections} connections"),
+    };
+    let mut conditions = vec![format!("{} nodes", run.nodes), run.topology.clone(), load];
+    conditions.extend(run.fault_s.map(|(from, to)| format!("{:.0} s fault", to - from)));
+    conditions
 }
 
 /// Returns all of these names, the strongest mode first.

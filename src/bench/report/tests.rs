@@ -164,7 +164,7 @@ fn full() -> Report {
         started_ms: 1_700_000_000_000,
         remarks: Vec::new(),
         generator: Some(Generator { cpu_us_per_op: 4.2, ops_per_s: 240_000.0 }),
-        planned: 90,
+        planned: 56,
         runs,
     }
 }
@@ -177,8 +177,7 @@ fn structure(page: &str) -> Vec<String> {
         let name = section.split("</h2>").next().unwrap_or_default();
         let (plots, rows) =
             (section.matches("<svg class=\"plot\"").count(), section.matches("<tr").count());
-        let missing = section.matches("not measured in this run").count();
-        format!("{name}: {plots} pictures, {rows} rows, {missing} missing")
+        format!("{name}: {plots} charts, {rows} rows")
     });
     outline.collect()
 }
@@ -187,20 +186,21 @@ fn structure(page: &str) -> Vec<String> {
 fn full_report_has_all_charts_and_tables() {
     let page = page(&full()).unwrap();
     let expected = [
-        "The price and the loss: 9 pictures, 0 rows, 0 missing",
-        "The highest throughput: 0 pictures, 0 rows, 1 missing",
-        "Through a fault: 4 pictures, 13 rows, 0 missing",
-        "When others see a write: 4 pictures, 0 rows, 0 missing",
-        "Loss by the rate of operations: 1 pictures, 0 rows, 0 missing",
-        "What an application notices: 0 pictures, 32 rows, 0 missing",
-        "Until all agree: 1 pictures, 25 rows, 0 missing",
-        "Bytes between nodes: 0 pictures, 54 rows, 1 missing",
-        "One trace, every mode: 0 pictures, 6 rows, 0 missing",
-        "Every run: 0 pictures, 57 rows, 0 missing",
-        "How it was measured: 0 pictures, 7 rows, 0 missing",
+        "Write latency and lost writes: 9 charts, 0 rows",
+        "Availability during faults: 4 charts, 13 rows",
+        "Replication lag: 4 charts, 0 rows",
+        "Lost writes by request rate: 1 charts, 0 rows",
+        "Application anomalies: 0 charts, 32 rows",
+        "Convergence time: 1 charts, 25 rows",
+        "Replication traffic: 0 charts, 54 rows",
+        "Modes side by side: 0 charts, 6 rows",
+        "All runs: 0 charts, 57 rows",
+        "Method: 0 charts, 7 rows",
     ];
     assert_eq!(structure(&page), expected);
-    assert!(page.contains("none wrong") && page.contains("abc1234") && page.contains("&lt;x&gt;"));
+    assert!(
+        page.contains("checks passed") && page.contains("abc1234") && page.contains("&lt;x&gt;")
+    );
     assert!(page.contains("same binary") && page.contains("same machine"));
 }
 
@@ -209,13 +209,13 @@ fn conclusion_names_figures_and_disturbed_runs() {
     let mut report = full();
     let sentences = conclusion(&report);
     let [price] = sentences.as_slice() else { panic!("{sentences:?}") };
-    assert!(price.starts_with("With 200 ms between sites and back, the median write takes 311 ms"));
-    assert!(price.ends_with("and 0.90 ms in mode lww."), "{price}");
+    assert!(price.starts_with("At a round-trip time of 200 ms, p50 write latency is 311 ms"));
+    assert!(price.ends_with("and 0.90 ms in lww mode."), "{price}");
     let rewrites = run("lww", "ycsb-f", 200, 300.0);
     report.runs.push(Run { foreign_cpu: Some(0.5), ..rewrites });
     let sentences = conclusion(&report);
     let [price, disturbed] = sentences.as_slice() else { panic!("{sentences:?}") };
-    assert!(price.contains("loses 24 % of the writes"), "{price}");
+    assert!(price.contains("loses 24 % of read-modify-write updates"), "{price}");
     assert!(disturbed.contains("during lww/ycsb-f/rtt200/none, so"), "{disturbed}");
     assert!(page(&report).unwrap().contains(price.as_str()));
     assert_eq!(conclusion(&Report::default()), Vec::<String>::new());
@@ -231,17 +231,20 @@ fn page_is_self_contained_and_deterministic() {
 }
 
 #[test]
-fn sections_report_missing_figures() {
+fn sections_without_figures_are_left_out() {
     let bare = Run {
         mode: "lww".into(),
         workload: "ycsb-a".into(),
         fault: "none".into(),
         ..Run::default()
     };
-    for report in [Report::default(), Report { runs: vec![bare], ..Report::default() }] {
-        let page = page(&report).unwrap();
-        assert!(page.matches("not measured in this run").count() >= 9, "{:?}", structure(&page));
-    }
+    let sections = |runs| structure(&page(&Report { runs, ..Report::default() }).unwrap());
+    let method = "Method: 0 charts, 6 rows";
+    assert_eq!(sections(Vec::new()), [method]);
+    assert_eq!(
+        sections(vec![bare]),
+        ["Modes side by side: 0 charts, 2 rows", "All runs: 0 charts, 2 rows", method]
+    );
     // Half of the figures: a loss without a latency, a distribution with one point, a fault without
     // seconds.
     let mut partial = through_a_partition("lww", 10);
@@ -249,6 +252,47 @@ fn sections_report_missing_figures() {
     partial.ops = BTreeMap::new();
     partial.visibility = Some(Visibility { cdf: vec![(0.0, 1.0)], ..Visibility::default() });
     page(&Report { runs: vec![partial], ..Report::default() }).unwrap();
+}
+
+#[test]
+fn banner_is_green_only_for_a_complete_undisturbed_report() {
+    let banner = |report: &Report| method::banner(report).into_string();
+    assert!(banner(&full()).contains("banner valid"));
+    let mut disturbed = full();
+    disturbed.runs[3].foreign_cpu = Some(0.5);
+    for (report, reason) in [
+        (disturbed, "1 of 56 runs were disturbed"),
+        (Report { planned: 57, ..full() }, "Only 56 of 57 runs"),
+        (Report::default(), "Nothing has been measured"),
+    ] {
+        let text = banner(&report);
+        assert!(text.contains("banner unknown") && text.contains(reason), "{text}");
+    }
+}
+
+#[test]
+fn row_labels_name_what_distinguishes_similar_runs() {
+    let labels = |runs: [Run; 2]| {
+        let report = Report { runs: runs.to_vec(), ..Report::default() };
+        runs.map(|run| row_label(&report, &run))
+    };
+    let base = || Run { topology: "mesh".into(), ..run("lww", "ycsb-a", 10, 300.0) };
+    for (other, expected) in [
+        (Run { rtt_ms: 80, ..base() }, ["lww", "lww"]),
+        (
+            Run { nodes: 5, topology: "ring".into(), ..base() },
+            ["lww, 3 nodes, mesh", "lww, 5 nodes, ring"],
+        ),
+        (
+            Run { load: Load::Closed { connections: 8 }, ..base() },
+            ["lww, 300/s", "lww, 8 connections"],
+        ),
+        (Run { name: format!("{}#2", base().name), ..base() }, ["lww, run 1", "lww, run 2"]),
+    ] {
+        assert_eq!(labels([base(), other]), expected);
+    }
+    let partitions = [10, 30].map(|seconds| through_a_partition("lww", seconds));
+    assert_eq!(labels(partitions), ["lww, 10 s fault", "lww, 30 s fault"]);
 }
 
 #[test]
@@ -262,7 +306,7 @@ fn banner_lists_invalid_runs() {
     for text in [
         "class=\"banner invalid\"",
         "2 of",
-        "2 of 9 statements wrong: k7 is &lt;gone&gt;",
+        "2 of 9 checks failed: k7 is &lt;gone&gt;",
         "the nodes did not agree",
     ] {
         assert!(banner.contains(text), "{text}: {banner}");

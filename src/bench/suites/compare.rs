@@ -66,17 +66,30 @@ pub struct Settings {
     pub remarks: Vec<String>,
 }
 
-/// The usual remarks of a report.
+/// The remarks of every report.
 const REMARKS: &[&str] = &[
-    "All modes run on the same binary, storage, durability (every acknowledged write is synced) and \
-     batching.",
-    "The load generator runs on the same machine as all nodes, and competes with them for its processors.",
-    "An eventual namespace answers before it replicates, which is why it is faster. lww-ack2 waits for a \
-     second node's disk, and with it most of the gain is gone.",
-    "Every client uses only the node of its own site, as distant clients do.",
-    "In a linearizable namespace counters are changed by reading and conditional writing, to be compared \
-     with the same in lww; its own PATCH add needs no second try.",
+    "All modes use the same binary, storage and batching. Every acknowledged write is synced to disk.",
+    "The load generator runs on the same machine as the nodes and competes with them for CPU.",
+    "Each client connects only to the node at its own site.",
 ];
+
+/// Returns the remarks that apply to the planned runs.
+fn remarks(settings: &Settings) -> Vec<String> {
+    let mut remarks = REMARKS.to_vec();
+    if settings.runs.iter().any(|run| !run.mode.is_strong()) {
+        remarks.push("An eventual namespace responds before it replicates, so it is faster.");
+    }
+    if settings.runs.iter().any(|run| run.mode == Mode::LwwAck2) {
+        remarks.push("lww-ack2 waits for a second node's disk, which costs a round trip.");
+    }
+    if settings.runs.iter().any(|run| run.mode.is_strong() && run.workload == Workload::Counter) {
+        remarks.push(
+            "Linearizable counters use a read and a compare-and-swap, for comparison with lww. An \
+             atomic PATCH add would need no retries.",
+        );
+    }
+    settings.remarks.iter().cloned().chain(remarks.into_iter().map(str::to_owned)).collect()
+}
 
 /// Creates a report without runs.
 pub async fn begin(settings: &Settings, env: &Env) -> Report {
@@ -87,10 +100,7 @@ pub async fn begin(settings: &Settings, env: &Env) -> Report {
         command: settings.command.clone(),
         seed: settings.seed,
         started_ms: env.clock.wall_ms(),
-        remarks: {
-            let always = REMARKS.iter().map(|remark| (*remark).to_owned());
-            settings.remarks.iter().cloned().chain(always).collect()
-        },
+        remarks: remarks(settings),
         generator: generator(env).await,
         planned: u64::try_from(settings.runs.len()).unwrap_or(u64::MAX),
         runs: Vec::new(),
@@ -114,6 +124,7 @@ pub async fn compare(
         None => begin(settings, env).await,
     };
     report.planned = u64::try_from(settings.runs.len()).unwrap_or(u64::MAX);
+    report.remarks = remarks(settings);
     // Failed runs are repeated.
     report.runs.retain(|run| run.trouble.is_none());
     let named = numbered(&settings.runs);
@@ -134,7 +145,7 @@ pub async fn compare(
             }
             let ClusterShape { rtt, nodes, faults } = shape;
             progress.on_event(ProgressEvent::Step(format!(
-                "starting nodes, {} ms apart",
+                "starting nodes, round-trip time {} ms",
                 rtt.as_millis()
             )));
             let root = settings.out.join("nodes").join(format!("{number}"));

@@ -113,7 +113,7 @@ impl FilledCluster {
         let missing = expected.missing().len();
         if missing > 0 {
             let why = filled.first_error.unwrap_or_else(|| "no reason given".to_owned());
-            return Err(format!("{missing} keys could not be filled in: {why}"));
+            return Err(format!("{missing} keys could not be preloaded: {why}"));
         }
         Ok(Self { cluster, expected, pids, filled, env: env.clone() })
     }

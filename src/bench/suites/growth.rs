@@ -192,7 +192,7 @@ pub async fn measure(
         remarks: vec![
             "Three nodes and the load generator on one machine; every acknowledged write is synced.".to_owned(),
             format!(
-                "Each row: fresh nodes, {} s of PUTs and as many of GETs; callers ask leaders directly.",
+                "Each row: fresh nodes, {} s of PUTs and as many of GETs; clients contact the leaders directly.",
                 settings.seconds.as_secs_f64()
             ),
         ],

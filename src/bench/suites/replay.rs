@@ -51,7 +51,7 @@ impl FromStr for Sites {
             "auto" => Ok(Self::Auto),
             "node" => Ok(Self::Node),
             "client" => Ok(Self::Client),
-            _ => Err(format!("\"{name}\" is none of auto, node, client")),
+            _ => Err(format!("\"{name}\" is not one of auto, node, client")),
         }
     }
 }
@@ -313,7 +313,7 @@ impl fmt::Display for Replay {
         write!(
             f,
             "The trace is of the namespace \"{}\" ({}): {} requests to {} keys in {seconds:.1} s, {:.0} % \
-             reads, driven as {}.",
+             reads, replayed as {}.",
             self.head.namespace,
             self.head.mode.as_deref().unwrap_or("of unknown mode"),
             self.steps.len(),
@@ -322,12 +322,12 @@ impl fmt::Display for Replay {
             self.workload,
         )?;
         for (op, many) in &self.skipped_requests {
-            write!(f, " Not driven: {many} {op}.")?;
+            write!(f, " Not replayed: {many} {op}.")?;
         }
         if self.by_leaders {
             f.write_str(
-                " Each key was asked for at one node alone, as by clients that go to leaders, so sites are \
-                 the clients (--sites node: the nodes).",
+                " Each key was requested at only one node, as with leader routing, so each client counts \
+                 as a site (use --sites node to count nodes instead).",
             )?;
         }
         if self.missed > 0 {
@@ -335,7 +335,7 @@ impl fmt::Display for Replay {
         }
         if self.node_disconnected {
             f.write_str(
-                " A node went away while it was recorded: what it was asked then is missing.",
+                " A node disconnected during the recording, so some of its requests are missing.",
             )?;
         }
         if !self.is_complete {
@@ -431,7 +431,7 @@ mod tests {
         let end = |how: &str| format!(r#"{{"end":"{how}","records":1,"missed":0}}"#);
         for (how, is_reported) in [("time", false), (NODE_DISCONNECTED, true)] {
             let replay = load(&[line("put", 1, "a", ""), end(how)], Sites::Auto).unwrap();
-            assert_eq!(replay.to_string().contains("went away"), is_reported, "{how}");
+            assert_eq!(replay.to_string().contains("disconnected"), is_reported, "{how}");
             assert!(replay.is_complete);
         }
     }

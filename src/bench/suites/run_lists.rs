@@ -26,6 +26,8 @@ pub struct RunListOptions {
     pub rtts: Vec<Duration>,
     /// The faults; all when empty.
     pub faults: Vec<Fault>,
+    /// Whether a filtered list has the five-node runs that compare topologies.
+    pub topologies: bool,
     /// Operations per second of all sites together; the list's default if not given.
     pub rate: Option<f64>,
     /// The duration of each run without a fault; the list's default if not given.
@@ -43,6 +45,7 @@ impl Default for RunListOptions {
             workloads: Vec::new(),
             rtts: Vec::new(),
             faults: Vec::new(),
+            topologies: false,
             rate: None,
             seconds: None,
             times: 1,
@@ -108,7 +111,7 @@ pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
                 runs.push(spec(mode, workload, rtt, Fault::None, duration));
             }
         }
-        if rtt == 80 {
+        if rtt == 80 && options.rate.is_none() {
             // Losses by write rate.
             for rate in [30.0, 100.0, 1_000.0, 2_000.0] {
                 let rewrites = spec(Mode::Lww, Workload::YcsbF, rtt, Fault::None, duration);
@@ -216,16 +219,20 @@ fn apply_options(runs: Vec<RunSpec>, options: &RunListOptions) -> Vec<RunSpec> {
     fn is_selected<T: PartialEq>(some: &[T], value: &T) -> bool {
         some.is_empty() || some.contains(value)
     }
-    let mut selected: Vec<RunSpec> = runs
-        .into_iter()
-        .filter(|run| !run.is_peak || options.rate.is_none())
-        .filter(|run| {
-            is_selected(&options.modes, &run.mode) && is_selected(&options.workloads, &run.workload)
-        })
-        .filter(|run| {
-            is_selected(&options.rtts, &run.rtt) && is_selected(&options.faults, &run.fault)
-        })
-        .collect();
+    let RunListOptions { modes, workloads, rtts, faults, .. } = options;
+    let is_unfiltered =
+        modes.is_empty() && workloads.is_empty() && rtts.is_empty() && faults.is_empty();
+    let is_wanted = |run: &RunSpec| {
+        if run.nodes.is_some() {
+            return options.topologies || is_unfiltered;
+        }
+        (!run.is_peak || options.rate.is_none())
+            && is_selected(modes, &run.mode)
+            && is_selected(workloads, &run.workload)
+            && is_selected(rtts, &run.rtt)
+            && is_selected(faults, &run.fault)
+    };
+    let mut selected: Vec<RunSpec> = runs.into_iter().filter(is_wanted).collect();
     for run in &mut selected {
         run.load = options.rate.map_or(run.load, open);
     }
@@ -287,6 +294,24 @@ mod tests {
         };
         assert_eq!(last_seconds(3.5), QUICK_0_2);
         assert_eq!(last_seconds(3.0), QUICK);
+    }
+
+    #[test]
+    fn a_filtered_list_has_only_the_requested_runs() {
+        let options = RunListOptions {
+            modes: vec![Mode::Lww],
+            workloads: vec![Workload::YcsbA, Workload::YcsbF],
+            rtts: [10, 80].map(Duration::from_millis).to_vec(),
+            faults: vec![Fault::None],
+            rate: Some(150.0),
+            ..RunListOptions::default()
+        };
+        let names: Vec<_> = full(&options).iter().map(RunSpec::name).collect();
+        let expected = ["a/rtt10", "f/rtt10", "a/rtt80", "f/rtt80"];
+        assert_eq!(names, expected.map(|run| format!("lww/ycsb-{run}/none")));
+        for options in [RunListOptions { topologies: true, ..options }, RunListOptions::default()] {
+            assert_eq!(full(&options).iter().filter(|run| run.nodes == Some(5)).count(), 3);
+        }
     }
 
     #[test]

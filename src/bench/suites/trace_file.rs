@@ -35,10 +35,10 @@ pub enum TraceError {
         source: ClientError,
     },
     /// The file cannot be written or read.
-    #[error("the trace cannot be kept: {0}")]
+    #[error("cannot access the trace file: {0}")]
     File(#[from] io::Error),
     /// A line is invalid.
-    #[error("line {line} is no line of a trace: {reason}")]
+    #[error("line {line} is not a valid trace record: {reason}")]
     Line {
         /// Its number, from 1.
         line: u64,
@@ -46,7 +46,7 @@ pub enum TraceError {
         reason: String,
     },
     /// The file has another version.
-    #[error("the trace has version {0}; this program reads {TRACE_VERSION}")]
+    #[error("the trace has version {0}; this binary reads {TRACE_VERSION}")]
     Version(u32),
     /// The trace has no operation that can be replayed.
     #[error("{0}")]

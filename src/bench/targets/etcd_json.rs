@@ -114,7 +114,7 @@ impl Target for Gateway {
         _key: &str,
         _change: &Change,
     ) -> Result<WriteAck, OperationError> {
-        Err(OperationError::NotApplied("etcd changes nothing by itself".to_owned()))
+        Err(OperationError::NotApplied("etcd has no atomic patches".to_owned()))
     }
 }
 

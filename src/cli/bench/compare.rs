@@ -46,14 +46,18 @@ pub(crate) struct CompareArgs {
     /// Only these faults: none, partition, partition-1-1-1, node-down, clock-off.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
-    /// Operations per second of all sites together [default: 300; 150 for counters and stocks].
+    /// Adds three five-node runs that compare the mesh, ring and hub topologies. The full list has
+    /// them unless it is filtered.
+    #[arg(long, conflicts_with = "quick")]
+    topologies: bool,
+    /// Operations per second across all sites [default: 300; 150 for counter, inventory and transfer].
     #[arg(long)]
     rate: Option<f64>,
-    /// The measured time of each run; three times as long for runs with a fault [default: 3.5s with
+    /// The measured time of each run; three times as long for runs with a fault [default: 3s with
     /// --quick, else 20s].
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
-    /// The number of repetitions of each run.
+    /// How many times to repeat each run.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     times: u64,
     #[command(flatten)]
@@ -66,10 +70,10 @@ pub(super) struct RunListArgs {
     /// The number of nodes.
     #[arg(long, default_value_t = 3)]
     pub(super) nodes: u64,
-    /// The groups of linearizable namespaces [default: as for `serve`].
+    /// The number of Raft groups [default: as for `serve`].
     #[arg(long)]
     groups: Option<u64>,
-    /// The seed of all random choices.
+    /// The random seed.
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
     /// Prints the list of runs with an estimated duration, and measures nothing.
@@ -85,6 +89,7 @@ pub(crate) async fn run(args: CompareArgs, env: &Env) -> Result<(), CommandError
         workloads: args.workloads,
         rtts: args.rtt_ms.iter().map(|ms| Duration::from_millis(*ms)).collect(),
         faults: args.faults,
+        topologies: args.topologies,
         rate: args.rate,
         seconds: args.duration,
         times: args.times,
@@ -168,7 +173,7 @@ async fn execute(settings: Settings, as_json: bool, env: &Env) -> Result<(), Com
         report.remarks.iter().for_each(print::note);
         if let Some(cost) = &report.generator {
             print::note(format!(
-                "The load generator itself costs {:.1} us of CPU an operation.",
+                "The load generator itself uses {:.1} us of CPU per operation.",
                 cost.cpu_us_per_op
             ));
         }

@@ -82,7 +82,7 @@ fn show(report: &ElectionsReport) {
     }
     print::lines(table);
     print::note(format!(
-        "The elections include the planned transfers of leaders; {} on {} cores.",
+        "Elections include planned leadership transfers; {} on {} cores.",
         report.build, report.machine.cores
     ));
 }

@@ -30,7 +30,7 @@ pub(crate) struct GrowthArgs {
     /// deletion [default: all].
     #[arg(long, value_delimiter = ',', value_parser = part, num_args = 0..=1, value_name = "PARTS", conflicts_with = "by")]
     storage: Option<Vec<Part>>,
-    /// Few sizes and short loads, as a functional test.
+    /// Few sizes and short loads, as a smoke test.
     #[arg(long)]
     quick: bool,
     /// The duration of each load [default: 10s; 2s with --quick; 5m and 20m with --storage].
@@ -122,8 +122,23 @@ async fn run_storage(args: GrowthArgs, parts: Vec<Part>, env: &Env) -> Result<()
 }
 
 const HEADERS: [&str; 17] = [
-    "by", "groups", "bytes", "conns", "keys", "fill/s", "PUT/s", "p50", "p99", "CPU us", "GET/s",
-    "p50", "p99", "CPU us", "own us", "MiB", "wrong",
+    "by",
+    "groups",
+    "bytes",
+    "conns",
+    "keys",
+    "fill/s",
+    "PUT/s",
+    "p50",
+    "p99",
+    "CPU us",
+    "GET/s",
+    "p50",
+    "p99",
+    "CPU us",
+    "client us",
+    "MiB",
+    "wrong",
 ];
 
 fn show(report: &GrowthReport) {
@@ -138,7 +153,7 @@ fn show(report: &GrowthReport) {
     print::lines(table);
     report.remarks.iter().for_each(print::note);
     print::note(format!(
-        "Latencies in ms; CPU of the three nodes per operation; own: that of the load generator, PUT and GET; {} \
+        "Latencies in ms; CPU of the three nodes per operation; client: CPU of the load generator, PUT and GET; {} \
          build on {} cores.",
         report.build.profile, report.machine.cores
     ));

@@ -55,7 +55,7 @@ pub(crate) struct KvArgs {
     /// The number of keys.
     #[arg(long, default_value_t = 10_000)]
     keys: u64,
-    /// The PUTs of one request; above 1 they are sent as batches, and the latency is that of a
+    /// PUTs per request; above 1 they are sent as batches, and the latency is that of a
     /// batch.
     #[arg(long, default_value_t = 1)]
     batch: u64,
@@ -65,7 +65,7 @@ pub(crate) struct KvArgs {
     /// Each connection uses one fixed endpoint, instead of the leaders of its keys.
     #[arg(long)]
     pinned: bool,
-    /// Uses HTTP/2 for the requests to Tetrarch, with few connections that the callers share, or
+    /// Uses HTTP/2 for the requests to Tetrarch, with few connections shared by all clients, or
     /// HTTP/1.1 with one for each.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
@@ -255,7 +255,7 @@ fn show(report: &Value, as_json: bool) {
     };
     print::line(format!(
         "puts {:>3}%  connections {:>4}  {:>8}/s  p50 {:>6} us  p99 {:>7} us  p99.9 {:>7} us  \
-         fsyncs/op {:>6}  cpu/op {:>6} us  own {:>5} us  rss {:>6} MiB  not applied {}  unknown {}  wrong {}",
+         fsyncs/op {:>6}  cpu/op {:>6} us  client cpu {:>5} us  rss {:>6} MiB  not applied {}  unknown {}  wrong {}",
         figure("puts_percent", 0),
         figure("connections", 0),
         figure("per_second", 0),

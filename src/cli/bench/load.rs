@@ -38,7 +38,7 @@ pub(crate) struct LoadArgs {
     /// The workload: ycsb-a, ycsb-b, ycsb-c, ycsb-d, ycsb-f, counter, cart, profile, inventory or transfer.
     #[arg(long, default_value = "ycsb-a")]
     workload: Workload,
-    /// Operations per second of all sites together, independent of the response times.
+    /// Operations per second across all sites, regardless of response times (open loop).
     #[arg(long, default_value_t = 300.0)]
     rate: f64,
     /// Uses this many connections instead of a rate, each of which sends a request after every
@@ -63,7 +63,7 @@ pub(crate) struct LoadArgs {
     /// model.
     #[arg(long, default_value_t = 0, value_parser = crate::units::duration_ms)]
     rtt_ms: u64,
-    /// The seed of all random choices [default: random].
+    /// The random seed [default: random].
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]

@@ -38,26 +38,26 @@ pub(super) enum BenchCommand {
     Kv(kv::KvArgs),
     /// Runs and verifies one workload in a new namespace of a running cluster.
     Load(load::LoadArgs),
-    /// Compares the latency and lost writes of the modes, on nodes that it starts on this machine.
+    /// Compares the latency and lost writes of the consistency modes, on a temporary local cluster.
     Compare(compare::CompareArgs),
     /// Compares Tetrarch with another store, measured in turn on this machine.
     #[command(subcommand)]
     Peer(peer::PeerCommand),
-    /// Counts the elections under full load, on nodes that it starts.
+    /// Counts leader elections under full load, on a temporary local cluster.
     Elections(elections::ElectionsArgs),
-    /// Measures scaling by groups, value size, connections and keys, on nodes that it starts.
+    /// Measures scaling by groups, value size, connections and keys, on a temporary local cluster.
     Growth(growth::GrowthArgs),
-    /// Measures the memory, the CPU time and the expiry of keys with a TTL, on nodes that it starts.
+    /// Measures memory use, CPU time and expiry of keys with a TTL, on a temporary local cluster.
     Ttl(ttl::TtlArgs),
-    /// Measures what a write costs the busiest of 3, 6 and 9 nodes, beside etcd.
+    /// Measures CPU per write on the busiest of 3, 6 and 9 nodes, compared with etcd.
     Scale(scale::ScaleArgs),
-    /// Measures what tokens and TLS cost, on nodes that it starts.
+    /// Measures the overhead of token authentication and TLS, on a temporary local cluster.
     Security(security::SecurityArgs),
     /// Records the requests of a live namespace to a file, without values.
     Record(record::RecordArgs),
-    /// Replays a recording in each mode, on nodes that it starts on this machine.
+    /// Replays a recording in each mode, on a temporary local cluster.
     Replay(replay::ReplayArgs),
-    /// Draws the report of an earlier comparison again.
+    /// Regenerates the HTML report from saved results.
     Report(report::ReportArgs),
 }
 
@@ -83,8 +83,8 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
 fn note_debug_build() {
     if cfg!(debug_assertions) {
         print::note(
-            "This program was built without optimization, so its figures say nothing: measure with one \
-             that was built by `cargo build --release --workspace`.",
+            "This binary was built without optimization, so its results are not representative. Build \
+             it with `cargo build --release --workspace`.",
         );
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct ApiArgs {
     /// The layouts with which Tetrarch is measured.
     #[arg(long, value_delimiter = ',', default_value = "etcd,kubernetes", value_parser = ["etcd", "kubernetes"])]
     layouts: Vec<String>,
-    /// How often each store is measured.
+    /// How many times each store is measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
     /// The duration of each load.
@@ -65,13 +65,13 @@ pub(crate) struct EtcdArgs {
     /// The number of pairs of measurements [default: 5; 1 with --quick].
     #[arg(long)]
     pairs: Option<usize>,
-    /// Short phases, few keys, one pair, as a functional test.
+    /// Short phases, few keys, one pair, as a smoke test.
     #[arg(long)]
     quick: bool,
     /// The duration of each phase [default: 15s; 3s with --quick].
     #[arg(long, value_parser = duration)]
     duration: Option<Duration>,
-    /// PUTs per second of the open load.
+    /// PUTs per second in the open-loop phase.
     #[arg(long, default_value_t = 10_000.0)]
     rate: f64,
     /// The keys in each store at the end [default: 1000000; 20000 with --quick].
@@ -79,7 +79,7 @@ pub(crate) struct EtcdArgs {
     keys: Option<u64>,
     #[command(flatten)]
     values: ValueSize,
-    /// The groups of the Tetrarch cluster; the default is that of the server, one a node.
+    /// The number of Raft groups in the Tetrarch cluster [default: one per node].
     #[arg(long, default_value_t = GROUPS)]
     groups: u64,
     /// The groups of the second measurement of idle nodes; 0 skips it [default: 1000; 0 with
@@ -89,7 +89,7 @@ pub(crate) struct EtcdArgs {
     /// The Tetrarch client uses only the node of its site, instead of the leaders.
     #[arg(long)]
     pinned: bool,
-    /// Uses HTTP/2 for the requests to Tetrarch, with few connections that the callers share, or
+    /// Uses HTTP/2 for the requests to Tetrarch, with few connections shared by all clients, or
     /// HTTP/1.1 with one for each.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
@@ -170,7 +170,7 @@ async fn etcd(args: EtcdArgs, env: &Env) -> Result<(), CommandError> {
     }
     ended.map_err(|why| {
         let (out, requested) = (settings.out.display(), settings.pairs);
-        let advice = "the same command continues after them";
+        let advice = "run the same command again to resume";
         CommandError::failed(format!(
             "{why}; {complete} of {requested} pairs are complete in {out}, {advice}"
         ))

@@ -78,9 +78,9 @@ fn line(run: &Run) -> String {
         (None, 0) => format!("verified {}", run.verified.checked),
         (None, wrong) => format!("WRONG {wrong}: {}", run.verified.examples.join("; ")),
     };
-    let disturbed = if run.is_disturbed() { ", disturbed by other programs" } else { "" };
+    let disturbed = if run.is_disturbed() { ", disturbed by other processes" } else { "" };
     format!(
-        "{}: {intended} requested, {ok} ok, {not_applied} not applied, {unknown} unknown, change p50 {:.2} \
+        "{}: {intended} requested, {ok} ok, {not_applied} not applied, {unknown} unknown, write p50 {:.2} \
          p99 {:.2} ms, {verdict}{disturbed}",
         run.name, writes.p50, writes.p99
     )

@@ -77,7 +77,7 @@ pub(crate) async fn run(args: RecordArgs, env: &Env) -> Result<(), CommandError>
     let (duration, records, bytes) = (args.duration, args.records, args.bytes);
     let bounds = Bounds { duration, records, bytes, salt };
     print::note(format!(
-        "Recording {} ({mode}) at {} nodes for {} s; Ctrl-C ends it",
+        "Recording {} ({mode}) at {} nodes for {} s; press Ctrl-C to stop",
         args.ns,
         clients.len(),
         duration.as_secs()

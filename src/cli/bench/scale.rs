@@ -29,13 +29,13 @@ pub(crate) struct ScaleArgs {
     #[arg(long, value_delimiter = ',', default_value = "3,6,9")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=30))]
     nodes: Vec<u64>,
-    /// How often each cluster is measured.
+    /// How many times each cluster is measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
     /// The duration of each load.
     #[arg(long, default_value = "15s", value_parser = duration)]
     duration: Duration,
-    /// The directory of the page and of the nodes: use the disk to be measured.
+    /// The directory for the HTML report and the nodes' data: use the disk to be measured.
     #[arg(long, default_value = "./bench-scale", value_name = "DIR")]
     out: PathBuf,
     #[command(flatten)]
@@ -71,8 +71,13 @@ pub(crate) async fn run(args: ScaleArgs, env: &Env) -> Result<(), CommandError> 
 
 fn show(report: &ScaleReport) {
     let mut table = Table::new();
-    let headers =
-        ["store", "nodes", "busiest node, us a PUT", "PUT/s here", "projection, PUT/s a core"];
+    let headers = [
+        "store",
+        "nodes",
+        "busiest node, us per PUT",
+        "measured PUT/s",
+        "projected PUT/s per core",
+    ];
     table.load_preset(presets::NOTHING).set_header(headers);
     let figure = |value: Option<f64>, digits| {
         value.map_or_else(|| "-".to_owned(), |it| format!("{it:.digits$}"))
@@ -91,7 +96,7 @@ fn show(report: &ScaleReport) {
     }
     print::lines(table);
     print::note(format!(
-        "Medians; {} PUTs failed; {} on {} cores. The projection is for separate machines: the PUTs that would fill one core of the busiest node.",
+        "Medians; {} PUTs failed; {} on {} cores. The projection is for separate machines: the PUTs that would saturate one core of the busiest node.",
         report.failed, report.build, report.machine.cores
     ));
 }

@@ -26,7 +26,7 @@ const ROUNDS_MAX: u64 = 1_000;
 
 #[derive(Debug, Args)]
 pub(crate) struct SecurityArgs {
-    /// How often each cluster is measured.
+    /// How many times each cluster is measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=ROUNDS_MAX))]
     rounds: u64,
     /// The duration of each load.
@@ -40,7 +40,7 @@ pub(crate) struct SecurityArgs {
     keys: u64,
     #[command(flatten)]
     values: ValueSize,
-    /// Uses HTTP/2, with few connections that the callers share, or HTTP/1.1 with one for each.
+    /// Uses HTTP/2, with few connections shared by all clients, or HTTP/1.1 with one for each.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
     http2: bool,
@@ -92,11 +92,11 @@ const HEADERS: [&str; 10] = [
     "PUT/s",
     "ratio",
     "CPU us",
-    "own us",
+    "client us",
     "GET/s",
     "ratio",
     "CPU us",
-    "own us",
+    "client us",
     "failed",
 ];
 
@@ -113,7 +113,7 @@ fn show(report: &SecurityReport) {
     report.remarks.iter().for_each(print::note);
     print::note(format!(
         "Medians; ratio: to the plain cluster in the same round, with the range; CPU of the three nodes per \
-         operation; own: that of the load generator, on the same {} cores; the idle clusters used at most {} % \
+         operation; client: CPU of the load generator, on the same {} cores; the idle clusters used at most {} % \
          of a core; {} build.",
         report.machine.cores,
         figure(report.idle_cpu_percent, 0),

@@ -1,9 +1,10 @@
 //! The table of a report: latency and lost writes, one line for each run.
 //!
-//! Promises: a missing measurement is a dash, never a zero.
+//! Promises: a missing measurement is a dash, never a zero; a column without any is left out.
 
 use comfy_table::{CellAlignment, Table, presets};
 
+use tetrarch_bench::report::row_label;
 use tetrarch_bench::results::{Report, Run};
 use tetrarch_bench::stats::per_second;
 
@@ -13,17 +14,17 @@ const HEADERS: &[&str] = &[
     "fault",
     "mode",
     "ok/s",
-    "change p50",
+    "write p50",
     "p99",
     "read p50",
     "avail",
-    "direct",
-    "effective",
+    "direct loss",
+    "effective loss",
     "(model)",
-    "error",
-    "gone/back",
+    "counter error",
+    "anomalies",
     "stale",
-    "visible p50",
+    "lag p50",
     "fsyncs",
     "cpu us",
     "wrong",
@@ -34,10 +35,16 @@ pub(super) fn draw(report: &Report) -> String {
     let mut runs: Vec<&Run> = report.runs.iter().collect();
     let key = |run: &&Run| (run.fault != "none", run.workload.clone(), run.rtt_ms);
     runs.sort_by_key(key);
+    let rows: Vec<_> = runs.into_iter().map(|run| row(report, run)).collect();
+    let is_measured =
+        |at: &usize| rows.iter().filter_map(|row| row.get(*at)).any(|cell| cell != "-");
+    let columns: Vec<_> = (0..HEADERS.len()).filter(is_measured).collect();
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(HEADERS);
-    for run in runs {
-        table.add_row(row(run));
+    table
+        .load_preset(presets::NOTHING)
+        .set_header(columns.iter().filter_map(|at| HEADERS.get(*at)));
+    for row in &rows {
+        table.add_row(columns.iter().filter_map(|at| row.get(*at)));
     }
     for column in table.column_iter_mut().skip(4) {
         column.set_cell_alignment(CellAlignment::Right);
@@ -45,7 +52,7 @@ pub(super) fn draw(report: &Report) -> String {
     table.to_string()
 }
 
-fn row(run: &Run) -> Vec<String> {
+fn row(report: &Report, run: &Run) -> Vec<String> {
     let dash = || "-".to_owned();
     let ms = |value: Option<f64>| value.map_or_else(dash, |ms| format!("{ms:.2}"));
     let share =
@@ -60,21 +67,25 @@ fn row(run: &Run) -> Vec<String> {
         Some(format!("{:.1}{by} %", loss.predicted_effective? * 100.0))
     });
     let visible = run.visibility.as_ref().and_then(|visibility| visibility.at(0.5));
-    let gone = run.cart.as_ref().map(|cart| format!("{}/{}", cart.lost, cart.resurrected));
-    let gone = gone.or_else(|| run.profile_fields_lost.map(|lost| format!("{lost}/-")));
+    let gone = run
+        .cart
+        .as_ref()
+        .map(|cart| format!("{} lost, {} reappeared", cart.lost, cart.resurrected));
+    let gone = gone.or_else(|| run.profile_fields_lost.map(|lost| format!("{lost} lost")));
     let gone = gone.or_else(|| run.invariant_breaks.map(|sold| format!("{sold} oversold")));
     let money = run.money.as_ref();
-    let gone =
-        gone.or_else(|| money.map(|money| format!("-{}/+{}", money.destroyed, money.created)));
+    let gone = gone.or_else(|| {
+        money.map(|money| format!("{} destroyed, {} created", money.destroyed, money.created))
+    });
     let wrong = match &run.trouble {
         Some(_) => "failed".to_owned(),
         None => format!("{} of {}", run.verified.wrong, run.verified.checked),
     };
     vec![
-        workload_label(run),
+        run.workload.clone(),
         format!("{} ms", run.rtt_ms),
         run.fault.clone(),
-        run.mode.clone(),
+        row_label(report, run),
         format!("{:.0}", per_second(ok, run.seconds)),
         ms(change.map(|times| times.p50)),
         ms(change.map(|times| times.p99)),
@@ -93,25 +104,20 @@ fn row(run: &Run) -> Vec<String> {
     ]
 }
 
-/// The workload, with the topology unless it is three nodes in a mesh.
-fn workload_label(run: &Run) -> String {
-    match (run.topology.as_str(), run.nodes) {
-        ("mesh" | "", 3) => run.workload.clone(),
-        (topology, nodes) => format!("{} {topology}{nodes}", run.workload),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn missing_figure_is_a_dash() {
+    fn missing_figures_are_dashes_and_empty_columns_are_left_out() {
         let run = Run { workload: "cart".into(), mode: "set".into(), ..Run::default() };
-        let row = row(&run);
+        let row = row(&Report::default(), &run);
         assert_eq!(row.len(), HEADERS.len());
         assert_eq!(row.iter().filter(|cell| *cell == "-").count(), 12);
         let report = Report { runs: vec![run], ..Report::default() };
-        assert!(draw(&report).contains("cart"));
+        let table = draw(&report);
+        let headers: Vec<_> = table.lines().next().unwrap().split_whitespace().collect();
+        assert_eq!(headers, ["workload", "rtt", "fault", "mode", "ok/s", "avail", "wrong"]);
+        assert!(table.contains("cart"));
     }
 }

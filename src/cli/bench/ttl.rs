@@ -14,7 +14,7 @@ use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
 pub(crate) struct TtlArgs {
-    /// The keys of each node. A tenth as many expire together.
+    /// The number of keys per node. A tenth as many expire together.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     keys: u64,
     /// The data directory of the nodes: use the disk to be measured.
@@ -43,14 +43,14 @@ pub(crate) async fn run(args: TtlArgs, env: &Env) -> Result<(), CommandError> {
     ));
     for (name, plain, with_ttl) in [
         ("peak memory, MiB", plain.peak_mib, with_ttl.peak_mib),
-        ("CPU of a key in a batch, us", plain.fill_cpu_us, with_ttl.fill_cpu_us),
-        ("CPU of a PUT of a new key, us", plain.create_cpu_us, with_ttl.create_cpu_us),
-        ("CPU of a PUT of an old key, us", plain.replace_cpu_us, with_ttl.replace_cpu_us),
+        ("CPU per key in a batch, us", plain.fill_cpu_us, with_ttl.fill_cpu_us),
+        ("CPU per PUT of a new key, us", plain.create_cpu_us, with_ttl.create_cpu_us),
+        ("CPU per PUT of an existing key, us", plain.replace_cpu_us, with_ttl.replace_cpu_us),
     ] {
         print::line(format!("{name:32}{plain:10.1}{with_ttl:10.1}{:8.2}", with_ttl / plain));
     }
     print::line(format!(
-        "{} keys were gone {:.1} s after their deadline; {} PUTs meanwhile, with a p99 of {:.1} ms",
+        "{} keys were deleted {:.1} s after their deadline; {} PUTs meanwhile, with a p99 of {:.1} ms",
         expiry.keys, expiry.seconds, expiry.puts, expiry.put_p99_ms
     ));
     Ok(())

@@ -271,7 +271,7 @@ impl StoreCluster for TetrarchCluster {
 }
 
 pub(super) fn pause(pid: Option<u32>) -> Result<(), String> {
-    let pid = pid.ok_or("the node that should be paused has ended")?;
+    let pid = pid.ok_or("the node to be paused has exited")?;
     pause_process(pid).map_err(|error| format!("process {pid} cannot be paused: {error}"))
 }
 

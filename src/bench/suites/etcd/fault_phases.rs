@@ -22,8 +22,8 @@ const WATCHED_MIN: Duration = Duration::from_secs(4);
 /// Returns the remark that explains the gaps.
 pub(super) fn remark() -> String {
     format!(
-        "After a fault, waiting clients send the next PUT when the store has answered the last one, as etcd's \
-         client library does; the other gaps are those of clients that abandon a PUT after {} ms. All ask a \
+        "After a fault, waiting clients send the next PUT when the store has responded to the last one, as etcd's \
+         client library does; the other gaps are those of clients that abandon a PUT after {} ms. All use a \
          node that has not failed.",
         BENCH_GAP_WRITE_TIMEOUT.as_millis()
     )

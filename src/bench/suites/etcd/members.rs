@@ -173,7 +173,7 @@ impl StoreCluster for EtcdCluster {
                 return Ok(site);
             }
         }
-        Err("no member leads".to_owned())
+        Err("etcd has no leader".to_owned())
     }
 
     async fn site_connections(&self) -> Result<Arc<dyn LoadConnections>, String> {

@@ -164,17 +164,16 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
             "Both sync every acknowledged write to the same disk; each runs alone, in turn with the other."
                 .to_owned(),
             format!(
-                "Each node of both stores uses {} of the machine's processors at a time (GOMAXPROCS, \
+                "Each node of both stores uses {} CPU cores (GOMAXPROCS, \
                  TETRARCH_WORKER_THREADS).",
                 processors_of_node(NODES)
             ),
-            "The load generator runs on the same machine as the nodes, and competes with them for its \
-             processors."
+            "The load generator runs on the same machine as the nodes, and competes with them for CPU."
                 .to_owned(),
             format!(
-                "Tetrarch's callers ask {destination}, with {connections}; etcd's are spread over its members, with \
-                 {BENCH_HTTP2_CONNECTIONS} such connections from each thread to each. Both ask as cheaply as the interface \
-                 permits."
+                "Tetrarch's clients contact {destination}, with {connections}; etcd's are spread over its members, with \
+                 {BENCH_HTTP2_CONNECTIONS} such connections from each thread to each. Both use the cheapest requests \
+             that the API allows."
             ),
             "Plain clients have an HTTP/1.1 connection each, to any node. They are compared with etcd's gRPC clients too."
                 .to_owned(),
@@ -186,7 +185,7 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
                  {BENCH_PEER_TXN_OPS_MAX} by default."
             ),
             format!(
-                "{} keys of {} bytes, {} groups, {} s a phase.",
+                "{} keys of {} bytes, {} groups, {} s per phase.",
                 load.keys,
                 load.value_bytes,
                 load.groups,

@@ -86,8 +86,7 @@ pub struct Row {
     pub ours: Spread,
     /// The values of etcd.
     pub peer: Spread,
-    /// Tetrarch's value divided by etcd's, for each pair. Absent for gaps, which have absolute
-    /// thresholds.
+    /// Tetrarch's value divided by etcd's, for each pair. Absent or empty unless both were measured.
     pub ratio: Option<Spread>,
     /// The minimum requirement, as text.
     pub least: String,
@@ -320,10 +319,9 @@ fn row(
         let (one, two) = one.zip(*two)?;
         (two > 0.0).then(|| one / two)
     });
-    let ratio = match threshold {
-        Threshold::MinRatio(..) | Threshold::MaxRatio(..) => Some(Spread::of(ratios.collect())),
-        Threshold::MaxValue(..) | Threshold::Unjudged => None,
-    };
+    let judges_ratio = matches!(threshold, Threshold::MinRatio(..) | Threshold::MaxRatio(..));
+    let ratio =
+        Some(Spread::of(ratios.collect())).filter(|ratio| judges_ratio || ratio.median.is_some());
     let our_values = Spread::of(our_values);
     let reached =
         threshold.reached(ratio.as_ref().and_then(|ratio| ratio.median), our_values.median);
@@ -380,7 +378,19 @@ mod tests {
     }
 
     #[test]
-    fn gaps_have_no_ratio() {
+    fn every_figure_of_both_stores_has_a_ratio() {
+        let figures = |value| Measured {
+            gap_led: Some(value),
+            transfers: Transfers { hot_per_s: Some(value), ..Transfers::default() },
+            ..Measured::default()
+        };
+        let rows = table(&[pair(figures(10.0), figures(40.0))], 10.0);
+        let ratios: Vec<_> = rows.iter().filter_map(|row| row.ratio.as_ref()?.median).collect();
+        assert_eq!(ratios, [0.25, 0.25]);
+    }
+
+    #[test]
+    fn gaps_are_judged_without_a_ratio() {
         let ours =
             Measured { gap_led: Some(2_000.0), gap_others: Some(120.0), ..Measured::default() };
         let table = table(&[pair(ours, Measured::default())], 10.0);
