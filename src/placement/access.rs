@@ -4,6 +4,8 @@
 //! prefix of keys; what no rule allows is forbidden. Everything here is pure: whether a token has
 //! expired is decided by the caller's time.
 
+mod built_in;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -14,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_model::end_of_prefix;
 
+pub use built_in::BuiltInRole;
+
 /// The role that every cluster has: all rights everywhere. It cannot be changed.
 pub const ADMIN_ROLE: &str = "admin";
 
@@ -22,7 +26,7 @@ pub const ADMIN_ROLE: &str = "admin";
 pub struct AccessState {
     /// Whether requests need a token or a certificate.
     pub is_required: bool,
-    /// The rules of each role, except of [`ADMIN_ROLE`].
+    /// The rules of each role that is no [`BuiltInRole`].
     pub roles: BTreeMap<String, Vec<Rule>>,
     /// The roles of each user.
     pub users: BTreeMap<String, BTreeSet<String>>,
@@ -140,11 +144,6 @@ impl Right {
 }
 
 impl Rule {
-    /// Returns the rule that allows everything.
-    fn all() -> Self {
-        Self { namespace: "*".to_owned(), prefix: Bytes::new(), rights: Right::ALL.into() }
-    }
-
     fn is_for(&self, right: Right, namespace: &str) -> bool {
         self.rights.contains(&right) && matches_pattern(&self.namespace, namespace)
     }
@@ -168,6 +167,7 @@ pub fn matches_pattern(pattern: &str, name: &str) -> bool {
 struct Role {
     name: String,
     rules: Vec<Rule>,
+    built_in: Option<BuiltInRole>,
 }
 
 /// The rules of the roles of a user, in the order of their names. Users share the roles that they have in
@@ -249,6 +249,12 @@ impl Grant {
         self.rules.iter().any(|rule| is_all(rule) && rule.rights.contains(&Right::Admin))
     }
 
+    /// Returns whether the user may create backups.
+    pub fn allows_backup(&self) -> bool {
+        let is_backup = |role: &Arc<Role>| role.built_in == Some(BuiltInRole::Backup);
+        self.allows_cluster() || self.rules.0.iter().any(is_backup)
+    }
+
     /// Returns the rules, for people.
     pub fn rules(&self) -> &Rules {
         &self.rules
@@ -260,6 +266,7 @@ impl Grant {
         let is_kept = |old: &Arc<Role>| {
             let found = roles.binary_search_by(|role| role.name.cmp(&old.name));
             let role = found.ok().and_then(|at| roles.get(at));
+            let role = role.filter(|role| role.built_in == old.built_in);
             role.is_some_and(|role| old.rules.iter().all(|rule| role.rules.contains(rule)))
         };
         self.user == earlier.user && earlier.rules.0.iter().all(is_kept)
@@ -291,11 +298,17 @@ impl AccessState {
     }
 
     fn role(&self, name: &str) -> Arc<Role> {
-        let rules = match name {
-            ADMIN_ROLE => vec![Rule::all()],
-            _ => self.roles.get(name).cloned().unwrap_or_default(),
+        let built_in = self.built_in(name);
+        let rules = match built_in {
+            Some(role) => vec![role.rule()],
+            None => self.roles.get(name).cloned().unwrap_or_default(),
         };
-        Arc::new(Role { name: name.to_owned(), rules })
+        Arc::new(Role { name: name.to_owned(), rules, built_in })
+    }
+
+    /// Returns the built-in role that a name stands for in this cluster.
+    pub(super) fn built_in(&self, name: &str) -> Option<BuiltInRole> {
+        BuiltInRole::named(name).filter(|_| !self.roles.contains_key(name))
     }
 
     /// Returns whether a user has [`ADMIN_ROLE`].

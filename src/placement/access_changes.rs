@@ -81,12 +81,19 @@ impl AccessCommand {
         !matches!(self, Self::Open | Self::DeleteRole { .. } | Self::AddToken { .. })
     }
 
+    /// Returns whether the command needs [`Feature::BuiltInRoles`] in this state.
+    pub fn needs_built_in_roles(&self, access: &AccessState) -> bool {
+        let Self::SetUser { roles, .. } = self else { return false };
+        roles.iter().any(|role| role != ADMIN_ROLE && access.built_in(role).is_some())
+    }
+
     /// Returns whether the command changes this state, and only adds to it.
     pub fn only_adds_to(&self, access: &AccessState) -> bool {
         match self {
             Self::SetUser { name, roles } => {
                 access.users.get(name).is_none_or(|old| old != roles && old.is_subset(roles))
             }
+            Self::SetRole { name, .. } if access.built_in(name).is_some() => false,
             Self::SetRole { name, rules } => (access.roles.get(name))
                 .is_none_or(|old| old != rules && old.iter().all(|rule| rules.contains(rule))),
             _ => false,
@@ -100,7 +107,7 @@ impl Catalog {
         command: &AccessCommand,
     ) -> Result<Change, CatalogRejection> {
         let mut next = self.access.clone();
-        next.apply(command)?;
+        next.apply(command, self.allows(Feature::BuiltInRoles))?;
         if next == self.access {
             return Ok(Change::None);
         }
@@ -121,8 +128,15 @@ impl Catalog {
 }
 
 impl AccessState {
-    fn apply(&mut self, command: &AccessCommand) -> Result<(), CatalogRejection> {
+    fn apply(
+        &mut self,
+        command: &AccessCommand,
+        has_built_in_roles: bool,
+    ) -> Result<(), CatalogRejection> {
         let before = self.sizes();
+        let is_built_in = |role: &str| {
+            role == ADMIN_ROLE || (has_built_in_roles && self.built_in(role).is_some())
+        };
         match command {
             AccessCommand::Require { hash, token }
             | AccessCommand::RequireFromReserve { hash, token } => {
@@ -143,8 +157,8 @@ impl AccessState {
                 self.roles.insert(name.clone(), rules.clone());
             }
             AccessCommand::DeleteRole { name } => {
-                if name == ADMIN_ROLE {
-                    let reason = format!("the role {ADMIN_ROLE} cannot be deleted");
+                if is_built_in(name) {
+                    let reason = format!("the role {name} cannot be deleted");
                     return refuse(RejectionCode::Invalid, reason);
                 }
                 if let Some((user, _)) = self.users.iter().find(|(_, roles)| roles.contains(name)) {
@@ -157,7 +171,7 @@ impl AccessState {
             }
             AccessCommand::SetUser { name, roles } => {
                 check_name("user", name)?;
-                let is_known = |role: &String| role == ADMIN_ROLE || self.roles.contains_key(role);
+                let is_known = |role: &String| is_built_in(role) || self.roles.contains_key(role);
                 if let Some(role) = roles.iter().find(|role| !is_known(role)) {
                     return unknown("role", role);
                 }

@@ -8,6 +8,8 @@
 //!   so every command may be repeated.
 //! * After each change the catalog passes [`Catalog::check`].
 //! * No node id is assigned twice: the entry of a replaced node stays.
+//!
+//! The text of a refusal is replicated state, since idempotency records store it: change one only with a new format.
 
 use std::collections::BTreeSet;
 

@@ -106,6 +106,7 @@ impl Feature {
             | Self::LeaseReserve
             | Self::TtlIndex
             | Self::NamespaceReserve
+            | Self::BuiltInRoles
             | Self::TrackedRemovals => 4,
         }
     }

@@ -45,7 +45,8 @@ pub mod topology;
 pub mod waits;
 
 pub use access::{
-    ADMIN_ROLE, AccessState, Grant, Right, Rule, Rules, TokenEntry, TokenHash, token_hash,
+    ADMIN_ROLE, AccessState, BuiltInRole, Grant, Right, Rule, Rules, TokenEntry, TokenHash,
+    token_hash,
 };
 pub use access_changes::AccessCommand;
 pub use authorized::Proof;

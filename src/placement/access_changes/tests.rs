@@ -7,11 +7,15 @@ use crate::{CATALOG_FORMAT, CatalogCommand, CatalogReply, Proof, Right};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 
 fn founded() -> Catalog {
+    founded_in(CATALOG_FORMAT)
+}
+
+fn founded_in(format: u64) -> Catalog {
     let mut catalog = Catalog::unfounded();
     let nodes = vec![(NodeId(1), "h:1".to_owned(), Incarnation(1))];
     let found = CatalogCommand::Found { cluster: ClusterId(1), nodes, groups: 1, replicas: 1 };
     drop(catalog.apply(&found));
-    drop(catalog.apply(&CatalogCommand::Finalize { format: CATALOG_FORMAT }));
+    drop(catalog.apply(&CatalogCommand::Finalize { format }));
     catalog
 }
 
@@ -213,4 +217,28 @@ fn user_differs_from_a_deleted_one_of_the_same_name() {
     assert!(catalog.access.created.is_empty());
     assert_eq!(apply(&mut catalog, user("bob", &[])), None);
     assert_ne!(identity(&catalog), first);
+}
+
+#[test]
+fn built_in_roles_need_the_upgrade_and_yield_to_stored_ones() {
+    let mut catalog = founded_in(3);
+    refused(&mut catalog, user("ann", &["backup"]), "there is no role");
+    assert_eq!(apply(&mut catalog, role("backup", "orders")), None);
+    assert_eq!(apply(&mut catalog, user("ann", &["backup"])), None);
+    let stored = catalog.access.grant("ann").unwrap();
+    drop(catalog.apply(&CatalogCommand::Finalize { format: CATALOG_FORMAT }));
+    assert_eq!(catalog.access.grant("ann").unwrap(), stored, "the upgrade adds no permission");
+    assert!(!stored.allows_backup());
+    let delete = || AccessCommand::DeleteRole { name: "backup".to_owned() };
+    refused(&mut catalog, delete(), "user ann has the role");
+
+    let mut catalog = founded();
+    refused(&mut catalog, delete(), "cannot be deleted");
+    assert_eq!(apply(&mut catalog, user("ann", &["backup", "monitor"])), None);
+    let built_in = catalog.access.grant("ann").unwrap();
+    assert!(built_in.allows_backup() && !built_in.allows_cluster());
+    // The same rule, but no backups: that is a revocation.
+    assert!(!role("backup", "*").only_adds_to(&catalog.access));
+    assert_eq!(apply(&mut catalog, role("backup", "*")), None);
+    assert!(!catalog.access.grant("ann").unwrap().includes(&built_in));
 }
