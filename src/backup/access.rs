@@ -27,7 +27,7 @@ pub struct SavedAccess {
     pub required: bool,
     /// The users.
     pub users: Vec<AuthUser>,
-    /// The roles, without `admin`.
+    /// The roles, without the built-in ones.
     pub roles: Vec<AuthRole>,
 }
 

@@ -19,7 +19,7 @@ use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use crate::units::duration_for_node;
 use tetrarch_client::{Client, ClientError};
-use tetrarch_placement::token_hash;
+use tetrarch_placement::{BuiltInRole, token_hash};
 use tetrarch_runtime::{Env, random_token};
 use tetrarch_wire::{
     AuthRule, AuthView, Outcome, RoleChange, TokenCreated, TokenRequest, UserChange,
@@ -70,10 +70,10 @@ pub(super) enum AuthCommand {
     SetUser {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// A role of the user; `admin` has all rights. May be given several times.
+        /// A role of the user; `admin`, `backup` and `monitor` are built in. Can be repeated.
         #[arg(long = "role", required_unless_present = "no_roles")]
         roles: Vec<String>,
-        /// Leaves the user without any right.
+        /// Leaves the user without any permission.
         #[arg(long, conflicts_with = "roles")]
         no_roles: bool,
         /// The user.
@@ -100,7 +100,7 @@ pub(super) enum AuthCommand {
         label: Option<String>,
         #[command(flatten)]
         out: TokenOut,
-        /// The user whom it proves.
+        /// The user whom it authenticates.
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         user: String,
     },
@@ -126,8 +126,8 @@ pub(super) struct TokenOut {
 pub(super) struct SetRoleArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// NAMESPACE[/PREFIX]:RIGHT,…, such as `orders/eu/:read,write` or `team-*:all`; the rights are
-    /// read, write, delete, watch, lock and admin. May be given several times.
+    /// NAMESPACE[/PREFIX]:PERMISSION,…, such as `orders/eu/:read,write` or `team-*:all`; the permissions are
+    /// read, write, delete, watch, lock and admin. Can be repeated.
     #[arg(long = "rule", required = true, value_parser = rule)]
     rules: Vec<AuthRule>,
     /// The role.
@@ -137,7 +137,7 @@ pub(super) struct SetRoleArgs {
 
 /// Parses a rule. The prefix may have colons and slashes.
 fn rule(text: &str) -> Result<AuthRule, String> {
-    let form = "write NAMESPACE:RIGHT,… or NAMESPACE/PREFIX:RIGHT,…";
+    let form = "write NAMESPACE:PERMISSION,… or NAMESPACE/PREFIX:PERMISSION,…";
     let (keys, rights) = text.rsplit_once(':').ok_or(form)?;
     let (namespace, prefix) = match keys.split_once('/') {
         Some((namespace, prefix)) => (namespace, Some(prefix).filter(|prefix| !prefix.is_empty())),
@@ -151,7 +151,10 @@ fn rule(text: &str) -> Result<AuthRule, String> {
         some => some.split(',').map(|right| right.trim().to_owned()).collect(),
     };
     if let Some(unknown) = rights.iter().find(|right| !RIGHTS.contains(&right.as_str())) {
-        return Err(format!("there is no right {unknown:?}; known: all, {}", RIGHTS.join(", ")));
+        return Err(format!(
+            "there is no permission {unknown:?}; known: all, {}",
+            RIGHTS.join(", ")
+        ));
     }
     let (namespace, prefix) = (namespace.to_owned(), prefix.map(str::to_owned));
     Ok(AuthRule { namespace, prefix, prefix64: None, rights })
@@ -163,7 +166,11 @@ fn rule_text(rule: &AuthRule) -> String {
         (None, Some(encoded)) => format!("/base64:{encoded}"),
         (None, None) => String::new(),
     };
-    let rights = if rule.rights.len() == RIGHTS.len() { "all" } else { &rule.rights.join(",") };
+    let rights = match rule.rights.len() {
+        0 => "none",
+        count if count == RIGHTS.len() => "all",
+        _ => &rule.rights.join(","),
+    };
     format!("{}{prefix}:{rights}", rule.namespace)
 }
 
@@ -190,6 +197,7 @@ pub(super) async fn run(command: AuthCommand, env: &Env) -> Result<(), CommandEr
             let change = RoleChange { rules };
             let reply = client.put_role(in_path(&role)?, &change).await.map_err(write)?;
             warn(change.warnings());
+            warn(BuiltInRole::named(&role).map(|_| "this replaces the built-in role of that name"));
             done(&cluster, reply.epoch, &format!("role {role} is set"));
         }
         AuthCommand::DeleteRole { cluster, role } => {
@@ -339,7 +347,7 @@ async fn whoami(cluster: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn token() -> Result<String, CommandError> {
+pub(super) fn token() -> Result<String, CommandError> {
     random_token().map_err(|error| {
         CommandError::failed(format!("the system gives no random numbers: {error}"))
     })
@@ -429,8 +437,10 @@ fn show(view: &AuthView) {
     table(&["USER", "ROLES"], users.collect());
     let rules = |rules: &[AuthRule]| rules.iter().map(rule_text).collect::<Vec<_>>().join("  ");
     let roles = view.roles.iter().map(|role| vec![role.role.clone(), rules(&role.rules)]);
-    let admin = vec!["admin".to_owned(), "all rights (built in)".to_owned()];
-    table(&["ROLE", "RULES"], std::iter::once(admin).chain(roles).collect());
+    let is_in_effect = |it: &&BuiltInRole| view.roles.iter().all(|role| role.role != it.name());
+    let row = |it: &BuiltInRole| vec![it.name().to_owned(), format!("{} (built in)", it.summary())];
+    let built_in = BuiltInRole::ALL.iter().filter(is_in_effect).map(row);
+    table(&["ROLE", "RULES"], built_in.chain(roles).collect());
     let tokens = view.tokens.iter().map(|token| {
         let expires = token.expires.clone().unwrap_or_else(|| "never".to_owned());
         let (id, created) = (token.id.clone(), token.created.clone());

@@ -66,6 +66,8 @@ pub(super) enum Need {
     Create,
     /// The right to administer the cluster.
     Cluster,
+    /// That permission, or the built-in role `backup`.
+    Backup,
 }
 
 /// The parts of a request that decide. The body is not among them: it cannot be shared by threads.
@@ -98,7 +100,7 @@ impl<'a> From<&'a Parts> for RequestHead<'a> {
 impl Need {
     /// Returns whether requests with this need administer something.
     pub(super) fn is_admin(self) -> bool {
-        matches!(self, Self::Cluster | Self::Namespace(Right::Admin) | Self::Create)
+        matches!(self, Self::Cluster | Self::Backup | Self::Namespace(Right::Admin) | Self::Create)
     }
 }
 
@@ -207,6 +209,9 @@ fn decide(
     };
     let verdict = match admission.access() {
         Access::Open if !state.must_require_auth || enables_tokens(entry) => Ok(()),
+        Access::Open if state.service.catalog().is_none_or(|it| it.format() > 1) => {
+            Err(unavailable("the cluster is starting, and does not require tokens yet: retry soon"))
+        }
         Access::Open => Err(unavailable(
             "the cluster does not require tokens yet, as this node's settings specify: try again soon; after an \
              upgrade from release 0.1.0, run `tetrarch cluster finalize` first",
@@ -412,6 +417,8 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
         Need::Known => check_known(access, &namespace_of(path)?),
         Need::Lease if access.has_any(&[Right::Write, Right::Lock]) => Ok(()),
         Need::Lease => Err(forbidden(access, "the permission `write` or `lock` in any namespace")),
+        Need::Backup if access.allows_backup() => Ok(()),
+        Need::Backup => Err(forbidden(access, "the permissions of the built-in role `backup`")),
         Need::Cluster if access.allows_cluster() => Ok(()),
         Need::Cluster => Err(forbidden(access, "the permission `admin` for the whole cluster")),
     }

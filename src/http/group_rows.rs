@@ -8,6 +8,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::Response;
 
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_service::ErrorCode;
 use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, ROWS_TYPE};
 
 use super::admin::answer;
@@ -31,7 +32,7 @@ pub(super) async fn rows(
     request: Request,
 ) -> Result<Response, HttpError> {
     let node = Query::of(request.uri().query(), sets::GROUP_ROWS.names())?.get(&NODE)?.map(NodeId);
-    let group: GroupId = group_in(request.uri().path())?;
+    let group = readable_group(request_ctx, &request)?;
     let permit = state.permits.rows()?;
     let rows = state.service.rows_at(node, group, permit, &request_ctx.context()).await?;
     let mut response = Response::new(Body::from_stream(rows));
@@ -56,7 +57,7 @@ pub(super) async fn changes(
     let query = Query::of(request.uri().query(), sets::GROUP_CHANGES.names())?;
     let after = query.get(&AFTER)?.unwrap_or_default();
     let node = query.get(&NODE)?.map(NodeId);
-    let group: GroupId = group_in(request.uri().path())?;
+    let group = readable_group(request_ctx, &request)?;
     let page = state.service.changes_at(node, group, after, &request_ctx.context()).await?;
     let mut response = Response::new(Body::from(page));
     let headers = response.headers_mut();
@@ -80,4 +81,14 @@ pub(super) async fn cut(
     let groups = cut.groups.into_iter().map(|(group, index)| GroupIndex { group: group.0, index });
     let view = CutView { wall_ms: cut.wall_ms, groups: groups.collect() };
     Ok(answer(state, request_ctx, view))
+}
+
+/// Returns the group of the path. No backup reads the system group, which has the hashes of the tokens.
+fn readable_group(request_ctx: &RequestContext, request: &Request) -> Result<GroupId, HttpError> {
+    let group = group_in(request.uri().path())?;
+    if group == GroupId::SYSTEM && !request_ctx.access.allows_cluster() {
+        let detail = "reading the system group needs the role `admin`";
+        return Err(HttpError::refused(ErrorCode::Forbidden, detail));
+    }
+    Ok(group)
 }

@@ -335,17 +335,17 @@ table! {
         get placement::explain => Need::User, [GROUP; RefusedNotFound];
     }
     "/v1/cluster/groups/{group}/rows" => Own {
-        get group_rows::rows => Need::Cluster, [GROUP; RefusedNotFound];
+        get group_rows::rows => Need::Backup, [GROUP; RefusedNotFound];
     }
     "/v1/cluster/groups/{group}/changes" => Request {
-        get group_rows::changes => Need::Cluster, [GROUP; RefusedNotFound, ViewGone];
+        get group_rows::changes => Need::Backup, [GROUP; RefusedNotFound, ViewGone];
     }
-    CUT_PATH => Request { post group_rows::cut => Need::Cluster, [GROUP]; }
+    CUT_PATH => Request { post group_rows::cut => Need::Backup, [GROUP]; }
     LAST_BACKUP_PATH => Request {
-        put last_backup::record => Need::Cluster, [GROUP, BODY, CATALOG];
+        put last_backup::record => Need::Backup, [GROUP, BODY, CATALOG];
     }
     ROUTE_PATH => Request { get admin::route => Need::Body, [NAMESPACE, KEY]; }
-    AUTH_PATH => Request { get auth::show => Need::Cluster, [GROUP]; }
+    AUTH_PATH => Request { get auth::show => Need::Backup, [GROUP]; }
     "/v1/auth/self" => Request { get auth::own => Need::User, []; }
     "/v1/auth/require" => Request {
         post auth::require => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];

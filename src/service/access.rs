@@ -140,6 +140,11 @@ impl Access {
     pub fn allows_cluster(&self) -> bool {
         self.allows(Grant::allows_cluster)
     }
+
+    /// Returns whether the client may create backups.
+    pub fn allows_backup(&self) -> bool {
+        self.allows(Grant::allows_backup)
+    }
 }
 
 impl Service {

@@ -16,7 +16,7 @@ pub struct AuthView {
     pub required: bool,
     /// The users.
     pub users: Vec<AuthUser>,
-    /// The roles. The role `admin` has all permissions everywhere, and is not listed.
+    /// The roles. The built-in roles `admin`, `backup` and `monitor` are not listed.
     pub roles: Vec<AuthRole>,
     /// The tokens, without their secrets.
     pub tokens: Vec<AuthToken>,

@@ -14,6 +14,7 @@ use tetrarch::wire::{KV_GROUP, KV_INDEX, Outcome, Problem};
 use tetrarch_etcd::EtcdOptions;
 use tower::ServiceExt;
 
+use super::swarm::features::access;
 use super::world::World;
 
 /// The namespace that serves the requests below `/v3`, as a listener for etcd's API does.
@@ -123,8 +124,12 @@ pub async fn send(world: &World, node: u64, request: Request<Body>) -> RequestOu
 pub async fn exchange(
     world: &World,
     node: u64,
-    request: Request<Body>,
+    mut request: Request<Body>,
 ) -> Result<Response, RequestOutcome> {
+    if world.plan.features.contains(&access::NAME) {
+        let admin = format!("Bearer {}", access::token("admin"));
+        request.headers_mut().entry("authorization").or_insert(admin.parse().unwrap());
+    }
     let node_run = world.node_run(node);
     let Some((node_run, up)) = node_run.and_then(|run| Some((Arc::clone(&run), run.up()?))) else {
         return Err(RequestOutcome::NotApplied("the connection was refused".to_owned()));

@@ -50,6 +50,11 @@ impl AccessPlan {
         selection: &Selection,
     ) -> Result<Self, AccessError> {
         let mut plan = Self::default();
+        let replaced = |it: &&AuthRole| saved.uses_built_in(&it.role) && selection.is_empty();
+        for AuthRole { role, .. } in present.roles.iter().filter(replaced) {
+            let reason = "it is built in, but the cluster has a role of its own with this name";
+            plan.leave_out("role", role, reason.to_owned());
+        }
         let mut relevant = BTreeSet::new();
         for AuthRole { role, rules } in &saved.roles {
             let rules = if selection.is_empty() { rules.clone() } else { narrow(rules, selection) };
@@ -91,6 +96,11 @@ impl AccessPlan {
                 set-role`"
                     .to_owned()
             }
+            None if present.uses_built_in(&wanted.role) => {
+                "users of the cluster have the built-in role of this name; create it under another \
+                 name with `tetrarch auth set-role`"
+                    .to_owned()
+            }
             None if wanted.rules.len() > RULES_MAX => format!(
                 "it would need more than {RULES_MAX} rules for the namespaces of --ns; create it with \
                  `tetrarch auth set-role`"
@@ -122,6 +132,14 @@ impl AccessPlan {
 
     fn leave_out(&mut self, kind: &'static str, name: &str, reason: String) {
         self.left_out.push(LeftOut { kind, name: name.to_owned(), reason });
+    }
+}
+
+impl SavedAccess {
+    /// Returns whether a user has this role although it is not stored.
+    fn uses_built_in(&self, role: &str) -> bool {
+        self.roles.iter().all(|stored| stored.role != role)
+            && self.users.iter().flat_map(|user| &user.roles).any(|name| name == role)
     }
 }
 

@@ -73,3 +73,15 @@ fn limits_of_the_cluster_are_checked_by_the_plan() {
     let plan = AccessPlan::new(&saved(), &SavedAccess::default(), &many).unwrap();
     assert_eq!(left_out(&plan), ["role logs", "user ann", "user bob", "user root"]);
 }
+
+#[test]
+fn a_built_in_role_is_not_confused_with_a_stored_one() {
+    let built_in = access(Vec::new(), vec![user("ann", &["monitor"])]);
+    let stored = access(vec![role("monitor", &["*:write"])], vec![user("bob", &["monitor"])]);
+    let plan = |saved, present| AccessPlan::new(saved, present, &Selection::new()).unwrap();
+    assert_eq!(left_out(&plan(&built_in, &stored)), ["role monitor", "user ann"]);
+    assert_eq!(left_out(&plan(&stored, &built_in)), ["role monitor", "user bob"]);
+    let empty = SavedAccess::default();
+    assert_eq!(plan(&built_in, &empty).users, built_in.users);
+    assert_eq!(plan(&stored, &empty).roles, stored.roles);
+}

@@ -75,13 +75,12 @@ pub(in super::super) async fn export(
     Ok(eventual.read(response, &vector))
 }
 
-/// Returns the node that a request is about. Only an administrator may make a node relay.
+/// Returns the node that a request is about. Only a backup may make a node relay.
 fn node_of(query: &Query<'_>, eventual: &EventualRequest) -> Result<NodeId, HttpError> {
     let own = eventual.state.service.node();
     let node = query.get(&NODE)?.map_or(own, NodeId);
-    if node != own && !eventual.request_ctx.access.allows_cluster() {
-        let detail =
-            "`node` needs the permission `admin` for the whole cluster: ask that node itself";
+    if node != own && !eventual.request_ctx.access.allows_backup() {
+        let detail = "`node` needs the role `backup` or `admin`: ask that node itself";
         return Err(HttpError::refused(ErrorCode::Forbidden, detail));
     }
     Ok(node)

@@ -9,7 +9,7 @@ use axum::response::Response;
 
 use crate::limits::ADMIN_BODY_BYTES_MAX;
 use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
-use tetrarch_placement::{Layout, Mode, ModeSwitchPhase, ModeSwitchTarget, Siblings};
+use tetrarch_placement::{Layout, Mode, ModeSwitchPhase, ModeSwitchTarget, Right, Siblings};
 use tetrarch_service::{self as service, ceil_ms};
 use tetrarch_wire as wire;
 
@@ -78,7 +78,13 @@ pub(crate) async fn get(
 ) -> Result<Response, HttpError> {
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let found = state.service.switch_status(&name, request_ctx.context()).await?;
+    let mut found = state.service.switch_status(&name, request_ctx.context()).await?;
+    let allows = |right| request_ctx.access.allows_namespace(right, &name);
+    if let ModeSwitchPhase::Stopped { reason } = &mut found.switch.phase
+        && !(allows(Right::Read) || allows(Right::Admin))
+    {
+        "the reason may name a key: ask as a user who can read all keys".clone_into(reason);
+    }
     Ok(json(StatusCode::OK, &view(name, found)))
 }
 

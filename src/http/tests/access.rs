@@ -19,11 +19,9 @@ pub(super) fn secure(world: &World) {
     let mut access = AccessState { is_required: true, ..AccessState::default() };
     access.roles.insert("reader".to_owned(), rule("", &[Right::Read]));
     access.roles.insert("other".to_owned(), rule("other/", &Right::ALL));
-    for (user, role) in [("admin", "admin"), ("reader", "reader"), ("other", "other")] {
-        access.users.insert(user.to_owned(), [role.to_owned()].into());
-    }
-    let users = [("admin", "admin"), ("reader", "reader"), ("other", "other"), ("late", "admin")];
-    for (token, user) in users {
+    let users = ["admin", "reader", "other", "backup", "monitor"];
+    access.users.extend(users.map(|user| (user.to_owned(), [user.to_owned()].into())));
+    for (token, user) in users.map(|user| (user, user)).into_iter().chain([("late", "admin")]) {
         let (user, label) = (user.to_owned(), String::new());
         let expires_ms = (token == "late").then_some(1);
         let entry = TokenEntry { user, label, created_ms: 0, expires_ms };
@@ -49,6 +47,8 @@ enum Who {
     Reader,
     /// The user that may write some keys.
     Writer,
+    /// The user with the role `backup`.
+    Backup,
     /// Nobody else.
     Nobody,
     /// The users with the rights for the keys of the body, which other tests check.
@@ -56,7 +56,7 @@ enum Who {
 }
 
 /// The decision for each operation.
-const DECISIONS: [(Who, &[&str]); 7] = [
+const DECISIONS: [(Who, &[&str]); 8] = [
     (Who::Anybody, &["livez", "readyz", "openapi", "root", "ui", "ui_with_slash"]),
     (
         Who::Users,
@@ -101,6 +101,7 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "export_copy",
         ],
     ),
+    (Who::Backup, &["get_group_rows", "get_group_changes", "cut", "record_backup", "get_auth"]),
     (Who::Writer, &["grant_lease", "renew_lease", "end_lease"]),
     (
         Who::Nobody,
@@ -130,10 +131,6 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "abort_restore",
             "get_digest",
             "verify_replicas",
-            "get_group_rows",
-            "get_group_changes",
-            "cut",
-            "record_backup",
             "add_node",
             "replace_node",
             "remove_node",
@@ -143,7 +140,6 @@ const DECISIONS: [(Who, &[&str]); 7] = [
             "change_settings",
             "set_groups",
             "set_name",
-            "get_auth",
             "require_auth",
             "open_auth",
             "put_user",
@@ -211,7 +207,13 @@ async fn every_operation_is_decided_for_every_kind_of_token() {
             let is_reader = matches!(who, Who::Anybody | Who::Users | Who::Known | Who::Reader);
             let is_other = matches!(who, Who::Anybody | Who::Users | Who::Known | Who::Writer);
             if who != Who::ByBody {
-                for (token, may) in [("reader", is_reader), ("other", is_other)] {
+                let is_monitor =
+                    is_reader && is_other && !["get_lease", "list_lease_keys"].contains(&operation);
+                let built_in =
+                    [("backup", is_reader || who == Who::Backup), ("monitor", is_monitor)];
+                for (token, may) in
+                    [[("reader", is_reader), ("other", is_other)], built_in].concat()
+                {
                     let found = ask(Some(token), may).await;
                     assert_eq!(found != 403, may, "{operation} with {token}: {found}");
                 }
@@ -367,4 +369,14 @@ async fn eventual_write_result_needs_read_right() {
     assert_eq!(requests().await, (false, false, false));
     allow(&[Right::Read, Right::Write]);
     assert_eq!(requests().await, (true, true, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_role_backup_cannot_read_the_hashes_of_tokens() {
+    let api = TestApi::new(8);
+    secure(&api.world);
+    for part in ["rows", "changes"] {
+        let path = format!("/v1/cluster/groups/0/{part}");
+        assert_eq!(status(&api, "GET", &path, Some("backup"), "30s").await, 403);
+    }
 }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use tetrarch_model::GroupId;
-use tetrarch_placement::{AccessCommand, CatalogCommand, RejectionCode};
+use tetrarch_placement::{AccessCommand, CatalogCommand, Feature, RejectionCode};
 
 use super::limits::{ACCESS_FENCE_ATTEMPT_MAX, ACCESS_FENCE_PAUSE};
 use crate::error::{ErrorKind, ServiceError};
@@ -75,6 +75,9 @@ impl Service {
     ) -> Result<CatalogChange, ServiceError> {
         if command == AccessCommand::Open {
             self.refuse_beside_token_file(context).await?;
+        }
+        if self.catalog().is_some_and(|catalog| command.needs_built_in_roles(&catalog.access)) {
+            self.require_format(Feature::BuiltInRoles.min_format(), context).await?;
         }
         let (sender, changed) = oneshot::channel();
         let (service, own_context) = (self.clone(), context.clone());
@@ -180,7 +183,7 @@ impl Service {
             () = self.env().tasks.retries_ended() => {}
         }
         let reason = "the catalog has the change, but not every group has confirmed it, so a node that is cut \
-            off may still use the earlier rights there: repeat the request";
+            off may still use the earlier permissions there: retry the request";
         let error = ServiceError::from(ErrorKind::OutcomeUnknown { reason: reason.to_owned() });
         Err(ServiceError { group: pending.lock().first().copied(), ..error })
     }

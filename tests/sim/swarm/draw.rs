@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::features;
+use super::features::{self, access};
 use crate::simulation::plan::{Fault, FaultKind, FileKind, Mix, Plan, Target, pick};
 
 const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
@@ -29,7 +29,7 @@ pub fn plan(seed: u64) -> Plan {
         features: features::ALL
             .iter()
             .map(|it| it.0)
-            .filter(|it| *it != FULL_DISKS && rng.f64() < share)
+            .filter(|it| ![FULL_DISKS, access::NAME].contains(it) && rng.f64() < share)
             .collect(),
         heartbeat: ms(*pick(&mut rng, &[150, 300])),
         quiesce: pick(&mut rng, &[Some(100), Some(400), Some(2_000), None]).map(ms),
@@ -57,6 +57,9 @@ pub fn plan(seed: u64) -> Plan {
     if rng.u8(0..4) == 0 {
         plan.features.push(FULL_DISKS);
         plan.segment_bytes = 128 << 10;
+    }
+    if rng.u8(0..3) == 0 {
+        plan.features.push(access::NAME);
     }
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan

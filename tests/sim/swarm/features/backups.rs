@@ -10,7 +10,7 @@ use object_store::memory::InMemory;
 use serde_json::json;
 use tetrarch_backup::{BackupError, CutPolicy, Manifest, Part, Place, Repository, Source};
 
-use super::{Feature, Step};
+use super::{Feature, Step, access};
 use crate::simulation::call::Call;
 use crate::simulation::node_run::chain;
 use crate::simulation::plan::pick;
@@ -34,7 +34,7 @@ impl Backups {
     async fn create(&self, user: &User) -> Result<Manifest, BackupError> {
         let trace = &user.world.trace;
         let source = Source {
-            client: user.client(user.rng().bool()),
+            client: user.client(user.rng().bool()).with_token(&access::token("backup")).unwrap(),
             bytes_per_second: None,
             cut_policy: CutPolicy::Required,
             progress: &|_, _| {},

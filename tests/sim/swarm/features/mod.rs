@@ -1,5 +1,6 @@
 //! The features of swarm runs. Each is a file with a function `set_up`, named in `features!` below.
 
+pub mod access;
 mod backups;
 mod etcd;
 mod eventual;
@@ -32,6 +33,7 @@ macro_rules! features {
 
 /// All features, each with its name.
 pub const ALL: &[(&str, SetUp)] = features![
+    access,
     transactions,
     ttls,
     locks,
