@@ -40,7 +40,7 @@ impl Service {
             obstacles.push("the node is stopping".to_owned());
         }
         obstacles.extend((coordinator.health)());
-        let is_healthy = obstacles.is_empty();
+        let mut is_healthy = obstacles.is_empty();
         obstacles.extend(coordinator.env.tasks.progress().text());
         let Some(routes) = coordinator.routing_table() else {
             if obstacles.is_empty() {
@@ -48,6 +48,11 @@ impl Service {
             }
             return Readiness { obstacles, ..Readiness::default() };
         };
+        if coordinator.access_changes.has_token_file() && !routes.catalog.access.is_required {
+            // Until then the node refuses every client.
+            obstacles.push("the cluster does not require tokens yet (admin-token-file)".to_owned());
+            is_healthy = false;
+        }
         let groups = coordinator.reachable(&routes);
         let named = |groups: &[GroupId]| {
             let names: Vec<String> = groups.iter().map(ToString::to_string).collect();

@@ -50,6 +50,11 @@ async fn node_with_admin_token_waits_for_auth() {
     assert_eq!((early.status, early.problem().code.as_str()), (503, "unavailable"));
     assert_eq!(api.request("PUT", "/v1/ns/default/keys/k", "v").await.status, 503);
     assert_eq!(api.request("GET", "/livez", "").await.status, 200);
+    for path in ["/readyz", "/readyz?serves=linearizable", "/readyz?serves=eventual"] {
+        let probed = api.request("GET", path, "").await;
+        assert_eq!(probed.status, 503, "{path}");
+        assert!(probed.problem().detail.contains("does not require tokens yet"), "{path}");
+    }
     let finalized = api.request("POST", "/v1/cluster/finalize", "{}").await;
     assert_eq!(finalized.status, 200, "the cluster could not require tokens without it");
     secure(&api.world);
