@@ -24,7 +24,7 @@ pub enum BackupError {
     Address(String),
     /// The environment has no credentials for an object store.
     #[error(
-        "there are no credentials for {place}: {advice}, or see `Object stores` in docs/guides/backups.md"
+        "there are no credentials for {place}: {advice}, or see `Object stores` in docs/reference/backups.md"
     )]
     Credentials {
         /// The place.

@@ -36,7 +36,7 @@ use sharing::{Recorded, is_on_disk_of};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_model::LastBackup;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{Env, Moment, causes};
 
 /// When backups are made, and where they are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +102,8 @@ struct LastCheck {
     failure: Option<String>,
     /// Why the last clean-up failed, unless another node has made a backup since.
     prune_failure: Option<String>,
+    /// When this node last ran a clean-up, or else when it was first its turn.
+    pruned_at: Option<Moment>,
     /// Whether a call on the place has not returned for too long.
     hangs: bool,
     is_on_data_disk: bool,
@@ -274,8 +276,16 @@ impl Schedule {
         status.last_check.lock().is_on_data_disk = is_on_data_disk;
         let now = i64::try_from(env.clock.wall_ms() / 1_000).unwrap_or(i64::MAX);
         let every = i64::try_from(self.every.as_secs()).unwrap_or(i64::MAX);
-        if now.saturating_sub(newest) < every || !(host.is_chosen)() {
+        if !(host.is_chosen)() {
             return Ok(());
+        }
+        if now.saturating_sub(newest) < every {
+            // The backups of `archive` or `create` may postpone the schedule's own for ever.
+            let pruned_at = *status.last_check.lock().pruned_at.get_or_insert(env.clock.now());
+            if env.clock.now().since(pruned_at) < self.every {
+                return Ok(());
+            }
+            return self.apply_retention(cluster, host, status, env).await;
         }
         let made = self.create(host, env).await;
         if matches!(made, Err(BackupError::NodeNeedsRoom)) {
@@ -293,10 +303,25 @@ impl Schedule {
         known.add_own(&made.id);
         status.found(time_of(&made.id).unwrap_or(now));
         self.record(cluster, host).await;
+        self.apply_retention(cluster, host, status, env).await
+    }
+
+    /// Removes the backups beyond the number to keep, and reports a failure.
+    async fn apply_retention(
+        &self,
+        cluster: &str,
+        host: &Host,
+        status: &ScheduleStatus,
+        env: &Env,
+    ) -> Result<(), BackupError> {
         let Some(keep) = self.keep else { return Ok(()) };
         let pruned = self.prune(Some(cluster), keep, host, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
-        status.last_check.lock().prune_failure =
+        let mut last = status.last_check.lock();
+        if !pruned.as_ref().is_err_and(BackupError::is_locked) {
+            last.pruned_at = Some(env.clock.now());
+        }
+        last.prune_failure =
             failure.map(|error| format!("old backups were not removed: {}", causes(error)));
         pruned
     }

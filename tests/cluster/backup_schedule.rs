@@ -104,6 +104,24 @@ async fn scheduled_backups_continue_after_a_node_dies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn old_backups_are_pruned_while_others_postpone_the_schedule() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir: &'static str = root.path().display().to_string().leak();
+    let flags = vec!["--backup-to", dir, "--backup-every", "5s", "--backup-keep", "1"];
+    let cluster = Cluster::start(&Shape { groups: Some(1), flags, ..Shape::one_node() }).await;
+    wait_until("the node has pruned without a backup of its own", async || {
+        let created = tetrarch(&["backup", "create", "--endpoint", &cluster.url(1), dir]).await;
+        assert!(created.success, "{created:?}");
+        // The node needs the lock of the directory now and then.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let log = cluster.node(1).log();
+        let pruned = log.matches("checked for old backups").count();
+        if pruned > log.matches(MADE).count() { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_scheduled_backup_is_logged() {
     let flags = vec!["--backup-to", "/dev/null/backups", "--backup-every", "1s"];
     let shape = Shape { groups: Some(1), flags, ..Shape::one_node() };
