@@ -37,3 +37,6 @@ pub const ADMIN_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the cluster may take to answer a request of a scheduled backup, besides the transfer of rows.
 pub const BACKUP_REQUEST_MAX: Duration = Duration::from_secs(10);
+
+/// How long `serve --check` waits for the backup location.
+pub const CHECK_BACKUPS_MAX: Duration = Duration::from_secs(10);

@@ -12,6 +12,7 @@
 mod address;
 mod administrator;
 mod backups;
+mod check;
 mod damage;
 mod error;
 mod etcd;
@@ -51,6 +52,7 @@ use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_runtime::{Clock, Env, Tasks};
 use tetrarch_service::{mode_switch, usage};
+use tetrarch_storage::engine::SledSideStore;
 
 pub use administrator::AdminToken;
 pub use error::AppError;
@@ -59,7 +61,7 @@ pub use platform::{BuildPeerPool, Platform};
 
 /// Runs the command that the process's arguments name, and returns its exit code.
 pub fn main() -> ExitCode {
-    tetrarch_cli::run(|config| {
+    let serve_node: tetrarch_cli::ServeNode = |config| {
         Box::pin(async move {
             match serve(config).await {
                 Err(error @ (AppError::OwnCluster { .. } | AppError::NoAddress { .. })) => {
@@ -71,7 +73,8 @@ pub fn main() -> ExitCode {
                 served => Ok(served?),
             }
         })
-    })
+    };
+    tetrarch_cli::run(serve_node, |config| Box::pin(check::check(config)))
 }
 
 /// Runs a node until it receives a stop signal or must stop.

@@ -14,16 +14,19 @@ use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, causes};
 use tetrarch_tls::{CertificateDirectory, CreateError};
 
+/// How long a certificate is valid by default, as in `--days`.
+pub(super) const VALIDITY: Duration = Duration::from_secs(730 * 86_400);
+
 #[derive(Debug, Subcommand)]
 pub(super) enum CertCommand {
-    /// Makes the cluster's authority, which signs all other certificates: ca.pem and ca-key.pem.
+    /// Creates the cluster's certificate authority (CA), which signs all other certificates: ca.pem and ca-key.pem.
     Ca {
         /// The directory for the files.
         dir: PathBuf,
     },
-    /// Makes the certificate of a node, signed by the authority in the directory.
+    /// Creates a node's certificate, signed by the CA in the directory.
     Node(NodeArgs),
-    /// Makes the certificate of a user, signed by the authority in the directory.
+    /// Creates a client certificate for mutual TLS, signed by the CA in the directory.
     Client(ClientArgs),
 }
 
@@ -32,7 +35,7 @@ pub(super) struct NodeArgs {
     /// The id of the node.
     #[arg(value_parser = clap::value_parser!(u64).range(1..=u64::from(u32::MAX)))]
     node: u64,
-    /// The directory with the authority.
+    /// The directory with the CA.
     dir: PathBuf,
     /// The names and IP addresses by which clients reach the node, separated by commas or given
     /// several times.
@@ -46,7 +49,7 @@ pub(super) struct NodeArgs {
 pub(super) struct ClientArgs {
     /// The name of the user.
     user: String,
-    /// The directory with the authority.
+    /// The directory with the CA.
     dir: PathBuf,
     #[command(flatten)]
     validity: ValidityArgs,
@@ -66,7 +69,7 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
             let created = directory(&dir).create_authority().map_err(failed)?;
             report(&created.certificate, &created.key);
             let dir = dir.display();
-            print::note("keep ca-key.pem secret: its owner can pose as any node and user");
+            print::note("keep ca-key.pem secret: its owner can impersonate any node and user");
             print::note(format!("next: tetrarch cert node 1 --host NAME_OR_IP {dir}"));
         }
         CertCommand::Node(NodeArgs { node, dir, hosts, validity }) => {
@@ -102,7 +105,7 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
 fn note_shorter_validity(directory: &CertificateDirectory, wanted: Duration) {
     if let Some(left) = directory.authority_left().filter(|left| *left < wanted) {
         let days = left.as_secs() / 86_400;
-        print::note(format!("the certificate ends with its authority, in {days} days"));
+        print::note(format!("the certificate expires with its CA, in {days} days"));
     }
 }
 
@@ -113,7 +116,7 @@ fn report(certificate: &Path, key: &Path) {
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "it is the argument of `map_err`")]
-fn failed(error: CreateError) -> CommandError {
+pub(super) fn failed(error: CreateError) -> CommandError {
     let text = causes(&error);
     if matches!(error, CreateError::Name { .. }) {
         CommandError::usage(text)

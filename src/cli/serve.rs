@@ -7,6 +7,7 @@
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::time::Duration;
 
 use clap::Args;
@@ -16,8 +17,10 @@ use super::{CommandError, ServeNode, print};
 use crate::config::{
     Config, FaultInjectionSettings, LogFormat, Machine, SettingArgs, SettingsFile, resolve, sample,
 };
+use crate::connection::print_warning;
 use crate::units::{MS, duration_in};
 use tetrarch_local_cluster::limits;
+use tetrarch_recovery::{DirectoryOwner, Origin};
 use tetrarch_runtime::{Tasks, causes, planted};
 
 /// The settings, and the flags that are no settings.
@@ -29,9 +32,13 @@ pub(super) struct ServeArgs {
     config: Option<PathBuf>,
     #[command(flatten)]
     settings: SettingArgs,
-    /// Prints a settings file for --config, with all settings, and exits.
+    /// Prints a sample settings file that explains all settings, and exits.
     #[arg(long)]
     print_config: bool,
+    /// Checks the settings, the files that they name and the backup location, and exits: with code 2 if the node
+    /// could not start. Changes nothing; run it as the node's user.
+    #[arg(long, conflicts_with = "print_config")]
+    check: bool,
     /// The exit code of a node that its cluster refuses for good: it was removed or replaced, or its
     /// data directory was emptied or is an old copy. Give one after which the service manager does not
     /// restart the node.
@@ -54,6 +61,9 @@ pub(super) struct ServeArgs {
 /// whose threads they determine.
 pub(super) fn settings(args: &ServeArgs) -> Result<Option<Config>, CommandError> {
     if args.print_config {
+        if args.config.is_some() {
+            print::note("this is the sample, and not the file of --config; --check checks that");
+        }
         return Ok(None);
     }
     let file = match &args.config {
@@ -79,12 +89,16 @@ pub(super) fn print_config() {
     print::bytes(sample().as_bytes());
 }
 
-/// Runs the node until it is stopped.
+/// Runs the node until it is stopped, or only checks it.
 pub(super) async fn run(
     args: &ServeArgs,
     config: Config,
     serve: ServeNode,
+    check: CheckNode,
 ) -> Result<(), CommandError> {
+    if args.check {
+        return report(&config, check(config.clone()).await);
+    }
     let warning = planted::warning().map_err(CommandError::usage)?;
     start_log_lines(&config);
     if let Some(warning) = warning {
@@ -106,6 +120,46 @@ pub(super) async fn run(
             CommandError::failed(text)
         }
     })
+}
+
+/// Examines what the settings of a node name, without starting it.
+pub type CheckNode = fn(Config) -> Pin<Box<dyn Future<Output = Findings>>>;
+
+/// What [`CheckNode`] has found.
+#[derive(Debug)]
+pub struct Findings {
+    /// Why the node could not start.
+    pub errors: Vec<String>,
+    /// What would fail while it runs.
+    pub warnings: Vec<String>,
+}
+
+/// Prints the result of `--check`.
+fn report(config: &Config, findings: Findings) -> Result<(), CommandError> {
+    let Findings { mut errors, warnings } = findings;
+    let (node, dir) = (config.node, &config.data_dir);
+    match DirectoryOwner::read(dir) {
+        Ok(Some(DirectoryOwner { node: owner, origin: Some(Origin::WithOthers) }))
+            if owner != node =>
+        {
+            errors.push(format!(
+                "{} has the data of node {owner}: use that node's settings, or stop it and empty the \
+                 directory if node {node} replaces it",
+                dir.display()
+            ));
+        }
+        Ok(_) => {}
+        Err(error) => errors.push(causes(&error)),
+    }
+    warnings.iter().for_each(|warning| print_warning(warning));
+    if !errors.is_empty() {
+        return Err(CommandError::usage(format!(
+            "node {node} could not start\n  {}",
+            errors.join("\n  ")
+        )));
+    }
+    print::line(format!("the settings of node {node} are valid"));
+    print::written()
 }
 
 /// The error of a node that its cluster refuses for good. The exit code is `--rejected-exit-code`.

@@ -93,6 +93,8 @@ pub struct CreatedFiles {
 #[derive(Clone, Debug)]
 pub struct CertificateDirectory {
     path: PathBuf,
+    /// The directory for new files.
+    out: PathBuf,
     /// The present time, in seconds since the Unix epoch.
     now: i64,
 }
@@ -101,7 +103,14 @@ impl CertificateDirectory {
     /// Names a directory, which need not exist yet.
     pub fn new(path: impl Into<PathBuf>, clock: &dyn Clock) -> Self {
         let now = i64::try_from(clock.wall_ms() / 1_000).unwrap_or(0);
-        Self { path: path.into(), now }
+        let path: PathBuf = path.into();
+        Self { out: path.clone(), path, now }
+    }
+
+    /// Returns the same CA, which writes the certificates that it signs to another directory.
+    #[must_use]
+    pub fn writing_to(&self, out: PathBuf) -> Self {
+        Self { out, ..self.clone() }
     }
 
     /// Returns the file with the certificate of the authority.
@@ -240,11 +249,11 @@ impl CertificateDirectory {
         key: &KeyPair,
     ) -> Result<CreatedFiles, CreateError> {
         let files = CreatedFiles {
-            certificate: self.path.join(format!("{name}.pem")),
-            key: self.path.join(format!("{name}-key.pem")),
+            certificate: self.out.join(format!("{name}.pem")),
+            key: self.out.join(format!("{name}-key.pem")),
         };
-        let failed = |source| CreateError::Write { path: self.path.clone(), source };
-        std::fs::create_dir_all(&self.path).map_err(failed)?;
+        let failed = |source| CreateError::Write { path: self.out.clone(), source };
+        std::fs::create_dir_all(&self.out).map_err(failed)?;
         if files.certificate.exists() {
             return Err(CreateError::Exists(files.certificate));
         }

@@ -66,6 +66,7 @@ mod no_bugs;
 mod overview;
 mod private;
 mod probes;
+mod production;
 mod programs;
 mod proxies;
 mod quiet;

@@ -9,6 +9,7 @@
 mod contents;
 mod defaults;
 mod kubernetes;
+mod production;
 mod root;
 mod service;
 
@@ -40,10 +41,13 @@ fn build(out: &Path) -> (PathBuf, Option<PathBuf>) {
     (file(".tar.gz").expect("there is always a tarball"), file(".deb"))
 }
 
-/// Returns the first block of code after a heading of the page on installing.
+/// Returns the first block of code after a heading of the pages on installing.
 fn printed(heading: &str) -> &'static str {
-    let page = include_str!("../../docs/guides/install.md");
-    let (_, section) = page.split_once(&format!("\n## {heading}\n")).unwrap();
+    let pages = concat!(
+        include_str!("../../docs/guides/install.md"),
+        include_str!("../../docs/reference/packages.md")
+    );
+    let (_, section) = pages.split_once(&format!("\n## {heading}\n")).unwrap();
     section.split("```").nth(1).unwrap().split_once('\n').unwrap().1
 }
 

@@ -53,6 +53,11 @@ impl Root {
         Some(root)
     }
 
+    /// Returns the path of this root directory on the machine.
+    pub(crate) fn at(&self) -> &Path {
+        &self.at
+    }
+
     /// Mounts a file system at a path of this root directory.
     pub(crate) fn mount(&mut self, what: &[&str], to: &str) {
         let at = self.at.join(to);

@@ -52,7 +52,7 @@ async fn exit_code(mut server: Server) -> Option<i32> {
 
 /// Returns the settings file of the manual for one of three nodes on this machine.
 fn printed_settings(dir: &Path, ports: &[u16], node: usize) -> String {
-    let mut text = printed("A cluster of three machines").to_owned();
+    let mut text = printed("Configuring a cluster by hand").to_owned();
     for (index, port) in ports.iter().enumerate() {
         text = text.replace(&format!("10.0.0.{}:7101", index + 1), &format!("127.0.0.1:{port}"));
     }

@@ -206,8 +206,8 @@ impl SettingsResolver {
     fn backup(&mut self, values: &Values) -> Option<BackupSettings> {
         for setting in ["backup-every", "backup-keep", "backup-token-file"] {
             if self.is_given(setting) && !self.is_given("backup-to") {
-                let remedy = "give --backup-to PLACE too, or remove the setting";
-                self.problem(setting, "the cluster makes no backups by itself", remedy);
+                let remedy = "give --backup-to LOCATION too, or remove the setting";
+                self.problem(setting, "there are no scheduled backups", remedy);
             }
         }
         let place = values.backup_to.clone()?;

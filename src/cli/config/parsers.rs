@@ -123,7 +123,7 @@ pub(super) fn backup_place(text: &str) -> Parsed<Place> {
         )),
         Ok(place) => Ok(place),
         Err(_) => Err(ValueError::new(
-            "it is no place for backups",
+            "it is not a backup location",
             "give a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
         )),
     }

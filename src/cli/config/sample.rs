@@ -12,8 +12,8 @@ const WIDTH: usize = 100;
 
 const HEADER: &str = "\
 # The settings of a Tetrarch node. Remove the # before a setting, change its value, and restart the
-# node. A value here is the default, or an example if there is none. A flag (--log-level) and a
-# variable (TETRARCH_LOG_LEVEL) take precedence over this file.
+# node. A value here is the default, or an example if there is none. A flag (--log-level) and an
+# environment variable (TETRARCH_LOG_LEVEL) take precedence over this file.
 ";
 
 /// Returns the settings file.

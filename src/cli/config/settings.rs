@@ -47,7 +47,7 @@ declare_settings! {
     peer_source: Option<IpAddr> = source_address, "IP", example "10.0.0.1";
 
     /// Serves a namespace with the layout etcd or kubernetes through etcd's v3 API at this address;
-    /// may be given several times.
+    /// can be repeated.
     etcd_listen: Option<Vec<(String, SocketAddr)>> = etcd_listeners, "NAME=IP:PORT,...",
         example "etcd=127.0.0.1:2379";
     /// Compacts the history of these namespaces at this age, such as 1h, or never [default].
@@ -55,38 +55,38 @@ declare_settings! {
     /// How often an idle watch of etcd's API gets its progress, if it asks for that [default].
     etcd_progress_every: Duration = etcd_interval, "DURATION", default "10m";
     /// The node's certificate in PEM format: clients and other nodes then connect by TLS. The node
-    /// uses new files without a restart.
+    /// reloads changed files without a restart.
     tls_cert: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1.pem";
 
-    /// The key of the certificate.
+    /// The private key of the certificate.
     tls_key: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/node-1-key.pem";
 
-    /// The certificates of the authorities that sign for nodes and users.
+    /// The CA certificates that nodes and client certificates are verified with.
     tls_ca: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/ca.pem";
 
     /// Whether TLS is required or optional, for a cluster that is changing to TLS [default:
     /// required with --tls-cert].
     tls: Option<Requirement> = requirement, "required|optional", example "required";
 
-    /// A file with a secret of at least 32 bytes, the same for all nodes: without TLS, nodes prove
-    /// with it that they belong together.
+    /// A file with a secret of at least 32 bytes, the same for all nodes: without TLS, nodes
+    /// authenticate each other with it.
     cluster_secret_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/cluster.secret";
 
     /// Whether other nodes must prove that they have the secret: required, or optional for a
     /// cluster whose nodes are getting it [default: required with --cluster-secret-file].
     peer_proof: Option<Requirement> = requirement, "required|optional", example "required";
 
-    /// Does not warn that every program in the network can pose as a node.
+    /// Does not warn that anybody in the network can impersonate a node.
     insecure: bool = switch, "BOOL", default false;
 
     /// A file with the token of an administrator: the cluster then requires tokens, and a node that
     /// joins presents this one.
     admin_token_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/admin.token";
 
-    /// Lets `/metrics` answer without a token.
+    /// Serves `/metrics` without a token.
     open_metrics: bool = switch, "BOOL", default false;
 
-    /// Names by which web pages reach this node, besides its own address.
+    /// Names by which browsers reach this node, besides its own address.
     host_names: Option<Vec<String>> = host_names, "NAME,...", example "kv.example";
 
     /// Other origins whose web pages may use this node, such as https://app.example (CORS).
@@ -98,9 +98,9 @@ declare_settings! {
     /// Records all requests in the audit log.
     audit_data: bool = switch, "BOOL", default false;
 
-    /// Lets the cluster make backups by itself: the place for them, as for `tetrarch backup
+    /// Enables scheduled backups to this location, as for `tetrarch backup
     /// create`. Give the same to all nodes.
-    backup_to: Option<Place> = backup_place, "PLACE", example "s3://my-bucket/my-cluster";
+    backup_to: Option<Place> = backup_place, "LOCATION", example "s3://my-bucket/my-cluster";
 
     /// The time from one backup to the next, such as 30m [default].
     backup_every: Duration = backup_interval, "DURATION", default "24h";
@@ -108,7 +108,7 @@ declare_settings! {
     /// The number of the newest backups to keep [default: all].
     backup_keep: Option<usize> = count(1..=1_000_000), "N", example 7;
 
-    /// A file with the token of an administrator, for the backups of a cluster that requires tokens
+    /// A file with an existing token for scheduled backups, of a user with the role backup or admin
     /// [default: that of --admin-token-file].
     backup_token_file: Option<PathBuf> = path, "FILE", example "/etc/tetrarch/backup.token";
 
@@ -126,11 +126,11 @@ declare_settings! {
     /// those joins, so that all nodes can have the same settings.
     join: Option<String> = text, "URL,...", example "http://10.0.0.1:7101";
 
-    /// The node's zone, from the widest part to the narrowest, such as north/rack-2: copies of a
+    /// The node's zone, from the widest part to the narrowest, such as north/rack-2: replicas of a
     /// key are put into different zones.
     zone: Option<String> = zone, "ZONE", example "north/rack-2";
 
-    /// Makes a node that joins hold a copy of all data without a vote: it serves stale reads,
+    /// Joins as a read replica, which has all data and no vote: it serves stale reads,
     /// sessions and watches, and no write waits for it.
     reader: bool = switch, "BOOL", default false;
 
@@ -143,10 +143,10 @@ declare_settings! {
     /// never [default].
     verify_every: Option<Duration> = duration_or_never, "TIME|never", default "10m";
 
-    /// The number of groups of a new cluster [default: one a node, and it follows their number].
+    /// The number of groups of a new cluster [default: one per node, also as nodes come and go].
     groups: Option<u64> = number(1..=u64::from(Slot::COUNT)), "N", example 3;
 
-    /// The copies of each key in a new cluster, once there are enough nodes [default].
+    /// The replication factor of a new cluster, once there are enough nodes [default].
     replicas: Option<String> = text, "N", example REPLICAS_DEFAULT;
 
     /// The heartbeat interval in milliseconds [default: 300; 1000 above 300 groups].
@@ -165,7 +165,7 @@ declare_settings! {
     checkpoint_after_mib: u64 = size_in(MIB, 1..=65_536), "MIB", default 64;
 
     // With the default, a follower that was unreachable for a moment needs no snapshot.
-    /// Log entries kept for late followers although a checkpoint covers them, within a quarter of
+    /// Log entries kept for lagging followers although a checkpoint covers them, within a quarter of
     /// --checkpoint-after-mib [default].
     log_keep_entries: u64 = number(16..=10_000_000), "N", default 4096;
 
@@ -180,7 +180,7 @@ declare_settings! {
     memory_budget_mib: Option<u64> = size_in(MIB, 16..=1024 * 1024), "MIB", example 256;
 
     // The maximum is more than the largest machines have processors.
-    /// The threads that serve requests [default: one for each processor]; fewer if other programs
+    /// The threads that serve requests [default: one per CPU core]; fewer if other processes
     /// need the machine too.
     worker_threads: Option<usize> = count(1..=1024), "N", example 2;
 

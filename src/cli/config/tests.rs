@@ -242,11 +242,11 @@ fn security_and_backup_settings_are_checked() {
         ("cors-origins", "a.example", "not the origin"),
         ("audit-data", "true", "no audit log"),
         ("backup-to", "ftp://a/b", "not a backup location"),
-        ("backup-every", "1h", "makes no backups by itself"),
+        ("backup-every", "1h", "no scheduled backups"),
         ("backup-every", "100ms", "too short"),
         ("backup-every", "daily", "not a duration"),
         ("backup-keep", "0", "out of bounds"),
-        ("backup-token-file", "t", "makes no backups by itself"),
+        ("backup-token-file", "t", "no scheduled backups"),
     ] {
         let error = with(&[(setting, text)]).unwrap_err().to_string();
         assert!(error.contains(problem), "{error}");

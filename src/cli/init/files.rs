@@ -1,0 +1,81 @@
+//! Reads and writes the files of `init`. New ones are for their owner only, and replace nothing.
+
+use std::fs::{self, OpenOptions};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use crate::CommandError;
+
+/// Returns the path of a directory as settings files can name it.
+pub(super) fn absolute(dir: &Path) -> Result<PathBuf, CommandError> {
+    let path = dir.canonicalize().or_else(|_absent| std::path::absolute(dir));
+    let path = path.map_err(|error| CommandError::file("read", dir, &error))?;
+    match path.to_str() {
+        Some(_) => Ok(path),
+        None => {
+            Err(CommandError::usage("the path of the directory is not UTF-8: give another --dir"))
+        }
+    }
+}
+
+/// Returns whether a path is absent, or an empty directory.
+pub(super) fn is_unused(dir: &Path) -> bool {
+    match fs::read_dir(dir) {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
+}
+
+/// Reads a text file.
+pub(super) fn read(path: &Path) -> Result<String, CommandError> {
+    let unreadable = |error| CommandError::usage(CommandError::file("read", path, &error).text);
+    tetrarch_runtime::text::decode(&fs::read(path).map_err(unreadable)?).map_err(|reason| {
+        CommandError::usage(format!("cannot read {}: {reason}; save it as UTF-8", path.display()))
+    })
+}
+
+/// Creates a temporary directory inside of `dir`, so that its entries can be renamed.
+pub(super) fn stage(dir: &Path) -> Result<TempDir, CommandError> {
+    fs::create_dir_all(dir)
+        .and_then(|()| TempDir::with_prefix_in(".init-", dir))
+        .map_err(|error| CommandError::file("written", dir, &error))
+}
+
+/// Writes a new file, and creates its directory.
+pub(super) fn write(path: &Path, text: &str) -> Result<(), CommandError> {
+    let written = || {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()
+    };
+    written().map_err(|error| CommandError::file("written", path, &error))
+}
+
+/// Writes new files, given by name and text.
+pub(super) fn write_all(dir: &Path, files: &[(&str, impl AsRef<str>)]) -> Result<(), CommandError> {
+    files.iter().try_for_each(|(name, text)| write(&dir.join(name), text.as_ref()))
+}
+
+/// Moves a directory to its final name, or its entries if it is already inside of that: the operator's own
+/// directory may be a mount point, or that of a shell.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the files are the user's, and no simulation makes them"
+)]
+pub(super) fn publish(staged: &Path, to: &Path) -> Result<(), CommandError> {
+    let moved = || {
+        if !staged.starts_with(to) {
+            // The system refuses this if the name has a file, or a directory with entries.
+            return fs::rename(staged, to);
+        }
+        // The CA comes first, which fails in the same way if another `init` was faster.
+        let mut entries = fs::read_dir(staged)?.collect::<Result<Vec<_>, _>>()?;
+        entries.sort_unstable_by_key(|entry| entry.file_name() != super::CA_DIR);
+        entries.iter().try_for_each(|entry| fs::rename(entry.path(), to.join(entry.file_name())))
+    };
+    moved().map_err(|error| CommandError::file("written", to, &error))
+}

@@ -1,0 +1,59 @@
+#!/bin/sh
+# Installs the node in this directory, which `tetrarch init` has written. Run it as root on the node's machine.
+# It checks the settings first. It restarts the service, unless only certificates have changed.
+set -eu
+cd "$(dirname "$0")"
+etc=/etc/tetrarch
+
+fail() {
+  echo "error: $1" >&2
+  exit 2
+}
+
+[ "$(id -u)" = 0 ] || fail "this needs root: run it with sudo"
+id tetrarch >/dev/null 2>&1 || fail "there is no user tetrarch: install Tetrarch on this machine first"
+if [ -e $etc/cluster.secret ] && ! cmp -s cluster.secret $etc/cluster.secret; then
+  fail "this machine has the secret of another cluster. If you mean to change it, delete $etc/cluster.secret"
+fi
+install -d -m 0755 $etc
+[ -e /var/lib/tetrarch ] || install -d -m 0700 -o tetrarch -g tetrarch /var/lib/tetrarch
+[ -e /var/log/tetrarch ] || install -d -m 0750 -o tetrarch -g tetrarch /var/log/tetrarch
+# A new volume that is mounted there belongs to root.
+chown tetrarch:tetrarch /var/lib/tetrarch /var/log/tetrarch
+
+new=$(mktemp -d $etc/.install-XXXXXX)
+trap 'rm -rf "$new"' EXIT
+chmod 0755 "$new"
+install -m 0640 -g tetrarch tetrarch.toml "$new/.check.toml"
+for file in *; do
+  if [ "$file" = install.sh ] || [ ! -f "$file" ]; then continue; fi
+  install -m 0640 -g tetrarch "./$file" "$new/$file"
+  sed -i "s|\"$etc/$file\"|\"$new/$file\"|" "$new/.check.toml"
+done
+
+cd "$new"
+(
+  set -a
+  # shellcheck disable=SC1091 # The operator writes these files.
+  if [ -e environment ]; then . ./environment; elif [ -e $etc/environment ]; then . $etc/environment; fi
+  runuser -u tetrarch -- tetrarch serve --check --config .check.toml
+) || fail "nothing was installed: correct the files, and run this again"
+
+for file in *; do
+  if cmp -s "./$file" "$etc/$file"; then continue; fi
+  [ ! -e "$etc/$file" ] || cp -p "$etc/$file" "$etc/$file.previous"
+  # A file records the need for a restart, in case this script is interrupted and run again.
+  case $file in
+    *.pem | admin.env) ;;
+    *) touch $etc/.needs-restart ;;
+  esac
+done
+mv ./* $etc/
+cd /
+systemctl enable --quiet tetrarch
+if [ -e $etc/.needs-restart ]; then systemctl restart tetrarch; else systemctl start tetrarch; fi
+rm -f $etc/.needs-restart
+# Some problems show only when the node has opened its data directory.
+sleep 3
+systemctl is-active --quiet tetrarch || fail "the files are installed, but the node has exited: see journalctl -u tetrarch"
+echo "installed in $etc; the node's log: journalctl -u tetrarch"

@@ -1,0 +1,112 @@
+//! The production guide on three machines with the Debian package, and a bucket.
+//!
+//! Each machine is a root directory, and its address a port of this one. There is no ssh and no systemd: the test
+//! copies the directories, records the calls of `systemctl`, and starts the nodes as their unit would.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+
+use tempfile::TempDir;
+
+use super::root::{Root, UNIT};
+use super::{Server, build, printed};
+use crate::s3_server::S3Server;
+use crate::support::command::{require_tool, tool};
+use crate::support::node::binary_path;
+use crate::support::ports;
+use crate::support::wait::wait_until;
+
+const GUIDE: &str = include_str!("../../docs/guides/production.md");
+
+/// Runs commands on the operator's workstation.
+fn shell(dir: &Path, commands: &str) -> Result<String, String> {
+    let script = format!("tetrarch() {{ \"$0\" \"$@\"; }}; cd \"$1\"\n{commands}");
+    let binary = binary_path();
+    let args = ["-ec", &script, binary.to_str().unwrap(), dir.to_str().unwrap()];
+    tokio::task::block_in_place(|| tool("bash", &args))
+}
+
+/// Returns the commands of the first block after a heading of the guide.
+fn commands(heading: &str) -> Vec<&'static str> {
+    let block = GUIDE.split_once(heading).unwrap().1.split("```").nth(1).unwrap();
+    let prompt = if block.starts_with("console") { "$ " } else { "" };
+    block.lines().skip(1).filter_map(|line| line.strip_prefix(prompt)).collect()
+}
+
+/// Copies a node's directory to a machine and runs what the guide runs there; returns the calls of `systemctl`.
+fn install(dir: &Path, machine: &Root, node: u64) -> Result<String, String> {
+    let remote = commands("## Create and start")[2].split('"').nth(1).unwrap();
+    shell(dir, &format!("cp -rp cluster/node-{node} '{}/packages'", machine.at().display()))
+        .unwrap();
+    let script = format!(
+        "echo 'echo \"$1\" >> /run/calls' > /run/systemctl; chmod +x /run/systemctl; : > /run/calls
+         sudo() {{ \"$@\"; }}; PATH=/run:$PATH n={node}; cd /packages; {{ {remote}; }} >&2 && cat /run/calls"
+    );
+    tokio::task::block_in_place(|| machine.run("bash", &["-c", &script]))
+}
+
+#[test]
+fn eight_commands_lead_to_a_tested_restore() {
+    assert!(commands("## Create and start").len() + commands("## Test a restore").len() <= 8);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: installs the Debian package in three overlays, as root"]
+async fn the_production_guide_works_on_three_machines() {
+    let Some(()) = require_tool("dpkg-deb", "dpkg") else { return };
+    let (dir, s3) = (TempDir::with_prefix("tetrarch-test-").unwrap(), S3Server::start().await);
+    let (dir, ports) = (dir.path(), ports::free(3));
+    let deb = build(dir).1.unwrap();
+    let lines: String = s3.variables.iter().map(|(name, it)| format!("{name}={it}\n")).collect();
+    fs::write(dir.join("s3.env"), lines).unwrap();
+    let init = commands("## Create and start")[0];
+    let init = init.replace("s3://my-bucket/tetrarch", &s3.place("production").0);
+    shell(dir, &format!("{init} --host 127.0.0.1")).unwrap();
+    for (n, port) in (1..).zip(&ports) {
+        let moves = format!(
+            "sed -i 's/10.0.0.{n}:7101/127.0.0.1:{port}/' cluster/admin.env cluster/*/tetrarch.toml
+             sed -i 's/0.0.0.0:7101/127.0.0.1:{port}/' cluster/node-{n}/tetrarch.toml"
+        );
+        shell(dir, &moves).unwrap();
+    }
+    // Each server ends before its machine is unmounted.
+    let mut nodes = Vec::new();
+    for n in 1..=3 {
+        fs::create_dir(dir.join(n.to_string())).unwrap();
+        let Some(machine) = Root::create(&dir.join(n.to_string()), &deb) else { return };
+        machine.run_printed(printed("Debian and Ubuntu"));
+        assert!(install(dir, &machine, n).unwrap().contains("restart"));
+        let mut service = machine.service(UNIT);
+        let child = service.envs(s3.variables.clone()).stdin(Stdio::null()).spawn().unwrap();
+        nodes.push((Server { child, url: String::new() }, machine));
+    }
+    let restored = shell(dir, &commands("## Test a restore").join("\n")).unwrap();
+    assert!(restored.trim_end().ends_with("hello"), "{restored}");
+    let health = ". cluster/admin.env; tetrarch cluster health";
+    wait_until("the cluster is healthy", async || shell(dir, health)).await;
+    only_valid_changes_are_installed(dir, &nodes[0].1);
+}
+
+fn only_valid_changes_are_installed(dir: &Path, first: &Root) {
+    let installed =
+        || first.run("sh", &["-c", "ls -A /etc/tetrarch; cat /etc/tetrarch/*"]).unwrap();
+    let before = installed();
+    let rotate =
+        "tetrarch cert node 1 --host 127.0.0.1 cluster/ca; mv cluster/ca/node-1* cluster/node-1";
+    shell(dir, rotate).unwrap();
+    assert!(!install(dir, first, 1).unwrap().contains("restart"));
+    let rotated = installed();
+    assert_ne!(rotated, before);
+    for (mistake, node, cause) in [
+        ("true", 2, "has the data of node 1"),
+        ("cp cluster/node-2/node-2.pem cluster/node-1/node-1.pem", 1, "node-1.pem"),
+        ("echo 'lissen = 1' >> cluster/node-1/tetrarch.toml", 1, "no such setting"),
+        ("echo more >> cluster/node-1/cluster.secret", 1, "another cluster"),
+    ] {
+        shell(dir, mistake).unwrap();
+        let refusal = install(dir, first, node).unwrap_err();
+        assert!(refusal.contains(cause), "{refusal}");
+        assert_eq!(installed(), rotated);
+    }
+}
