@@ -315,14 +315,16 @@ fn the_repository_is_tidy() {
 
 #[path = "tidy/links.rs"]
 mod links;
+#[path = "tidy/manual.rs"]
+mod manual;
 #[path = "tidy/planted.rs"]
 mod planted;
 
 #[test]
 fn the_tests_of_the_guarantees_exist() {
     let files = files();
-    let (_, page) = files.iter().find(|(path, _)| path == "docs/reference/consistency.md").unwrap();
-    let (_, section) = page.split_once("## Tests of the guarantees").unwrap();
+    let (_, page) = files.iter().find(|(path, _)| path == "docs/internals/guarantees.md").unwrap();
+    let (_, section) = page.split_once("# Tests of the guarantees").unwrap();
     let rows = section.lines().filter(|line| line.starts_with('|'));
     let names: Vec<&str> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
     assert!(!names.is_empty());

@@ -153,7 +153,7 @@ fn not_served(path: &str) -> Failure {
     let lower = path.to_ascii_lowercase();
     let found = ELSEWHERE.iter().find(|(words, _)| words.iter().any(|word| lower.contains(word)));
     let advice =
-        found.map_or("docs/guides/etcd.md lists the calls that it serves", |(_, advice)| advice);
+        found.map_or("docs/reference/etcd.md lists the calls that it serves", |(_, advice)| advice);
     let path: String = path.chars().take(80).collect();
     Failure::new(Code::UNIMPLEMENTED, format!("Tetrarch does not serve {path}: {advice}"))
 }

@@ -1,4 +1,4 @@
-//! The commands of the tutorial and of the task pages work, and print what the pages show.
+//! The commands of the guides work, and print what the pages show.
 //!
 //! The `console` blocks of a page run in order, in one shell, in an empty directory, against real
 //! nodes. Only the ports are exchanged, and the ids that earlier commands have printed.
@@ -97,53 +97,51 @@ pub(super) async fn run_page(name: &str, start: Start<'_>) {
     assert!(faults.is_empty(), "{}", faults.join("\n\n"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_tutorial_runs_as_printed() {
-    run_page("guides/tutorial.md", Start::Nothing).await;
+/// Declares a test for each page.
+macro_rules! pages {
+    ($($(#[$attribute:meta])* $test:ident: $page:literal, $start:ident;)+) => {$(
+        #[tokio::test(flavor = "multi_thread")]
+        $(#[$attribute])*
+        async fn $test() {
+            run_page($page, Start::$start).await;
+        }
+    )+};
+}
+
+pages! {
+    the_tutorial_runs_as_printed: "guides/tutorial.md", Nothing;
+    production_runs_as_printed: "guides/production.md", Nothing;
+    access_runs_as_printed: "guides/access.md", Dev;
+    keys_run_as_printed: "guides/keys.md", Dev;
+    transactions_run_as_printed: "guides/transactions.md", Dev;
+    watches_run_as_printed: "guides/watches.md", Dev;
+    locks_run_as_printed: "guides/locks.md", Dev;
+    retries_run_as_printed: "guides/retries.md", Dev;
+    clients_run_as_printed: "guides/clients.md", Dev;
+    recipes_run_as_printed: "guides/recipes.md", Dev;
+    multi_master_runs_as_printed: "guides/multi-master.md", Dev;
+    import_runs_as_printed: "guides/import.md", Dev;
+    sizing_runs_as_printed: "guides/sizing.md", Dev;
+    monitoring_runs_as_printed: "guides/monitoring.md", Dev;
+    backups_run_as_printed: "guides/backups.md", Dev;
+    web_ui_runs_as_printed: "guides/web-ui.md", Dev;
+    #[ignore = "long: runs benchmarks"]
+    benchmarking_runs_as_printed: "guides/benchmarking.md", Dev;
+    security_runs_as_printed: "reference/security.md", Nothing;
+    #[ignore = "long: starts three nodes"]
+    operations_run_as_printed: "reference/operations.md", Nothing;
+    #[ignore = "long: waits while replicas move and groups are split"]
+    membership_runs_as_printed: "guides/membership.md", Nothing;
+    #[ignore = "long: runs two clusters, one after the other"]
+    recovery_runs_as_printed: "guides/recovery.md", StoppedDev;
+    #[ignore = "long: starts three nodes"]
+    etcd_runs_as_printed: "guides/etcd.md", Nothing;
+    #[ignore = "long: starts three nodes"]
+    the_readme_runs_as_printed: "../README.md", Dev;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: starts three nodes"]
-async fn operations_run_as_printed() {
-    run_page("reference/operations.md", Start::Nothing).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: waits while replicas move and groups are split"]
-async fn membership_runs_as_printed() {
-    run_page("guides/membership.md", Start::Nothing).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: runs two clusters, one after the other"]
-async fn recovery_runs_as_printed() {
-    run_page("guides/recovery.md", Start::StoppedDev).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: starts three nodes"]
-async fn backups_run_as_printed() {
-    run_page("guides/backups.md", Start::Dev).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn security_runs_as_printed() {
+async fn tls_runs_as_printed() {
+    let Some(()) = require_tool("openssl", "openssl") else { return };
     run_page("guides/tls.md", Start::Nothing).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn access_runs_as_printed() {
-    run_page("guides/access.md", Start::Dev).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: starts three nodes"]
-async fn etcd_runs_as_printed() {
-    run_page("guides/etcd.md", Start::Nothing).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: starts three nodes"]
-async fn the_readme_runs_as_printed() {
-    run_page("../README.md", Start::Dev).await;
 }

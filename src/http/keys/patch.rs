@@ -150,7 +150,9 @@ fn decimal(name: &str, amount: &Amount) -> Result<Decimal, HttpError> {
             (Some(_), _, _) | (_, Some(_), _) => number.to_string(),
             (_, _, Some(float)) if exact(float) => format!("{float}"),
             _ => {
-                let detail = format!("{name}: write {number} as text, so that it stays exact");
+                let detail = format!(
+                    "{name}: write the number as text, so that it stays exact; it can have 38 digits, 18 of them decimals"
+                );
                 return Err(invalid(detail));
             }
         },

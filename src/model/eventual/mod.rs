@@ -11,7 +11,7 @@
 //! Promises: the code is pure, without clock or I/O. [`Vector`]s have no gaps. Merging is
 //! commutative, associative and idempotent. The meaning of the encoded bytes never depends on time.
 //!
-//! Relies on its callers for rules R1 to R4 of `docs/reference/consistency.md`: when a vector may advance,
+//! Relies on its callers for rules R1 to R4 of `docs/internals/replication.md`: when a vector may advance,
 //! what may be sent, and when a new actor begins.
 //!
 //! A write: [`local()`] creates an [`OpKind`], [`apply()`] applies it at every replica, [`read()`]
