@@ -25,14 +25,15 @@ use tetrarch_runtime::{Env, Moment, causes};
 pub(super) struct ArchiveArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// The time between two moments. All writes wait for some milliseconds at each.
+    /// The interval between restore points. Each one pauses writes for a few milliseconds.
     #[arg(long, default_value = "1m", value_parser = super::duration)]
     every: Duration,
-    /// The time after which a new backup begins: a restore reads a backup and all changes after it.
+    /// The interval between full backups. A restore reads one backup and all changes after it.
     #[arg(long, default_value = "24h", value_parser = super::duration)]
     backup_every: Duration,
-    /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+    /// The backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX.
+    #[arg(value_name = "LOCATION")]
     place: OsString,
 }
 

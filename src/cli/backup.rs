@@ -17,10 +17,11 @@ use serde_json::json;
 
 use self::contents::Contents;
 use super::archive::ArchiveArgs;
-use super::connection::print_warning;
+use super::connection::{print_waiting, print_warning};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
-use crate::units::{MIB, MS, duration_in, size_in};
+use crate::limits::BACKUP_LOCK_RETRY_EVERY;
+use crate::units::{MIB, MS, duration_in, duration_or_zero, size_in};
 use tetrarch_backup::{
     BackupError, Change, Choice, CutPolicy, Manifest, Place, Repository, Source, Waits,
     record_backup,
@@ -29,41 +30,46 @@ use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupCommand {
-    /// Makes a backup of all namespaces of a running cluster.
+    /// Creates a backup of all namespaces of a running cluster.
     ///
-    /// What an earlier backup in the same place has is not stored again.
+    /// Backups are deduplicated: data that is already in the backup location is not stored again.
     Create {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// The most MiB that are read in a second [default: no limit].
+        /// Limits the read rate, in MiB per second [default: no limit].
         #[arg(long, value_name = "MIB", value_parser = size_in(MIB, 1..=1_000_000))]
         limit: Option<u64>,
-        /// Fails unless all groups have their keys of one moment. This is the default once an upgrade from
-        /// 0.2.0 is finalized.
+        /// Fails unless the backup is a consistent snapshot across all groups. By default it is one
+        /// whenever the cluster supports that.
         #[arg(long)]
         one_moment: bool,
-        /// Reads each group at a moment of its own, which needs no history and pauses no writes. The backup
-        /// may then have a part of a transaction across groups.
+        /// Takes a separate snapshot of each group, which needs no history and pauses no writes. The
+        /// backup may then contain part of a cross-group transaction.
         #[arg(long, conflicts_with = "one_moment")]
         own_moments: bool,
-        /// The time from one backup to the next. The cluster warns after twice this time [default: 24h].
+        /// The expected interval between backups. The cluster warns after twice this time [default:
+        /// 24h].
         #[arg(long, value_name = "TIME", value_parser = duration_in(MS, 1_000..=366 * 86_400_000))]
         expect_every: Option<Duration>,
-        /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+        #[command(flatten)]
+        lock: LockWaitArgs,
+        /// The backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
         /// az://CONTAINER/PREFIX.
+        #[arg(value_name = "LOCATION")]
         place: OsString,
     },
-    /// Stores the changes of a running cluster at regular intervals, until it is stopped.
+    /// Runs a continuous backup for point-in-time recovery, until it is stopped.
     ///
-    /// `backup restore --at` then brings back any of these moments. It begins with a backup, if there is none.
+    /// It saves the changes at regular intervals, and each save is a restore point for `backup restore
+    /// --at`. It starts with a full backup if there is none.
     Archive(ArchiveArgs),
-    /// Lists the backups in a place.
+    /// Lists the backups and restore points in a backup location.
     List(StoredArgs),
-    /// Reads a backup back, and checks every part of it. Needs no cluster.
+    /// Reads a whole backup and checks its integrity. Needs no cluster.
     Verify(verify::VerifyArgs),
-    /// Removes old backups, and what only they have.
+    /// Deletes old backups, and the data that no other backup uses.
     Prune(prune::PruneArgs),
-    /// Writes a backup into a cluster, into namespaces without keys.
+    /// Restores a backup or a restore point into new or empty namespaces.
     Restore(restore::RestoreArgs),
 }
 
@@ -72,9 +78,46 @@ pub(super) struct StoredArgs {
     /// Prints JSON.
     #[arg(long)]
     json: bool,
-    /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+    /// The backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX.
+    #[arg(value_name = "LOCATION")]
     place: OsString,
+}
+
+/// The wait for the lock of a backup location.
+#[derive(Debug, Args)]
+pub(super) struct LockWaitArgs {
+    /// How long to wait if another backup or prune has locked the location; `0s` fails at once.
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration_or_zero)]
+    lock_wait: Duration,
+}
+
+impl LockWaitArgs {
+    /// Opens a place for a change as soon as its lock is free.
+    async fn open(
+        &self,
+        place: &Place,
+        change: Change,
+        env: &Env,
+    ) -> Result<Repository, CommandError> {
+        let (began, mut is_first) = (env.clock.now(), true);
+        loop {
+            match open_to_change(place, change, env).await {
+                Err(error)
+                    if error.is_locked() && env.clock.now().since(began) < self.lock_wait =>
+                {
+                    if std::mem::take(&mut is_first) {
+                        let limit = self.lock_wait;
+                        print_waiting(&format!(
+                            "another backup or prune has locked {place} (--lock-wait {limit:?})"
+                        ));
+                    }
+                    tokio::time::sleep(BACKUP_LOCK_RETRY_EVERY).await;
+                }
+                opened => return opened.map_err(failed),
+            }
+        }
+    }
 }
 
 pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
@@ -83,7 +126,7 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
     tokio::select! {
         biased;
         () = super::stopped(), if needs_handler => {
-            let text = "the command was stopped before its end: run it again".to_owned();
+            let text = "the command was interrupted: run it again".to_owned();
             Err(CommandError { code: CommandError::UNKNOWN, text })
         }
         ended = Box::pin(run_to_end(command, env)) => ended,
@@ -92,10 +135,18 @@ pub(super) async fn run(command: BackupCommand, env: &Env) -> Result<(), Command
 
 async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        BackupCommand::Create { cluster, limit, one_moment, own_moments, expect_every, place } => {
+        BackupCommand::Create {
+            cluster,
+            limit,
+            one_moment,
+            own_moments,
+            expect_every,
+            lock,
+            place,
+        } => {
             let client = cluster.connection.client(env)?;
             let place = Place::parse(&place).map_err(usage_error)?;
-            let repository = open_to_change(&place, Change::Add, env).await.map_err(failed)?;
+            let repository = lock.open(&place, Change::Add, env).await?;
             let progress = Progress::new();
             let source = Source {
                 client: client.clone(),
@@ -141,7 +192,8 @@ async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandErro
 async fn existing(place: &OsString, env: &Env) -> Result<(Place, Repository), CommandError> {
     let place = Place::parse(place).map_err(usage_error)?;
     let missing = || {
-        let text = format!("{place} has no backups: name the place of `backup create`");
+        let text =
+            format!("{place} has no backups: give the location that you gave to `backup create`");
         CommandError::usage(text)
     };
     let (waits, own) = (Waits::new(&place, print_warning), place.clone());
@@ -231,5 +283,25 @@ impl Progress {
 
     pub(super) fn end(&self) {
         self.0.finish_and_clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_change_waits_for_the_lock_up_to_its_limit() {
+        let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
+        let place = Place::Directory(dir.path().to_owned());
+        let open =
+            async |lock_wait| LockWaitArgs { lock_wait }.open(&place, Change::Add, &env).await;
+        let holder = open(Duration::ZERO).await.unwrap();
+        let (patient, ()) = tokio::join!(open(Duration::MAX), async {
+            assert!(open(Duration::ZERO).await.is_err());
+            assert!(open(BACKUP_LOCK_RETRY_EVERY).await.is_err());
+            close(holder).await;
+        });
+        close(patient.unwrap()).await;
     }
 }

@@ -111,7 +111,7 @@ pub(super) async fn run(args: BridgeArgs, env: &Env) -> Result<(), CommandError>
             Ok(()) if args.once => return Ok(()),
             Ok(()) => {
                 if !std::mem::take(&mut last_error).is_empty() {
-                    print::note("both clusters answer again");
+                    print::note("both clusters are responding again");
                 }
                 backoff.reset();
             }

@@ -1,15 +1,14 @@
 //! The connection options of a command: endpoints, timeout, and notes while it waits.
 //!
-//! Promises: an empty environment variable counts as unset, for every command. A command whose
-//! endpoints all refuse connections ends after a second, unless `--timeout` is given. A command
-//! that takes long prints the reason.
+//! Promises: a command whose endpoints all refuse connections ends after a second, unless `--timeout`
+//! is given. A command that takes long prints the reason.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use clap::builder::{FalseyValueParser, Resettable};
-use clap::{Args, Command};
+use clap::Args;
+use clap::builder::FalseyValueParser;
 
 use super::{CommandError, print};
 use crate::limits;
@@ -51,16 +50,16 @@ pub(super) struct ConnectionArgs {
 /// The files for TLS, and the file with the token.
 #[derive(Clone, Debug, Args)]
 pub(super) struct CredentialArgs {
-    /// The certificates of the authorities to trust [default: those of the system].
+    /// The CA certificates to trust [default: the system's].
     #[arg(long, env = "TETRARCH_CA_FILE", value_name = "FILE")]
     pub(super) ca_file: Option<PathBuf>,
-    /// The certificate of the user.
+    /// The client certificate, for mutual TLS.
     #[arg(long, env = "TETRARCH_CERT_FILE", value_name = "FILE", requires = "key_file")]
     pub(super) cert_file: Option<PathBuf>,
-    /// The key of the certificate.
+    /// The private key of the client certificate.
     #[arg(long, env = "TETRARCH_KEY_FILE", value_name = "FILE", requires = "cert_file")]
     pub(super) key_file: Option<PathBuf>,
-    /// A file with the token that proves who you are [default: the token in TETRARCH_TOKEN].
+    /// A file with the token to authenticate with [default: the token in TETRARCH_TOKEN].
     #[arg(long, env = "TETRARCH_TOKEN_FILE", value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,
 }
@@ -143,7 +142,7 @@ impl ConnectionArgs {
     ) -> Result<Client, CommandError> {
         let options = ClientOptions { endpoints, timeout: self.timeout(), pinned };
         let refused_for = self.timeout.is_none().then_some(limits::COMMAND_REFUSED_MAX);
-        let policy = RetryPolicy { refused_for, notify: Some(print_cause) };
+        let policy = RetryPolicy { refused_for, notify: Some(print_waiting::<ClientError>) };
         let client = credentials.client(options, env);
         let client = client.map_err(|error| CommandError::usage(error.to_string()))?;
         let client = client.on_possible_duplicate(|write| {
@@ -169,22 +168,11 @@ pub(super) fn print_warning(text: &str) {
     }
 }
 
-/// Prints why a request takes long.
-fn print_cause(cause: &ClientError) {
+/// Prints why a command takes long.
+pub(super) fn print_waiting<T: std::fmt::Display>(cause: &T) {
     if HAS_JSON_NOTES.load(Ordering::Relaxed) {
         print::note(serde_json::json!({"waiting": cause.to_string()}));
     } else {
         print::note(format!("still trying: {cause}"));
     }
-}
-
-/// Treats empty variables as unset: a script or unit file that clears a setting writes `NAME=`.
-pub(super) fn without_empty_variables(command: Command) -> Command {
-    let is_empty = |name: &std::ffi::OsStr| std::env::var_os(name).is_some_and(|v| v.is_empty());
-    command
-        .mut_args(|arg| match arg.get_env().is_some_and(is_empty) {
-            true => arg.env(Resettable::Reset),
-            false => arg,
-        })
-        .mut_subcommands(without_empty_variables)
 }

@@ -39,6 +39,8 @@ pub(super) struct Documents<R> {
     array: Option<Array>,
     /// Whether an array has been read to its end.
     pub(super) has_read_array: bool,
+    /// Whether the input has had more than white space.
+    has_content: bool,
     /// The maximum length of an object held in memory.
     pub(super) bytes_max: usize,
 }
@@ -164,8 +166,19 @@ impl<R: BufRead> Documents<R> {
             position: Position { line: 1, previous: 0 },
             array: None,
             has_read_array: false,
+            has_content: false,
             bytes_max: IMPORT_RECORD_BYTES_MAX,
         }
+    }
+
+    /// Reads the next object of an export. Even that of a store without keys has an array or an object.
+    pub(super) fn next_of_export(&mut self) -> Result<Option<Object>, RecordError> {
+        let object = self.next()?;
+        self.has_content |= object.is_some() || self.has_read_array;
+        if !self.has_content {
+            return Err(invalid(1, "the input is empty, so the export probably failed"));
+        }
+        Ok(object)
     }
 
     /// Reads the next object; `None` at the end. After an error only [`Self::leave_line`] continues.

@@ -41,7 +41,7 @@ impl CommandError {
             Outcome::Unknown => Self {
                 code: Self::UNKNOWN,
                 text: format!(
-                    "{error}\nwhether it took effect is unknown: check the present state before another change"
+                    "{error}\nwhether it took effect is unknown: check the current state before another change"
                 ),
             },
             Outcome::Applied => {
@@ -63,7 +63,7 @@ pub(crate) fn advice(error: &ClientError) -> &'static str {
         ClientError::Refused { problem, .. }
             if problem.code == "unauthenticated" && problem.detail.contains("requires a token") =>
         {
-            ": name the file of your token with --token-file or TETRARCH_TOKEN_FILE"
+            ": give your token file with --token-file or TETRARCH_TOKEN_FILE"
         }
         _ => "",
     }

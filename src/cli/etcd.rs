@@ -19,9 +19,10 @@ use tetrarch_wire::NamespaceCreate;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EtcdCommand {
-    /// Copies the keys and leases of a running etcd into a new or empty namespace, and verifies the copy.
+    /// Copies the keys and leases of an etcd cluster into a new or empty namespace, and verifies the
+    /// copy.
     ///
-    /// Stop the clients of the etcd first: the copy lacks later writes. Users and history are not copied.
+    /// Stop etcd's clients first: later writes are not copied. Neither are users and history.
     Copy {
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -37,19 +38,19 @@ pub(super) enum EtcdCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct SourceArgs {
-    /// The URL of a member of the etcd, such as http://10.0.0.1:2379.
+    /// The client URL of an etcd node, such as http://10.0.0.1:2379.
     #[arg(long, value_name = "URL")]
     from: String,
-    /// The certificates of the authorities that the etcd's certificate is from [default: those of the system].
+    /// The CA certificates to trust for etcd [default: the system's].
     #[arg(long, value_name = "FILE")]
     from_ca_file: Option<PathBuf>,
-    /// The client certificate for the etcd.
+    /// The client certificate for etcd.
     #[arg(long, value_name = "FILE", requires = "from_key_file")]
     from_cert_file: Option<PathBuf>,
-    /// The key of that certificate.
+    /// The private key of that certificate.
     #[arg(long, value_name = "FILE", requires = "from_cert_file")]
     from_key_file: Option<PathBuf>,
-    /// A user of the etcd that may read all keys.
+    /// An etcd user with permission to read all keys.
     #[arg(long, value_name = "NAME", requires = "from_password_file")]
     from_user: Option<String>,
     /// A file with the password of that user.
@@ -81,7 +82,7 @@ impl SourceArgs {
         };
         let failed = |why: &dyn std::fmt::Display| {
             CommandError::failed(format!(
-                "cannot use the etcd at {url}: {why}; for TLS and users see the flags --from-*"
+                "cannot use etcd at {url}: {why}; for TLS and users see the flags --from-*"
             ))
         };
         let connected = tokio::time::timeout(crate::limits::ETCD_CONNECT_TIMEOUT, connect).await;
@@ -136,13 +137,13 @@ pub(super) async fn run(command: EtcdCommand, env: &Env) -> Result<(), CommandEr
     })?;
     if let Some(later @ 1..) = copied.later_revisions {
         print::note(format!(
-            "warning: the etcd has made {later} revisions meanwhile, which the copy lacks; to get them, stop its \
+            "warning: etcd has written {later} more revisions meanwhile, which the copy lacks; to get them, stop its \
              clients, delete the namespace, and copy again"
         ));
     }
     if namespace.quota.is_some_and(|quota| quota <= copied.bytes) {
         print::note(format!(
-            "warning: the keys exceed the quota of {name}, which takes no put now; raise it with `tetrarch ns set`"
+            "warning: the keys exceed the quota of {name}, which now rejects puts; raise it with `tetrarch ns set`"
         ));
     }
     if cluster.json {

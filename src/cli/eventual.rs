@@ -29,11 +29,11 @@ pub(super) struct ElementArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LossCommand {
-    /// Lists the writes of an eventual namespace that were lost to other writes.
+    /// Lists the writes that lost a conflict in an eventual (multi-master) namespace.
     Conflicts {
         #[command(flatten)]
         namespace: NamespaceArgs,
-        /// Only keys that begin with this.
+        /// Only keys with this prefix.
         #[arg(long, default_value = "")]
         prefix: String,
         /// Prints only the totals.
@@ -51,15 +51,14 @@ pub(super) enum LossCommand {
     Convergence {
         #[command(flatten)]
         namespace: NamespaceArgs,
-        /// Requests one pass over the link of mode `manual` from this node to the node at
-        /// --endpoint instead.
+        /// Instead, replicates once over the `manual` link from this node to the node at --endpoint.
         #[arg(long, value_name = "FROM")]
         pass: Option<u64>,
         /// The namespace; same as `--ns NAME`.
         #[arg(conflicts_with = "ns")]
         name: Option<String>,
     },
-    /// Shows the fate of a write.
+    /// Shows what became of a write to an eventual namespace.
     #[command(override_usage = "tetrarch ns receipt [OPTIONS] [NS] <KEY> <RECEIPT>")]
     Receipt {
         #[command(flatten)]
@@ -265,7 +264,7 @@ async fn convergence(namespace: &NamespaceArgs, env: &Env) -> Result<(), Command
     } else {
         print::line(&found.state);
         for member in found.members.iter().filter(|member| !member.reachable) {
-            print::line(format!("node {} does not answer", member.node));
+            print::line(format!("node {} does not respond", member.node));
         }
         for lag in &found.lags {
             let age = lag.age_ms.map_or_else(String::new, |ms| format!(", up to {ms} ms old"));
@@ -279,12 +278,12 @@ async fn convergence(namespace: &NamespaceArgs, env: &Env) -> Result<(), Command
     match found.state.as_str() {
         "converged" if silent == 0 => Ok(()),
         "converged" => Err(CommandError::failed(format!(
-            "{}: those that answer have converged, but {silent} of {} nodes do not answer",
+            "{}: the nodes that respond have converged, but {silent} of {} nodes do not respond",
             namespace.ns,
             found.members.len()
         ))),
         "lagging" => Err(CommandError::failed(format!(
-            "{} has not converged yet: repeat the command in a moment",
+            "{} has not converged yet: try again in a moment",
             namespace.ns
         ))),
         state => Err(CommandError::failed(format!("{} is {state}", namespace.ns))),

@@ -48,7 +48,7 @@ pub(super) struct ImportArgs {
     /// Skips records that this journal lists as acknowledged, and appends to it.
     #[arg(long, value_name = "FILE", conflicts_with = "acked")]
     resume: Option<PathBuf>,
-    /// Repeats writes with an unknown outcome. Safe only if no other client writes these keys
+    /// Retries writes with an unknown outcome. Safe only if no other client writes these keys
     /// meanwhile.
     #[arg(long)]
     repeat_unknown: bool,

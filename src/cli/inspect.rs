@@ -33,8 +33,8 @@ pub(super) struct InspectArgs {
     /// Prints JSON: one document, or one line for each key, which `kv import` reads.
     #[arg(long)]
     json: bool,
-    /// Writes the eventual namespace to this file instead, for `ns import`: that saves the writes which the
-    /// node has sent to no other.
+    /// Exports the eventual namespace to this file instead, for `ns import`. This rescues writes that
+    /// the node never replicated.
     #[arg(long, value_name = "FILE", requires = "ns", conflicts_with_all = ["group", "prefix", "json"])]
     export: Option<PathBuf>,
     /// The data directory of a stopped node.

@@ -71,17 +71,87 @@ impl NamespaceArgs {
     }
 }
 
-/// The connection, namespace and key of a command.
+/// The encoding of a key on the command line.
 #[derive(Debug, Args)]
-pub(super) struct KeyArgs {
-    #[command(flatten)]
-    pub(super) namespace: NamespaceArgs,
+struct EncodingArgs {
     /// KEY is in hex.
     #[arg(long)]
     key_hex: bool,
     /// KEY is in base64.
     #[arg(long, conflicts_with = "key_hex")]
     key64: bool,
+}
+
+/// A key or a key prefix: `KEY`, `--prefix PREFIX`, or `KEY --prefix` as for etcdctl.
+#[derive(Debug, Args)]
+pub(super) struct SelectionArgs {
+    /// The key.
+    #[arg(value_name = "KEY")]
+    operand: Option<String>,
+    /// Selects all keys with this prefix. Without a value, the command's argument is the prefix.
+    #[arg(long)]
+    prefix: Option<Option<String>>,
+}
+
+/// The keys that a command line selects.
+#[derive(Debug)]
+pub(super) enum Selection {
+    Unspecified,
+    Key(String),
+    Prefix(String),
+}
+
+impl SelectionArgs {
+    pub(super) fn get(self) -> Result<Selection, CommandError> {
+        match (self.operand, self.prefix) {
+            (None, None) => Ok(Selection::Unspecified),
+            (Some(key), None) => Ok(Selection::Key(key)),
+            (Some(prefix), Some(None)) | (None, Some(Some(prefix))) => {
+                Ok(Selection::Prefix(prefix))
+            }
+            // `--prefix $UNSET` in a script must not select all keys.
+            (None, Some(None)) => {
+                Err(CommandError::usage("--prefix needs a key prefix, such as --prefix users/"))
+            }
+            (Some(key), Some(Some(prefix))) => Err(CommandError::usage(format!(
+                "give either \"{key}\" or --prefix \"{prefix}\", not both"
+            ))),
+        }
+    }
+}
+
+/// The connection and namespace of a command, and its key or key prefix.
+#[derive(Debug, Args)]
+pub(super) struct KeyOrPrefixArgs {
+    #[command(flatten)]
+    namespace: NamespaceArgs,
+    #[command(flatten)]
+    selection: SelectionArgs,
+    #[command(flatten)]
+    encoding: EncodingArgs,
+}
+
+impl KeyOrPrefixArgs {
+    /// Returns the key, and whether it is a prefix.
+    pub(super) fn get(self) -> Result<(KeyArgs, bool), CommandError> {
+        let (key, is_prefix) = match self.selection.get()? {
+            Selection::Key(key) => (key, false),
+            Selection::Prefix(prefix) => (prefix, true),
+            Selection::Unspecified => {
+                return Err(CommandError::usage("give a key, or --prefix and a key prefix"));
+            }
+        };
+        Ok((KeyArgs { namespace: self.namespace, encoding: self.encoding, key }, is_prefix))
+    }
+}
+
+/// The connection, namespace and key of a command.
+#[derive(Debug, Args)]
+pub(super) struct KeyArgs {
+    #[command(flatten)]
+    pub(super) namespace: NamespaceArgs,
+    #[command(flatten)]
+    encoding: EncodingArgs,
     /// The key.
     key: String,
 }
@@ -99,7 +169,7 @@ impl KeyArgs {
     }
 
     pub(super) fn bytes(&self) -> Result<Bytes, CommandError> {
-        let bytes = match (self.key_hex, self.key64) {
+        let bytes = match (self.encoding.key_hex, self.encoding.key64) {
             (true, _) => from_hex(&self.key),
             (_, true) => from_base64(&self.key),
             _ => Some(Bytes::from(self.key.clone())),

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::builder::{StringValueParser, TypedValueParser};
 use clap::{ArgGroup, Args};
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::key::KeyArgs;
+use super::key::{KeyArgs, KeyOrPrefixArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{
     Expiry, Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
@@ -18,11 +19,12 @@ use tetrarch_runtime::Env;
 use tetrarch_wire::{JSON_PATCH, MERGE_PATCH};
 
 #[derive(Debug, Args)]
+#[command(mut_arg("prefix", |arg| arg.conflicts_with_all(["read", "stale", "session"])))]
 pub(super) struct GetArgs {
     #[command(flatten)]
-    target: KeyArgs,
-    /// The consistency of the read: linearizable, stale, session, or a maximum age such as `250ms`
-    /// [default: as the namespace promises].
+    target: KeyOrPrefixArgs,
+    /// The read consistency: linearizable, stale, session, or a maximum staleness such as `250ms`
+    /// [default: that of the namespace].
     #[arg(long, value_parser = read_mode)]
     read: Option<ReadMode>,
     /// Accepts the node's local data; short for `--read stale`.
@@ -36,8 +38,8 @@ pub(super) struct GetArgs {
 /// The conditions and the idempotency key of a write.
 #[derive(Debug, Args)]
 struct WriteArgs {
-    /// Writes only if the key has this entity tag; `*` for any.
-    #[arg(long, value_name = "ETAG")]
+    /// Compare-and-swap: writes only if the key has this ETag, such as `3-4`; `*` matches any.
+    #[arg(long, value_name = "ETAG", value_parser = StringValueParser::new().map(|text| quoted_tags(&text)))]
     if_match: Option<String>,
     /// Writes only if the key does not exist.
     #[arg(long, conflicts_with = "if_match")]
@@ -57,7 +59,7 @@ struct WriteArgs {
 /// The TTL of a write.
 #[derive(Debug, Args)]
 struct TtlArgs {
-    /// Removes the key after this time.
+    /// The time to live: the key expires after this time, such as `30s`.
     #[arg(long, value_parser = super::duration)]
     ttl: Option<Duration>,
     /// Keeps the key's TTL or lease. `--ttl` then applies only to a key without either.
@@ -79,7 +81,7 @@ pub(super) struct PutArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     expiry: TtlArgs,
-    /// Removes the key when this lease ends.
+    /// Attaches the key to a lease, and deletes it when the lease expires or is revoked.
     #[arg(long, conflicts_with_all = ["ttl", "keep_ttl"], value_name = "ID")]
     lease: Option<String>,
     /// The media type of the value.
@@ -88,15 +90,13 @@ pub(super) struct PutArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("prefix", |arg| arg.conflicts_with_all(["if_match", "if_absent", "context", "ack"])))]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
-    target: KeyArgs,
+    target: KeyOrPrefixArgs,
     #[command(flatten)]
     write: WriteArgs,
-    /// Deletes all keys that begin with KEY and prints their number; asks for confirmation first.
-    #[arg(long, conflicts_with_all = ["if_match", "if_absent", "context", "ack"])]
-    prefix: bool,
-    /// Deletes them without confirmation.
+    /// Deletes the keys of --prefix without asking for confirmation.
     #[arg(long, requires = "prefix")]
     yes: bool,
 }
@@ -130,6 +130,15 @@ pub(super) struct PatchArgs {
     json_patch: Option<String>,
 }
 
+/// Restores the quotation marks of ETags, which a shell removes.
+fn quoted_tags(text: &str) -> String {
+    let quoted = |tag: &str| match tag.trim() {
+        bare if matches!(bare, "" | "*") || bare.contains('"') => tag.to_owned(),
+        bare => format!("\"{bare}\""),
+    };
+    text.split(',').map(quoted).collect::<Vec<_>>().join(",")
+}
+
 fn read_mode(text: &str) -> Result<ReadMode, String> {
     match text {
         "linearizable" => Ok(ReadMode::Linearizable),
@@ -156,21 +165,26 @@ impl WriteArgs {
 }
 
 pub(super) async fn get(args: GetArgs, env: &Env) -> Result<(), CommandError> {
+    let (target, is_prefix) = args.target.get()?;
     let mode = if args.stale { ReadMode::Stale } else { args.read.unwrap_or_default() };
-    let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
+    let (namespace, key) = (&target.namespace, target.bytes()?);
     let client = namespace.connection.client(env)?;
     if let Some(session) = &args.session {
         client.adopt_session(session);
     }
+    if is_prefix {
+        let request = ScanRequest { prefix: key, ..ScanRequest::default() };
+        return super::scan::print_items(&client, namespace, request).await;
+    }
     if namespace.json {
         let row = client.get_row(&namespace.ns, &key, mode).await;
         let row = row.map_err(|error| CommandError::read(&error))?;
-        print::json(&row.ok_or_else(|| args.target.missing())?.to_json());
+        print::json(&row.ok_or_else(|| target.missing())?.to_json());
         return Ok(());
     }
     let response =
         client.get(&namespace.ns, &key, mode).await.map_err(|error| CommandError::read(&error))?;
-    let response = response.ok_or_else(|| args.target.missing())?;
+    let response = response.ok_or_else(|| target.missing())?;
     if let Some(all) = &response.siblings {
         let context = response.context.unwrap_or_default();
         print::note(format!(
@@ -249,15 +263,20 @@ pub(super) async fn put(args: PutArgs, env: &Env) -> Result<(), CommandError> {
 }
 
 /// Deletes all keys that begin with a prefix.
-async fn delete_prefix(args: &DeleteArgs, env: &Env) -> Result<(), CommandError> {
-    let (namespace, prefix) = (&args.target.namespace, args.target.bytes()?);
+async fn delete_prefix(
+    target: &KeyArgs,
+    write: &WriteArgs,
+    is_confirmed: bool,
+    env: &Env,
+) -> Result<(), CommandError> {
+    let (namespace, prefix) = (&target.namespace, target.bytes()?);
     let client = namespace.connection.client(env)?;
-    if !args.yes {
+    if !is_confirmed {
         let request = ScanRequest { prefix: prefix.clone(), ..ScanRequest::default() };
         let count = client.count(&namespace.ns, &request).await;
         confirm(count.map_err(|error| CommandError::read(&error))?, &prefix, &namespace.ns)?;
     }
-    let key = args.write.idempotency_key.clone();
+    let key = write.idempotency_key.clone();
     let deleted = client.delete_prefix_with_key(&namespace.ns, &prefix, key).await;
     let deleted = deleted.map_err(|error| CommandError::write(&error))?;
     if namespace.json {
@@ -270,7 +289,7 @@ async fn delete_prefix(args: &DeleteArgs, env: &Env) -> Result<(), CommandError>
 
 /// Asks for confirmation on a terminal; a script must give `--yes`.
 fn confirm(count: u64, prefix: &[u8], ns: &str) -> Result<(), CommandError> {
-    let which = format!("{count} keys of {ns} that begin with \"{}\"", quote::value(prefix));
+    let which = format!("{count} keys of {ns} with the prefix \"{}\"", quote::value(prefix));
     if !std::io::stdin().is_terminal() {
         return Err(CommandError::usage(format!(
             "{which} would be deleted; give --yes to confirm"
@@ -286,17 +305,18 @@ fn confirm(count: u64, prefix: &[u8], ns: &str) -> Result<(), CommandError> {
 }
 
 pub(super) async fn delete(args: DeleteArgs, env: &Env) -> Result<(), CommandError> {
-    if args.prefix {
-        return delete_prefix(&args, env).await;
+    let (target, is_prefix) = args.target.get()?;
+    if is_prefix {
+        return delete_prefix(&target, &args.write, args.yes, env).await;
     }
-    let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
+    let (namespace, key) = (&target.namespace, target.bytes()?);
     let client = namespace.connection.client(env)?;
     let response = client.delete_with(&namespace.ns, &key, &args.write.options()).await;
     let response = response.map_err(|error| CommandError::write(&error))?;
     if namespace.json {
-        show(&args.target, &response, "existed", response.existed);
+        show(&target, &response, "existed", response.existed);
     }
-    if response.existed { Ok(()) } else { Err(args.target.missing()) }
+    if response.existed { Ok(()) } else { Err(target.missing()) }
 }
 
 pub(super) async fn patch(args: PatchArgs, env: &Env) -> Result<(), CommandError> {

@@ -20,61 +20,68 @@ pub(super) enum LeaseCommand {
         /// The time to live without a renewal.
         #[arg(long, default_value = "30s", value_parser = super::duration)]
         ttl: Duration,
-        /// A key of the namespace `default` that will expire in the same moment as the lease.
+        /// The time to live, such as `60` (seconds) or `5m`; same as `--ttl TTL`.
+        #[arg(value_name = "TTL", conflicts_with = "ttl", value_parser = super::duration)]
+        time: Option<Duration>,
+        /// A key of the namespace `default` that must expire at exactly the same time as the lease.
         #[arg(long, value_name = "KEY")]
         near: Option<String>,
     },
-    /// Lists the leases, without those of single keys. A user who does not administer the cluster sees its own.
+    /// Lists the leases, except the TTLs of single keys.
     ///
-    /// `keys` counts keys and locks. `left` is `?` if its leader did not say in time.
+    /// Only cluster administrators see the leases of other users. `keys` counts keys and locks. `left`
+    /// is `?` if the lease's leader did not respond in time.
     List(ClusterArgs),
-    /// Lists the keys and locks that end with a lease.
+    /// Lists the keys and locks attached to a lease.
     Keys {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// The lease.
+        /// The id of the lease.
         id: String,
     },
     /// Shows the state of a lease.
     Get {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// The lease.
+        /// The id of the lease.
         id: String,
     },
-    /// Restarts the time to live of a lease.
+    /// Renews a lease once, which resets its TTL.
     Renew {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// The lease.
+        /// The id of the lease.
         id: String,
     },
     /// Renews a lease until interrupted, or until it is lost.
     KeepAlive {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// The lease.
+        /// The id of the lease.
         id: String,
     },
-    /// Ends a lease and removes the keys and locks attached to it.
+    /// Revokes a lease, and deletes the keys and locks attached to it.
     Revoke {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// The lease.
+        /// The id of the lease.
         id: String,
     },
 }
 
 pub(super) fn failure(error: &ClientError) -> CommandError {
     if error.is_missing_lease() {
-        return CommandError::not_found("there is no such lease, or it has ended");
+        return CommandError::not_found(
+            "there is no such lease: it may have expired or been revoked",
+        );
     }
     CommandError::write(error)
 }
 
 pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        LeaseCommand::Grant { cluster, ttl, near } => {
+        LeaseCommand::Grant { cluster, ttl, time, near } => {
+            let ttl = time.unwrap_or(ttl);
             let near = near.as_deref().map(|key| ("default", key));
             let lease = cluster.connection.client(env)?.grant_lease(ttl, near).await;
             let lease = lease.map_err(|error| failure(&error))?;
@@ -118,6 +125,6 @@ fn show(lease: &LeaseView, as_json: bool) {
     if as_json {
         return print::json(&json!(lease));
     }
-    let remaining = lease.expires_in_ms.map_or_else(|| "an unknown part".to_owned(), seconds);
-    print::line(format!("{}: lives {remaining} of {}", lease.id, seconds(lease.ttl_ms)));
+    let remaining = lease.expires_in_ms.map_or_else(|| "an unknown time".to_owned(), seconds);
+    print::line(format!("{}: expires in {remaining} (TTL {})", lease.id, seconds(lease.ttl_ms)));
 }

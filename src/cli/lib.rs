@@ -26,8 +26,10 @@ mod documents;
 mod error;
 mod etcd;
 mod eventual;
+mod examples;
 mod export;
 mod import;
+mod init;
 mod input;
 mod inspect;
 mod journal;
@@ -54,6 +56,7 @@ mod scan;
 mod serve;
 mod source;
 mod survey;
+mod syntax;
 mod tsv;
 mod txn_batch;
 mod units;
@@ -62,7 +65,7 @@ use std::error::Error;
 use std::pin::Pin;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{FromArgMatches, Parser, Subcommand};
 
 use self::connection::ConnectionArgs;
 use self::error::{CommandError, advice};
@@ -72,14 +75,17 @@ use tetrarch_runtime::{Env, planted};
 
 /// A replicated key-value store over HTTP in which every node leads part of the writes.
 ///
-/// Exit codes: 0 success; 1 failed, certainly not applied; 2 wrong usage or settings; 3 the outcome
-/// of a write is unknown; 4 not found; 5 the write took effect, but on fewer nodes than `--ack`
-/// requires, or its result could not be written; 6 the inspected directory is damaged; 7 a
-/// condition of `kv txn --exit-code` did not hold. `lock` exits with the code of its command; 70 when
-/// the lock was lost, 75 when another client holds it.
-/// `cluster health` exits with 10 for a warning, 11 for a critical problem, and 12 if it does not know.
+/// Exit codes: 0 success; 1 failure, and a write was not applied; 2 invalid usage or settings; 3 the
+/// outcome of a write is unknown; 4 not found; 5 the write took effect, but on fewer nodes than `--ack`
+/// requires, or its result could not be printed; 6 the inspected directory is damaged; 7 a
+/// condition of `kv txn --exit-code` failed. `lock` exits with the code of its command, with 70 if
+/// the lock was lost, and with 75 if another client holds it. `cluster health` exits with 10 for a
+/// warning, 11 for a critical problem, and 12 if the health is unknown.
 #[derive(Debug, Parser)]
 #[command(name = "tetrarch", version = planted::version())]
+#[command(after_help = "\
+New here? Run `tetrarch dev`, then `tetrarch kv put hello world` in a second terminal.
+Each command has examples in its --help. Connection options such as --endpoint may come before or after it.")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -91,6 +97,8 @@ enum Command {
     Serve(Box<serve::ServeArgs>),
     /// Runs a local cluster of child processes, for development and tests.
     Dev(dev::DevArgs),
+    /// Writes the settings, certificates and credentials of a production cluster.
+    Init(init::InitArgs),
     /// Reads and writes keys, one or many.
     #[command(subcommand)]
     Kv(KvCommand),
@@ -104,7 +112,7 @@ enum Command {
     Lock(lock::LockArgs),
     /// Lists the locks that are held.
     Locks(lists::LocksArgs),
-    /// Makes the certificates with which nodes and users prove who they are.
+    /// Creates a certificate authority (CA), and TLS certificates for nodes and clients.
     #[command(subcommand)]
     Cert(cert::CertCommand),
     /// Shows the limits that the server enforces.
@@ -114,58 +122,54 @@ enum Command {
         /// The shell.
         shell: clap_complete::Shell,
     },
-    /// Shows and changes the cluster.
+    /// Shows the status and health of the cluster, and manages its nodes and settings.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Makes backups of a cluster, and restores them.
+    /// Creates, verifies and restores backups, including point-in-time recovery.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Copies the data of an etcd into the cluster.
+    /// Migrates data from etcd.
     #[command(subcommand)]
     Etcd(etcd::EtcdCommand),
-    /// Shows what the data directory of a stopped node has. Changes nothing, and needs no cluster.
+    /// Checks and shows the data directory of a stopped node. Read-only, and needs no cluster.
     Inspect(inspect::InspectArgs),
-    /// Makes a new cluster from what is left of one that has lost a majority of its nodes for good.
+    /// Disaster recovery: creates a new cluster from the surviving nodes after a permanent loss of
+    /// quorum.
     ///
-    /// First it says which writes may be missing, and asks. The old directories are never changed.
+    /// It first reports which writes may be missing, and asks for confirmation. The old directories are
+    /// never changed.
     Recover(recover::RecoverArgs),
-    /// Requires tokens, and decides who may do what.
+    /// Manages authentication: users, roles, permissions and tokens.
     #[command(subcommand)]
     Auth(auth::AuthCommand),
-    /// Measures clusters and compares the latency and lost writes of the modes.
+    /// Runs benchmarks, and compares the latency and lost writes of the consistency modes.
     #[command(subcommand)]
     Bench(bench::BenchCommand),
-    /// Moves the terminal to another process group: a part of `lock`.
-    #[command(name = lock::terminal::HELPER, hide = true)]
-    GiveTerminalTo {
-        /// The process group.
-        group: i32,
-    },
 }
 
 #[derive(Debug, Subcommand)]
 enum KvCommand {
-    /// Reads a key and writes its value to standard output.
+    /// Prints the value of a key, or all keys with a prefix.
     Get(kv::GetArgs),
-    /// Prints about how long a key still lives, or `never`.
+    /// Prints the approximate time until a key expires, or `never`.
     Ttl(key::KeyArgs),
     /// Writes a key.
     Put(kv::PutArgs),
-    /// Deletes a key.
+    /// Deletes a key, or all keys with a prefix.
     Delete(kv::DeleteArgs),
-    /// Changes a value on the server, without reading it first.
+    /// Updates a value atomically on the server, without reading it first.
     Patch(kv::PatchArgs),
     /// Adds to a counter.
     Add(eventual::AddArgs),
-    /// Adds elements to a set of an eventual namespace.
+    /// Adds elements to a CRDT set in an eventual namespace.
     SetAdd(eventual::ElementArgs),
-    /// Removes elements from a set of an eventual namespace.
+    /// Removes elements from a CRDT set in an eventual namespace.
     SetRemove(eventual::ElementArgs),
-    /// Lists keys in their order.
+    /// Lists keys and values in key order.
     Scan(scan::ScanArgs),
     /// Counts keys.
     Count(scan::CountArgs),
-    /// Follows changes.
+    /// Watches keys, and prints each change.
     Watch(scan::WatchArgs),
     /// Changes several keys in one transaction.
     Txn(txn_batch::TxnArgs),
@@ -179,15 +183,20 @@ enum KvCommand {
     Verify(export::VerifyArgs),
 }
 
-pub use serve::{RejectedNode, WrongSettings};
+pub use serve::{CheckNode, Findings, RejectedNode, WrongSettings};
+pub use syntax::{CONNECTION_HEADING, command};
 
 /// Runs a node until it is stopped. A pointer, not a type parameter: otherwise the compiler would
 /// compile all commands once more, in the package that calls [`run`].
 pub type ServeNode = fn(Config) -> Pin<Box<dyn Future<Output = Result<(), Box<dyn Error>>>>>;
 
 /// Runs the command that the arguments name.
-pub fn run(serve: ServeNode) -> ExitCode {
-    let matches = match connection::without_empty_variables(Cli::command()).try_get_matches() {
+pub fn run(serve: ServeNode, check: CheckNode) -> ExitCode {
+    if let Some(group) = lock::terminal::requested_group() {
+        let given = lock::terminal::give_to(group);
+        return given.map_or_else(|error| report(&error, false), |()| ExitCode::SUCCESS);
+    }
+    let matches = match syntax::parse(std::env::args_os()) {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => error.exit(),
         // Help or the version was requested.
@@ -227,7 +236,7 @@ pub fn run(serve: ServeNode) -> ExitCode {
     let result = runtime.block_on(async {
         let env = Env::system();
         match (cli.command, config) {
-            (Command::Serve(args), Some(config)) => serve::run(&args, config, serve).await,
+            (Command::Serve(args), Some(config)) => serve::run(&args, config, serve, check).await,
             (command, _) => {
                 let purpose = output::Purpose::of(&matches);
                 Box::pin(purpose.run(run_client(command, &env))).await
@@ -256,6 +265,7 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
             Ok(())
         }
         Command::Dev(args) => dev::run(args, env).await,
+        Command::Init(args) => init::run(&args, env),
         Command::Kv(command) => run_kv(command, env).await,
         Command::Ns(command) => namespaces::run(command, env).await,
         Command::Lease(command) => lease::run(command, env).await,
@@ -265,7 +275,7 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
         Command::Limits(cluster) => namespaces::limits(cluster, env).await,
         Command::Completions { shell } => {
             let mut text = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "tetrarch", &mut text);
+            clap_complete::generate(shell, &mut syntax::command(), "tetrarch", &mut text);
             print::bytes(&text);
             Ok(())
         }
@@ -276,7 +286,6 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
         Command::Recover(args) => recover::run(args, env).await,
         Command::Auth(command) => auth::run(command, env).await,
         Command::Bench(command) => bench::run(command, env).await,
-        Command::GiveTerminalTo { group } => lock::terminal::give_to(group),
     }
 }
 
@@ -330,11 +339,6 @@ async fn stopped() {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_arguments_are_well_formed() {
-        Cli::command().debug_assert();
-    }
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::try_parse_from(line.split(' '))

@@ -76,3 +76,6 @@ pub(crate) const ETCD_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Tries of `cluster verify` to find the nodes of an eventual namespace with the same writes, and the pause between them.
 pub(super) const VERIFY_TRIES: (u32, Duration) = (10, Duration::from_millis(200));
+
+/// The pause between two tries of `backup create` or `backup prune` to lock a backup location.
+pub(super) const BACKUP_LOCK_RETRY_EVERY: Duration = Duration::from_millis(250);

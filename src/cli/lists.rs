@@ -15,7 +15,7 @@ pub(super) struct LocksArgs {
     /// The namespace.
     #[arg(long, default_value = "default", value_name = "NAME")]
     ns: String,
-    /// Only the locks whose names begin with this text.
+    /// Only locks with this name prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
 }

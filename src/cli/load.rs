@@ -179,7 +179,7 @@ impl Import {
 
     fn stop_if_silent(&self, error: &ClientError) {
         if is_missing_response(error) {
-            self.stop(format!("the import was stopped, since no node answers: {error}"));
+            self.stop(format!("the import was stopped, since no node responds: {error}"));
         }
     }
 
@@ -277,7 +277,7 @@ impl Import {
             print::line(format!(
                 "{acknowledged} acknowledged in {:.1} s ({rate:.0}/s), {skipped} skipped, \
                  {malformed} malformed, {not_applied} not applied, {unknown} unknown, \
-                 {repeated} repeated{over}",
+                 {repeated} retried{over}",
                 took.as_secs_f64()
             ));
         }
@@ -299,7 +299,7 @@ impl Import {
         let ignored = self.counts.ignored.lock().clone();
         if !ignored.is_empty() {
             let counts: Vec<_> = ignored.iter().map(|(name, n)| format!("{name} {n}")).collect();
-            print::note(format!("records with ignored members: {}", counts.join(", ")));
+            print::note(format!("records with ignored fields: {}", counts.join(", ")));
         }
         if leased > 0 {
             print::note(format!(

@@ -26,7 +26,7 @@ pub(super) struct SwitchArgs {
     /// newest switch.
     #[arg(long, value_name = "MODE")]
     to: Option<String>,
-    /// To eventual: the type of the values: lww, mv, counter, set or map.
+    /// To eventual: the CRDT of the values: lww, mv, counter, set or map.
     #[arg(long = "type", value_name = "TYPE", requires = "to")]
     data_type: Option<String>,
     /// To linearizable: one order for all keys, in one group.
@@ -35,13 +35,13 @@ pub(super) struct SwitchArgs {
     /// Keeps the latest of several concurrent values; without it such keys prevent the switch.
     #[arg(long, requires = "to")]
     latest: bool,
-    /// Only lists the obstacles; exit code 1 if there are any.
+    /// Only lists what would block the switch; exits with 1 if anything does.
     #[arg(long, requires = "to")]
     check: bool,
     /// Cancels a switch that is not done yet.
     #[arg(long, conflicts_with = "to")]
     cancel: bool,
-    /// Waits until the switch has ended.
+    /// Waits until the switch has finished.
     #[arg(long, conflicts_with_all = ["cancel", "check"])]
     wait: bool,
 }

@@ -33,14 +33,14 @@ pub(super) enum CopyCommand {
     Import {
         #[command(flatten)]
         cluster: ClusterArgs,
-        /// Also accepts an export of another namespace of the same cluster, and gives the writes new names
-        /// if theirs are taken.
+        /// Also accepts an export of another namespace of the same cluster, and gives the writes new
+        /// ids if theirs are taken.
         #[arg(long)]
         as_new: bool,
         /// Confirms that the source was merged with this namespace before, if the node cannot verify that.
         #[arg(long, conflicts_with = "as_new")]
         same_source: bool,
-        /// Confirms that it never was, so that its writes get new names.
+        /// Confirms that the source was never merged with this namespace, so its writes get new ids.
         #[arg(long, conflicts_with_all = ["as_new", "same_source"])]
         different_source: bool,
         #[command(flatten)]
@@ -55,7 +55,7 @@ pub(super) enum CopyCommand {
 pub(super) struct ExportArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Leaves out the writes that this vector covers (`KV-Vector`, or the output of an import).
+    /// Omits the writes that this version vector covers (`KV-Vector`, or the output of an import).
     #[arg(long, value_name = "VECTOR", conflicts_with = "since_of")]
     since: Option<String>,
     /// Leaves out the writes that the node at URL, in another cluster, has in its namespace of the

@@ -79,10 +79,11 @@ pub(super) enum NsCommand {
         /// How keys are assigned to groups; etcd and kubernetes are for etcd's API [default: spread].
         #[arg(long, conflicts_with = "ordered", value_parser = Layout::ALL.map(Layout::name))]
         layout: Option<String>,
-        /// The consistency mode: linearizable (the default) or eventual.
+        /// The consistency mode: linearizable (the default), or eventual for multi-master replication.
         #[arg(long)]
         mode: Option<String>,
-        /// Eventual namespaces: the type of the values: lww, mv, counter, set or map.
+        /// Eventual namespaces: the CRDT of the values: lww (last writer wins), mv (multi-value),
+        /// counter, set or map.
         #[arg(long = "type", value_name = "TYPE")]
         data_type: Option<String>,
         #[command(flatten)]
@@ -106,7 +107,7 @@ pub(super) enum NsCommand {
     Copy(super::namespace_export::CopyCommand),
     /// Switches the mode of a namespace to linearizable or eventual.
     Switch(super::mode_switch::SwitchArgs),
-    /// Gives up an unfinished `backup restore` of a namespace, and deletes what it has written.
+    /// Aborts an unfinished `backup restore` of a namespace, and deletes what it has written.
     AbortRestore {
         #[command(flatten)]
         cluster: ClusterArgs,
@@ -184,7 +185,7 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
             if cluster.json {
                 print::json(&json!({"name": name, "state": "deleting"}));
             } else {
-                print::line(format!("{name} is deleted; its rows are being purged"));
+                print::line(format!("{name} is deleted; its keys are being purged"));
             }
         }
     }
@@ -197,7 +198,7 @@ async fn warn_of_silent_nodes(client: &Client, name: &str) {
     let Ok(convergence) = client.convergence(name).await else { return };
     for member in convergence.members.iter().filter(|member| !member.reachable) {
         print::note(format!(
-            "warning: node {} does not answer, and may still take writes to {name}. It deletes them when it \
+            "warning: node {} does not respond, and may still accept writes to {name}. It deletes them when it \
              learns of the deletion; `tetrarch ns export` at that node saves them until then",
             member.node
         ));
@@ -222,8 +223,8 @@ async fn list(cluster: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
             }));
         } else {
             print::line(format!(
-                "{name} answers 503: its restore from the backup {} is not finished ({} of {} steps). If it \
-                 has stopped, run `backup restore` again, or give up with `ns abort-restore {name}`",
+                "{name} responds with 503: its restore from the backup {} is not finished ({} of {} steps). If it \
+                 has stopped, run `backup restore` again, or abort it with `ns abort-restore {name}`",
                 source.backup, progress.steps, source.steps
             ));
         }
@@ -237,7 +238,7 @@ async fn abort_restore(cluster: &ClusterArgs, name: &str, env: &Env) -> Result<(
     if cluster.json {
         print::json(&json!({"name": name, "state": "aborted"}));
     } else {
-        print::line(format!("the restore of {name} is given up; its rows are being purged"));
+        print::line(format!("the restore of {name} is aborted; its keys are being purged"));
     }
     Ok(())
 }

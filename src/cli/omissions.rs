@@ -30,7 +30,7 @@ impl Omissions {
         if let Some(count) = self.members.get_mut(&name) {
             *count += 1;
         } else if self.members.len() < IMPORT_MEMBERS_SHOWN {
-            self.notes.push(format!("line {line}: the member \"{name}\" is ignored: {why}"));
+            self.notes.push(format!("line {line}: the field \"{name}\" is ignored: {why}"));
             self.members.insert(name, 1);
         } else {
             *self.members.entry(OTHERS.to_owned()).or_default() += 1;
@@ -62,7 +62,7 @@ mod tests {
             omissions.ignore(line, &format!("{line}{}", "x".repeat(1000)), UNKNOWN);
         }
         let notes = omissions.take_notes();
-        assert_eq!(notes[0], "line 1: the member \"ttl\" is ignored: it is unknown");
+        assert_eq!(notes[0], "line 1: the field \"ttl\" is ignored: it is unknown");
         assert_eq!(notes.len(), IMPORT_MEMBERS_SHOWN);
         assert!(omissions.members.keys().all(|name| name.len() <= IMPORT_MEMBER_NAME_CHARS));
         assert_eq!((omissions.members["ttl"], omissions.members.values().sum()), (1000, 2000));

@@ -22,13 +22,13 @@ pub(super) struct OtherClusterArgs {
     /// --other-… flag is given].
     #[arg(long, value_name = "FILE")]
     other_token_file: Option<PathBuf>,
-    /// The certificates of the authorities of the other cluster [default: --ca-file].
+    /// The CA certificates of the other cluster [default: --ca-file].
     #[arg(long, value_name = "FILE")]
     other_ca_file: Option<PathBuf>,
-    /// The certificate of the user in the other cluster.
+    /// The client certificate for the other cluster.
     #[arg(long, value_name = "FILE", requires = "other_key_file")]
     other_cert_file: Option<PathBuf>,
-    /// The key of that certificate.
+    /// The private key of that certificate.
     #[arg(long, value_name = "FILE", requires = "other_cert_file")]
     other_key_file: Option<PathBuf>,
 }

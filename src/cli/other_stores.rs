@@ -196,7 +196,7 @@ pub(super) fn check_all(
     // The first record that is one of NDJSON, and the number of those.
     let (mut first_other, mut others) = (None, 0);
     loop {
-        let object = match documents.next() {
+        let object = match documents.next_of_export() {
             Ok(Some(object)) => object,
             Err(error) if first_other.is_none() => return Err(Mismatch::Syntax(error)),
             Ok(None) | Err(_) => break,
@@ -215,7 +215,7 @@ pub(super) fn check_all(
         let reason = match store.decode(content) {
             _ if !is_detected => continue,
             Ok(_) if Store::of(content).is_some() || !is_ndjson() => continue,
-            Ok(_) => format!("it does not have the members of {store}"),
+            Ok(_) => format!("it does not have the fields of {store}"),
             Err(reason) => reason,
         };
         let error = malformed(&object, count, reason);
@@ -312,7 +312,7 @@ impl<R: BufRead> Iterator for ExportRecords<R> {
 
     fn next(&mut self) -> Option<Self::Item> {
         while !self.ended {
-            match self.documents.next() {
+            match self.documents.next_of_export() {
                 Ok(Some(Object { line, content: Some(content), .. })) if is_response(&content) => {
                     self.note_response(line, &content);
                 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use clap::{ArgMatches, FromArgMatches};
 
 use super::key::NameAndFile;
-use super::{CommandError, lock, print};
+use super::{CommandError, print};
 
 /// The purpose of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     // Only `--print-config`: a node has its own end.
     ("serve", Purpose::Read),
     ("dev", Purpose::Read),
+    ("init", Purpose::Change),
     ("kv get", Purpose::Read),
     ("kv ttl", Purpose::Read),
     ("kv put", Purpose::Change),
@@ -76,7 +77,6 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("lease revoke", Purpose::Change),
     // When it runs another command, it writes nothing itself.
     ("lock", Purpose::Read),
-    (lock::terminal::HELPER, Purpose::Read),
     ("cert ca", Purpose::Change),
     ("cert node", Purpose::Change),
     ("cert client", Purpose::Change),
@@ -134,6 +134,7 @@ impl Purpose {
             // With `--json` it only writes one line for each transfer.
             "ns bridge" if is_set("json") => Self::Stream,
             "ns export" if is_to_stdout() => Self::Stream,
+            "kv get" if chosen.contains_id("prefix") => Self::Stream,
             "ns switch" if is_set("check") => Self::Read,
             "ns switch" if !chosen.contains_id("to") && !is_set("cancel") => Self::Read,
             "cluster set" if !super::cluster::is_change(chosen) => Self::Read,
@@ -175,22 +176,11 @@ mod tests {
 
     use super::super::Cli;
     use super::*;
-
-    fn leaves(command: &clap::Command, before: &str, found: &mut Vec<String>) {
-        for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
-            let words = format!("{before} {}", below.get_name()).trim().to_owned();
-            if below.has_subcommands() {
-                leaves(below, &words, found);
-            } else {
-                found.push(words);
-            }
-        }
-    }
+    use crate::syntax::tests::leaves;
 
     #[test]
     fn every_command_has_a_purpose() {
-        let mut found = Vec::new();
-        leaves(&Cli::command(), "", &mut found);
+        let mut found: Vec<_> = leaves(&Cli::command(), "").into_iter().map(|it| it.0).collect();
         found.sort_unstable();
         let mut known: Vec<_> = PURPOSES.iter().map(|(words, _)| (*words).to_owned()).collect();
         known.sort_unstable();
@@ -211,6 +201,7 @@ mod tests {
             ("tetrarch ns export --ns carts -", Purpose::Stream),
             ("tetrarch ns export --ns carts carts.copy", Purpose::Read),
             ("tetrarch kv watch", Purpose::Stream),
+            ("tetrarch kv get a/ --prefix", Purpose::Stream),
         ] {
             let matches = Cli::command().try_get_matches_from(line.split(' ')).unwrap();
             assert_eq!(Purpose::of(&matches), purpose, "{line}");

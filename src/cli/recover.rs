@@ -28,7 +28,7 @@ pub(super) struct RecoverArgs {
     /// The id of that node [default: that of the node of the first --from].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     node: Option<u64>,
-    /// Does not ask before it writes.
+    /// Does not ask for confirmation.
     #[arg(long)]
     yes: bool,
     /// Prints the report as JSON.
@@ -102,7 +102,7 @@ fn confirm(dir: &str) -> Result<bool, CommandError> {
             "nothing was written: without a terminal to ask on, give --yes to accept this report",
         ));
     }
-    print::note(format!("Write the new cluster to {dir}? Type yes to go on:"));
+    print::note(format!("Write the new cluster to {dir}? Type yes to continue:"));
     let mut answer = String::new();
     let read = input.lock().read_line(&mut answer);
     read.map_err(|error| CommandError::failed(format!("cannot read the answer: {error}")))?;

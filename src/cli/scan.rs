@@ -3,23 +3,22 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Arg, Args};
 use futures_util::{Stream, StreamExt};
 use serde_json::json;
 
-use super::key::NamespaceArgs;
+use super::key::{NamespaceArgs, Selection, SelectionArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{
-    ChangeKind, ClientError, Event, Item, ScanRequest, Since, WatchRequest, to_text,
+    ChangeKind, Client, ClientError, Event, Item, ScanRequest, Since, WatchRequest, to_text,
 };
 use tetrarch_runtime::Env;
 
 /// The range of keys.
 #[derive(Debug, Args)]
 pub(super) struct RangeArgs {
-    /// Only keys with this prefix.
-    #[arg(long, default_value = "")]
-    prefix: String,
+    #[command(flatten)]
+    selection: SelectionArgs,
     /// Only keys from this one on.
     #[arg(long)]
     start: Option<String>,
@@ -29,6 +28,7 @@ pub(super) struct RangeArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("operand", as_prefix))]
 pub(super) struct ScanArgs {
     #[command(flatten)]
     namespace: NamespaceArgs,
@@ -46,18 +46,19 @@ pub(super) struct ScanArgs {
     /// Groups keys that share the text between the prefix and this delimiter.
     #[arg(long, value_name = "TEXT")]
     delimiter: Option<String>,
-    /// Shows one state of all groups, with each transaction whole or not at all.
+    /// Reads a consistent snapshot across all groups, so no transaction is seen in part.
     #[arg(long)]
     snapshot: bool,
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("operand", as_prefix))]
 pub(super) struct CountArgs {
     #[command(flatten)]
     namespace: NamespaceArgs,
     #[command(flatten)]
     range: RangeArgs,
-    /// Shows one state of all groups, with each transaction whole or not at all.
+    /// Reads a consistent snapshot across all groups, so no transaction is seen in part.
     #[arg(long)]
     snapshot: bool,
 }
@@ -68,11 +69,8 @@ pub(super) struct WatchArgs {
     namespace: NamespaceArgs,
     #[command(flatten)]
     range: RangeArgs,
-    /// Only this key.
-    #[arg(value_name = "KEY", conflicts_with_all = ["key", "prefix", "start", "end"])]
-    only: Option<String>,
     /// Same as KEY.
-    #[arg(long, conflicts_with_all = ["prefix", "start", "end"])]
+    #[arg(long, conflicts_with_all = ["operand", "prefix", "start", "end"])]
     key: Option<String>,
     /// The start of the watch: `now`, `start`, or the cursor of an event.
     #[arg(long, default_value = "now")]
@@ -89,7 +87,7 @@ pub(super) struct WatchArgs {
     /// Exits after this many changes.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// Exits when no node has answered for this long.
+    /// Exits when no node has responded for this long.
     #[arg(long, value_parser = super::duration)]
     patience: Option<Duration>,
 }
@@ -103,14 +101,36 @@ fn kind(text: &str) -> Result<ChangeKind, String> {
     }
 }
 
+fn as_prefix(operand: Arg) -> Arg {
+    operand
+        .value_name("PREFIX")
+        .help("The key prefix; same as `--prefix PREFIX` [default: all keys]")
+}
+
 impl RangeArgs {
-    fn request(self) -> ScanRequest {
-        ScanRequest {
-            prefix: self.prefix.into(),
+    fn scan_request(self) -> Result<ScanRequest, CommandError> {
+        Ok(ScanRequest {
+            prefix: match self.selection.get()? {
+                Selection::Unspecified => Bytes::new(),
+                Selection::Key(prefix) | Selection::Prefix(prefix) => prefix.into(),
+            },
             start: self.start.map(Bytes::from),
             end: self.end.map(Bytes::from),
             ..ScanRequest::default()
-        }
+        })
+    }
+
+    fn watch_request(self) -> Result<WatchRequest, CommandError> {
+        let (start, end) = (self.start.map(Bytes::from), self.end.map(Bytes::from));
+        let prefix = match self.selection.get()? {
+            Selection::Unspecified => Bytes::new(),
+            Selection::Prefix(prefix) => prefix.into(),
+            Selection::Key(_) if start.is_some() || end.is_some() => {
+                return Err(CommandError::usage("--start and --end do not apply to a single key"));
+            }
+            Selection::Key(key) => return Ok(WatchRequest::of_key(key)),
+        };
+        Ok(WatchRequest { prefix, start, end, ..WatchRequest::default() })
     }
 }
 
@@ -120,13 +140,22 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
         limit: args.limit,
         keys_only: args.keys_only,
         delimiter: args.delimiter,
-        ..args.range.request()
+        ..args.range.scan_request()?
     };
     let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
-    let items = client.scan(&args.namespace.ns, request);
+    print_items(&client, &args.namespace, request).await
+}
+
+/// Runs a scan, and prints a line for each key or common prefix.
+pub(super) async fn print_items(
+    client: &Client,
+    namespace: &NamespaceArgs,
+    request: ScanRequest,
+) -> Result<(), CommandError> {
+    let items = client.scan(&namespace.ns, request);
     let mut items = std::pin::pin!(items);
     while let Some(item) = items.next().await {
-        match (item.map_err(|error| CommandError::read(&error))?, args.namespace.json) {
+        match (item.map_err(|error| CommandError::read(&error))?, namespace.json) {
             (Item::Row(row), true) => print::json(&row.to_json()),
             (Item::Prefix(prefix), true) => print::json(&match to_text(&prefix) {
                 (Some(text), _) => json!({"prefix": text}),
@@ -146,7 +175,7 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
 
 pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError> {
     let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
-    let count = client.count(&args.namespace.ns, &args.range.request()).await;
+    let count = client.count(&args.namespace.ns, &args.range.scan_request()?).await;
     let count = count.map_err(|error| CommandError::read(&error))?;
     if args.namespace.json {
         print::json(&json!({"count": count}));
@@ -157,15 +186,9 @@ pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError
 }
 
 pub(super) async fn watch(args: WatchArgs, env: &Env) -> Result<(), CommandError> {
-    let range = args.range.request();
-    let watched = match args.only.or(args.key) {
+    let watched = match args.key {
         Some(key) => WatchRequest::of_key(key),
-        None => WatchRequest {
-            prefix: range.prefix,
-            start: range.start,
-            end: range.end,
-            ..WatchRequest::default()
-        },
+        None => args.range.watch_request()?,
     };
     let request = WatchRequest {
         since: match args.since.as_str() {

@@ -61,7 +61,7 @@ pub(super) struct SourceArgs {
     /// etcd.
     #[arg(long, value_enum)]
     pub(super) format: Option<InputFormat>,
-    /// Skips the first line, which names the columns (tsv).
+    /// Skips the first line as a header (tsv). The header `key`, `value` is skipped without this flag.
     #[arg(long, conflicts_with = "raw")]
     header: bool,
     /// Takes the first line as a record, even if it looks like column names (tsv).
@@ -202,6 +202,9 @@ impl SourceArgs {
         };
         let header = (self.header || self.no_header).then_some(self.header);
         let reading = survey(&mut input, format, header)?;
+        if reading.dialect.title && header.is_none() {
+            print::note("the first line is a header, and is skipped (--no-header imports it)");
+        }
         if reading.dialect.quoted {
             print::note(
                 "the columns are quoted; the quotation marks are removed (--raw keeps them)",

@@ -10,7 +10,7 @@ use std::io::{self, BufRead};
 
 use super::input::{Encoding, RereadableInput};
 use super::lines::{Line, Lines};
-use super::records::{Dialect, Format, Records, seems_tsv};
+use super::records::{Dialect, Format, Record, Records, seems_tsv};
 use super::tsv;
 
 /// The reason for which an input is rejected.
@@ -30,9 +30,9 @@ const NOT_UTF8: &str = "convert it (`iconv -f WINDOWS-1252 -t UTF-8` if it comes
 const TWO_COLUMNS: &str = "leave only key and value, or use --raw if everything after the first tab is \
                            the value";
 const ONE_A_LINE: &str = "use --format consul if its values are base64, as in an export of Consul; \
-                          otherwise write one object a line (`jq -c '.[]'`)";
+                          otherwise write one object per line (`jq -c '.[]'`)";
 const SAY_TSV: &str = "use --format tsv if a tab separates key and value";
-const TITLE: &str = "use --header to skip it, or --no-header if it is a record";
+const SWAPPED: &str = "put the key column first, or use --no-header if this line is a record";
 
 /// The encoding and dialect of an input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -102,15 +102,19 @@ pub(super) fn survey(
             }
         }
         if !dialect.quoted && columns.lines > 1 && columns.same.is_some_and(|tabs| tabs > 1) {
-            return Err(refused(1, "as all others it has more than two columns", TWO_COLUMNS));
+            return Err(refused(
+                1,
+                "like all other lines, it has more than two columns",
+                TWO_COLUMNS,
+            ));
         }
         let first = Records::new(text(input, encoding)?, format, dialect).next();
-        let is_title = columns.lines > 1
-            && first.is_some_and(|record| record.is_ok_and(|r| tsv::is_title(&r.key, &r.value)));
-        if is_title && header.is_none() {
-            return Err(refused(1, "it looks like a header, not like a record", TITLE));
+        let Record { line, key, value, .. } = first.and_then(Result::ok).unwrap_or_default();
+        let has_names = tsv::is_title(&key, &value) || tsv::is_title(&value, &key);
+        dialect.title = header.unwrap_or(columns.lines > 1 && has_names);
+        if dialect.title && tsv::is_swapped(&key, &value) {
+            return Err(refused(line, "the header has the value before the key", SWAPPED));
         }
-        dialect.title = header == Some(true);
     }
     Ok(Reading { encoding, dialect })
 }

@@ -51,8 +51,8 @@ impl Writer {
 
     fn opens_doubtfully(&self, key: &[u8], value: &[u8]) -> bool {
         let of_text = key.starts_with(b"\"") || key.starts_with("\u{feff}".as_bytes());
-        !self.has_begun
-            && (of_text || key.contains(&0) || value.contains(&b'\t') || is_title(key, value))
+        let is_header = is_title(key, value) || is_title(value, key);
+        !self.has_begun && (of_text || key.contains(&0) || value.contains(&b'\t') || is_header)
     }
 }
 
@@ -82,6 +82,12 @@ pub(super) fn is_blank(text: &[u8]) -> bool {
 /// Whether a first line is a header.
 pub(super) fn is_title(key: &[u8], value: &[u8]) -> bool {
     key.eq_ignore_ascii_case(b"key") && value.eq_ignore_ascii_case(b"value")
+}
+
+/// Whether a header names a column for what the other one is read as.
+pub(super) fn is_swapped(first: &[u8], second: &[u8]) -> bool {
+    first.trim_ascii().eq_ignore_ascii_case(b"value")
+        || second.trim_ascii().eq_ignore_ascii_case(b"key")
 }
 
 /// Splits a line into key and value.

@@ -31,6 +31,11 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses a duration that may be zero. A number without a unit is seconds.
+pub(crate) fn duration_or_zero(text: &str) -> Result<Duration, UnitError> {
+    milliseconds(text).map(Duration::from_millis)
+}
+
 /// Converts a duration to the form that nodes of all releases accept: digits and one of `ms`, `s`,
 /// `m` and `h`. A text that is no duration stays as it is, and the node refuses it.
 pub(crate) fn duration_for_node(text: &str) -> String {

@@ -84,7 +84,7 @@ async fn is_completed_with(cluster: &Cluster, variables: &Variables, location: &
     let made = create(cluster, variables, location).await;
     assert!(made.success, "{made:?}");
     let verified = tetrarch_with(variables, &["backup", "verify", location]).await;
-    assert!(verified.stdout.contains(&format!("is whole: {keys} keys")), "{verified:?}");
+    assert!(verified.stdout.contains(&format!("is intact: {keys} keys")), "{verified:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,7 +143,7 @@ async fn killed_backup_to_s3_is_completed() {
     is_completed(&cluster, &server.variables, &location).await;
 
     // The killed process may still run, as far as others know.
-    let prune = ["backup", "prune", "--keep", "1", &location];
+    let prune = ["backup", "prune", "--keep", "1", "--lock-wait=0s", &location];
     let refused = tetrarch_with(&server.variables, &prune).await;
     assert!(refused.stderr.contains("another process is changing"), "{refused:?}");
     for lock in std::fs::read_dir(dir.join("locks")).unwrap() {
@@ -177,7 +177,7 @@ async fn s3_clean_up_waits_for_a_running_backup() {
         _ => Ok(()),
     })
     .await;
-    let prune = ["backup", "prune", "--keep", "1", &location];
+    let prune = ["backup", "prune", "--keep", "1", "--lock-wait=0s", &location];
     let refused = tetrarch_with(&server.variables, &prune).await;
     assert!(running.try_wait().unwrap().is_none(), "the backup ended before the clean-up");
     assert!(refused.stderr.contains("another process is changing"), "{refused:?}");

@@ -237,7 +237,7 @@ async fn import_stops_when_no_node_answers() {
     let ran = run(&url, "kv import --timeout 1s --json", text.as_bytes()).await;
     let errors = String::from_utf8_lossy(&ran.stderr).into_owned();
     assert_eq!(ran.status.code(), Some(3), "{errors}");
-    assert!(errors.contains("no node answers"), "{errors}");
+    assert!(errors.contains("no node responds"), "{errors}");
     let counts: Value = serde_json::from_slice(&ran.stdout).unwrap();
     let read = counts["not_applied"].as_u64().unwrap() + counts["unknown"].as_u64().unwrap();
     assert!((1..10_000).contains(&read), "most of the file was not read: {counts}");

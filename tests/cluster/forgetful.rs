@@ -98,7 +98,7 @@ async fn offline_writes_of_an_old_copy_give_no_vote_and_can_be_saved() {
     }
     assert_eq!(read(&cluster, 1, "counters").await, "10101");
     let ran = tetrarch(&["ns", "delete", "counters", "--yes", "--endpoint", &url]).await;
-    assert!(ran.success && ran.stderr.contains("node 3 does not answer"), "{ran:?}");
+    assert!(ran.success && ran.stderr.contains("node 3 does not respond"), "{ran:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,10 +190,11 @@ async fn short_or_missing_file_is_refused_or_loses_nothing() {
     assert!(refusals >= 5, "identity, log and checkpoint were refused only {refusals} times");
 }
 
-/// Returns the files below a directory that a start after a crash reads.
+/// Returns the files below a directory that a start after a crash needs.
 fn durable_files(dir: &Path) -> Vec<PathBuf> {
-    let is_read =
-        |name: &str| !["index", "LOCK", "spare-"].iter().any(|unread| name.starts_with(unread));
+    let is_read = |name: &str| {
+        !["index", "timeline", "LOCK", "spare-"].iter().any(|unread| name.starts_with(unread))
+    };
     let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
     let paths = entries
         .filter(|entry| is_read(&entry.file_name().to_string_lossy()))

@@ -99,6 +99,8 @@ async fn secure_dev_cluster_requires_its_token() {
     // Without the flag, the directory continues as it was; the printed commands work as they are.
     let mut dev = Dev::start(dir.path(), &[]);
     let output = dev.until("Ctrl-C");
+    assert!(output.ends_with(&format!("web UI is at {url}/ui\nCtrl-C stops it.\n")), "{output}");
+    assert!(output.contains(" 1 of 1"), "the system group is not counted: {output}");
     let commands: Vec<_> = output.lines().filter(|line| line.starts_with("  ")).collect();
     let script = format!("set -e; PATH='{}'\n{}", search_path(), commands.join("\n"));
     let printed = tool("sh", &["-c", &script]).unwrap();

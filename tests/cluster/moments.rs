@@ -335,7 +335,7 @@ async fn restore_takes_the_newest_sources_of_the_chosen_cluster() {
     }
     assert_eq!(last_moments(&dir).await.len(), 3, "an archive has made a second backup");
     let verified = run(&["backup", "verify", &dir]).await.stdout;
-    assert_eq!(verified.matches("is whole").count(), 3, "{verified}");
+    assert_eq!(verified.matches("is intact").count(), 3, "{verified}");
 
     let id = client(&old).cluster().await.unwrap().cluster.unwrap();
     let restore = ["backup", "restore", "--json", "--endpoint", &to, &dir];

@@ -164,7 +164,7 @@ async fn interrupted_restore_is_invisible_and_is_continued() {
     let (one, two) = (new.url(1), new.url(2));
     interrupt(&dir, &one, "changes").await;
     is_closed(&new, &one).await;
-    assert!(run(&two, &["ns", "list"]).await.contains("default answers 503"));
+    assert!(run(&two, &["ns", "list"]).await.contains("default responds with 503"));
     let overview = format!("{one}/v1/cluster/overview");
     wait_until("the restore is a problem", async || {
         let (_, text) = ask(&new, Method::GET, &overview, "").await;

@@ -35,7 +35,7 @@ pub(super) async fn run(
     }
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["BACKUP", "NAMESPACES", "CONTENTS", "SIZE", "MOMENTS", "CLUSTER"]);
+    table.set_header(["BACKUP", "NAMESPACES", "CONTENTS", "SIZE", "RESTORE POINTS", "CLUSTER"]);
     for (id, backup) in &backups {
         let Ok(backup) = backup else {
             table.add_row([id.as_str(), "damaged"]);
@@ -63,7 +63,7 @@ pub(super) async fn run(
 
 /// Returns the moments that can be restored from a backup.
 async fn moments(repository: &Repository, backup: &Manifest) -> Result<String, CommandError> {
-    let Some(first) = backup.moment_ms else { return Ok("one for each group".to_owned()) };
+    let Some(first) = backup.moment_ms else { return Ok("one per group".to_owned()) };
     let last = repository.last_moment(backup).await.map_err(failed)?;
     let first = tetrarch_backup::time_text(first);
     Ok(match last.map(tetrarch_backup::time_text).filter(|last| *last != first) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use clap::{ArgGroup, Args};
 use serde_json::json;
 
-use super::{StoredArgs, existing, failed, open_to_change};
+use super::{LockWaitArgs, StoredArgs, existing, failed};
 use crate::{CommandError, print};
 use tetrarch_backup::{Change, KeptFor, PrunePlan, Pruned, Removal};
 use tetrarch_runtime::Env;
@@ -15,7 +15,7 @@ use tetrarch_runtime::Env;
 pub(crate) struct PruneArgs {
     #[command(flatten)]
     stored: StoredArgs,
-    /// The number of the newest backups to keep, of each cluster.
+    /// How many of each cluster's latest backups to keep.
     #[arg(long, group = "removal", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// With --keep: removes only backups of this cluster.
@@ -30,10 +30,12 @@ pub(crate) struct PruneArgs {
     /// Lists what would be removed, and changes nothing.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    lock: LockWaitArgs,
 }
 
 pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> {
-    let PruneArgs { stored, keep, cluster, remove, remove_cluster, dry_run } = args;
+    let PruneArgs { stored, keep, cluster, remove, remove_cluster, dry_run, lock } = args;
     let removal = match (keep, remove_cluster) {
         (Some(keep), _) => {
             Removal::Superseded { keep: usize::try_from(keep).unwrap_or(usize::MAX), cluster }
@@ -46,7 +48,7 @@ pub(super) async fn run(args: PruneArgs, env: &Env) -> Result<(), CommandError> 
         let plan = reader.plan_prune(&removal, env.clock.wall_ms()).await.map_err(failed)?;
         (plan.totals(), plan)
     } else {
-        let repository = open_to_change(&place, Change::Remove, env).await.map_err(failed)?;
+        let repository = lock.open(&place, Change::Remove, env).await?;
         let done = match repository.plan_prune(&removal, env.clock.wall_ms()).await {
             Ok(plan) => repository.carry_out(&plan).await.map(|pruned| (pruned, plan)),
             Err(error) => Err(error),

@@ -23,25 +23,27 @@ pub(crate) struct RestoreArgs {
     /// [default: all].
     #[arg(long = "ns", value_name = "NAME[=NEW]", value_delimiter = ',')]
     namespaces: Vec<String>,
-    /// Takes the newest data up to this time, such as 2026-12-24T06:15:00Z [default: the newest data].
+    /// Point-in-time recovery: restores the last restore point at or before this time, such as
+    /// 2026-12-24T06:15:00Z [default: the latest data].
     #[arg(long, value_name = "TIME", value_parser = tetrarch_backup::parse_time)]
     at: Option<u64>,
-    /// Takes the linearizable namespaces from a backup of one moment or an archive, also if another backup is
+    /// Restores the linearizable namespaces from one consistent snapshot, even if another backup is
     /// newer.
     #[arg(long)]
     one_moment: bool,
-    /// The cluster whose backups are used, if the place has several: its id, or the beginning of it.
+    /// The source cluster, if the location has backups of several: its id, or a prefix of it.
     #[arg(long = "cluster", value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     source_cluster: Option<String>,
-    /// Restores also if a node seems to lack the disk space, or room for the keys with a TTL.
+    /// Restores even if a node seems to lack disk space, or capacity for the keys with a TTL.
     #[arg(long)]
     skip_disk_check: bool,
     #[command(flatten)]
     access: AccessArgs,
-    /// The place of the backups: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+    /// The backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX.
+    #[arg(value_name = "LOCATION")]
     place: OsString,
-    /// The id of the only backup that is used [default: the newest one of each namespace].
+    /// Uses only the backup with this id [default: the latest one of each namespace].
     id: Option<String>,
 }
 

@@ -15,10 +15,10 @@ use tetrarch_runtime::{Env, causes};
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     stored: StoredArgs,
-    /// Checks only this cluster: its id, or the beginning of it [default: each cluster of the place].
+    /// Checks only this cluster: its id, or a prefix of it [default: all clusters in the location].
     #[arg(long, value_name = "ID", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cluster: Option<String>,
-    /// The id of the backup [default: those that a restore takes].
+    /// The id of the backup [default: those that a restore would use].
     id: Option<String>,
 }
 
@@ -55,7 +55,7 @@ pub(super) async fn run(args: VerifyArgs, env: &Env) -> Result<(), CommandError>
         for Verified { id, cluster, contents, .. } in &whole {
             let cluster = cluster.as_ref().filter(|_| is_shared);
             let cluster = cluster.map(|id| format!(", of the cluster {id}")).unwrap_or_default();
-            print::line(format!("{id} is whole: {contents}{cluster}"));
+            print::line(format!("{id} is intact: {contents}{cluster}"));
         }
     } else if let Some(newest) = whole.first() {
         let entry = |one: &Verified| {

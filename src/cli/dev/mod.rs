@@ -35,7 +35,7 @@ pub(super) struct DevArgs {
     /// The number of nodes [default: 3, or as in the data directory].
     #[arg(long)]
     nodes: Option<u64>,
-    /// The number of groups [default: one a node].
+    /// The number of Raft groups that share the keys [default: one per node].
     #[arg(long)]
     groups: Option<u64>,
     /// Node N listens on this port plus N - 1 [default: 7101].
@@ -44,8 +44,8 @@ pub(super) struct DevArgs {
     /// The directory of all data and logs.
     #[arg(long, default_value = "./dev-data")]
     data_dir: PathBuf,
-    /// Runs the cluster with TLS, and requires a token for each request. The certificates and the
-    /// token are made in the data directory [default: as in the data directory].
+    /// Runs the cluster with TLS and authentication. The certificates and an administrator's token are
+    /// created in the data directory [default: as in the data directory].
     #[arg(long)]
     secure: bool,
     #[command(flatten)]
@@ -161,7 +161,7 @@ async fn watch(children: &mut [NodeProcess]) -> Result<(), CommandError> {
     loop {
         let mut living: Vec<_> = children.iter_mut().filter(|child| !child.is_over()).collect();
         if living.is_empty() {
-            return Err(CommandError::failed("all nodes have ended"));
+            return Err(CommandError::failed("all nodes have exited"));
         }
         let waits = living.iter_mut().map(|child| Box::pin(child.wait()));
         let (status, index, _) = select_all(waits).await;

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::super::print;
 use super::DevArgs;
 use super::settings::DevSettings;
+use crate::cluster_grid::{data_groups, groups_led};
 use tetrarch_local_cluster::{NodeProcess, SecureFiles};
 use tetrarch_wire::ClusterView;
 
@@ -50,7 +51,7 @@ pub(super) fn print(
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(["node", "URL", "pid", "groups led"]);
     for child in children {
-        let led = format!("{} of {groups}", leads(child.node));
+        let led = format!("{} of {}", groups_led(view, child.node), data_groups(view).count());
         table.add_row([child.node.to_string(), url(child.node), child.pid.to_string(), led]);
     }
     print::lines(table);
@@ -87,7 +88,7 @@ fn advice(url: &str, secure: Option<(&Path, &Path)>) -> String {
              {url}/v1/ns/default/keys/hello\n"
         ));
     }
-    text.push_str("Ctrl-C stops it.");
+    text.push_str(&format!("The web UI is at {url}/ui\nCtrl-C stops it."));
     text
 }
 

@@ -44,7 +44,7 @@ const BUSY: u8 = 75;
 pub(super) struct LockArgs {
     #[command(flatten)]
     namespace: NamespaceArgs,
-    /// How long the lock stays held after this process has vanished.
+    /// How long the lock stays held if this process dies.
     #[arg(long, default_value = "10s", value_parser = super::duration)]
     ttl: Duration,
     /// How long to wait for the lock; without it the command fails at once if the lock is held.
@@ -53,7 +53,7 @@ pub(super) struct LockArgs {
     /// The holder's name, shown to other users [default: this process and machine].
     #[arg(long)]
     owner: Option<String>,
-    /// How long the command may take to stop before it is killed; less when the lock ends before.
+    /// How long the command may take to exit before it is killed; less if the lock expires sooner.
     #[arg(long, default_value = "5s", value_parser = super::duration)]
     grace: Duration,
     /// Only shows the holder of the lock.
@@ -100,7 +100,7 @@ pub(super) async fn run(args: LockArgs, env: &Env) -> Result<(), CommandError> {
     if let Err(error) = released
         && was_held
     {
-        print::note(format!("the lock could not be released ({error}); it ends with its lease"));
+        print::note(format!("the lock could not be released ({error}); it expires with its lease"));
     }
     if is_interrupted {
         // A calling script expects to receive Ctrl-C too.

@@ -107,12 +107,13 @@ async fn lose(
 ) -> Result<(), CommandError> {
     let text = if guard.is_held() {
         let text = "the lock could not be renewed in time".to_owned();
-        print::error(&format!("{text}; stopping the command before the lock ends"));
+        print::error(&format!("{text}; stopping the command before the lock expires"));
         end(job, signals, Signal::TERM, end_of_grace(guard, grace)).await;
         text
     } else {
         let lost = guard.lost().now_or_never().map(|lost| lost.to_string());
-        let text = lost.unwrap_or_else(|| "the lease of the lock has ended".to_owned());
+        let text =
+            lost.unwrap_or_else(|| "the lease of the lock has expired or was revoked".to_owned());
         print::error(&format!("{text}; stopping the command"));
         let remaining = grace.saturating_sub(guard.over_for());
         end(job, signals, Signal::TERM, sleep(remaining)).await;
@@ -130,7 +131,7 @@ async fn end_the_rest(job: &mut Job, guard: &LockGuard, signals: &mut Signals, g
         _ = guard.lost() => {}
         _ = signals.next_end() => {}
     }
-    print::note(format!("the command has ended; stopping what it left running ({})", names(job)));
+    print::note(format!("the command has exited; stopping what it left running ({})", names(job)));
     end(job, signals, Signal::TERM, end_of_grace(guard, grace)).await;
 }
 
@@ -172,7 +173,7 @@ async fn kill(job: &Job) {
     if in_time.is_err() {
         let names = names(job);
         print::note(format!(
-            "still running although killed: {names}; the lock is kept until they end"
+            "still running although killed: {names}; the lock is kept until they exit"
         ));
         killed.await;
     }

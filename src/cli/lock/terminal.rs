@@ -63,3 +63,11 @@ pub(crate) fn give_to(group: i32) -> Result<(), CommandError> {
         Pid::from_raw(group).ok_or_else(|| CommandError::usage("0 is not a process group"))?;
     tcsetpgrp(&terminal.0, group).map_err(|error| CommandError::failed(error.to_string()))
 }
+
+/// Returns the process group, if this process was started as [`HELPER`]. That is no command of clap, which would
+/// suggest and complete it even if it were hidden.
+pub(crate) fn requested_group() -> Option<i32> {
+    let mut words = std::env::args_os().skip(1);
+    words.next().filter(|word| word == HELPER)?;
+    words.next()?.to_str()?.parse().ok()
+}

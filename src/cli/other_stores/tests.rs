@@ -65,7 +65,7 @@ fn consul_keeps_folders_and_reports_flags() {
     )
     .unwrap();
     assert_pairs(&seen, &[("a/", ""), ("a/b", "5432"), ("\u{fffd}", "")]);
-    for note in ["2: the member \"flags\"", "\"namespace\"", "3: the member \"colour\"", "U+FFFD"] {
+    for note in ["2: the field \"flags\"", "\"namespace\"", "3: the field \"colour\"", "U+FFFD"] {
         assert!(seen.notes.contains(note), "{note}: {}", seen.notes);
     }
 }
@@ -82,14 +82,14 @@ fn responses_of_both_http_apis_are_read() {
         {"LockIndex":1,"Key":"a/b","Flags":0,"Value":"MQ==","Session":"adf4238a"}]"#;
     let seen = read(consul).unwrap();
     assert_pairs(&seen, &[("a/", ""), ("a/b", "1")]);
-    assert_eq!(seen.notes, format!("line 2: the member \"Session\" is ignored: {NO_SESSION}"));
+    assert_eq!(seen.notes, format!("line 2: the field \"Session\" is ignored: {NO_SESSION}"));
 
     let etcd = r#"{"header":{"revision":"3"},"kvs":[
         {"key":"YQ==","create_revision":"2","mod_revision":"2","version":"1","lease":"0"},
         {"key":"Yg==","mod_revision":"3","value":"MQ==","lease":"7587862"}],"count":"2"}"#;
     let seen = read(etcd).unwrap();
     assert_pairs(&seen, &[("a", ""), ("b", "1")]);
-    assert_eq!(seen.notes, format!("line 3: the member \"lease\" is ignored: {NO_LEASE}"));
+    assert_eq!(seen.notes, format!("line 3: the field \"lease\" is ignored: {NO_LEASE}"));
 }
 
 #[test]
@@ -259,4 +259,21 @@ proptest! {
             prop_assert!(records.iter().flatten().all(|record| !record.key.is_empty()));
         }
     }
+}
+
+#[test]
+fn an_empty_file_is_a_failed_export() {
+    for (format, store) in [(InputFormat::Consul, Store::Consul), (InputFormat::Etcd, Store::Etcd)]
+    {
+        for text in ["", " \r\n", "\u{feff}"] {
+            let error = read_as(text, Some(format)).unwrap_err();
+            assert!(error.contains("the input is empty"), "{error}");
+        }
+        // As with --raw.
+        ExportRecords::new(&b""[..], store).next().unwrap().unwrap_err();
+    }
+    // These are exports of stores without keys.
+    assert_eq!(read_as("[]", Some(InputFormat::Consul)), Ok(Seen::default()));
+    assert_eq!(read_as(r#"{"header":{}}"#, Some(InputFormat::Etcd)), Ok(Seen::default()));
+    assert_eq!(read(""), Ok(Seen::default()));
 }

@@ -157,10 +157,14 @@ fn ambiguous_input_is_refused_with_its_line() {
         (Format::Tsv, b"a\tone\x0btwo\x0c\nb\tcaf\xe9\n", "line 2: the byte 0xe9 is not UTF-8"),
         (Format::Ndjson, b"{\"key\":\"caf\xe9\",\"value\":\"\"}\n", "line 1: the byte 0xe9"),
         (Format::Deb822, b"Package: a\nVersion: 1\nMaintainer: Jos\xe9\n", "line 3: the byte 0xe9"),
-        (Format::Tsv, b"a\t1\tx\nb\t2\ty\n", "line 1: as all others it has more than two columns"),
+        (
+            Format::Tsv,
+            b"a\t1\tx\nb\t2\ty\n",
+            "line 1: like all other lines, it has more than two columns",
+        ),
         (Format::Tsv, b"\"a\"\t\"1\"\n\"b\"\t\"2\"\t\"x\"\n", "line 2: it has 3 columns"),
-        (Format::Tsv, b"Key\tValue\na\t1\n", "line 1: it looks like a header"),
-        (Format::Tsv, b"\"key\"\t\"value\"\n\"a\"\t\"1\"\n", "line 1: it looks like a header"),
+        (Format::Tsv, b"Value\tKey\n1\ta\n", "line 1: the header has the value before"),
+        (Format::Tsv, b"\"value\"\t\"key\"\n\"1\"\t\"a\"\n", "line 1: the header has the value"),
         (
             Format::Ndjson,
             b"[\n{\"key\":\"a\",\"value\":\"\"}\n]\n",
@@ -172,6 +176,26 @@ fn ambiguous_input_is_refused_with_its_line() {
         let refusal = import(bytes, format, None).unwrap_err();
         assert!(refusal.contains(cause), "{refusal}");
     }
+}
+
+#[test]
+fn the_usual_header_is_skipped() {
+    for text in ["Key\tValue\r\na\t1\r\n", "\"key\"\t\"value\"\n\"a\"\t\"1\"\n"] {
+        assert_eq!(import(text.as_bytes(), Format::Tsv, None), Ok(pairs(&[("a", "1")])));
+    }
+}
+
+#[test]
+fn columns_are_never_swapped_in_silence() {
+    for text in ["value\tkey\n1\ta\n", "Value\tName\n1\ta\n", "data\tkey\n1\ta\n"] {
+        let error = import(text.as_bytes(), Format::Tsv, Some(true)).unwrap_err();
+        assert!(error.contains("put the key column first"), "{error}");
+    }
+    let records = pairs(&[("value", "key"), ("z", "1")]);
+    assert_eq!(import(b"value\tkey\nz\t1\n", Format::Tsv, Some(false)).unwrap(), records);
+    let mut writer = tsv::Writer::default();
+    let export: Vec<_> = records.iter().flat_map(|(k, v)| writer.record(k, v).unwrap()).collect();
+    assert_eq!(import(&export, Format::Tsv, None).unwrap(), records);
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl AccessRestore {
             ),
             (true, None) => {
                 return Err(CommandError::failed(
-                    "the backup has no users and roles, since an older release has made it: restore it \
+                    "the backup has no users and roles, since an older release created it: restore it \
                      without --users, and create them with `tetrarch auth`"
                         .to_owned(),
                 ));
@@ -84,7 +84,7 @@ impl AccessRestore {
                 "the cluster of the backup required tokens, and this cluster is OPEN TO EVERYBODY";
             if args.users {
                 return Err(CommandError::failed(format!(
-                    "{danger}, so nothing was restored: {REQUIRE}, and repeat the command with \
+                    "{danger}, so nothing was restored: {REQUIRE}, and run the command again with \
                      --token-file admin.token"
                 )));
             }
@@ -157,7 +157,7 @@ impl AccessRestore {
             (None, 0) => "",
             (None, _) => {
                 ". The users and roles of the backup were not restored: to create those that are \
-                 missing, repeat the command with --users-only"
+                 missing, run the command again with --users-only"
             }
         };
         format!("{state}{users}")
@@ -193,7 +193,7 @@ impl AccessRestore {
 /// Returns the error of a command that has restored its namespaces, but not all users and roles.
 fn missing(error: &(dyn std::error::Error + 'static)) -> CommandError {
     CommandError::failed(format!(
-        "{}; only users and roles are missing: repeat the command with --users-only in place of --users",
+        "{}; only users and roles are missing: run the command again with --users-only instead of --users",
         causes(error)
     ))
 }

@@ -44,15 +44,13 @@ pub(super) fn text(choice: &Choice, restored: &Restored) -> String {
     lines.extend(sources.iter().map(line));
     if sources.iter().any(|source| !source.is_eventual) {
         lines.push(match choice.is_one_moment() {
-            true => "the linearizable namespaces are of one moment".to_owned(),
-            false => "the linearizable namespaces are not of one moment".to_owned(),
+            true => "the linearizable namespaces are a consistent snapshot".to_owned(),
+            false => "the linearizable namespaces are not a consistent snapshot".to_owned(),
         });
     }
     if !restored.continued.is_empty() {
-        lines.push(format!(
-            "an interrupted restore was continued: {}",
-            restored.continued.join(", ")
-        ));
+        lines
+            .push(format!("an interrupted restore was resumed: {}", restored.continued.join(", ")));
     }
     lines.join("\n")
 }
