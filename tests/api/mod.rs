@@ -7,13 +7,15 @@
 //!
 //! `routes.md` has the examples that would not help a reader, so that every route has one.
 //!
-//! `TETRARCH_UPDATE_DOCS=1 cargo test --test cluster api::` rewrites the generated tables, and the outputs that
+//! `TETRARCH_UPDATE_DOCS=1 cargo test --test cluster api::` rewrites the generated parts, and the outputs that
 //! are wrong. It writes them in full, also where the page had abridged them.
 
+mod commands;
 mod covered;
 mod form;
 mod output;
 mod page;
+mod routes;
 mod runner;
 mod tables;
 

@@ -14,9 +14,12 @@ use super::{UPDATE, is_updating};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::node::binary;
 
-/// A generated table stands between lines that begin with these.
+/// The generated part of a page stands between lines that begin with these.
 const BEGIN: &str = "<!-- generated from ";
-const END: &str = "<!-- end of the generated table -->";
+const END: &str = "<!-- end of the generated ";
+
+/// The longest line of a paragraph.
+const PROSE_WIDTH: usize = 120;
 
 #[test]
 fn the_page_of_settings_has_what_the_help_says() {
@@ -36,6 +39,11 @@ fn the_page_of_errors_has_every_code() {
         [code.status().to_string(), format!("`{}`", code.as_str()), code.title().to_owned()]
     });
     check("docs/reference/errors.md", ["status", "code", "title"], rows);
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/errors.md");
+    let page = fs::read_to_string(file).unwrap();
+    for code in ErrorCode::ALL.iter().map(|code| code.as_str()) {
+        assert!(page.contains(&format!("\n| `{code}` | ")), "the page has no remedy for {code}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -54,28 +62,69 @@ async fn the_page_of_limits_has_what_a_node_reports() {
 
 /// Compares the generated table of a page with these rows, or replaces it.
 fn check(name: &str, head: [&str; 3], rows: impl Iterator<Item = [String; 3]>) {
-    let mut lines = vec![format!("| {} |", head.join(" | ")), "|---|---|---|".to_owned()];
-    lines.extend(
-        rows.map(|row| format!("| {} |", row.map(|cell| cell.replace('|', "\\|")).join(" | "))),
-    );
-    let table = format!("\n{}\n\n", lines.join("\n"));
+    check_blocks(name, &[table(head, rows)]);
+}
+
+/// Returns a table in Markdown, or nothing if there are no rows.
+pub(super) fn table<const N: usize>(
+    head: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let cell =
+        |text: String| text.trim().replace("\n\n", " ").replace('\n', " ").replace('|', "\\|");
+    let rows: Vec<_> =
+        rows.into_iter().map(|row| format!("| {} |", row.map(cell).join(" | "))).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    format!("| {} |\n|{}\n{}", head.join(" | "), "---|".repeat(N), rows.join("\n"))
+}
+
+/// Returns a link to a heading of the same page.
+pub(super) fn link(heading: &str) -> String {
+    let anchor = heading.to_lowercase().replace(' ', "-");
+    format!(
+        "[{heading}](#{})",
+        anchor.replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    )
+}
+
+/// Wraps paragraphs as the manual does.
+pub(super) fn prose(text: &str) -> String {
+    let wrapped = |paragraph: &str| {
+        let mut lines: Vec<String> = Vec::new();
+        for word in paragraph.split_whitespace() {
+            match lines.last_mut().filter(|line| line.len() + word.len() < PROSE_WIDTH) {
+                Some(line) => line.extend([" ", word]),
+                None => lines.push(word.to_owned()),
+            }
+        }
+        lines.join("\n")
+    };
+    text.trim().split("\n\n").map(wrapped).collect::<Vec<_>>().join("\n\n")
+}
+
+/// Compares the generated part of a page with these headings, paragraphs and tables, or replaces it.
+pub(super) fn check_blocks(name: &str, blocks: &[String]) {
+    let blocks: Vec<_> = blocks.iter().map(String::as_str).filter(|it| !it.is_empty()).collect();
+    let generated = format!("\n{}\n\n", blocks.join("\n\n"));
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
     let mut page = fs::read_to_string(&file).unwrap();
     let marker = page.find(BEGIN).expect("the page marks the beginning of its table");
     let begin = marker + page[marker..].find('\n').unwrap() + 1;
     let end = page.find(END).expect("the page marks the end of its table");
     if is_updating() {
-        page.replace_range(begin..end, &table);
+        page.replace_range(begin..end, &generated);
         fs::write(file, page).unwrap();
         return;
     }
     let shown = &page[begin..end];
     assert!(
-        shown == table,
+        shown == generated,
         "{name} differs from the code; {UPDATE}=1 rewrites it\n\
          --- only the page has\n{}\n--- only the code has\n{}",
-        lines_only_in(shown, &table),
-        lines_only_in(&table, shown),
+        lines_only_in(shown, &generated),
+        lines_only_in(&generated, shown),
     );
 }
 
@@ -95,7 +144,7 @@ fn description(help: &str, name: &str) -> String {
 }
 
 /// Splits a description into its meaning and its default, which may be empty.
-fn without_default(description: &str) -> (String, String) {
+pub(super) fn without_default(description: &str) -> (String, String) {
     let Some((before, rest)) = description.split_once(" [default: ") else {
         return (description.to_owned(), String::new());
     };
