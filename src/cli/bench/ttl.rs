@@ -35,7 +35,7 @@ pub(crate) async fn run(args: TtlArgs, env: &Env) -> Result<(), CommandError> {
     }
     let TtlReport { plain, with_ttl, expiry, .. } = report;
     print::line(format!(
-        "{:32}{:>10}{:>10}{:>8}",
+        "{:36}{:>10}{:>10}{:>8}",
         format!("{} keys", args.keys),
         "no TTL",
         "TTL",
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: TtlArgs, env: &Env) -> Result<(), CommandError> {
         ("CPU per PUT of a new key, us", plain.create_cpu_us, with_ttl.create_cpu_us),
         ("CPU per PUT of an existing key, us", plain.replace_cpu_us, with_ttl.replace_cpu_us),
     ] {
-        print::line(format!("{name:32}{plain:10.1}{with_ttl:10.1}{:8.2}", with_ttl / plain));
+        print::line(format!("{name:36}{plain:10.1}{with_ttl:10.1}{:8.2}", with_ttl / plain));
     }
     print::line(format!(
         "{} keys were deleted {:.1} s after their deadline; {} PUTs meanwhile, with a p99 of {:.1} ms",
