@@ -23,9 +23,12 @@ pub(super) enum LeaseCommand {
         /// The time to live, such as `60` (seconds) or `5m`; same as `--ttl TTL`.
         #[arg(value_name = "TTL", conflicts_with = "ttl", value_parser = super::duration)]
         time: Option<Duration>,
-        /// A key of the namespace `default` that must expire at exactly the same time as the lease.
+        /// A key that must expire at exactly the same time as the lease.
         #[arg(long, value_name = "KEY")]
         near: Option<String>,
+        /// The namespace of --near.
+        #[arg(long, default_value = "default", requires = "near")]
+        ns: String,
     },
     /// Lists the leases, except the TTLs of single keys.
     ///
@@ -80,9 +83,9 @@ pub(super) fn failure(error: &ClientError) -> CommandError {
 
 pub(super) async fn run(command: LeaseCommand, env: &Env) -> Result<(), CommandError> {
     match command {
-        LeaseCommand::Grant { cluster, ttl, time, near } => {
+        LeaseCommand::Grant { cluster, ttl, time, near, ns } => {
             let ttl = time.unwrap_or(ttl);
-            let near = near.as_deref().map(|key| ("default", key));
+            let near = near.as_deref().map(|key| (ns.as_str(), key));
             let lease = cluster.connection.client(env)?.grant_lease(ttl, near).await;
             let lease = lease.map_err(|error| failure(&error))?;
             if cluster.json {

@@ -50,6 +50,8 @@ async fn habitual_forms_have_the_expected_effect() {
 
     let json = |text: String| serde_json::from_str::<Value>(&text).unwrap();
     assert_eq!(json(run("", "--json lease grant 60", 0).await)["ttl_ms"], 60_000);
+    run("shop", "lease grant --near k", 0).await;
+    run("missing", "lease grant --near k", 1).await;
     let written = json(run("", "kv put --json k 1", 0).await);
     let swap =
         format!("kv put --if-match {} k 2", written["etag"].as_str().unwrap().trim_matches('"'));
