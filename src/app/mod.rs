@@ -228,6 +228,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     // stored here.
     node.groups.env().tasks.spawn("shards", Arc::clone(&node.shards).run());
     node.groups.env().tasks.spawn("streams", Arc::clone(&node.streams).run());
+    node.groups.env().tasks.spawn("timeline", Arc::clone(&node.recorder).run());
     let record = node.join_or_bootstrap(config).await?;
     let groups = &node.groups;
     let tasks = &groups.env().tasks;
@@ -297,8 +298,8 @@ fn watch_for_panics(env: &Env) {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default_hook(panic);
-        // The threads of backups share no state with the node, and report a panic as a failed backup.
-        if !tetrarch_backup::Schedule::owns_this_thread() {
+        // The threads of backups and of the timeline share no state with the node, and report a panic as an error.
+        if !tetrarch_backup::Schedule::owns_this_thread() && !SledSideStore::owns_this_thread() {
             tasks.fail(format!("a task panicked: {panic}"));
         }
     }));

@@ -36,6 +36,7 @@ use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{DirectoryLock, Env, causes};
+use tetrarch_service::timeline::Recorder;
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
 use tetrarch_storage::StorageError;
 use tetrarch_storage::limits::HEADROOM_SEGMENTS;
@@ -51,6 +52,7 @@ pub struct Node {
     pub(super) consensus_rpc: Arc<ConsensusRpcServer>,
     pub(super) router: http::HttpService,
     pub(super) service: Service,
+    pub(super) recorder: Arc<Recorder>,
     pub(super) shards: Arc<Shards>,
     pub(super) streams: Arc<Streams>,
     pub(super) bootstrap: Arc<Bootstrap>,
@@ -83,8 +85,8 @@ impl Node {
         platform.register(&metrics);
         let backups = Backups::load(config, &metrics)?;
         let (root, certificate) = (platform.index_root.clone(), platform.security.tls.clone());
-        let (Platform { disk, address, admin_token, security, build_peer_pool, .. }, node_storage) =
-            NodeStorage::open(config, platform, env, &metrics).await?;
+        let (platform, node_storage) = NodeStorage::open(config, platform, env, &metrics).await?;
+        let Platform { disk, address, admin_token, security, build_peer_pool, .. } = platform;
         let rollback_detector = Arc::new(RollbackDetector::open(node_storage.log.clone()));
         let inputs = verifier_inputs(&node_storage, &rollback_detector, env);
         let shards = shards(config, &node_storage, &rollback_detector, env, &metrics);
@@ -132,6 +134,7 @@ impl Node {
         let options = http_options(config, security, env)?;
         Ok(Self {
             env: env.clone(),
+            recorder: Recorder::open(service.clone(), Arc::clone(&groups), platform.timeline).await,
             rollback_detector,
             groups,
             consensus_rpc,
@@ -306,7 +309,9 @@ impl Node {
             log.close().await;
             return Ok(());
         }
-        Ok(close_files(log, state, &self.env).await?)
+        close_files(log, state, &self.env).await?;
+        self.recorder.close().await;
+        Ok(())
     }
 }
 

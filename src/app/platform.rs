@@ -22,7 +22,11 @@ use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{DirectoryLock, Env};
 use tetrarch_storage::Disk;
 use tetrarch_storage::disk::RealDisk;
+use tetrarch_storage::engine::{SideStore, SledSideStore};
 use tetrarch_storage::state::StateOptions;
+
+/// The directory with the events and the load that a node has recorded.
+pub(super) const TIMELINE_DIR: &str = "timeline";
 
 /// Builds a node's peer transport from its handshake policy, and returns the HTTP routes that the
 /// transport needs.
@@ -38,6 +42,8 @@ pub struct Platform {
     /// The directory of the working index. Without it the index is in memory, and the log and the
     /// state start no threads: the owner of the node drives its log (`Log::drive`).
     pub index_root: Option<PathBuf>,
+    /// Keeps the events and the load that the node records.
+    pub timeline: Arc<dyn SideStore>,
     /// Limits of the state.
     pub state: StateOptions,
     /// Held as long as the node exists.
@@ -102,6 +108,7 @@ impl Platform {
         };
         Ok(Self {
             disk,
+            timeline: Arc::new(SledSideStore::new(root.join(TIMELINE_DIR))),
             index_root: Some(root),
             state: StateOptions::default(),
             lock: Some(lock),

@@ -31,7 +31,7 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 10] = [
+pub(super) const DATA: [&str; 11] = [
     "LOCK",
     "identity",
     "founded",
@@ -42,6 +42,7 @@ pub(super) const DATA: [&str; 10] = [
     "log",
     "checkpoints",
     "index",
+    super::platform::TIMELINE_DIR,
 ];
 
 /// Keeps other users from the data that an earlier release has written, or that was copied.

@@ -54,6 +54,7 @@ mod restores;
 mod routes;
 mod scan;
 mod server;
+mod timeline;
 mod tolerance;
 mod trace;
 mod txn;

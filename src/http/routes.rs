@@ -17,7 +17,7 @@ use tetrarch_wire::{
     AUTH_PATH, CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH,
     LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH,
     NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH, RESTORES_PATH, ROUTE_PATH,
-    SETTINGS_PATH, VERIFY_PATH,
+    SETTINGS_PATH, TIMELINE_PATH, VERIFY_PATH,
 };
 
 use tetrarch_placement::Right;
@@ -32,8 +32,8 @@ use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
 use super::{
     ApiState, RequestContext, admin, auth, batch, group_rows, last_backup, leases, limits_endpoint,
-    lists, locks, openapi, overview, placement, probes, resharding, restores, scan, trace, txn, ui,
-    verify, watch,
+    lists, locks, openapi, overview, placement, probes, resharding, restores, scan, timeline,
+    trace, txn, ui, verify, watch,
 };
 
 /// The route of a key in the path.
@@ -299,6 +299,7 @@ table! {
     CLUSTER_PATH => Request { get admin::cluster => Need::Status, []; }
     MEMBERS_PATH => Request { get members::members => Need::Status, []; }
     OVERVIEW_PATH => Own { get overview::overview => Need::Status, []; }
+    TIMELINE_PATH => Own { get timeline::timeline => Need::Status, []; }
     DIGEST_PATH => Request { get admin::digest => Need::Cluster, [; Internal]; }
     VERIFY_PATH => Request {
         post verify::verify => Need::Cluster, [GROUP, BODY; RefusedNotFound, InvalidCursor];

@@ -74,6 +74,10 @@ pub enum Feature {
     TtlIndex,
     /// A reserve beyond the limit of namespaces.
     NamespaceReserve,
+    /// Requests for the events and the load that another node has recorded.
+    Timeline,
+    /// The built-in roles `backup` and `monitor`.
+    BuiltInRoles,
 }
 
 impl Feature {
@@ -105,6 +109,7 @@ impl Feature {
             | Self::StrictDeadlines
             | Self::LeaseReserve
             | Self::TtlIndex
+            | Self::Timeline
             | Self::NamespaceReserve
             | Self::BuiltInRoles
             | Self::TrackedRemovals => 4,

@@ -57,6 +57,7 @@ mod scan;
 mod session;
 mod shared_places;
 mod strict_deadline;
+pub mod timeline;
 pub mod transactions;
 mod upgrade;
 pub mod usage;
@@ -195,6 +196,7 @@ struct Coordinator {
     machine: DescribeMachine,
     request_counts: RequestCounts,
     overview: OverviewCache,
+    timeline: timeline::TimelineState,
     started: Moment,
     process_clock: strict_deadline::ProcessClock,
     routing_table: CurrentTable,
@@ -264,6 +266,7 @@ impl Service {
             machine: parts.machine,
             request_counts: RequestCounts::default(),
             overview: OverviewCache::default(),
+            timeline: timeline::TimelineState::default(),
             started,
             process_clock: strict_deadline::ProcessClock::default(),
             routing_table,

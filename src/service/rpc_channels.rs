@@ -12,6 +12,7 @@ use crate::replica_read::messages::{ReplicaRequest, ReplicaResponse};
 use crate::routing::forward::{
     ForwardError, Forwarded, GroupResponse, decode_response, encode_response,
 };
+use crate::timeline::{NodeTimeline, Window};
 use tetrarch_model::{NamespaceId, codec};
 use tetrarch_peer::Priority::Data;
 use tetrarch_peer::{CallChannel, Channel, Encoding, StreamChannel};
@@ -68,6 +69,8 @@ pub(crate) const HEALTH_REPORT: CallChannel<(), HealthReport> = CallChannel::new
 /// Rows, changes or an export, which another node relays to a backup.
 pub(crate) const BACKUP_READ: StreamChannel<RelayRequest> =
     StreamChannel::new(24, Encoding::POSTCARD);
+/// The events and the load that a node has recorded. Needs catalog format 4.
+pub(crate) const TIMELINE: CallChannel<Window, NodeTimeline> = CallChannel::postcard(40, Data);
 
 #[cfg(test)]
 mod tests {

@@ -356,3 +356,15 @@ pub const LOG_LARGE_BATCH_BYTES: u64 = 64 * 1024;
 
 /// Values that a running digest keeps, one for each batch of entries: those of some seconds in a busy group.
 pub const DIGEST_VALUES_MAX: usize = 8_192;
+
+/// The most disk space of the side store, which has the events and graphs of the web UI.
+pub const SIDE_STORE_BYTES_MAX: u64 = 12 << 20;
+
+/// The cache of sled for the side store.
+pub const SIDE_STORE_CACHE_BYTES: u64 = 1 << 20;
+
+/// How long a start waits for the rows of the side store, before it goes on without them.
+pub const SIDE_STORE_LOAD_MAX: Duration = Duration::from_secs(10);
+
+/// How long a caller waits for a write to the side store. The write itself goes on.
+pub const SIDE_STORE_SAVE_MAX: Duration = Duration::from_secs(2);

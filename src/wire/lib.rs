@@ -33,6 +33,7 @@ mod readiness;
 mod resharding;
 mod restores;
 mod scans;
+mod timeline;
 mod tolerance;
 mod trace;
 mod verify;
@@ -95,6 +96,7 @@ pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,
     WatchRow,
 };
+pub use timeline::{ClusterEvent, LoadPoint, TIMELINE_PATH, TimelineView};
 pub use tolerance::{DiskView, OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
 pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
 pub use verify::{

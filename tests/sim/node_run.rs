@@ -179,6 +179,7 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
             ended: node_run.ended.clone(),
         }),
         index_root: None,
+        timeline: world.timeline(node_run.id),
         state: StateOptions { memtable_bytes: world.plan.memtable_bytes, ..Default::default() },
         lock: None,
         address: address(node_run.id),

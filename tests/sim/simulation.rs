@@ -39,6 +39,7 @@ pub mod run;
 pub mod shrink;
 pub mod swarm;
 pub mod sweep;
+pub mod timeline;
 pub mod trace;
 pub mod voters;
 pub mod world;

@@ -24,6 +24,7 @@ use super::node_run::{self, NodeRun};
 use super::plan::{CrashKind, Plan, Target};
 use super::swarm::coverage::Activity;
 use super::swarm::lost_disks::{self, LostDisk};
+use super::timeline::CheckedTimeline;
 use super::trace::Trace;
 use super::voters::Voters;
 
@@ -60,6 +61,7 @@ struct Machine {
     /// Whether its node does not start again when the faults end.
     is_dead: AtomicBool,
     disk: SimDisk,
+    timeline: Arc<CheckedTimeline>,
     wall_offset_ms: Arc<AtomicI64>,
     /// The duration of a sync while the disk is slow.
     slow: Mutex<Option<Duration>>,
@@ -77,6 +79,7 @@ impl World {
                 is_used: AtomicBool::new(id <= plan.nodes),
                 is_dead: AtomicBool::new(false),
                 disk: SimDisk::new(),
+                timeline: Arc::default(),
                 wall_offset_ms: Arc::default(),
                 slow: Mutex::default(),
                 stop_reasons: Mutex::default(),
@@ -117,6 +120,11 @@ impl World {
     /// Returns a node's disk.
     pub fn disk(&self, id: u64) -> &SimDisk {
         &self.machines[&id].disk
+    }
+
+    /// Returns the store of a node's timeline.
+    pub fn timeline(&self, id: u64) -> Arc<CheckedTimeline> {
+        Arc::clone(&self.machines[&id].timeline)
     }
 
     /// Returns the offset of a node's wall clock.

@@ -119,6 +119,10 @@ const ALLOWED_WITH_DISK_FAULTS: &[(&[&str], &str)] = &[
         "Raft's message about a log that a full disk has stopped",
     ),
     (
+        &["cannot read the events and graphs of the web ui"],
+        "sled's files of the timeline after a power cut; they hold no data of clients",
+    ),
+    (
         &["sled::", "storagefull"],
         "the working index on a full disk; the node stops, and makes it anew when it starts",
     ),

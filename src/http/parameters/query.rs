@@ -10,6 +10,7 @@ use tetrarch_placement::Mode;
 use tetrarch_runtime::limits::{KEY_BYTES_MAX, TRACE_RECORDS_MAX};
 use tetrarch_service::Kinds;
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
+use tetrarch_service::timeline::TimeRange;
 
 use super::path::{LEASE_PATTERN, NAMESPACE_PATTERN};
 use super::{Location, Parameter, Parser, QueryParameter};
@@ -149,6 +150,11 @@ pub(crate) const SERVES: QueryParameter<Mode> = custom("serves", parse_serves)
     )
     .pattern("^(linearizable|eventual)$");
 
+// The timeline.
+pub(crate) const RANGE: QueryParameter<TimeRange> = custom("range", parse_range)
+    .describe("How far the load goes back: `5m` (the default), `1h`, `6h` or `24h`.")
+    .pattern("^(5m|1h|6h|24h)$");
+
 /// The key of `/v1/ns/{ns}/key`, whose operations are otherwise those of a key in the path.
 pub(crate) const TARGET_KEY64: QueryParameter<Bytes> = KEY64
     .describe("The key in base64url, with or without padding.")
@@ -278,6 +284,16 @@ fn parse_kinds(name: &str, raw: &str) -> Result<Kinds, HttpError> {
         }
     }
     Ok(kinds)
+}
+
+fn parse_range(name: &str, raw: &str) -> Result<TimeRange, HttpError> {
+    match form_text(raw)?.as_str() {
+        "5m" => Ok(TimeRange::FiveMinutes),
+        "1h" => Ok(TimeRange::Hour),
+        "6h" => Ok(TimeRange::SixHours),
+        "24h" => Ok(TimeRange::Day),
+        _ => Err(HttpError::invalid(format!("{name} must be 5m, 1h, 6h or 24h"))),
+    }
 }
 
 fn parse_serves(name: &str, raw: &str) -> Result<Mode, HttpError> {

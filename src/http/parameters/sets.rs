@@ -136,6 +136,7 @@ sets! {
     OVERVIEW for "get_overview" => [
         query::FOLLOW.describe("`1` for a stream of documents instead of one.").pattern("^[01]$"),
     ];
+    TIMELINE for "get_timeline" => [query::RANGE];
     GROUP_ROWS for "get_group_rows" => [query::NODE];
     GROUP_CHANGES for "get_group_changes" => [query::AFTER, query::NODE];
     // The handler ignores other parameters.

@@ -66,6 +66,7 @@ const DECISIONS: [(Who, &[&str]); 8] = [
             "get_cluster",
             "get_members",
             "get_overview",
+            "get_timeline",
             "get_settings",
             "get_name",
             "list_leases",

@@ -26,7 +26,7 @@ use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
 use crate::rpc_channels::{
     self, BACKUP_READ, FORWARD, HEALTH_REPORT, PLAIN_STATUS, REPLICA_READ, STATUS, SWITCH_FREEZE,
-    SWITCH_PROGRESS, SWITCH_RECORDS,
+    SWITCH_PROGRESS, SWITCH_RECORDS, TIMELINE,
 };
 use crate::{Context, Service};
 
@@ -75,6 +75,7 @@ impl ServiceRpcServer {
             STATUS(()) => self.service.report(),
             PLAIN_STATUS(()) => self.service.report(),
             HEALTH_REPORT(()) => coordinator.health_report(),
+            TIMELINE(window) => coordinator.timeline.report(window),
             SWITCH_FREEZE(request) => handle_freeze(coordinator, request).await,
             SWITCH_PROGRESS(job) => coordinator.switch_progress.progress(job),
             SWITCH_RECORDS((namespace, after)) => RecordPage::read(coordinator, namespace, after).await,

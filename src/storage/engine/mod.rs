@@ -9,6 +9,7 @@
 
 mod fail_stop;
 mod memory;
+mod side_store;
 mod sled;
 
 #[cfg(test)]
@@ -20,6 +21,7 @@ use bytes::Bytes;
 
 pub use fail_stop::{Failure, GuardedEngine};
 pub use memory::MemoryEngine;
+pub use side_store::{SideRows, SideStore, SledSideStore};
 pub use sled::SledEngine;
 pub(crate) use sled::contain;
 

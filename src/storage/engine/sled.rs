@@ -1,4 +1,4 @@
-//! The working index in sled; no other file uses sled.
+//! The working index in sled.
 //!
 //! Why it is isolated: on Linux sled 0.34 calls `sync_file_range`, which makes nothing durable, and
 //! reuses segments in an order that relies on it. After a power cut it panics at open or opens
@@ -204,7 +204,7 @@ fn closed() -> StorageError {
 /// handle of sled joins its flush thread but not its thread pool. A child process that was just
 /// started also holds copies of all open files until it runs its program.
 #[allow(clippy::disallowed_methods, reason = "sled's files are outside of Disk")]
-fn wait_unlocked(dir: &Path) -> io::Result<()> {
+pub(super) fn wait_unlocked(dir: &Path) -> io::Result<()> {
     let file = fs::File::open(dir.join("db"))?;
     file.lock()?;
     file.unlock()
@@ -225,7 +225,7 @@ fn empty(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the bytes that the files take on disk, without holes.
-fn directory_bytes(dir: &Path) -> io::Result<u64> {
+pub(super) fn directory_bytes(dir: &Path) -> io::Result<u64> {
     use std::os::unix::fs::MetadataExt;
     let mut bytes = 0;
     for entry in fs::read_dir(dir)? {
@@ -241,7 +241,7 @@ fn directory_bytes(dir: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-fn sync_files(dir: &Path) -> io::Result<()> {
+pub(super) fn sync_files(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {

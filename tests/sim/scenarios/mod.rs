@@ -29,6 +29,7 @@ mod locks;
 mod namespaces;
 mod reads;
 mod resharding;
+mod timeline;
 mod transactions;
 mod watches;
 

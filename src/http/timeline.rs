@@ -1,0 +1,98 @@
+//! `GET /v1/cluster/timeline`: the recent events of the cluster, and its load over time.
+//!
+//! Promises: the response names no namespace, so it is the same for all users.
+
+use std::collections::BTreeSet;
+
+use axum::extract::Request;
+use axum::response::Response;
+
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::NodeState;
+use tetrarch_service::timeline::{Event, TimedEvent, Window};
+use tetrarch_wire::{ClusterEvent, LoadPoint, TimelineView};
+
+use super::admin::answer;
+use super::parse::Query;
+use super::server::error::HttpError;
+use super::{ApiState, RequestContext};
+use crate::parameters::query::RANGE;
+use crate::parameters::sets;
+
+/// Returns the recent events of the cluster, and its load over up to a day.
+#[utoipa::path(get, path = "/v1/cluster/timeline", operation_id = "get_timeline", tag = "cluster",
+    responses((status = 200, description = "The events and the load", body = TimelineView)))]
+pub(super) async fn timeline(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let range = Query::of(request.uri().query(), sets::TIMELINE.names())?.get(&RANGE)?;
+    let _permit = state.permits.overview(&request_ctx.access)?;
+    let timeline = state.service.timeline(range.unwrap_or_default()).await?;
+    let rounded = |rate: f64| (rate * 1e3).round() / 1e3;
+    let load = timeline.load.iter().map(|(at_ms, rates)| LoadPoint {
+        at_ms: *at_ms,
+        reads_per_s: rounded(rates.reads),
+        writes_per_s: rounded(rates.writes),
+        failures_per_s: rounded(rates.failures),
+        p99_seconds: rates.p99,
+    });
+    let Window { from_ms, to_ms, step_ms } = timeline.window;
+    let view = TimelineView {
+        from_ms,
+        to_ms,
+        step_ms,
+        missing_nodes: timeline.missing.iter().map(|node| node.0).collect(),
+        load: load.collect(),
+        events: timeline.events.iter().map(|(one, seen_by)| event(one, seen_by)).collect(),
+    };
+    Ok(answer(state, request_ctx, view))
+}
+
+fn event(timed: &TimedEvent, seen_by: &BTreeSet<NodeId>) -> ClusterEvent {
+    let of_node =
+        |kind, NodeId(id), what: &str| (kind, Some(id), None, format!("node {id} {what}"));
+    let name = |group| match group {
+        GroupId::SYSTEM => "the system group".to_owned(),
+        GroupId(id) => format!("group {id}"),
+    };
+    let resharding = |kind, groups: u64, what: &str| {
+        let plural = if groups == 1 { "" } else { "s" };
+        (kind, None, None, format!("resharding to {groups} group{plural} {what}"))
+    };
+    let (kind, node, group, text) = match timed.event {
+        Event::Started(node) => of_node("node_started", node, "started"),
+        Event::Stopped(node) => of_node("node_stopped", node, "shut down"),
+        Event::Unreachable(node) => of_node("node_unreachable", node, "is unreachable"),
+        Event::Reachable(node) => of_node("node_reachable", node, "is reachable again"),
+        Event::State(node, state) => of_node("membership_changed", node, &membership(state)),
+        Event::Leader(group, Some(NodeId(id))) => {
+            ("leader_elected", Some(id), Some(group.0), format!("node {id} leads {}", name(group)))
+        }
+        Event::Leader(group, None) => {
+            ("leader_lost", None, Some(group.0), format!("{} has no leader", name(group)))
+        }
+        Event::Resharding(groups) => resharding("resharding_started", groups, "started"),
+        Event::Resharded(groups) => resharding("resharding_finished", groups, "finished"),
+    };
+    let previous = timed.previous.map(|NodeId(id)| format!(" (was node {id})"));
+    ClusterEvent {
+        at_ms: timed.at_ms,
+        kind: kind.to_owned(),
+        node,
+        group,
+        text: text + previous.as_deref().unwrap_or_default(),
+        seen_by: seen_by.iter().map(|node| node.0).collect(),
+    }
+}
+
+fn membership(state: NodeState) -> String {
+    match state {
+        NodeState::Joining => "is joining the cluster".to_owned(),
+        NodeState::Active => "is an active member".to_owned(),
+        NodeState::Replaced { by } => format!("is being replaced by node {}", by.0),
+        NodeState::Leaving => "is leaving the cluster".to_owned(),
+        NodeState::Removed => "was removed".to_owned(),
+    }
+}
