@@ -31,7 +31,7 @@ const WIDTH: usize = 100;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
-    /// Shows the nodes, the groups with their leaders, and what is wrong.
+    /// Shows the nodes, the groups with their leaders, and any problems.
     Status {
         #[command(flatten)]
         connection: ConnectionArgs,
@@ -42,8 +42,8 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Says whether the cluster is healthy. Exit codes: 0 it is; 10 a warning; 11 a critical problem; 12 not known,
-    /// because no node answers in time, or it refuses.
+    /// Checks the health of the cluster. Exit codes: 0 healthy; 10 warning; 11 critical; 12 unknown, because no
+    /// node responds in time or the request is refused.
     Health(super::namespaces::ClusterArgs),
     /// Compares the replicas of all groups and eventual namespaces, and changes no data. Exit codes: 0 they are equal;
     /// 11 some have diverged; 12 some could not be compared.
@@ -64,7 +64,7 @@ pub(super) enum ClusterCommand {
         /// The node that takes its place; it must already run, started with `serve --join`.
         #[arg(long = "with", value_name = "NEW")]
         new: u64,
-        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
+        /// Removes the node even if it is unreachable. This loses the writes of eventual namespaces
         /// that no other node has. If all nodes of a group from before a split or merge are dead and
         /// removed with this flag, all history up to that split or merge is deleted on every node.
         #[arg(long)]
@@ -73,14 +73,14 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Removes a node: its replicas move to the others, and then its process ends.
+    /// Decommissions a node: its replicas move to the other nodes, and then its process exits.
     Remove {
         #[command(flatten)]
         connection: ConnectionArgs,
         /// The node to remove. It may be dead.
         #[arg(value_name = "NODE")]
         node: u64,
-        /// Removes the node also if it does not answer. This loses the writes of eventual namespaces
+        /// Removes the node even if it is unreachable. This loses the writes of eventual namespaces
         /// that no other node has. If all nodes of a group from before a split or merge are dead and
         /// removed with this flag, all history up to that split or merge is deleted on every node.
         #[arg(long)]
@@ -117,7 +117,7 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Explains why a group lies and is led where it is.
+    /// Explains the placement of a group's replicas and of its leader.
     Explain {
         #[command(flatten)]
         connection: ConnectionArgs,
@@ -134,7 +134,7 @@ pub(super) enum ClusterCommand {
     Finalize {
         #[command(flatten)]
         connection: ConnectionArgs,
-        /// A node that is gone for good, and need not answer.
+        /// A node that is permanently lost, and need not respond.
         #[arg(long, value_name = "NODE")]
         without: Option<u64>,
         /// Prints the response as one JSON line.
@@ -225,7 +225,7 @@ async fn explain(client: &Client, group: Option<u64>, json: bool) -> Result<(), 
             true => print::json(&json!(view)),
             false => print::lines(format!(
                 "{}groups: {}",
-                resharding::draw(&view),
+                resharding::draw(&view, None),
                 resharding::advice(&view, is_upgrading(client).await)
             )),
         }
@@ -253,7 +253,7 @@ fn explanation(explained: &GroupExplanation) -> String {
     };
     let mut lines = vec![format!("group {} {leader}", explained.group)];
     lines.extend(
-        explained.replicas.iter().map(|r| format!("  copy on node {}: {}", r.node, r.reason)),
+        explained.replicas.iter().map(|r| format!("  replica on node {}: {}", r.node, r.reason)),
     );
     lines.push(format!("  leader: {}", explained.leadership));
     lines.push(format!("  next: {}", explained.next));
@@ -298,7 +298,10 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
         return as_json(&document);
     }
     let tolerance = document.fault_tolerance.as_ref().map(tolerance::draw).unwrap_or_default();
-    let resharding = document.resharding.as_ref().map(resharding::draw).unwrap_or_default();
+    let resharding = document.resharding.as_ref();
+    let resharding = resharding
+        .map(|view| resharding::draw(view, document.resharding_percent))
+        .unwrap_or_default();
     let disks = disks::draw(&document.disks);
     let name = document.name.map(|name| format!("{name}: ")).unwrap_or_default();
     let overview = document.overview;

@@ -32,6 +32,21 @@ fn mark(group: &GroupView, node: u64) -> char {
     }
 }
 
+/// Returns the groups that people count: those with keys, without the system group.
+pub(super) fn data_groups(view: &ClusterView) -> impl Iterator<Item = &GroupView> {
+    view.groups.iter().filter(|group| group.id != 0)
+}
+
+/// Returns how many of these groups a node leads.
+pub(super) fn groups_led(view: &ClusterView, node: u64) -> usize {
+    data_groups(view).filter(|group| group.leader == Some(node)).count()
+}
+
+/// Returns "1 group" or "3 groups".
+pub(super) fn count_of_groups(count: u64) -> String {
+    format!("{count} group{}", if count == 1 { "" } else { "s" })
+}
+
 fn style(mark: char) -> Style {
     match mark {
         '●' => AnsiColor::Green.on_default(),
@@ -59,7 +74,7 @@ pub(super) fn draw(
     let reason = match &status.placement {
         Some(placement) => placement.waits_for.clone(),
         None => Some(
-            "the leader of group 0 does not answer, or runs an older release: upgrade all nodes"
+            "the leader of group 0 does not respond, or runs an older release: upgrade all nodes"
                 .to_owned(),
         ),
     };
@@ -97,7 +112,11 @@ pub(super) fn draw(
                 line(&mut out, row);
             }
         }
-        out.push_str("\n● leads  · follows  ○ learns  ▿ lags  × no answer\n");
+        out.push_str("\n● leader  · follower  ○ learner  ▿ lagging  × down\n");
+    }
+    if !view.groups.is_empty() {
+        let groups = count_of_groups(data_groups(view).count() as u64);
+        line(&mut out, format!("{groups}, plus the system group (0)"));
     }
     let headless: Vec<_> =
         view.groups.iter().filter(|g| g.leader.is_none()).map(|g| g.id.to_string()).collect();
@@ -119,7 +138,7 @@ fn pending(upgrade: &UpgradeView) -> String {
     let command = "`tetrarch cluster finalize` does it, and no node can go back then";
     match (&upgrade.held_back_by[..], upgrade.seconds_left) {
         ([], Some(left)) => {
-            format!("{state}; {command}; it happens by itself in {}", uptime(left * 1000))
+            format!("{state}; {command}; it happens automatically in {}", uptime(left * 1000))
         }
         ([], None) => format!("{state}; {command}"),
         (nodes, _) => {
@@ -171,8 +190,8 @@ fn stuck(view: &ClusterView, tolerance: Option<&ToleranceView>) -> Option<String
     let nodes: Vec<_> = missing.iter().map(u64::to_string).collect();
     (!groups.is_empty()).then(|| {
         format!(
-            "without a majority: {}; their writes and linearizable reads fail until more of these nodes \
-             answer: {}",
+            "without a quorum: {}; their writes and linearizable reads fail until more of these nodes \
+             respond: {}",
             groups.join(", "),
             nodes.join(", ")
         )
@@ -195,7 +214,7 @@ fn node_line(node: &NodeView, status: &ClusterStatus, scheme: &str) -> String {
     let state = match (&node.replaced_by, node.reachable) {
         (Some(by), _) => format!("{} by {by}", node.state),
         (None, _) if node.state == "removed" => node.state.clone(),
-        (None, false) => styled(AnsiColor::Red.on_default(), "no answer"),
+        (None, false) => styled(AnsiColor::Red.on_default(), "unreachable"),
         (None, true) => node.state.clone(),
     };
     let uptime = node.uptime_ms.map_or_else(String::new, |ms| format!(", up {}", uptime(ms)));
@@ -203,13 +222,14 @@ fn node_line(node: &NodeView, status: &ClusterStatus, scheme: &str) -> String {
     let zone = placement.filter(|placement| !placement.zone.is_empty());
     let zone = zone.map_or_else(String::new, |placement| format!(", {}", placement.zone));
     let is_reader = placement.is_some_and(|placement| placement.reader);
-    let groups = &status.view.groups;
+    let groups = || data_groups(&status.view);
     let role = if is_reader && node.replicas == 0 {
-        let held = groups.iter().filter(|group| group.learners.contains(&node.id)).count();
-        format!("reader, follows {held} of {}", groups.len())
+        let held = groups().filter(|group| group.learners.contains(&node.id)).count();
+        format!("read replica, follows {held} of {}", groups().count())
     } else {
-        let reader = if is_reader { "reader, " } else { "" };
-        format!("{reader}leads {} of {}", node.leads, node.replicas)
+        let reader = if is_reader { "read replica, " } else { "" };
+        let held = groups().filter(|group| group.voters.contains(&node.id)).count();
+        format!("{reader}leads {} of {held}", groups_led(&status.view, node.id))
     };
     let (id, address) = (node.id, &node.address);
     format!("node {id:<4} {scheme}://{address:<21} {state}{uptime}{version}{zone}, {role}")
@@ -226,10 +246,10 @@ pub(super) fn uptime(ms: u64) -> String {
 }
 
 fn counts(view: &ClusterView, node: &NodeView) -> String {
-    let marks: Vec<char> = view.groups.iter().map(|group| mark(group, node.id)).collect();
+    let marks: Vec<char> = data_groups(view).map(|group| mark(group, node.id)).collect();
     let of = |kind: char| marks.iter().filter(|mark| **mark == kind).count();
     format!(
-        "node {:<4} leads {:<5} follows {:<5} learns {:<5} lags {:<5} no answer {}",
+        "node {:<4} leads {:<5} follows {:<5} learns {:<5} lags {:<5} down {}",
         node.id,
         of('●'),
         of('·'),
@@ -300,8 +320,9 @@ mod tests {
         assert!(text.contains("node 2   ▿  ●  ▿  ●  ▿"), "{text}");
         assert!(text.contains("node 3   ×  ×  ×  ×  ×"), "{text}");
         assert!(text.contains("without a known leader: 4"), "{text}");
-        assert!(text.contains("up 1 min 1 s"), "{text}");
-        assert!(!text.contains("majority"), "two of three answer: {text}");
+        assert!(text.contains("up 1 min 1 s, leads 1 of 4"), "{text}");
+        assert!(text.contains("\n4 groups, plus the system group (0)"), "{text}");
+        assert!(!text.contains("quorum"), "two of three answer: {text}");
     }
 
     #[test]
@@ -310,16 +331,13 @@ mod tests {
         view.view.nodes[1].reachable = false;
         view.view.groups[1].voters = vec![1];
         let text = plain(&draw(&view, None, "http", 80));
-        assert!(text.contains("without a majority: 0, 2;"), "{text}");
-        assert!(text.contains("nodes answer: 2, 3"), "{text}");
+        assert!(text.contains("without a quorum: 0, 2;"), "{text}");
+        assert!(text.contains("nodes respond: 2, 3"), "{text}");
 
         let mut tolerance = ToleranceView::default();
         tolerance.groups_without_majority = vec![2];
         let text = plain(&draw(&view, Some(&tolerance), "http", 80));
-        assert!(
-            text.contains("without a majority: 2;"),
-            "the node knows the sets of voters: {text}"
-        );
+        assert!(text.contains("without a quorum: 2;"), "the node knows the sets of voters: {text}");
     }
 
     #[test]
@@ -334,7 +352,7 @@ mod tests {
         let waits_for = Some("node 2 runs an older release".to_owned());
         shows(UpgradeView { waits_for, ..upgrade.clone() }, "finalized: node 2 runs an older");
         shows(UpgradeView { held_back_by: vec![1, 3], ..upgrade.clone() }, "of node 1, 3");
-        shows(UpgradeView { seconds_left: Some(7_260), ..upgrade }, "by itself in 2 h 1 min");
+        shows(UpgradeView { seconds_left: Some(7_260), ..upgrade }, "automatically in 2 h 1 min");
         status.upgrade = None;
         assert!(!plain(&draw(&status, None, "http", 80)).contains("finalized"));
     }
@@ -353,6 +371,6 @@ mod tests {
         assert!(text.contains("groups   0 to 70") && text.contains("142 to 199"), "{text}");
         assert!(text.lines().all(|l| l.chars().count() <= 80), "{text}");
         let text = plain(&draw(&view(1000), None, "http", 80));
-        assert!(text.contains("node 1    leads 499"), "{text}");
+        assert!(text.contains("node 1    leads 498"), "{text}");
     }
 }

@@ -36,6 +36,7 @@ pub(super) async fn cluster(
     document.name = state.service.cluster_name();
     document.resharding =
         view.placement.as_ref().map(|info| super::resharding::view(&info.resharding));
+    document.resharding_percent = view.placement.as_ref().and_then(|info| info.resharding.percent);
     Ok(answer(state, request_ctx, document))
 }
 

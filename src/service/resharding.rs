@@ -147,6 +147,8 @@ pub struct ReshardingInfo {
     pub retired: Vec<GroupId>,
     /// What the driver does; `None` if it does not answer.
     pub progress: Option<ReshardProgress>,
+    /// The progress of all operations together; `None` if the cluster has the wanted groups.
+    pub percent: Option<u64>,
     /// Why the last operation was aborted, if it was.
     pub last_abort: Option<String>,
 }
@@ -183,7 +185,11 @@ impl Service {
             }
             false => Arc::clone(&self.coordinator.groups).reshard_progress().await,
         };
+        let (copied, total) =
+            progress.as_ref().map_or((0, 0), |it| (it.copied_bytes, it.total_bytes));
         ReshardingInfo {
+            percent: (!catalog.has_wanted_groups())
+                .then(|| catalog.resharded_percent(copied, total)),
             is_auto: catalog.has_auto_groups(),
             is_done: catalog.has_wanted_groups(),
             groups: catalog.data_groups(),

@@ -37,6 +37,9 @@ pub struct StatusDocument {
     /// The number of groups, and how it changes; `null` while the leader of the system group does not answer.
     #[serde(default)]
     pub resharding: Option<ReshardingView>,
+    /// The total progress of resharding, from 0 to 100; `null` if none is known to run.
+    #[serde(default)]
+    pub resharding_percent: Option<u64>,
     /// The name of the cluster; `null` if it has none.
     #[serde(default)]
     pub name: Option<String>,
@@ -45,7 +48,7 @@ pub struct StatusDocument {
 impl StatusDocument {
     /// Returns the document with these parts.
     pub const fn new(status: ClusterStatus, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { status, fault_tolerance, resharding: None, name: None }
+        Self { status, fault_tolerance, resharding: None, resharding_percent: None, name: None }
     }
 }
 
@@ -63,6 +66,9 @@ pub struct OverviewDocument {
     /// The number of groups, and how it changes; `null` while the leader of the system group does not answer.
     #[serde(default)]
     pub resharding: Option<ReshardingView>,
+    /// The total progress of resharding, from 0 to 100; `null` if none is known to run.
+    #[serde(default)]
+    pub resharding_percent: Option<u64>,
     /// The name of the cluster; `null` if it has none.
     #[serde(default)]
     pub name: Option<String>,
@@ -117,6 +123,7 @@ impl OverviewDocument {
             overview,
             fault_tolerance,
             resharding: None,
+            resharding_percent: None,
             name: None,
             transactions: Vec::new(),
             disks: Vec::new(),

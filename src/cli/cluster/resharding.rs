@@ -1,32 +1,27 @@
 //! Describes the number of groups and its changes.
 
+use crate::cluster_grid::count_of_groups;
 use tetrarch_wire::ReshardingView;
 
-/// Returns the lines about a change of the groups; nothing at rest.
-pub(super) fn draw(view: &ReshardingView) -> String {
+/// Returns the lines about a change of the groups, with its total progress if that is known; nothing at rest.
+pub(super) fn draw(view: &ReshardingView, percent: Option<u64>) -> String {
     let step = match view.state.as_str() {
         "done" => return String::new(),
-        "copying" => {
-            let percent = (view.copied_bytes * 100).checked_div(view.total_bytes).unwrap_or(0);
-            format!(
-                "{percent} % copied (parents: {}, children: {})",
-                view.parents.len(),
-                view.children.len()
-            )
-        }
-        "undoing" => "going back to the old groups".to_owned(),
+        "copying" => "copying keys".to_owned(),
+        "undoing" => "rolling back to the old groups".to_owned(),
         "waiting" => view
             .waits_for
             .as_ref()
-            .map_or("waiting".to_owned(), |why| format!("waiting, since {why}")),
+            .map_or("waiting".to_owned(), |why| format!("waiting, because {why}")),
         _ => "the progress is not known".to_owned(),
     };
     let failed =
-        view.last_abort.as_ref().map(|why| format!("  the last attempt was given up: {why}\n"));
+        view.last_abort.as_ref().map(|why| format!("  the last attempt was aborted: {why}\n"));
+    let done = percent.map(|percent| format!("{percent} % done, ")).unwrap_or_default();
     format!(
-        "resharding from {} to {} groups: {step}\n{}",
+        "resharding to {} ({} now): {done}{step}\n{}",
+        count_of_groups(view.wanted),
         view.groups,
-        view.wanted,
         failed.unwrap_or_default()
     )
 }
@@ -35,7 +30,7 @@ pub(super) fn draw(view: &ReshardingView) -> String {
 /// the cluster would refuse the change.
 pub(super) fn advice(view: &ReshardingView, is_upgrading: bool) -> String {
     let ReshardingView { wanted, leaders, .. } = *view;
-    let order = "`tetrarch cluster set --groups auto` changes that while the cluster serves";
+    let order = "`tetrarch cluster set --groups auto` changes that without downtime";
     if is_upgrading {
         format!(
             "{} for {leaders} nodes that may lead; their number cannot change until the upgrade is finalized",
@@ -81,10 +76,9 @@ mod tests {
             state: "done".into(),
             ..ReshardingView::default()
         };
-        assert_eq!(draw(&view), "");
-        (view.state, view.parents, view.children) = ("copying".into(), vec![1, 2], vec![5]);
-        (view.copied_bytes, view.total_bytes, view.last_abort) = (1, 4, Some("why".into()));
-        let text = "resharding from 3 to 4 groups: 25 % copied (parents: 2, children: 1)\n  the last attempt was given up: why\n";
-        assert_eq!(draw(&view), text);
+        assert_eq!(draw(&view, None), "");
+        (view.state, view.last_abort) = ("copying".into(), Some("why".into()));
+        let text = "resharding to 4 groups (3 now): 25 % done, copying keys\n  the last attempt was aborted: why\n";
+        assert_eq!(draw(&view, Some(25)), text);
     }
 }

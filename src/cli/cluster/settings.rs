@@ -16,17 +16,17 @@ use tetrarch_wire::{Outcome, SettingsChange, SettingsView};
 pub(crate) struct SetArgs {
     #[command(flatten)]
     connection: ConnectionArgs,
-    /// The name that the page and `cluster status` show; an empty text for none.
+    /// The cluster name, shown in the web UI and by `cluster status`; an empty string for none.
     #[arg(long, value_name = "TEXT", value_parser = name_or_none)]
     name: Option<Choice<String>>,
-    /// Splits and merges the groups to this number, 1 to 1024, while the cluster serves; `auto` for one for
-    /// each node that may lead.
+    /// Reshards online to this number of groups, 1 to 1024, not counting the system group; `auto` for one
+    /// per node that may lead.
     #[arg(long, value_name = "N", value_parser = number_or_auto)]
     groups: Option<Choice<u64>>,
-    /// The copies of each key, 1 to 7.
+    /// The replication factor: the number of replicas of each key, 1 to 7.
     #[arg(long, value_name = "N")]
     replicas: Option<u64>,
-    /// Replaces a silent node after this time, such as `15m`, where at least four nodes hold
+    /// Replaces an unreachable node after this time, such as `15m`, where at least four nodes hold
     /// data; `never` for never.
     #[arg(long, value_name = "TIME", value_parser = time_or_never)]
     replace_after: Option<Choice<u64>>,
@@ -34,7 +34,7 @@ pub(crate) struct SetArgs {
     /// most writes of a group come, `any` for any.
     #[arg(long, value_name = "ZONE", value_parser = zone_or_any)]
     leader_zone: Option<Choice<String>>,
-    /// The MiB of replicas that each node sends in a second; `unlimited` for no limit.
+    /// The rate at which each node sends replicas when rebalancing, in MiB/s; `unlimited` for no limit.
     #[arg(long, value_name = "MIB", value_parser = rate_or_unlimited)]
     copy_mib_per_s: Option<Choice<u64>>,
     /// Prints the settings as one JSON line.

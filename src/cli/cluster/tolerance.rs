@@ -9,7 +9,7 @@ use tetrarch_wire::{ClusterStatus, ToleranceView};
 /// Renders a line about nodes and, if the nodes have zones, one about those.
 pub(super) fn draw(tolerance: &ToleranceView) -> String {
     let (style, nodes) = match tolerance.nodes {
-        None => (AnsiColor::Red.on_default(), "no node: a majority is lost already".to_owned()),
+        None => (AnsiColor::Red.on_default(), "no node: quorum is already lost".to_owned()),
         Some(0) => {
             let needed: Vec<String> = tolerance.critical_nodes.iter().map(u64::to_string).collect();
             (AnsiColor::Yellow.on_default(), format!("0 nodes; needs node {}", needed.join(", ")))
@@ -35,7 +35,7 @@ pub(super) fn draw(tolerance: &ToleranceView) -> String {
 pub(super) fn leader_zone_warning(status: &ClusterStatus, zone: &str) -> Option<String> {
     let mut voters = status.placement.as_ref()?.nodes.iter().filter(|node| !node.reader);
     (zone != WRITERS && !voters.any(|node| is_in_zone(&node.zone, zone))).then(|| {
-        format!("no node that votes is in zone {zone}: the setting has no effect until one is")
+        format!("no voting node is in zone {zone}: the setting has no effect until one is")
     })
 }
 
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn status_says_what_can_be_lost_and_what_is_needed() {
         let mut tolerance = ToleranceView::default();
-        assert_eq!(plain(&tolerance), "can lose now: no node: a majority is lost already\n");
+        assert_eq!(plain(&tolerance), "can lose now: no node: quorum is already lost\n");
         tolerance.nodes = Some(2);
         assert_eq!(plain(&tolerance), "can lose now: any 2 nodes\n");
         (tolerance.nodes, tolerance.critical_nodes) = (Some(0), vec![1, 2]);

@@ -133,7 +133,7 @@ fn describe(group: &GroupComparison) -> String {
     };
     let left_out = group.not_compared.iter();
     let left_out =
-        left_out.map(|one| format!("node {} was left out, since {}", one.node, one.reason));
+        left_out.map(|one| format!("node {} was skipped, because {}", one.node, one.reason));
     let parts: Vec<String> = std::iter::once(found).chain(left_out).collect();
     format!("group {}: {}: {}", group.group, group.state, parts.join("; "))
 }

@@ -18,7 +18,7 @@ use crate::limits::{
 use crate::planner::{self, ClusterFacts};
 use crate::slots::{SlotTable, ranges};
 use tetrarch_model::zone::is_in_zone;
-use tetrarch_model::{GroupId, NodeId, SlotRange};
+use tetrarch_model::{GroupId, NodeId, Slot, SlotRange};
 
 /// The groups of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +59,20 @@ impl Catalog {
     /// Returns whether the groups are those that the cluster should have.
     pub fn has_wanted_groups(&self) -> bool {
         self.resharding.wanted.is_none() || first_difference(self).is_none()
+    }
+
+    /// Returns the percentage of the slots that are in their wanted groups. Those of the running operation count as
+    /// far as its bytes are copied.
+    pub fn resharded_percent(&self, copied_bytes: u64, total_bytes: u64) -> u64 {
+        let wanted = ranges(self.groups_wanted());
+        let slots = |groups: &BTreeMap<GroupId, GroupEntry>| -> u64 {
+            let present = groups.values().filter_map(GroupEntry::range);
+            let done = present.filter(|range| wanted.iter().any(|(_, it)| it == range));
+            done.map(|range| u64::from(range.last.get() - range.first.get()) + 1).sum()
+        };
+        let copying = self.running_operation().map_or(0, |running| slots(&running.children));
+        let copied = copying.saturating_mul(copied_bytes) / total_bytes.max(copied_bytes).max(1);
+        (slots(&self.groups) + copied) * 100 / u64::from(Slot::COUNT)
     }
 
     /// Returns the number of groups that the cluster should have.

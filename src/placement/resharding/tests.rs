@@ -69,7 +69,9 @@ fn operations_end_at_equal_groups_from_any_number() {
     ] {
         let (mut catalog, facts) = founded(3, from);
         change(&mut catalog, ReshardCommand::SetGroups(Some(to)));
+        let mut progress = Vec::new();
         while let Some(operation) = begin(&mut catalog, &facts) {
+            progress.extend([0, 5, 12].map(|copied| catalog.resharded_percent(copied, 10)));
             assert!(operation.parents.len() <= RESHARD_PARENTS_MAX);
             assert!(operation.children.len() <= crate::limits::RESHARD_CHILDREN_MAX);
             let newest = catalog.newest_group();
@@ -78,6 +80,8 @@ fn operations_end_at_equal_groups_from_any_number() {
                     && operation.children.keys().all(|child| *child > newest)
             );
         }
+        assert!(progress.is_sorted() && progress.ends_with(&[100]), "{from} to {to}: {progress:?}");
+        assert!(progress[0] < 5, "{from} to {to}: {progress:?}");
         let present: Vec<SlotRange> =
             SlotTable::of(&catalog).iter().map(|(range, _)| range).collect();
         assert!(present.iter().eq(ranges(to).iter().map(|(_, range)| range)), "{from} to {to}");

@@ -7,7 +7,7 @@ use tetrarch_consensus::Role;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::weakest_voters;
 
-use super::text::{capitalized, count, names, nodes, size, time, unserved_keys};
+use super::text::{capitalized, count, count_groups, names, nodes, size, time, unserved_keys};
 use super::{Facts, Problem, Severity, Subject};
 use crate::cluster::GroupInfo;
 use crate::limits::{HEALTH_ELECTION_MAX, HEALTH_LAG_ENTRIES};
@@ -247,7 +247,7 @@ fn subject(groups: &[&Assessed<'_>]) -> Subject {
 fn title(groups: &[&Assessed<'_>], lacks: &str) -> String {
     match groups {
         [one] => format!("Group {} has {lacks}", one.info.id),
-        _ => format!("{} have {lacks}", count(groups.len(), "group")),
+        _ => format!("{} have {lacks}", count_groups(groups.iter().map(|group| group.info.id))),
     }
 }
 
@@ -332,7 +332,7 @@ fn copying(facts: &Facts) -> Option<Problem> {
             left.unwrap_or_default()
         ),
         remedy: waits.map_or_else(
-            || "Nothing: the cluster does this automatically.".to_owned(),
+            || "Nothing to do: the cluster does this automatically.".to_owned(),
             |reason| format!("The moves wait: {reason}."),
         ),
         command: Some("tetrarch cluster status --watch".to_owned()),

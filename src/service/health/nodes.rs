@@ -7,7 +7,7 @@ use tetrarch_placement::NodeState;
 use tetrarch_placement::waits::Wait;
 
 use super::groups::{Assessment, Availability};
-use super::text::{count, names, nodes, unserved_keys};
+use super::text::{capitalized, count, count_groups, names, nodes, unserved_keys};
 use super::{Facts, Problem, Severity, Subject};
 use crate::cluster::NodeInfo;
 use crate::limits::HEALTH_RECONNECT_MAX;
@@ -56,18 +56,18 @@ fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Probl
     let is_critical = held.iter().any(|group| group.is_stopped());
     let (remedy, command) = remedy(facts, node, is_critical);
     let mut effect = unserved_keys(groups.unserved_slots(), facts.has_eventual());
-    let elects = held.iter().filter(|group| group.availability == Availability::Electing).count();
-    if elects > 0 {
-        let them = count(elects, "group");
-        effect =
-            format!("{them} that it led elect another leader: requests wait for some seconds.");
+    let elects = held.iter().filter(|group| group.availability == Availability::Electing);
+    if elects.clone().next().is_some() {
+        let them = count_groups(elects.map(|group| group.info.id));
+        effect = format!("Failover is in progress for {them}: requests wait for a few seconds.");
     }
     // The groups with the fewest copies say most.
     if let Some(weakest) = held.iter().min_by_key(|group| group.running) {
         let (running, of) = (weakest.running, weakest.voters.len());
-        let alike = held.iter().filter(|group| group.running == running).count();
-        let (has, them) = if alike == 1 { ("has", "it") } else { ("have", "them") };
-        effect.push_str(&format!(" {} {has} {running} of {of} copies", count(alike, "group")));
+        let alike = held.iter().filter(|group| group.running == running);
+        let (has, them) = if alike.clone().count() == 1 { ("has", "it") } else { ("have", "them") };
+        let alike = capitalized(&count_groups(alike.map(|group| group.info.id)));
+        effect.push_str(&format!(" {alike} {has} {running} of {of} copies"));
         let slow = weakest.voters.iter().copied().filter(|node| is_slow(facts, *node));
         let slow: Vec<NodeId> = slow.collect();
         if !slow.is_empty() {
@@ -108,10 +108,10 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
             return (text, progress());
         }
         NodeState::Replaced { by } => {
-            return (format!("Nothing: node {by} takes over its replicas."), progress());
+            return (format!("Nothing to do: node {by} takes over its replicas."), progress());
         }
         NodeState::Leaving => {
-            let text = "Nothing: it is being removed, and its replicas are rebuilt elsewhere.";
+            let text = "Nothing to do: it is being removed, and its replicas are rebuilt elsewhere.";
             return (text.to_owned(), progress());
         }
         NodeState::Active | NodeState::Joining | NodeState::Removed => {}
@@ -134,7 +134,8 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
         let text = "If its disk is lost, remove the node: the others take over its replicas.";
         return (format!("{start} {text}"), Some(format!("tetrarch cluster remove {id}{order}")));
     }
-    let text = "If its disk is lost, start a new node with `tetrarch serve --join`, and let it take \
+    let text = "If its disk is lost, start a new node (`tetrarch init --add`, or `tetrarch serve --join`), and \
+                let it take \
                 over the replicas.";
     (
         format!("{start} {text}"),

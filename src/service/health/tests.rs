@@ -168,8 +168,8 @@ fn one_dead_node_of_three_is_a_warning() {
     assert_eq!((problem.subject, problem.since_ms), (NodeId(3).into(), Some(NOW - 60_000)));
     assert_eq!(
         problem.effect,
-        "All keys can be read and written. 3 groups have 2 of 3 copies: the failure of one more node \
-         would stop them."
+        "All keys can be read and written. 2 groups and the system group have 2 of 3 copies: the failure of \
+         one more node would stop them."
     );
     assert_eq!(problem.command.as_deref(), Some("tetrarch cluster replace 3 --with NEW_NODE"));
 }
@@ -215,7 +215,7 @@ fn short_election_is_no_problem() {
     }
     let problem = only(&facts);
     assert_eq!(problem.code, "node_unreachable");
-    assert!(problem.effect.starts_with("1 group that it led elect"), "{}", problem.effect);
+    assert!(problem.effect.contains("in progress for 1 group:"), "{}", problem.effect);
     let age = report::ms(HEALTH_ELECTION_MAX) + 1;
     for id in [1, 3] {
         report(&mut facts, id).unconfirmed = vec![(GroupId(2), Some(age))];

@@ -2,14 +2,24 @@
 
 use std::time::Duration;
 
-use tetrarch_model::{NodeId, Slot};
+use tetrarch_model::{GroupId, NodeId, Slot};
 
 /// Returns `node 1`, or `nodes 1 and 3`.
 pub(super) use crate::majority::names;
 
-/// Returns `1 group`, or `2 groups`.
+/// Returns `1 node`, or `2 nodes`.
 pub(super) fn count(number: usize, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Counts groups as `--groups` does, with the system group apart: `3 groups and the system group`.
+pub(super) fn count_groups(groups: impl IntoIterator<Item = GroupId>) -> String {
+    let (system, data): (Vec<_>, _) = groups.into_iter().partition(|id| *id == GroupId::SYSTEM);
+    match (data.len(), system.is_empty()) {
+        (number, true) => count(number, "group"),
+        (0, false) => "the system group".to_owned(),
+        (number, false) => format!("{} and the system group", count(number, "group")),
+    }
 }
 
 /// Returns a name at the beginning of a sentence.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tetrarch_model::GroupId;
 use tetrarch_model::zone::{WRITERS, is_in_zone};
 
-use super::text::count;
+use super::text::count_groups;
 use super::{Facts, Problem, Severity, Subject};
 
 pub(super) fn problems(facts: &Facts) -> impl Iterator<Item = Problem> {
@@ -27,7 +27,7 @@ fn majority(facts: &Facts) -> Option<Problem> {
     let mut effect = format!(
         "One zone has half of the votes or more in {}. A group that loses them serves neither writes \
          nor linearizable reads.",
-        count(groups.len(), "group")
+        count_groups(groups.iter().map(|id| **id))
     );
     if groups.contains(&GroupId::SYSTEM) {
         effect.push_str(" Without group 0, no node is ready and no replica can be repaired.");
