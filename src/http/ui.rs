@@ -31,6 +31,7 @@ const SCRIPT: &str = concat!(
     include_str!("ui/api.js"),
     include_str!("ui/listing.js"),
     include_str!("ui/rates.js"),
+    include_str!("ui/timeline.js"),
     include_str!("ui/overview.js"),
     include_str!("ui/groups.js"),
     include_str!("ui/keys.js"),
@@ -56,9 +57,9 @@ static PAGE: LazyLock<(String, HeaderValue)> = LazyLock::new(|| {
     (page, HeaderValue::try_from(policy).expect("the policy is ASCII"))
 });
 
-/// Returns the page for people: the cluster, its keys, leases, locks and lost writes.
+/// Returns the web UI: the cluster, its keys, leases, locks and lost writes.
 #[utoipa::path(get, path = "/ui", operation_id = "ui", tag = "operations",
-    responses((status = 200, description = "The page", body = String, content_type = "text/html")))]
+    responses((status = 200, description = "The web UI", body = String, content_type = "text/html")))]
 pub(super) async fn page(
     _state: &ApiState,
     _request_ctx: &RequestContext,
@@ -67,9 +68,9 @@ pub(super) async fn page(
     Ok(response())
 }
 
-/// Redirects a browser that was given only the address of the node to the page.
+/// Redirects a browser that was given only the address of the node to the web UI.
 #[utoipa::path(get, path = "/", operation_id = "root", tag = "operations",
-    responses((status = 303, description = "The page is at /ui")))]
+    responses((status = 303, description = "The web UI is at /ui")))]
 pub(super) async fn root(
     _state: &ApiState,
     _request_ctx: &RequestContext,
@@ -80,9 +81,9 @@ pub(super) async fn root(
     Ok((StatusCode::SEE_OTHER, [(header::LOCATION, page)]).into_response())
 }
 
-/// Redirects to the page, whose relative addresses would be wrong after a slash.
+/// Redirects to the web UI, whose relative addresses would be wrong after a slash.
 #[utoipa::path(get, path = "/ui/", operation_id = "ui_with_slash", tag = "operations",
-    responses((status = 303, description = "The page is at /ui")))]
+    responses((status = 303, description = "The web UI is at /ui")))]
 pub(super) async fn with_slash(
     _state: &ApiState,
     _request_ctx: &RequestContext,

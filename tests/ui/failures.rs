@@ -15,19 +15,25 @@ async fn page_shows_failover_and_a_dead_node() {
     browser.wait_text(css("h1"), "All keys can be read and written.").await;
     let leads = format!("Group {group} on node 3: leads");
     browser.find(role("button", &leads)).await;
+    let events = role("list", "Events");
+    let groups = format!("Groups\n{}", view.groups.len() - 1);
+    browser.wait_text(css(".verdict"), &groups).await;
+    // Once the graph has this write, node 1 has also seen the leaders.
+    cluster.api.put_surely(&cluster.url(1), b"colour", "red".into()).await;
+    let latency = css("path.latency[d^=M]");
+    browser.find(latency).await;
 
     cluster.kill(3);
     let dead = css(".problem[data-key^=node_unreachable]");
     let text = browser.wait_text(dead, "Node 3 does not answer").await;
     let parts = ["since", "Effect", "What to do", "Start the node"];
     assert!(parts.iter().all(|part| text.contains(part)), "{text}");
-    // The page may first show that the group has no leader, and name node 3 there.
-    let moved = format!("leads group {group}");
-    let moves = browser.wait_text(role("list", "Changes of leaders"), &moved).await;
-    assert!(moves.contains(", after node 3"), "{moves}");
+    let moved = format!("leads group {group} (was node 3)");
+    browser.wait_text(events, &moved).await;
     browser
-        .find(role("button", &format!("Group {group} on node 3: the node does not answer")))
+        .find(role("button", &format!("Group {group} on node 3: the node is unreachable")))
         .await;
+    browser.wait_text(role("region", "Load"), "No data from node 3").await;
     browser.screenshot("dead-node").await;
 
     cluster.restart(3);
@@ -42,5 +48,14 @@ async fn page_shows_failover_and_a_dead_node() {
     browser.screenshot("no-connection").await;
     cluster.restart(1);
     browser.wait_text(css(".live"), "node 1, live").await;
+
+    // The range, the events and the graphs survive that restart and a reload.
+    browser.click(role("button", "1 hour")).await;
+    let address = browser.run("return location.href").await;
+    browser.open("about:blank").await;
+    browser.open(address.as_str().unwrap()).await;
+    browser.find(css("svg[aria-label^='Latency in the last 1 h']")).await;
+    browser.find(latency).await;
+    browser.wait_text(events, "node 3 is unreachable, as seen by node").await;
     assert_eq!(browser.console_errors().await, [""; 0]);
 }

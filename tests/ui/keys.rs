@@ -58,7 +58,7 @@ async fn user_resolves_a_conflicting_edit() {
     browser.open(&format!("{}/ui#/keys/default", cluster.url(1))).await;
     browser.click(role("link", "stock")).await;
     for (theirs, choice, stored) in
-        [("eleven", "Keep what is stored", "eleven"), ("twelve", "Replace it with mine", "nine")]
+        [("eleven", "Keep the current value", "eleven"), ("twelve", "Replace it with mine", "nine")]
     {
         browser.fill(role("textbox", "Value"), "nine").await;
         put(&cluster, "stock", theirs).await;

@@ -49,11 +49,13 @@ async fn user_restores_a_lost_write() {
     browser.click(role("link", "Lost writes")).await;
     let loss = browser.wait_text(css(".history li"), "milk").await;
     assert!(loss.contains("list"), "{loss}");
+    browser.wait_text(css(".current"), "bread").await;
     browser.click(role("button", "Restore")).await;
-    let asked = browser.wait_text(css(".history li"), "replaces the present value").await;
+    let asked = browser.wait_text(css(".history li"), "replaces the current value").await;
     assert!(asked.contains("bread"), "the user sees what would be replaced: {asked}");
     browser.click(role("button", "Replace it")).await;
     browser.wait_text(css(".history li"), "Restored").await;
+    browser.wait_text(css(".current"), "milk").await;
     browser.screenshot("restored").await;
     browser.click(role("link", "list")).await;
     browser.wait_value(role("textbox", "Value"), "milk").await;

@@ -31,11 +31,11 @@ async fn wait_healthy(browser: &Browser) {
 async fn wait_minority(browser: &Browser) {
     browser.wait_text(css(".problem[data-key^=no_majority]"), "have no majority").await;
     browser.wait_text(css(".verdict.critical"), "1 of 3").await;
-    browser.wait_text(css("[data-key=minority]"), "no answer from nodes 2 and 3").await;
+    browser.wait_text(css("[data-key=minority]"), "no response from nodes 2 and 3").await;
     assert_eq!(browser.count(role("link", "node 2")).await, 1);
     browser.wait_none(css(".cells .leader, .cells .follower")).await;
     assert_eq!(browser.count(css(".dot.critical")).await, 1);
-    assert_eq!(browser.run("return document.title").await, "Broken: Tetrarch");
+    assert_eq!(browser.run("return document.title").await, "Critical: Tetrarch");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,19 +50,19 @@ async fn page_is_marked_as_old_while_all_nodes_hang() {
     }
 
     browser.wait_text(css("h1"), "The state of the cluster is not known.").await;
-    let notice = browser.wait_text(css("[data-key=notice]"), "has not answered for 15 s").await;
+    let notice = browser.wait_text(css("[data-key=notice]"), "has not responded for 15 s").await;
     assert!(notice.contains(" old. Look at another node: node 2, node 3."), "{notice}");
     let link = browser.find(role("link", "node 2")).await.attr("href").await.unwrap();
     assert_eq!(link, Some(format!("{}/ui", cluster.url(2))));
     browser.wait_text(css(".live"), "not connected").await;
-    browser.wait_text(css("figcaption"), "– writes/s").await;
+    browser.wait_text(role("region", "Load"), "– writes/s").await;
     assert_eq!(browser.count(css(".dot.critical, .verdict.unknown")).await, 2);
     assert_eq!(browser.run("return document.title").await, "Not connected: Tetrarch");
     browser.screenshot("frozen").await;
 
     // Other requests have a time limit too.
     browser.click(role("link", "Keys")).await;
-    let list = browser.wait_text(role("region", "Keys"), "has not answered for 15 s").await;
+    let list = browser.wait_text(role("region", "Keys"), "has not responded for 15 s").await;
     assert!(!list.contains("no keys"), "{list}");
 
     for node in cluster.ids() {
@@ -92,7 +92,7 @@ async fn page_reads_what_is_left_without_a_majority() {
 
     // What was read before is marked.
     browser.wait_text(role("region", "Keys"), "It is shown as it was at").await;
-    browser.wait_text(role("region", "Key"), "It may have changed since the page read it.").await;
+    browser.wait_text(role("region", "Key"), "It may have changed since it was loaded.").await;
 
     send(&cluster, Method::PUT, &note, "tea").await;
     browser.open("about:blank").await;
@@ -141,7 +141,7 @@ async fn page_is_critical_while_only_a_minority_has_restarted() {
 
     cluster.restart(1);
     browser.wait_text(css(".live"), "node 1, live").await;
-    browser.wait_text(css(".verdict.critical"), "broken").await;
+    browser.wait_text(css(".verdict.critical"), "critical problem").await;
     assert_eq!(
         browser.count(css(".dot:not(.critical), .cells .leader, .cells .follower")).await,
         0

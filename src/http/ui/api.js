@@ -13,7 +13,7 @@ const SILENCE_MS = 15_000;
 /** What a request failed with: the node's own description, or that it did not answer. */
 class Refused extends Error {
   constructor(status, problem) {
-    super(problem.detail ?? `the node, or a proxy before it, answered with status ${status}`);
+    super(problem.detail ?? `the node, or a proxy in front of it, responded with status ${status}`);
     this.status = status;
     this.code = problem.code ?? "";
     this.outcome = problem.outcome ?? "unknown";
@@ -32,13 +32,13 @@ const isFinal = (/** @type {Refused} */ error) => error.status >= 400 && error.s
  */
 async function inTime(step, signal) {
   let timer;
-  const detail = `the node has not answered for ${duration(SILENCE_MS)}: it hangs, or the network does`;
+  const detail = `the node has not responded for ${duration(SILENCE_MS)}: it hangs, or the network does`;
   const silence = new Promise((_, reject) => (timer = setTimeout(() => reject(new Refused(0, { detail })), SILENCE_MS)));
   try {
     return await Promise.race([step, silence]);
   } catch (error) {
     if (signal?.aborted || error instanceof Refused) throw error;
-    throw new Refused(0, { detail: "the node does not answer: it is down, or the network is" });
+    throw new Refused(0, { detail: "the node does not respond: it is down, or the network is" });
   } finally {
     clearTimeout(timer);
   }
@@ -119,7 +119,7 @@ async function* lines(path, signal) {
     const texts = (rest + part).split("\n");
     rest = texts.pop();
     for (const line of texts.filter(Boolean).map((text) => JSON.parse(text))) {
-      if (line.error) throw new Refused(200, line.error.detail ? line.error : { detail: "the node could not go on" });
+      if (line.error) throw new Refused(200, line.error.detail ? line.error : { detail: "the node could not continue" });
       yield line;
     }
   }
@@ -150,7 +150,7 @@ function may(right, ns, key = "") {
 
 const signIn = {
   isTrying: false,
-  open(reason = "This cluster requires a token. It stays in this browser tab and ends with it.") {
+  open(reason = "This cluster requires a token. It is kept only until you close this browser tab.") {
     const dialog = document.querySelector("#sign-in");
     if (dialog.open) return;
     const enter = async (event) => {

@@ -10,10 +10,10 @@ function keyPanel() {
     el("h1.key-name", {}, name),
     message && el(`p.message${message.isBad ? ".bad" : ""}`, { role: message.isBad ? "alert" : "status", key: "message" }, withCode(message.text)),
     failure && el("p.message.bad", { role: "alert", key: "unread" },
-      withCode(`The key cannot be read: ${failure.message}.`), entry.isRead && " It may have changed since the page read it."),
+      withCode(`The key cannot be read: ${failure.message}.`), entry.isRead && " It may have changed since it was loaded."),
     entry.id !== null && staleOffer(failure, !entry.isRead && !message),
     entry.theirs && conflict(),
-    isKnown ? editor(name) : !message && !failure && el("p.faint", { role: "status" }, "Reading…"),
+    isKnown ? editor(name) : !message && !failure && el("p.faint", { role: "status" }, "Loading…"),
     row && facts("dl.facts", [
       ["Changed", row.modified && moment(Date.parse(row.modified))], ["Type", row.content_type], ["Version", row.version],
       ["Revision", row.revision], ["ETag", row.etag], ["Group", entry.group], ["Lease", row.lease], ["Receipt", row.receipt],
@@ -30,9 +30,9 @@ function download(name, data) {
 function editor(name) {
   const { row, space, siblings } = entry;
   const data = row?.value64 && fromBase64(row.value64);
-  if (data) return [el("p.faint", {}, `${bytes(data.length)} that are not text. `, el("button.plain", { onclick: () => download(name, data) }, "Download")), el("pre.value", {}, hex(data))];
+  if (data) return [el("p.faint", {}, `${bytes(data.length)} of binary data. `, el("button.plain", { onclick: () => download(name, data) }, "Download")), el("pre.value", {}, hex(data))];
   if (entry.isStale || isEtcd(space)) return onlyReading();
-  if (isMixed(row?.value ?? "")) return [el("p.message.warning", {}, "This value has line ends of several kinds, which a browser cannot keep. Change it with ", el("code", {}, "tetrarch kv put --file"), "."), el("pre.value", {}, row.value)];
+  if (isMixed(row?.value ?? "")) return [el("p.message.warning", {}, "This value has mixed line endings, which a browser cannot keep. Change it with ", el("code", {}, "tetrarch kv put --file"), "."), el("pre.value", {}, row.value)];
   const isAllowed = may("write", entry.ns, entry.id === null ? ownWritePrefix() : name);
   const canDelete = row && may("delete", entry.ns, name);
   if (space.type === "counter") return counter(row, isAllowed, canDelete);
@@ -45,8 +45,8 @@ function editor(name) {
     siblings.length > 0 && siblingValues(isAllowed),
     el("label.field", {}, siblings.length > 0 ? "One value instead of these" : "Value",
       el("textarea", { name: "value", spellcheck: "false", readonly: !isAllowed || entry.isBusy, value: entry.text ?? "", oninput: (event) => type(event.target.value) })),
-    isNew && !["set", "map"].includes(space.type) && el("label.field", {}, "Media type", el("input", { name: "type", value: entry.type, oninput: (event) => { entry.type = event.target.value; draw(); } })),
-    fault && el("p.message.warning", { key: "json" }, `The media type is ${entry.type}, but the value is not JSON: ${fault}.`),
+    isNew && !["set", "map"].includes(space.type) && el("label.field", {}, "Content type", el("input", { name: "type", value: entry.type, oninput: (event) => { entry.type = event.target.value; draw(); } })),
+    fault && el("p.message.warning", { key: "json" }, `The content type is ${entry.type}, but the value is not JSON: ${fault}.`),
     (isAllowed || canDelete) && el("div.row", {},
       isAllowed && el("button.first", { type: "submit", disabled: entry.isBusy || entry.theirs !== null || entry.text === null || (!isNew && !entry.isDirty && siblings.length === 0) }, fault ? "Save anyway" : "Save"),
       isAllowed && entry.isDirty && !isNew && el("button", { type: "button", onclick: () => { entry.isDirty = false; readAgain(entry.work.signal).catch(tell); } }, "Discard my changes"),
@@ -58,7 +58,7 @@ function editor(name) {
 /** Shows a value that the page cannot change, and why. */
 function onlyReading() {
   const { row, space } = entry;
-  const missing = entry.isStale ? "This copy does not have the key." : "This key does not exist.";
+  const missing = entry.isStale ? "This replica does not have the key." : "This key does not exist.";
   return [
     entry.id !== null && (row ? el("pre.value.whole", { key: "value" }, row.value) : el("p.message.warning", {}, missing)),
     el("p.small.faint", { key: "why" }, isEtcd(space) ? etcdOnly(space) : "A stale copy cannot be changed."),
@@ -66,8 +66,8 @@ function onlyReading() {
 }
 
 function siblingValues(isAllowed) {
-  const one = (sibling) => el("li", {}, el("p.small.faint", {}, moment(Date.parse(sibling.modified))), el("pre.value", {}, sibling.value ?? "(not text)"),
-    isAllowed && isShown(sibling.value) && !isMixed(sibling.value) && el("button.plain", { type: "button", onclick: () => type(sibling.value, sibling) }, "Take this one"));
+  const one = (sibling) => el("li", {}, el("p.small.faint", {}, moment(Date.parse(sibling.modified))), el("pre.value", {}, sibling.value ?? "(binary)"),
+    isAllowed && isShown(sibling.value) && !isMixed(sibling.value) && el("button.plain", { type: "button", onclick: () => type(sibling.value, sibling) }, "Use this value"));
   return [el("p.message.warning", {}, `Clients wrote ${entry.siblings.length} values at the same time. All are kept until one replaces them.`), el("ul.versus", {}, entry.siblings.map(one))];
 }
 
@@ -88,28 +88,28 @@ const nameField = () => el("label.field", {}, "Key",
   el("input.mono", { name: "key", required: true, value: entry.name, oninput: (event) => Object.assign(entry, { name: event.target.value, isDirty: true }) }));
 
 function conflict() {
-  const theirs = entry.theirs.isDeleted ? "(deleted)" : (entry.theirs.value ?? "(not text)");
+  const theirs = entry.theirs.isDeleted ? "(deleted)" : (entry.theirs.value ?? "(binary)");
   return el("div.message.warning", { key: "conflict", role: "alert" },
     el("p", {}, el("strong", {}, "Another client has changed this key while you were editing."), entry.theirs.modified && [" Its change is from ", moment(Date.parse(entry.theirs.modified)), "."]),
     el("div.versus", {},
-      el("div", {}, el("h3", {}, "Stored now"), el("pre.value", {}, theirs)), el("div", {}, el("h3", {}, "Yours, not saved"), el("pre.value", {}, entry.text))),
+      el("div", {}, el("h3", {}, "Current value"), el("pre.value", {}, theirs)), el("div", {}, el("h3", {}, "Yours, not saved"), el("pre.value", {}, entry.text))),
     el("div.row", { style: "margin-top:.7rem" },
-      el("button", { type: "button", onclick: () => decide(true) }, "Keep what is stored"),
+      el("button", { type: "button", onclick: () => decide(true) }, "Keep the current value"),
       el("button.bad", { type: "button", onclick: () => decide(false) }, "Replace it with mine")));
 }
 
 function history() {
   if (entry.isStale) return null;
   if (isEventual()) return el("p.small.faint", {}, "Eventual namespaces keep no history of keys. ", el("a", { href: address("lost", entry.ns) }, "Lost writes"));
-  if (!may("watch", entry.ns, keyText(entry.id))) return el("p.small.faint", {}, `User ${access.user} lacks the right watch, which shows the history and follows the key.`);
-  if (entry.watch === "off") return el("p.small.faint", {}, "The key cannot be watched, so the page shows no history and does not follow changes.");
+  if (!may("watch", entry.ns, keyText(entry.id))) return el("p.small.faint", {}, `User ${access.user} lacks the watch permission, which shows the history and follows the key.`);
+  if (entry.watch === "off") return el("p.small.faint", {}, "The key cannot be watched, so the web UI shows no history and does not follow changes.");
   const canEdit = !isEtcd(entry.space) && may("write", entry.ns, keyText(entry.id));
   const one = (event) => el("li", { key: `${event.group}-${event.index}-${event.seq ?? 0}` },
     el("span.small", {}, event.type === "put" ? moment(Date.parse(event.modified)) : event.type === "expire" ? "expired" : "deleted"),
-    el("pre", {}, event.type === "put" ? (event.value ?? "(not text)") : "–"),
-    canEdit && isShown(event.value) && !isMixed(event.value) ? el("button.plain.small", { type: "button", onclick: () => type(event.value, event) }, "Put into the editor") : el("span"));
+    el("pre", {}, event.type === "put" ? (event.value ?? "(binary)") : "–"),
+    canEdit && isShown(event.value) && !isMixed(event.value) ? el("button.plain.small", { type: "button", onclick: () => type(event.value, event) }, "Load into the editor") : el("span"));
   return el("div", { key: "history" }, el("h2", {}, "History"),
     el("p.small.faint", {}, entry.space.history && !isEtcd(entry.space) ? `The namespace keeps the changes of the last ${entry.space.history}.` : ""),
     entry.changes.length > 0 ? el("ul.history", {}, entry.changes.map(one))
-      : el("p.faint", {}, entry.watch === "live" ? "No change in this time." : entry.failure ? "The history is not known." : "Reading…"));
+      : el("p.faint", {}, entry.watch === "live" ? "No changes in this period." : entry.failure ? "The history is not known." : "Loading…"));
 }

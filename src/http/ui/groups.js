@@ -3,35 +3,26 @@
 /** Entries that a replica may lag without being marked: followers of a busy group always lag a little. */
 const LAG_SHOWN = 1000;
 const SMALL_CELLS_ABOVE = 128;
-/** How long a new leader is marked. */
-const NEW_MS = 4000;
 
-const leaders = new Map();
-const events = [];
+/** Returns the groups that people count: those with keys, without the system group. */
+const dataGroups = (/** @type {{ id: number, leader?: number }[]} */ groups) => groups.filter(({ id }) => id !== 0);
 
-/** Records changes of leadership since the last document. */
-function noteLeaders(doc) {
-  for (const { id, leader } of doc.groups) {
-    const known = leaders.get(id);
-    if (known && known.leader !== leader) {
-      const text = leader ? `node ${leader} leads group ${id}` : `group ${id} has no leader`;
-      const from = known.leader ? `, after node ${known.leader}` : "";
-      events.unshift({ at: doc.wall_ms, text: text + from });
-      events.length = Math.min(events.length, 100);
-    }
-    if (known?.leader !== leader) leaders.set(id, { leader, since: known ? doc.wall_ms : 0 });
-  }
+/** Returns "3 groups", "the system group" or "1 group and the system group". */
+function countOfGroups(/** @type {{ id: number }[]} */ groups) {
+  const count = dataGroups(groups).length;
+  if (count === groups.length) return plural(count, "group");
+  return count > 0 ? `${plural(count, "group")} and the system group` : "the system group";
 }
 
 /** Returns what a replica of a group on a node is: its class and its description. */
 function replicaState(group, node, doc) {
   const replica = group.replicas.find((one) => one.node === node.id);
   if (!replica) return ["none", "no replica"];
-  if (!node.reachable) return ["silent", "the node does not answer"];
-  if (group.leader === node.id) return [doc.wall_ms - leaders.get(group.id).since < NEW_MS ? "leader.new" : "leader", "leads"];
+  if (!node.reachable) return ["silent", "the node is unreachable"];
+  if (group.leader === node.id) return [hasNewLeader(group, doc.wall_ms) ? "leader.new" : "leader", "leads"];
   if (replica.role === "stopped") return ["silent", "the replica has stopped"];
   if (!group.leader) return ["leaderless", "the group has no leader"];
-  if (group.learners.includes(node.id)) return ["learner", "has no vote"];
+  if (group.learners.includes(node.id)) return ["learner", "learner, has no vote"];
   if (replica.lag > LAG_SHOWN) return ["behind", `${plural(replica.lag, "entry", "entries")} behind`];
   return ["follower", "follows"];
 }
@@ -44,7 +35,7 @@ function groupsAndNodes(doc) {
   const isThere = ({ group, node }) => doc.groups.some(({ id }) => id === group) && nodes.some(({ id }) => id === node);
   const focus = state.cell && isThere(state.cell) ? state.cell : { group: doc.groups[0]?.id, node: nodes[0]?.id };
   const cell = (node, group, [name, text]) =>
-    el(`button.cell.${name}`, {
+    el(`button.cell.${name}${group.id === 0 ? ".system" : ""}`, {
       key: `${node.id}/${group.id}`,
       type: "button",
       tabindex: focus.group === group.id && focus.node === node.id ? 0 : -1,
@@ -53,7 +44,7 @@ function groupsAndNodes(doc) {
       "aria-pressed": state.group === group.id ? "true" : null,
       onclick: () => choose(group.id, node.id),
       onkeydown: (event) => step(event, group.id, node.id),
-    }, name === "none" ? "·" : name === "silent" ? "×" : group.id);
+    }, name === "none" ? "·" : name === "silent" ? "×" : group.id || "system");
   const row = (node) => {
     const states = doc.groups.map((group) => replicaState(group, node, doc));
     const same = [state.group, focus.group, focus.node, ...states.flat()].join();
@@ -68,17 +59,15 @@ function groupsAndNodes(doc) {
   return el("section.sheet", { key: "groups", "aria-label": "Groups and nodes" },
     el("header", {}, el("h2", {}, "Groups and nodes"), legend()),
     el("div.grid", {}, nodes.map(row)),
-    details(doc),
-    events.length > 0 && el("ul.events.small", { "aria-label": "Changes of leaders", "aria-live": "polite" },
-      events.map((event) => el("li", { key: `${event.at}${event.text}` }, moment(event.at), ` ${event.text}`))));
+    details(doc));
 }
 
 function nodeText(node, doc) {
   const zone = doc.placement?.nodes.find(({ id }) => id === node.id);
-  const about = [node.address, zone?.zone, zone?.reader && "reader", node.state !== "active" && node.state].filter(Boolean).join(" · ");
+  const about = [node.address, zone?.zone, zone?.reader && "read replica", node.state !== "active" && node.state].filter(Boolean).join(" · ");
   const how = node.reachable
-    ? el("div.small", {}, `leads ${plural(node.leads, "group")}, up for ${duration(node.uptime_ms)}`)
-    : el("div.small.gone", {}, "does not answer");
+    ? el("div.small", {}, `leads ${plural(dataGroups(doc.groups).filter(({ leader }) => leader === node.id).length, "group")}, up for ${duration(node.uptime_ms)}`)
+    : el("div.small.gone", {}, "unreachable");
   return el("div", {}, el("strong", {}, `Node ${node.id}`), el("div.small.faint", {}, about), how);
 }
 
@@ -94,7 +83,7 @@ function nodeLoad(node, doc) {
 }
 
 const legend = () => el("div.legend", {},
-  [["leader", "leads"], ["follower", "follows"], ["learner", "has no vote"], ["behind", "lags"], ["leaderless", "no leader"], ["silent", "no answer"]]
+  [["leader", "leader"], ["follower", "follower"], ["learner", "learner"], ["behind", "lagging"], ["leaderless", "no leader"], ["silent", "down"]]
     .map(([name, text]) => el("span", {}, el(`i.cell.${name}`), text)));
 
 /** Moves the focus with the arrow keys: between groups, and between nodes. */
@@ -135,7 +124,7 @@ function details(doc) {
   const slots = group.slots.reduce((sum, [first, last]) => sum + last - first + 1, 0);
   const reason = (node) => state.reasons?.replicas.find((replica) => replica.node === node)?.reason ?? "";
   return el("div.message", { key: "details", role: "status" },
-    el("h3", {}, group.id === 0 ? "Group 0: the catalog of the cluster" : `Group ${group.id}`),
+    el("h3", {}, group.id === 0 ? "The system group (0): nodes, namespaces, users and settings" : `Group ${group.id}`),
     facts("dl.facts", [
       ["Leader", group.leader ? `node ${group.leader}` : "none"], ["Keys", group.id === 0 ? "none" : `${number((slots / SLOTS) * 100)} %`],
       ["Term", group.term], ["Last entry", number(group.last)],

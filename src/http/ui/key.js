@@ -175,7 +175,7 @@ async function followKey(signal) {
   }
 }
 
-/** Returns whether a value has line ends of several kinds. A text field knows one kind only and would change the others. */
+/** Returns whether a value has mixed line endings. A text field knows one kind only and would change the others. */
 const isMixed = (value) => /\r(?!\n)/.test(value) || (value.includes("\r\n") && /(^|[^\r])\n/.test(value));
 
 /** Returns the text with the line ends that its version had. */
@@ -221,7 +221,7 @@ async function eventualWrite(id, isNew) {
   const { row, context, space } = entry;
   if (space.type === "set") {
     const [before, after] = [parsed(row?.value ?? "[]"), parsed(entry.text)];
-    if (!Array.isArray(after) || after.some((element) => typeof element !== "string")) throw "not saved: a set is a JSON array of texts";
+    if (!Array.isArray(after) || after.some((element) => typeof element !== "string")) throw "not saved: a set is a JSON array of strings";
     const body = { set_add: after.filter((one) => !before.includes(one)), set_remove: before.filter((one) => !after.includes(one)) };
     return { method: "PATCH", headers: { "content-type": "application/kv-op+json" }, body: JSON.stringify(body) };
   }

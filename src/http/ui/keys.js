@@ -77,7 +77,7 @@ async function findPart(_cursor, signal) {
     if (keyText(idOf(item)).toLowerCase().includes(wanted)) items.push(item);
     if (list.scanned % 5000 === 0) draw();
     if (items.length === FOUND_MAX) {
-      list.message = `These are the first ${FOUND_MAX} keys. Give more of the text to see others.`;
+      list.message = `These are the first ${FOUND_MAX} keys. Narrow the search to see others.`;
       return { items };
     }
   }
@@ -162,7 +162,7 @@ function found() {
     list.message && el("p.message", { role: "alert" }, list.message),
     isSearching ? el("p.small", { role: "status" }, `${plural(list.scanned, "key")} searched `, el("button.plain", { onclick: stop }, "Stop")) : rows.status(),
     staleOffer(rows.failure, rows.isLoading),
-    rows.isEmpty && el("p.faint", {}, list.search ? "No key is found." : list.isStale ? "This copy has no keys." : "There are no keys yet."),
+    rows.isEmpty && el("p.faint", {}, list.search ? "No keys found." : list.isStale ? "This replica has no keys." : "There are no keys yet."),
     el(rows.failure ? "div.found.old" : "div.found", { key: "found" }, (list.isPart ? list.matches : rows.items).map(row)),
     rows.moreButton(),
   ];

@@ -30,11 +30,11 @@ function leases() {
     cells(isShown(lease.expires_in_ms) ? duration(lease.expires_in_ms) : "not known", duration(lease.ttl_ms), number(lease.keys)),
     hasUsers && el("td.number", {}, lease.user ?? "–"));
   return el("section.sheet", { key: "leases", "aria-label": "Leases" },
-    el("header", {}, el("h1", {}, "Leases"), el("p.small.faint", {}, "A lease ends unless its client renews it. Its keys and locks end with it.")),
+    el("header", {}, el("h1", {}, "Leases"), el("p.small.faint", {}, "A lease expires unless its client renews it. Its keys are then deleted and its locks released.")),
     rows?.status(),
     rows?.isEmpty && el("p", {}, access.user ? `There is no lease that user ${access.user} may see.` : "There is no lease."),
     rows?.items.length > 0 && el(rows.failure ? "div.table.old" : "div.table", { key: "rows" }, el("table", {},
-      heads("lease", "ends in", "ttl", "keys", ...(hasUsers ? ["user"] : [])), rows.items.map(row))),
+      heads("lease", "expires in", "ttl", "keys", ...(hasUsers ? ["user"] : [])), rows.items.map(row))),
     rows?.moreButton(),
     el("p.small.faint", { key: "scope" }, withCode("The column `keys` counts keys and locks. The leases of single keys with `?ttl=` are not listed.")));
 }
@@ -65,12 +65,12 @@ function leaveLocks() {
 
 function locks() {
   const { rows, search } = lockList;
-  if (!rows) return withoutNamespace("Locks", "Locks are in linearizable namespaces of the native API, and this cluster has none in which you have the right lock.");
+  if (!rows) return withoutNamespace("Locks", "Locks are in linearizable namespaces of the native API, and this cluster has none in which you have the lock permission.");
   const row = (/** @type {HeldLock} */ { name, holder, waiting }) => el("tr", { key: `l${name}` },
     el("td.mono.name", {}, name), el("td.name", {}, holder.owner || "–"), cells(number(waiting), String(holder.token)), el("td.number.mono", {}, holder.lease));
   return el("section.sheet", { key: "locks", "aria-label": "Locks" },
-    el("header", {}, el("h1", {}, "Locks"), el("p.small.faint", {}, "A lock is held until it is released or its lease ends.")),
-    prefixForm("locks", lockNamespaces(), lockList, "Names begin with"),
+    el("header", {}, el("h1", {}, "Locks"), el("p.small.faint", {}, "A lock is held until it is released or its lease expires.")),
+    prefixForm("locks", lockNamespaces(), lockList, "Name prefix"),
     rows.status(),
     rows.isEmpty && el("p", {}, search ? "No such lock is held." : "No lock is held."),
     rows.items.length > 0 && el(rows.failure ? "div.table.old" : "div.table", { key: "rows" }, el("table", {},

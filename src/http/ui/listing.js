@@ -109,14 +109,14 @@ class Listing {
 
   /** Shows that the list is being read, or that it could not be read. */
   status() {
-    if (!this.failure) return this.isLoading && this.readAt === null && el("p.faint", { role: "status", key: "reading" }, "Reading…");
+    if (!this.failure) return this.isLoading && this.readAt === null && el("p.faint", { role: "status", key: "reading" }, "Loading…");
     return el("p.message.bad", { role: "alert", key: "unread" }, withCode(`The list cannot be read: ${this.failure.message}.`),
       this.items.length > 0 && [" It is shown as it was at ", moment(this.readAt), "."]);
   }
 
   /** Shows the button for the next page, if there is one. */
   moreButton() {
-    return this.next && el("button", { key: "more", type: "button", "aria-busy": this.isLoading && "true", onclick: () => this.isLoading || this.more() }, this.isLoading ? "Reading…" : "Show more");
+    return this.next && el("button", { key: "more", type: "button", "aria-busy": this.isLoading && "true", onclick: () => this.isLoading || this.more() }, this.isLoading ? "Loading…" : "Show more");
   }
 }
 

@@ -1,4 +1,4 @@
-// What the page shows, from its address: `#/`, `#/keys/NAMESPACE?…`, `#/leases`, `#/locks/NAMESPACE`, `#/lost/NAMESPACE`.
+// What the page shows, from its address: `#/?range=…`, `#/keys/NAMESPACE?…`, `#/leases`, `#/locks/NAMESPACE`, `#/lost/NAMESPACE`.
 
 /** Slots of the keyspace. */
 const SLOTS = 16384;
@@ -13,7 +13,7 @@ const isOld = () => state.doc !== null && (state.failure !== null || Date.now() 
 
 /** `enter` starts to read what the address names, unless that is being read; `leave` ends this. */
 const VIEWS = {
-  "": { title: "Cluster", content: overview },
+  "": { title: "Cluster", content: overview, enter: enterTimeline, leave: leaveTimeline },
   keys: { title: "Keys", content: keys, enter: enterKeys, leave: leaveKeys },
   leases: { title: "Leases", content: leases, enter: enterLeases, leave: leaveLeases },
   locks: { title: "Locks", content: locks, enter: enterLocks, leave: leaveLocks },
@@ -56,7 +56,7 @@ function draw() {
     main.classList.toggle("stale", isOld());
     const connecting = !state.failure && el("p.faint", { role: "status", key: "connecting" }, "Connecting…");
     show(main, notice(), state.doc ? VIEWS[view].content() : connecting);
-    const mark = state.failure || isOld() ? "Not connected: " : state.doc?.health === "critical" ? "Broken: " : "";
+    const mark = state.failure || isOld() ? "Not connected: " : state.doc?.health === "critical" ? "Critical: " : "";
     document.title = mark + [state.doc?.name, "Tetrarch"].filter(Boolean).join(" · ");
   });
 }
@@ -97,7 +97,6 @@ async function follow() {
         Object.assign(state, { doc, heardAt: Date.now(), failure: null });
         tries = 0;
         addSample(doc);
-        noteLeaders(doc);
         if (hasOtherNamespaces) enter();
         draw();
       }

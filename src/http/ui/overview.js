@@ -2,7 +2,7 @@
 
 function overview() {
   const { doc } = state;
-  return [verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), namespaces(doc), disks(doc), transactions(doc)];
+  return [verdict(doc), problems(doc), groupsAndNodes(doc), moves(doc), resharding(doc), loadGraphs(), namespaces(doc), eventList(), disks(doc), transactions(doc)];
 }
 
 /** Tells that the page has no connection, or only the view of a minority, and where else to look. */
@@ -11,7 +11,7 @@ function notice() {
   if (failure || isOld()) {
     return el("p.message.bad", { key: "notice" },
       // The age is outside the alert: a screen reader would read it out every second.
-      el("span", { role: "alert" }, failure?.text ?? "The page has no new state from the node yet."), " ",
+      el("span", { role: "alert" }, failure?.text ?? "The node has not sent an update yet."), " ",
       failure?.needsToken && [el("button", { onclick: () => signIn.open() }, "Sign in"), " "],
       doc && ["This page shows the state of ", moment(doc.wall_ms), `, which is ${duration(Date.now() - state.heardAt)} old. `, otherNodes(doc)]);
   }
@@ -19,7 +19,7 @@ function notice() {
   const up = nodes.filter((node) => node.reachable).length;
   if (up === nodes.length || up * 2 > nodes.length) return null;
   return el("p.message.warning", { role: "alert", key: "minority" },
-    `This is the view of node ${doc.answered_by}, which gets no answer from ${nodeNames(nodes.filter((node) => !node.reachable).map(({ id }) => id))}. `,
+    `This is the view of node ${doc.answered_by}, which gets no response from ${nodeNames(nodes.filter((node) => !node.reachable).map(({ id }) => id))}. `,
     `If node ${doc.answered_by} is cut off, the rest of the cluster may work. `, otherNodes(doc));
 }
 
@@ -49,21 +49,21 @@ function verdict(doc) {
   const count = (wanted) => doc.problems.filter((problem) => problem.severity === wanted).length;
   const up = doc.nodes.filter((node) => node.reachable).length;
   const present = presentNodes(doc).length;
-  const electing = leaderless(doc).length;
-  const served = electing > 0 ? `${plural(electing, "group has", "groups have")} no leader at the moment.` : "All keys can be read and written.";
+  const electing = leaderless(doc);
+  const served = electing.length > 0 ? sentence(`${countOfGroups(electing)} ${electing.length === 1 ? "has" : "have"} no leader at the moment`) : "All keys can be read and written.";
   const text = [
-    count("critical") > 0 ? `${plural(count("critical"), "thing is", "things are")} broken.` : served,
-    count("warning") > 0 && ` ${plural(count("warning"), "thing needs", "things need")} attention.`,
+    count("critical") > 0 ? `${plural(count("critical"), "critical problem")}.` : served,
+    count("warning") > 0 && ` ${plural(count("warning"), "warning")}.`,
   ];
   return sheet(severity(doc), text,
-    present > 0 && facts("dl", [["Nodes", `${up} of ${present}`], ["Can lose now", canLose(doc)], ["Groups", number(doc.groups.length)], ["Last backup", lastBackup(doc)]]));
+    present > 0 && facts("dl", [["Nodes", `${up} of ${present}`], ["Can lose now", canLose(doc)], ["Groups", number(dataGroups(doc.groups).length)], ["Last backup", lastBackup(doc)]]));
 }
 
 /** Says how many nodes and which zones can fail, beside those that do not answer. */
 function canLose({ fault_tolerance: tolerance }) {
   if (!tolerance) return null;
   const { nodes, zones, critical_zones: needed } = tolerance;
-  if (nodes === null) return "nothing: no majority";
+  if (nodes === null) return "nothing: no quorum";
   return [
     nodes > 0 ? `any ${plural(nodes, "node")}` : "0 nodes",
     zones.length > 0 && el("div.small", {}, `or zone ${zones.join(" or ")}`),
@@ -85,7 +85,7 @@ function problems(doc) {
         el("h2", {}, problem.title),
         problem.since_ms
           ? el("p.small", {}, `for ${duration(doc.wall_ms - problem.since_ms)}, since `, moment(problem.since_ms))
-          : problem.severity !== "notice" && el("p.small.faint", {}, "since when is not known")),
+          : problem.severity !== "notice" && el("p.small.faint", {}, "start time unknown")),
       el("dl", {}, el("dt", {}, "Effect"), el("dd", {}, withCode(problem.effect))),
       el("dl", {}, el("dt", {}, "What to do"), el("dd", {}, withCode(problem.remedy), problem.command && el("code.command", {}, problem.command))));
   return el("ul.problems", { key: "problems", "aria-label": "Problems" }, doc.problems.map(one));
@@ -106,33 +106,34 @@ function moves({ placement, nodes, groups }) {
   const left = [
     placement.changes_left > 0 && plural(placement.changes_left, "replica"),
     placement.bytes_left > 0 && bytes(placement.bytes_left),
-    placement.leaders_left > 0 && plural(placement.leaders_left, "leadership"),
+    placement.leaders_left > 0 && plural(placement.leaders_left, "leader transfer"),
     placement.seconds_left && `about ${duration(placement.seconds_left * 1000)}`,
   ].filter(Boolean).join(", ");
-  return el("section.sheet", { key: "moves", "aria-label": "Moves" },
-    el("header", {}, el("h2", {}, "Being moved"), left && el("span.faint.small", {}, `left: ${left}`)),
+  return el("section.sheet", { key: "moves", "aria-label": "Rebalancing" },
+    el("header", {}, el("h2", {}, "Rebalancing"), left && el("span.faint.small", {}, `remaining: ${left}`)),
     el("ul", {}, changes.map(move)),
     placement.waits_for && el("p", {}, `Waiting: ${placement.waits_for}`));
 }
 
 /**
  * Shows how far the groups are split or merged, unless the cluster has the wanted ones.
- * @param {{ resharding?: { state: string, groups: number, wanted: number, parents: number[], children: number[],
- *   copied_bytes: number, total_bytes: number, waits_for: string | null, last_abort: string | null } | null }} doc
+ * @param {{ resharding?: { state: string, groups: number, wanted: number,
+ *   copied_bytes: number, total_bytes: number, waits_for: string | null, last_abort: string | null } | null,
+ *   resharding_percent?: number | null }} doc
  */
-function resharding({ resharding: view }) {
+function resharding({ resharding: view, resharding_percent: percent }) {
   if (!view || view.state === "done") return null;
   /** @type {Record<string, string>} */
   const steps = {
-    copying: `Copying ${view.parents.join(", ")} to ${view.children.join(", ")}: ${bytes(view.copied_bytes)} of about ${bytes(view.total_bytes)}.`,
-    undoing: "Going back to the old groups.",
+    copying: `The current step has copied ${bytes(view.copied_bytes)} of about ${bytes(view.total_bytes)}.`,
+    undoing: "Rolling back to the old groups.",
     waiting: view.waits_for ? `Waiting: ${view.waits_for}.` : "Waiting.",
   };
   return el("section.sheet", { key: "resharding", "aria-label": "Resharding" },
-    el("header", {}, el("h2", {}, "Resharding"), el("span.faint.small", {}, `from ${view.groups} to ${plural(view.wanted, "group")}`)),
+    el("header", {}, el("h2", {}, `Resharding to ${plural(view.wanted, "group")}`), isShown(percent) && el("span.faint.small", {}, `${percent} % done`)),
+    isShown(percent) && el("progress", { max: 100, value: percent, "aria-label": "Total progress" }),
     el("p", {}, steps[view.state] ?? "The progress is not known."),
-    view.state === "copying" && el("progress", { max: Math.max(view.total_bytes, 1), value: view.copied_bytes, "aria-label": "Copied" }),
-    view.last_abort && el("p.faint", {}, `The last attempt was given up: ${view.last_abort}.`));
+    view.last_abort && el("p.faint", {}, `The last attempt was aborted: ${view.last_abort}.`));
 }
 
 /** Returns why a replica moves. */
@@ -140,12 +141,14 @@ function cause({ add, remove }, nodes) {
   const from = nodes.find(({ id }) => id === remove);
   if (from?.state === "replaced") return `node ${from.replaced_by} replaces node ${remove}`;
   if (from?.state === "leaving") return `node ${remove} leaves the cluster`;
-  if (from && !from.reachable) return `node ${remove} does not answer`;
-  if (!remove) return "the group has too few copies";
-  return add ? "copies and load are spread evenly" : "the group has a copy too many";
+  if (from && !from.reachable) return `node ${remove} is unreachable`;
+  if (!remove) return "the group has too few replicas";
+  return add ? "replicas and load are being balanced" : "the group has too many replicas";
 }
 
 const cells = (...values) => values.map((value) => el("td.number", {}, value));
+/** Returns cells that show the names of their columns on a narrow screen. */
+const labelled = (/** @type {string[]} */ names, ...values) => values.map((value, at) => el("td.number", { "data-label": names[at] }, value));
 const heads = (...names) => el("tr", {}, names.map((name, at) => el(at ? "th.number" : "th", { scope: "col" }, name)));
 
 /**
@@ -161,6 +164,7 @@ function convergence(doc, { name, eventual }) {
 }
 
 function namespaces(doc) {
+  const columns = ["keys", "size", "reads/s", "writes/s", "failures/s", "p99 below"];
   const row = (space) => {
     const rate = currentRequests({ namespace: space.name });
     const limit = space.quota && el("meter", { min: 0, max: space.quota, high: space.quota * 0.9, value: space.bytes, title: `quota: ${bytes(space.quota)}` });
@@ -170,14 +174,13 @@ function namespaces(doc) {
       : space.mode;
     return el("tr", { key: `n${space.name}` },
       el("td", {}, el("a", { href: address("keys", space.name) }, space.name)), el("td", {}, state),
-      cells(number(space.keys), [bytes(space.bytes), " ", limit], number(rate?.reads), number(rate?.writes), number(rate?.failures), seconds(rate?.p99)));
+      labelled(columns, number(space.keys), [bytes(space.bytes), " ", limit], number(rate?.reads), number(rate?.writes), number(rate?.failures), seconds(rate?.p99)));
   };
-  return el("section.sheet", { key: "namespaces", "aria-label": "Load and namespaces" },
-    el("header", {}, el("h2", {}, "Load and namespaces"), el("span.faint.small", {}, "requests of clients, mean of the last 10 s")),
-    chart(),
-    el("div.table", {}, el("table", {},
+  return el("section.sheet", { key: "namespaces", "aria-label": "Namespaces" },
+    el("header", {}, el("h2", {}, "Namespaces"), el("span.faint.small", {}, "client requests, averaged over the last 10 s")),
+    el("div.table.wraps", {}, el("table", {},
       el("tr", {}, el("th", { scope: "col" }, "namespace"), el("th", { scope: "col" }, "consistency"),
-        ["keys", "size", "reads/s", "writes/s", "failures/s", "p99 below"].map((name) => el("th.number", { scope: "col" }, name))),
+        columns.map((name) => el("th.number", { scope: "col" }, name))),
       doc.namespaces.map(row))));
 }
 
@@ -192,11 +195,11 @@ function disks({ disks: nodes = [] }) {
     const sizes = kinds.map((kind) => disk[`${kind}_bytes`]);
     const max = sizes.reduce((sum, size) => sum + size);
     const meter = el("meter", { min: 0, max, high: max * 0.9, value: max - disk.available_bytes, "aria-label": `Used or reserved on node ${disk.node}` });
-    return el("tr", { key: `d${disk.node}` }, el("td", {}, `Node ${disk.node} `, meter), cells(...sizes.map((size) => bytes(size))));
+    return el("tr", { key: `d${disk.node}` }, el("td", {}, `Node ${disk.node} `, meter), labelled(kinds, ...sizes.map((size) => bytes(size))));
   };
   return el("section.sheet", { key: "disks", "aria-label": "Disk space" },
     el("header", {}, el("h2", {}, "Disk space"), el("span.faint.small", {}, "writes take what is available; deletions, renewals and compaction also what is reserved")),
-    el("div.table", {}, el("table", {}, heads("node", ...kinds), nodes.map(row))));
+    el("div.table.wraps", {}, el("table", {}, heads("node", ...kinds), nodes.map(row))));
 }
 
 /**
@@ -209,8 +212,8 @@ function transactions({ transactions: nodes = [] }) {
   const rate = (/** @type {"committed" | "conflicts"} */ kind) => `${number(transactionRate(kind))}/s`;
   const oldest = ages.length > 0 ? seconds(Math.max(1, ...ages) / 1000) : "none";
   return el("section.sheet", { key: "transactions", "aria-label": "Transactions across groups" },
-    el("header", {}, el("h2", {}, "Transactions across groups"), el("span.faint.small", {}, "mean of the last 10 s")),
+    el("header", {}, el("h2", {}, "Transactions across groups"), el("span.faint.small", {}, "averaged over the last 10 s")),
     el("div.table", {}, el("table", {},
-      el("tr", {}, ["committed", "conflicts", "oldest open one"].map((name) => el("th.number", { scope: "col" }, name))),
+      el("tr", {}, ["committed", "conflicts", "oldest open"].map((name) => el("th.number", { scope: "col" }, name))),
       el("tr", {}, cells(rate("committed"), rate("conflicts"), oldest)))));
 }
