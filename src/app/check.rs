@@ -20,9 +20,12 @@ use tetrarch_tls::NodeTls;
 /// Returns all problems that the node would meet.
 pub(super) async fn check(config: Config) -> Findings {
     let (env, security) = (Env::system(), &config.security);
-    let mut errors = Vec::new();
+    let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     if let Some(tls) = &security.tls {
-        errors.extend(failure(NodeTls::load(tls.files.clone(), config.node, &*env.clock)));
+        match NodeTls::load(tls.files.clone(), config.node, &*env.clock) {
+            Ok(certificate) => warnings.extend(missing_names(&config, &certificate)),
+            Err(error) => errors.push(causes(&error)),
+        }
     }
     errors.extend(security.secret.iter().filter_map(|it| failure(ClusterSecret::load(&it.file))));
     errors.extend(failure(AdminToken::load(&config)));
@@ -36,7 +39,6 @@ pub(super) async fn check(config: Config) -> Findings {
     errors.extend(foreign("listen", config.listen.ip()));
     errors.extend(config.peer_source.and_then(|ip| foreign("peer-source", ip)));
     errors.extend(config.etcd.listeners.iter().filter_map(|it| foreign("etcd-listen", it.1.ip())));
-    let mut warnings = Vec::new();
     if let Some(backup) = &config.backup {
         let problem = unusable(backup.schedule.place.clone(), &env);
         let problem = tokio::time::timeout(CHECK_BACKUPS_MAX, problem).await.unwrap_or_else(|_| {
@@ -51,6 +53,17 @@ fn failure<T>(result: Result<T, impl std::error::Error + 'static>) -> Option<Str
     result.err().map(|error| causes(&error))
 }
 
+/// Returns a warning for each name of the node that its certificate lacks. Other nodes would not notice that.
+fn missing_names(config: &Config, certificate: &NodeTls) -> Vec<String> {
+    let advertised = config.advertise.iter().filter_map(|it| Some(it.rsplit_once(':')?.0));
+    let others = config.security.host_names.iter().map(|it| it.replace('*', "any"));
+    let missing = advertised.map(str::to_owned).chain(others).filter(|it| !certificate.covers(it));
+    let warning = |host| {
+        format!("clients cannot connect to {host}: create a certificate with `--host {host}` too")
+    };
+    missing.map(warning).collect()
+}
+
 /// Returns why this user cannot write a path, of which the node creates at most the last `created` parts.
 fn unwritable(setting: &str, path: &Path, created: usize) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
@@ -62,8 +75,12 @@ fn unwritable(setting: &str, path: &Path, created: usize) -> Option<String> {
         ));
     };
     let error = access(existing, Access::WRITE_OK).err()?;
-    let existing = existing.display();
-    Some(format!("cannot write to {existing} ({setting}): {error}; make the node's user its owner"))
+    let remedy = if existing == path {
+        "make the node's user its owner"
+    } else {
+        "mount or create it for the node's user"
+    };
+    Some(format!("cannot write to {} ({setting}): {error}; {remedy}", path.display()))
 }
 
 /// Returns why an address is not one of this machine.

@@ -15,7 +15,9 @@ use tetrarch_tls::TlsError;
 #[derive(Debug, thiserror::Error)]
 pub enum AppError {
     /// The address is in use, or does not belong to this machine.
-    #[error("cannot listen on {address}: is another process using it? choose another --listen")]
+    #[error(
+        "cannot listen on {address}: is another process using it, or is the port privileged? choose another --listen"
+    )]
     Bind {
         /// The address in the settings.
         address: SocketAddr,

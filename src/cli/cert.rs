@@ -78,7 +78,8 @@ pub(super) fn run(command: CertCommand, env: &Env) -> Result<(), CommandError> {
             note_shorter_validity(&directory(&dir), validity.days);
             report(&created.certificate, &created.key);
             print::note(format!(
-                "next: tetrarch serve --node {node} --tls-cert {} --tls-key {} --tls-ca {} ...",
+                "next: replace the files of a running node with these, or start one: tetrarch serve --node {node} \
+                 --tls-cert {} --tls-key {} --tls-ca {} ...",
                 created.certificate.display(),
                 created.key.display(),
                 created.authority.display()

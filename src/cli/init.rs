@@ -28,9 +28,9 @@ use tetrarch_tls::CertificateDirectory;
 const NEW_CLUSTER_FLAGS: [&str; 5] =
     ["backup_to", "backup_every", "backup_keep", "env_file", "local"];
 
-/// The directories that the systemd unit makes read-only, hides, or empties when the service stops.
-const SANDBOXED: [&str; 8] =
-    ["/boot", "/dev", "/etc", "/home", "/root", "/tmp", "/usr", "/var/tmp"];
+/// The directories that the systemd unit makes read-only, hides, or empties when the service stops; and that of the data.
+const SANDBOXED: [&str; 9] =
+    ["/boot", "/dev", "/etc", "/home", "/root", "/tmp", "/usr", "/var/lib/tetrarch", "/var/tmp"];
 
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
@@ -208,6 +208,10 @@ fn number(args: &InitArgs, first: u64, is_local: bool) -> Result<Vec<Node>, Comm
                 "{address} is not the address of a separate machine: give one machine for each node, or \
                  --local to rehearse on this one"
             )));
+        }
+        if !is_local && address.listen().port() < 1024 {
+            let text = format!("the service may not listen on {address}: give a port from 1024 on");
+            return Err(CommandError::usage(text));
         }
         nodes.push(Node { id, address: address.clone() });
     }

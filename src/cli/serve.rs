@@ -39,6 +39,9 @@ pub(super) struct ServeArgs {
     /// could not start. Changes nothing; run it as the node's user.
     #[arg(long, conflicts_with = "print_config")]
     check: bool,
+    /// With --check: exits with code 2 after a warning too.
+    #[arg(long, requires = "check")]
+    strict: bool,
     /// The exit code of a node that its cluster refuses for good: it was removed or replaced, or its
     /// data directory was emptied or is an old copy. Give one after which the service manager does not
     /// restart the node.
@@ -97,7 +100,7 @@ pub(super) async fn run(
     check: CheckNode,
 ) -> Result<(), CommandError> {
     if args.check {
-        return report(&config, check(config.clone()).await);
+        return report(&config, check(config.clone()).await, args.strict);
     }
     let warning = planted::warning().map_err(CommandError::usage)?;
     start_log_lines(&config);
@@ -135,7 +138,7 @@ pub struct Findings {
 }
 
 /// Prints the result of `--check`.
-fn report(config: &Config, findings: Findings) -> Result<(), CommandError> {
+fn report(config: &Config, findings: Findings, is_strict: bool) -> Result<(), CommandError> {
     let Findings { mut errors, warnings } = findings;
     let (node, dir) = (config.node, &config.data_dir);
     match DirectoryOwner::read(dir) {
@@ -143,8 +146,8 @@ fn report(config: &Config, findings: Findings) -> Result<(), CommandError> {
             if owner != node =>
         {
             errors.push(format!(
-                "{} has the data of node {owner}: use that node's settings, or stop it and empty the \
-                 directory if node {node} replaces it",
+                "{} has the data of node {owner}: is this the right machine? Only if node {node} replaces \
+                 that node, stop it and empty the directory",
                 dir.display()
             ));
         }
@@ -154,9 +157,12 @@ fn report(config: &Config, findings: Findings) -> Result<(), CommandError> {
     warnings.iter().for_each(|warning| print_warning(warning));
     if !errors.is_empty() {
         return Err(CommandError::usage(format!(
-            "node {node} could not start\n  {}",
+            "node {node} would not start with these settings\n  {}",
             errors.join("\n  ")
         )));
+    }
+    if is_strict && !warnings.is_empty() {
+        return Err(CommandError::usage(format!("node {node} would start, but not work fully")));
     }
     print::line(format!("the settings of node {node} are valid"));
     print::written()

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs the node in this directory, which `tetrarch init` has written. Run it as root on the node's machine.
 # It checks the settings first. It restarts the service, unless only certificates have changed.
+# If the node then exits, it goes back to the previous files. With --force it installs despite warnings.
 set -eu
 cd "$(dirname "$0")"
 etc=/etc/tetrarch
@@ -10,6 +11,11 @@ fail() {
   exit 2
 }
 
+case "$*" in
+  "") strict=--strict ;;
+  --force) strict= ;;
+  *) fail "usage: sh install.sh [--force]" ;;
+esac
 [ "$(id -u)" = 0 ] || fail "this needs root: run it with sudo"
 id tetrarch >/dev/null 2>&1 || fail "there is no user tetrarch: install Tetrarch on this machine first"
 if [ -e $etc/cluster.secret ] && ! cmp -s cluster.secret $etc/cluster.secret; then
@@ -36,11 +42,13 @@ cd "$new"
   set -a
   # shellcheck disable=SC1091 # The operator writes these files.
   if [ -e environment ]; then . ./environment; elif [ -e $etc/environment ]; then . $etc/environment; fi
-  runuser -u tetrarch -- tetrarch serve --check --config .check.toml
-) || fail "nothing was installed: correct the files, and run this again"
+  runuser -u tetrarch -- tetrarch serve --check $strict --config .check.toml
+) || fail "nothing was installed: check the machine and the files, and run this again; --force ignores warnings"
 
+was_active=$(systemctl is-active tetrarch || true)
 for file in *; do
-  if cmp -s "./$file" "$etc/$file"; then continue; fi
+  if cmp -s "./$file" "$etc/$file"; then rm "./$file" && continue; fi
+  rm -f "$etc/$file.previous"
   [ ! -e "$etc/$file" ] || cp -p "$etc/$file" "$etc/$file.previous"
   # A file records the need for a restart, in case this script is interrupted and run again.
   case $file in
@@ -48,12 +56,22 @@ for file in *; do
     *) touch $etc/.needs-restart ;;
   esac
 done
-mv ./* $etc/
-cd /
+# Only the changed files are left.
+set -- *
+if [ -e "$1" ]; then mv -- "$@" $etc/; else shift; fi
+cd $etc
 systemctl enable --quiet tetrarch
-if [ -e $etc/.needs-restart ]; then systemctl restart tetrarch; else systemctl start tetrarch; fi
-rm -f $etc/.needs-restart
-# Some problems show only when the node has opened its data directory.
-sleep 3
-systemctl is-active --quiet tetrarch || fail "the files are installed, but the node has exited: see journalctl -u tetrarch"
+if [ -e .needs-restart ]; then systemctl restart tetrarch; else systemctl start tetrarch; fi
+rm -f .needs-restart
+
+# Some problems show only under the restrictions of the service, or once the node has reached its cluster.
+sleep 5
+if ! systemctl is-active --quiet tetrarch; then
+  [ "$was_active" = active ] || fail "the files are installed, but the node has exited: see journalctl -u tetrarch"
+  for file in "$@"; do
+    if [ -e "$file.previous" ]; then mv -- "$file.previous" "$file"; else rm -- "$file"; fi
+  done
+  systemctl restart tetrarch
+  fail "the node exited with the new files, and was restarted with the previous ones: see journalctl -u tetrarch"
+fi
 echo "installed in $etc; the node's log: journalctl -u tetrarch"

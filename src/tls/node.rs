@@ -16,10 +16,10 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use prometheus_client::metrics::gauge::Gauge;
 use rustls::client::Resumption;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
@@ -128,6 +128,16 @@ impl NodeTls {
                         since the Unix epoch";
             registry.register("tls_certificate_expiry_timestamp_seconds", help, self.0.end.clone());
         });
+    }
+
+    /// Returns whether a client that connects to this DNS name or IP address accepts the certificate.
+    pub fn covers(&self, host: &str) -> bool {
+        let chain =
+            self.0.current.read().contents.certificate.certificates(&self.0.files.certificate);
+        let chain = chain.unwrap_or_default();
+        let own = chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+        let name = ServerName::try_from(host.trim_matches(['[', ']'])).ok();
+        own.zip(name).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
     }
 
     /// Returns the end of this node's certificate.

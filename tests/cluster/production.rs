@@ -36,6 +36,13 @@ async fn the_check_names_all_wrong_files_and_writes_nothing() {
     assert_eq!((valid.code, &*valid.stderr), (Some(0), ""));
     assert!(["data", "audit.log", "../backups"].iter().all(|it| !Path::new(&file(it)).exists()));
 
+    for (strict, code) in [(&[][..], 0), (&["--strict"], 2)] {
+        let warned =
+            tetrarch(&[&check, &["--host-names", "kv.example"][..], strict].concat()).await;
+        assert_eq!(warned.code, Some(code));
+        assert!(warned.stderr.contains("cannot connect to kv.example"), "{}", warned.stderr);
+    }
+
     fs::remove_file(file("node-1-key.pem")).unwrap();
     fs::write(file("admin.token"), "short").unwrap();
     fs::set_permissions(file("cluster.secret"), fs::Permissions::from_mode(0o644)).unwrap();

@@ -19,6 +19,10 @@ use crate::support::wait::wait_until;
 
 const GUIDE: &str = include_str!("../../docs/guides/production.md");
 
+/// Records its calls. Its node is active, unless the installed settings have the word `exits`.
+const SYSTEMCTL: &str = "echo $1 >> /run/calls
+    [ $1 != is-active ] || { ! grep -q exits /etc/tetrarch/tetrarch.toml && echo active; }";
+
 /// Runs commands on the operator's workstation.
 fn shell(dir: &Path, commands: &str) -> Result<String, String> {
     let script = format!("tetrarch() {{ \"$0\" \"$@\"; }}; cd \"$1\"\n{commands}");
@@ -40,7 +44,7 @@ fn install(dir: &Path, machine: &Root, node: u64) -> Result<String, String> {
     shell(dir, &format!("cp -rp cluster/node-{node} '{}/packages'", machine.at().display()))
         .unwrap();
     let script = format!(
-        "echo 'echo \"$1\" >> /run/calls' > /run/systemctl; chmod +x /run/systemctl; : > /run/calls
+        "echo '{SYSTEMCTL}' > /run/systemctl; chmod +x /run/systemctl; : > /run/calls
          sudo() {{ \"$@\"; }}; PATH=/run:$PATH n={node}; cd /packages; {{ {remote}; }} >&2 && cat /run/calls"
     );
     tokio::task::block_in_place(|| machine.run("bash", &["-c", &script]))
@@ -90,7 +94,7 @@ async fn the_production_guide_works_on_three_machines() {
 
 fn only_valid_changes_are_installed(dir: &Path, first: &Root) {
     let installed =
-        || first.run("sh", &["-c", "ls -A /etc/tetrarch; cat /etc/tetrarch/*"]).unwrap();
+        || first.run("sh", &["-c", "cd /etc/tetrarch; cat $(ls -A -I '*.previous')"]).unwrap();
     let before = installed();
     let rotate =
         "tetrarch cert node 1 --host 127.0.0.1 cluster/ca; mv cluster/ca/node-1* cluster/node-1";
@@ -100,6 +104,8 @@ fn only_valid_changes_are_installed(dir: &Path, first: &Root) {
     assert_ne!(rotated, before);
     for (mistake, node, cause) in [
         ("true", 2, "has the data of node 1"),
+        ("echo '# exits' >> cluster/node-1/tetrarch.toml", 1, "restarted with the previous"),
+        (&rotate.replace("127.0.0.1", "127.0.0.11"), 1, "cannot connect to 127.0.0.1"),
         ("cp cluster/node-2/node-2.pem cluster/node-1/node-1.pem", 1, "node-1.pem"),
         ("echo 'lissen = 1' >> cluster/node-1/tetrarch.toml", 1, "no such setting"),
         ("echo more >> cluster/node-1/cluster.secret", 1, "another cluster"),

@@ -32,7 +32,7 @@ fn tree(dir: &Path) -> BTreeMap<PathBuf, String> {
     paths.flat_map(below).collect()
 }
 
-const THREE: &str = "--backup-to /mnt/b --host kv.example 10.0.0.1 kv-2:9 fd00::3";
+const THREE: &str = "--backup-to /mnt/b --host kv.example 10.0.0.1 kv-2:9000 fd00::3";
 
 #[tokio::test]
 async fn no_file_is_overwritten_and_no_node_gets_the_key_of_the_ca() {
@@ -61,7 +61,7 @@ async fn a_replacement_joins_the_others_with_their_settings() {
     fs::write(root.path().join("node-3/tetrarch.toml"), edited).unwrap();
     init(root.path(), "--add 10.0.0.1").unwrap();
     let settings: Table = read("node-4/tetrarch.toml").parse().unwrap();
-    assert_eq!(settings["join"], vec!["https://[fd00::3]:7101", "https://kv-2:9"].into());
+    assert_eq!(settings["join"], vec!["https://[fd00::3]:7101", "https://kv-2:9000"].into());
     assert_eq!(settings["host_names"], vec!["kv.example"].into());
     assert_eq!(settings["tls_cert"], "/etc/tetrarch/node-4.pem".into());
     assert_eq!((&settings["node"], &settings["log_format"]), (&4.into(), &"json".into()));
@@ -78,13 +78,14 @@ async fn wrong_arguments_leave_no_file() {
         ("--backup-to /b --backup-every often a b c", "backup-every"),
         ("--backup-to /var/tmp/b a b c", "cannot keep backups"),
         ("--backup-to /b a b A:7101", "twice"),
-        ("--backup-to /b a:1 a:2", "--local"),
+        ("--backup-to /b a:7101 a:7102", "--local"),
+        ("--backup-to /b a:443", "1024"),
         ("--backup-to /b a localhost", "--local"),
         ("--backup-to /b a b c..d", "certificate"),
         ("--backup-to /b 10.0.0.256", "IP address"),
         ("--backup-to /b 0.0.0.0", "can reach"),
         ("--backup-to /b --env-file absent a", "absent"),
-        ("--add a", "no node directories"),
+        ("--add a", "cannot be read"),
     ] {
         let error = init(&root.path().join("cluster"), words).unwrap_err();
         assert!(error.contains(cause), "{words}: {error}");
