@@ -93,11 +93,10 @@ impl Node {
         let BootstrapPlan { founders, groups: count, .. } = plan(config);
         let verifier =
             Arc::new(PeerVerifier::new(node_storage.identity, address.clone(), founders, inputs));
-        let stream_metrics = StreamMetrics::new(&metrics);
         let (peers, internal) =
             build_peer_pool(env.clone(), Arc::clone(&verifier) as _, PeerMetrics::new(&metrics));
         let transport: Arc<dyn Transport> = Arc::clone(&peers) as Arc<_>;
-        let streams = Streams::new(Arc::clone(&shards), Arc::clone(&transport), stream_metrics);
+        let streams = Streams::new(shards.clone(), transport.clone(), StreamMetrics::new(&metrics));
         let groups = Arc::new(Groups::new(GroupsConfig {
             node: config.node,
             env: env.clone(),

@@ -74,7 +74,7 @@ pub enum Feature {
     TtlIndex,
     /// A reserve beyond the limit of namespaces.
     NamespaceReserve,
-    /// Requests for the events and the load that another node has recorded.
+    /// The stored events and load of a node, and the requests of other nodes for them.
     Timeline,
     /// The built-in roles `backup` and `monitor`.
     BuiltInRoles,

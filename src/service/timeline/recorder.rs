@@ -1,7 +1,7 @@
 //! Records the timeline of this node, and saves it.
 //!
 //! Promises: the records are served from memory, so a slow, full or damaged disk only keeps them from surviving a
-//! restart. Nothing is written while the disk has no room for copies.
+//! restart. Nothing is written while the disk has no room for copies, or before an upgrade is finalized.
 
 use std::io;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use tetrarch_consensus::Groups;
+use tetrarch_placement::Feature;
 use tetrarch_storage::budget::Purpose;
 use tetrarch_storage::engine::SideStore;
 
@@ -108,6 +109,9 @@ impl Recorder {
     }
 
     async fn save(self: &Arc<Self>) -> io::Result<()> {
+        if !self.service.catalog().is_some_and(|catalog| catalog.allows(Feature::Timeline)) {
+            return Ok(());
+        }
         if self.groups.disk_pressure() >= Purpose::Copy.refused_at() {
             return Err(io::Error::other("the disk is nearly full"));
         }
