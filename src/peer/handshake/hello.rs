@@ -74,7 +74,7 @@ pub enum HandshakeRejection {
     #[error(
         "the node's data directory is not the one that the cluster knows (known {known}, found \
          {found}): start a node with a new id and a new, empty --data-dir (`tetrarch serve --node NEW \
-         --data-dir DIR --join http://MEMBER`), then run `tetrarch cluster replace OLD --with NEW`"
+         --data-dir DIR --join URL`, or `tetrarch init --add`), then run `tetrarch cluster replace OLD --with NEW`"
     )]
     UnknownDirectory {
         /// The data directory that the cluster knows.
@@ -86,7 +86,7 @@ pub enum HandshakeRejection {
     #[error(
         "the node's data directory is an old copy (it had written batch {seen_lsn}, now it ends at \
          {found_lsn}): start a node with a new id and a new, empty --data-dir (`tetrarch serve --node \
-         NEW --data-dir DIR --join http://MEMBER`), then run `tetrarch cluster replace OLD --with NEW`. \
+         NEW --data-dir DIR --join URL`, or `tetrarch init --add`), then run `tetrarch cluster replace OLD --with NEW`. \
          Keep the directory until you have saved the eventual writes that only it has: for each eventual \
          namespace, run `tetrarch inspect OLD_DIR --ns NAME --export FILE` and `tetrarch ns import NAME FILE`"
     )]

@@ -111,7 +111,8 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
             return (format!("Nothing to do: node {by} takes over its replicas."), progress());
         }
         NodeState::Leaving => {
-            let text = "Nothing to do: it is being removed, and its replicas are rebuilt elsewhere.";
+            let text =
+                "Nothing to do: it is being removed, and its replicas are rebuilt elsewhere.";
             return (text.to_owned(), progress());
         }
         NodeState::Active | NodeState::Joining | NodeState::Removed => {}

@@ -315,8 +315,9 @@ fn open_index(
         }
         Err(reason) => reason,
     };
-    let existed = dir.exists();
-    if existed {
+    // A node that has given up its unused cluster has left the directory empty.
+    let existed = dir.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+    if dir.exists() {
         std::fs::remove_dir_all(dir)
             .or_else(|_not_a_directory| std::fs::remove_file(dir))
             .map_err(|e| StorageError::io("remove working index", dir, e))?;
