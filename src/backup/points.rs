@@ -227,7 +227,7 @@ impl Archive {
         match removed.await {
             Ok(_) => self.idle = vec![newest],
             Err(error) => {
-                tracing::warn!(error = causes(&error), "cannot remove idle restore points")
+                tracing::warn!(error = causes(&error), "cannot remove idle restore points");
             }
         }
     }

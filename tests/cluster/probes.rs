@@ -182,7 +182,7 @@ async fn waiting_founder_serves_an_overview() {
     let text = wait_until("the overview is served", async || {
         let answer = setup.api.send(setup.api.request(Method::GET, &url)).await;
         let (status, text) = answer.map_or((0, String::new()), |a| (a.status, a.text()));
-        assert!(!text.contains("has changed"), "nothing has changed: {text}");
+        assert!(!text.contains("have changed"), "nothing has changed: {text}");
         if status == 200 { Ok(text) } else { Err(text) }
     })
     .await;

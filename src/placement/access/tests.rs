@@ -13,7 +13,7 @@ fn grant(rules: Vec<Rule>) -> Grant {
     Grant {
         user: "u".to_owned(),
         created: None,
-        rules: Rules(vec![Arc::new(Role { name: "role".to_owned(), rules })]),
+        rules: Rules(vec![Arc::new(Role { built_in: None, name: "role".to_owned(), rules })]),
     }
 }
 
