@@ -297,6 +297,11 @@ fn watch_for_panics(env: &Env) {
     let tasks = env.tasks.clone();
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        // sled unwraps an I/O error when it closes a database. That is a failed disk, and no bug to report.
+        let is_io_error = panic.to_string().contains("`Err` value: Os {");
+        if SledSideStore::owns_this_thread() && is_io_error {
+            return tracing::info!("cannot close the events and graphs of the web UI: I/O error");
+        }
         default_hook(panic);
         // The threads of backups and of the timeline share no state with the node, and report a panic as an error.
         if !tetrarch_backup::Schedule::owns_this_thread() && !SledSideStore::owns_this_thread() {
