@@ -50,7 +50,7 @@ async fn dead_nodes_and_a_restarted_minority_are_never_healthy() {
     wait_health(&cluster, 1, "node_unreachable", 10).await;
     let verified = tetrarch(&verify).await;
     assert_eq!(verified.code, Some(12), "{}", verified.stderr);
-    assert!(verified.stdout.contains("node 3 was left out"), "{}", verified.stdout);
+    assert!(verified.stdout.contains("node 3 was skipped"), "{}", verified.stdout);
     cluster.kill(2);
     check_no_leader(&cluster, 1).await;
     cluster.kill(1);

@@ -60,8 +60,9 @@ async fn timeline_survives_restarts_and_its_damage_stops_no_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_cannot_check_tokens_serves_no_timeline() {
     let mut cluster = Cluster::start(&Shape::default()).await;
-    // The catalog is only in the log, which the node does not apply without its peers.
     cluster.kill_all();
+    // Otherwise a checkpoint may have the catalog.
+    fs::remove_dir_all(&cluster.node(1).data_dir).unwrap();
     cluster.restart(1);
     wait_until("the node says that it has no catalog", async || {
         let answer = cluster.api.get_path(&cluster.url(1), TIMELINE_PATH).await;
