@@ -10,7 +10,8 @@ const RUNNERS: [&str; 3] =
 
 /// Returns what is wrong with a guide or reference page, whose name is relative to `docs`.
 fn faults(name: &str, text: &str, index: &str, runners: &str) -> Vec<String> {
-    let names_old_release = OLD_RELEASES.iter().any(|release| text.contains(release));
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+    let names_old_release = numbers.any(|number| OLD_RELEASES.contains(&number.trim_matches('.')));
     let is_run = runners.contains(&format!("{name}\""));
     let checks = [
         (!index.contains(&format!("({name})")), "is not in the index"),
