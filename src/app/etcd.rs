@@ -45,8 +45,10 @@ impl EtcdListeners {
                 None => format!("{scheme}://{bound}"),
             }
         };
-        let urls: EtcdUrls =
-            self.0.iter().map(|(name, bound, _)| (name.to_string(), url(bound))).collect();
+        let given = &config.etcd.advertised_urls;
+        let derived = self.0.iter().map(|(name, bound, _)| (name.to_string(), url(bound)));
+        let derived = derived.filter(|(name, _)| given.iter().all(|(known, _)| known != name));
+        let urls: EtcdUrls = derived.chain(given.iter().cloned()).collect();
         tasks.spawn("etcd urls", service.clone().announce_etcd_urls(urls));
         let api = node.router.other_api().expect("the node is built");
         let serve = |(namespace, _, listener): (Arc<str>, _, _)| {
@@ -56,8 +58,13 @@ impl EtcdListeners {
                     service.clone().compact_etcd_by_age(Arc::clone(&namespace), age),
                 );
             }
-            let options =
-                EtcdOptions { namespace, progress_every: config.etcd.progress_every, is_https };
+            let options = EtcdOptions {
+                namespace,
+                progress_every: config.etcd.progress_every,
+                is_https,
+                request_bytes_max: config.etcd.request_bytes_max,
+                txn_ops_max: config.etcd.txn_ops_max,
+            };
             (listener, tetrarch_etcd::service(api.clone(), options))
         };
         self.0.into_iter().map(serve).collect()

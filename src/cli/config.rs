@@ -88,6 +88,8 @@ pub struct Config {
     pub log: LogSettings,
     /// The memory budget in bytes; `None` for one that follows the memory of the machine.
     pub memory_budget_bytes: Option<u64>,
+    /// Most watches that the node serves, of both APIs; `None` for the default.
+    pub watches_max: Option<usize>,
     /// The number of threads that serve requests; `None` for one for each processor.
     pub worker_threads: Option<usize>,
     /// The format of log lines.
@@ -124,10 +126,20 @@ pub struct SecuritySettings {
 pub struct EtcdSettings {
     /// The addresses to listen on, each with its namespace.
     pub listeners: Vec<(String, SocketAddr)>,
+    /// The URLs for clients, each with its namespace. A namespace without any gets those of its listeners.
+    pub advertised_urls: Vec<(String, String)>,
     /// The age at which the history of these namespaces is compacted; `None` for never.
     pub compact_after: Option<Duration>,
     /// How often an idle watch that asks for it gets its progress.
     pub progress_every: Duration,
+    /// Longest request that writes, in bytes.
+    pub request_bytes_max: usize,
+    /// Most items in a list of a transaction.
+    pub txn_ops_max: usize,
+    /// Whether every client must present a certificate.
+    pub requires_client_cert: bool,
+    /// The CA certificates for these clients, if they are not those of the node.
+    pub trusted_ca: Option<PathBuf>,
 }
 
 /// The settings of the audit log.

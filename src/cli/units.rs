@@ -90,6 +90,7 @@ pub(crate) struct Unit {
 pub(crate) const MS: Unit = Unit { symbol: "ms", factor: 1, parse_with_unit: milliseconds };
 pub(crate) const DAYS: Unit = Unit { symbol: "d", factor: 86_400_000, ..MS };
 pub(crate) const KIB: Unit = Unit { symbol: "KiB", factor: 1 << 10, parse_with_unit: parse_size };
+pub(crate) const BYTES: Unit = Unit { symbol: "B", factor: 1, ..KIB };
 pub(crate) const MIB: Unit = Unit { symbol: "MiB", factor: 1 << 20, ..KIB };
 
 impl Unit {

@@ -35,6 +35,10 @@ pub struct EtcdOptions {
     pub progress_every: Duration,
     /// Whether the node's native URL begins with `https://`.
     pub is_https: bool,
+    /// Longest request that writes, in bytes. Other nodes may have stored longer values.
+    pub request_bytes_max: usize,
+    /// Most items in a list of a transaction.
+    pub txn_ops_max: usize,
 }
 
 /// What all requests of a listener share.

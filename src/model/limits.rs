@@ -121,11 +121,17 @@ pub const MOVED_REPLY_BYTES_MAX: usize = 1024 * 1024 + 8192;
 /// A twelfth of all slots. A cluster with fewer than twelve groups so has room for as many leases.
 pub const LEASES_MAX_SLOTS: u64 = 1366;
 
-/// Longest request through etcd's API, and so its longest value: etcd's default.
-pub const ETCD_REQUEST_BYTES_MAX: usize = 1536 * 1024;
+/// Longest request through etcd's API by default, as in etcd. Before catalog format 4 no value is longer.
+pub const ETCD_REQUEST_BYTES_DEFAULT: usize = 1536 * 1024;
+
+/// Longest such request with any setting, and so the longest value that a node may meet: it fills a log entry.
+pub const ETCD_REQUEST_BYTES_MAX: usize = 3000 * 1024;
 
 /// Most items in a list of such a transaction, less the longest lists of those around it: etcd's default.
-pub const ETCD_TXN_OPS_MAX: usize = 128;
+pub const ETCD_TXN_OPS_DEFAULT: usize = 128;
+
+/// The same with any setting. The results of so many steps fit into [`RESULT_BYTES_MAX`].
+pub const ETCD_TXN_OPS_MAX: usize = 65_536;
 
 /// Most keys that such a transaction changes, and that depend on such a lease: one log entry changes them all.
 pub const ETCD_CHANGES_MAX: u64 = 65_536;

@@ -18,7 +18,7 @@ use super::restore::Restores;
 use super::topology::Topology;
 use crate::limits::{HISTORY_MS_DEFAULT, VALUE_BYTES_MAX};
 use tetrarch_model::eventual::DataType;
-use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
+use tetrarch_model::limits::ETCD_REQUEST_BYTES_DEFAULT;
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 
@@ -200,7 +200,7 @@ impl Layout {
 
     /// Returns the widest limits of a namespace with this layout.
     pub fn widest_limits(self) -> NamespaceLimits {
-        let value = if self.is_etcd() { ETCD_REQUEST_BYTES_MAX } else { VALUE_BYTES_MAX };
+        let value = if self.is_etcd() { ETCD_REQUEST_BYTES_DEFAULT } else { VALUE_BYTES_MAX };
         NamespaceLimits { value_bytes_max: wide(value), ..NamespaceLimits::default() }
     }
 }

@@ -78,6 +78,8 @@ pub enum Feature {
     Timeline,
     /// The built-in roles `backup` and `monitor`.
     BuiltInRoles,
+    /// Values above etcd's default limit, and deletions of large ranges through etcd's API.
+    EtcdLargeWrites,
 }
 
 impl Feature {
@@ -112,6 +114,7 @@ impl Feature {
             | Self::Timeline
             | Self::NamespaceReserve
             | Self::BuiltInRoles
+            | Self::EtcdLargeWrites
             | Self::TrackedRemovals => 4,
         }
     }

@@ -7,6 +7,7 @@
 //! replaces an invalid one. The checks access the disk only to examine the data directory.
 
 mod entry;
+mod etcd;
 mod security;
 
 use std::collections::BTreeMap;
@@ -166,6 +167,7 @@ impl SettingsResolver {
         }
         let security = self.security(&values);
         let backup = self.backup(&values);
+        let etcd = self.etcd(&values);
         if self.problems.is_empty() {
             self.refuse_empty(&identity);
         }
@@ -176,11 +178,7 @@ impl SettingsResolver {
             peer_source: values.peer_source,
             security,
             backup,
-            etcd: super::EtcdSettings {
-                listeners: values.etcd_listen.unwrap_or_default(),
-                compact_after: values.etcd_compact_after,
-                progress_every: values.etcd_progress_every,
-            },
+            etcd,
             node: identity.node,
             entry: identity.entry,
             zone: values.zone.unwrap_or_default(),
@@ -196,6 +194,7 @@ impl SettingsResolver {
                 eventual_bytes: values.eventual_log_kib,
             },
             memory_budget_bytes: values.memory_budget_mib,
+            watches_max: values.max_watches,
             worker_threads: values.worker_threads,
             log_format: values.log_format,
             log_level: values.log_level,

@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use super::limits::{BACKUP_EVERY_MIN, QUIESCE_AFTER, SEGMENT_MIB_MIN};
 use super::{LogFormat, log_targets};
-use crate::units::{self, MIB, MS, ValueError};
+use crate::units::{self, BYTES, MIB, MS, ValueError};
 use tetrarch_backup::Place;
+use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::zone::check_node_zone;
 use tetrarch_units::parse_duration;
 
@@ -159,6 +160,21 @@ pub(super) fn etcd_listeners(text: &str) -> Parsed<Vec<(String, SocketAddr)>> {
         ));
     }
     Ok(listeners)
+}
+
+/// Parses namespaces, each with a URL.
+pub(super) fn etcd_urls(text: &str) -> Parsed<Vec<(String, String)>> {
+    let remedy = "give a namespace and a URL, as etcd=https://kv.example:2379";
+    list(text, |text| {
+        let error = || ValueError::new(format!("{text:?} is not NAME=URL"), remedy);
+        let (name, url) = text.split_once('=').ok_or_else(error)?;
+        Ok((name.to_owned(), url.trim_end_matches('/').to_owned()))
+    })
+}
+
+pub(super) fn etcd_request_size(text: &str) -> Parsed<usize> {
+    let bytes = BYTES.parse(text, &(1024..=ETCD_REQUEST_BYTES_MAX as u64))?;
+    Ok(usize::try_from(bytes).unwrap_or(usize::MAX))
 }
 
 pub(super) fn etcd_age(text: &str) -> Parsed<Option<Duration>> {

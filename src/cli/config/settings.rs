@@ -22,13 +22,16 @@ use super::checks::SettingsResolver;
 use super::declaration::{Declaration, declare_settings, name_of_key};
 use super::parsers::{
     Requirement, backup_interval, backup_place, count, duration_or_never, etcd_age, etcd_interval,
-    etcd_listeners, host_names, idle_time, log_filter, log_format, number, origins, path,
-    requirement, segment_size, socket_address, source_address, switch, text, zone,
+    etcd_listeners, etcd_request_size, etcd_urls, host_names, idle_time, log_filter, log_format,
+    number, origins, path, requirement, segment_size, socket_address, source_address, switch, text,
+    zone,
 };
 use crate::units::{KIB, MIB, MS, duration_in, size_in};
 use tetrarch_backup::Place;
 use tetrarch_model::Slot;
-use tetrarch_model::limits::REPLICAS_DEFAULT;
+use tetrarch_model::limits::{
+    ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_DEFAULT, ETCD_TXN_OPS_MAX, REPLICAS_DEFAULT,
+};
 use tetrarch_runtime::limits::EVENTUAL_LOG_BYTES;
 
 declare_settings! {
@@ -50,6 +53,20 @@ declare_settings! {
     /// can be repeated.
     etcd_listen: Option<Vec<(String, SocketAddr)>> = etcd_listeners, "NAME=IP:PORT,...",
         example "etcd=127.0.0.1:2379";
+    /// A URL that MemberList reports for this node and namespace; can be repeated [default: the
+    /// node's host with the port of the listener].
+    etcd_advertise_url: Option<Vec<(String, String)>> = etcd_urls, "NAME=URL,...",
+        example "etcd=https://kv.example:2379";
+    /// Requires a certificate of every client of etcd's API, signed by --etcd-trusted-ca or else
+    /// by --tls-ca.
+    etcd_client_cert_auth: bool = switch, "BOOL", default false;
+    /// The CA certificates that clients of etcd's API are verified with; implies
+    /// --etcd-client-cert-auth.
+    etcd_trusted_ca: Option<PathBuf> = path, "FILE", example "/etc/kubernetes/pki/etcd/ca.crt";
+    /// The largest write through etcd's API, up to 3000KiB [default].
+    etcd_max_request_bytes: usize = etcd_request_size, "BYTES", default ETCD_REQUEST_BYTES_DEFAULT;
+    /// The most operations in a transaction of etcd's API [default].
+    etcd_max_txn_ops: usize = count(1..=ETCD_TXN_OPS_MAX as u64), "N", default ETCD_TXN_OPS_DEFAULT;
     /// Compacts the history of these namespaces at this age, such as 1h, or never [default].
     etcd_compact_after: Option<Duration> = etcd_age, "TIME|never", default "never";
     /// How often an idle watch of etcd's API gets its progress, if it asks for that [default].
@@ -178,6 +195,9 @@ declare_settings! {
     /// get 503 [default: 256; at most a quarter of the memory of the machine or container, and at
     /// least a 32nd].
     memory_budget_mib: Option<u64> = size_in(MIB, 16..=1024 * 1024), "MIB", example 256;
+
+    /// The most watches that the node serves, of both APIs together [default: 20000].
+    max_watches: Option<usize> = count(1..=10_000_000), "N", example 100_000;
 
     // The maximum is more than the largest machines have processors.
     /// The threads that serve requests [default: one per CPU core]; fewer if other processes

@@ -337,3 +337,32 @@ fn all_nodes_can_have_the_same_settings() {
     let error = resolve(&flags(&[("node", "from-hostname")]), None, nameless).unwrap_err();
     assert!(error.to_string().contains("the host name \"web\" does not end"), "{error}");
 }
+
+#[test]
+fn etcd_settings_are_checked() {
+    let etcd = with(&[]).unwrap().etcd;
+    assert_eq!((etcd.request_bytes_max, etcd.txn_ops_max), (1536 << 10, 128));
+    assert!(!etcd.requires_client_cert);
+    let listen = ("etcd-listen", "e=127.0.0.1:2379");
+    let urls = ("etcd-advertise-url", "e=https://a:1/, e=http://[::1]:2");
+    let etcd = with(&[listen, urls, ("etcd-max-request-bytes", "2MiB")]).unwrap().etcd;
+    let expected = ["https://a:1", "http://[::1]:2"].map(|url| ("e".to_owned(), url.to_owned()));
+    assert_eq!((etcd.request_bytes_max, etcd.advertised_urls), (2 << 20, expected.to_vec()));
+    let tls = [("tls-cert", "c"), ("tls-key", "k"), ("tls-ca", "a"), ("etcd-trusted-ca", "t")];
+    assert!(with(&tls).unwrap().etcd.requires_client_cert);
+    for (setting, text, problem) in [
+        ("etcd-advertise-url", "http://a:1", "is not NAME=URL"),
+        ("etcd-advertise-url", "f=http://a:1", "has no listener"),
+        ("etcd-advertise-url", "e=a:1", "has no http://"),
+        ("etcd-advertise-url", "e=http://a", "has no port"),
+        ("etcd-advertise-url", "e=http://a:1/v3", "without a path"),
+        ("etcd-max-request-bytes", "10485760", "from 1024 to 3072000"),
+        ("etcd-max-txn-ops", "0", "out of bounds"),
+        ("etcd-client-cert-auth", "true", "need TLS"),
+        ("etcd-trusted-ca", "t", "need TLS"),
+        ("max-watches", "0", "out of bounds"),
+    ] {
+        let error = with(&[listen, (setting, text)]).unwrap_err().to_string();
+        assert!(error.contains(problem), "{error}");
+    }
+}

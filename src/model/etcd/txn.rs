@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyValue, Range, RangeResult, Refusal, Span};
-use crate::limits::{ETCD_REQUEST_BYTES_MAX, ETCD_TXN_OPS_MAX, RESULT_BYTES_MAX};
+use crate::limits::{ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_MAX, RESULT_BYTES_MAX};
 use crate::op::Cmp;
 
 /// A transaction: evaluates all comparisons, also the nested ones, and then does the steps that they choose.
@@ -135,7 +135,7 @@ impl Put {
     }
 
     pub(super) const fn result_bytes_max(&self) -> usize {
-        if self.has_previous { ETCD_REQUEST_BYTES_MAX } else { 0 }
+        if self.has_previous { ETCD_REQUEST_BYTES_DEFAULT } else { 0 }
     }
 }
 
@@ -174,7 +174,9 @@ impl Txn {
         Changed::by(&self.or_else).map(drop)
     }
 
-    fn check_lists(&self, max: usize) -> Result<(), Refusal> {
+    /// Refuses a transaction with an invalid item, or with a list that has more than `max` items together with the
+    /// longest lists around it.
+    pub fn check_lists(&self, max: usize) -> Result<(), Refusal> {
         let longest = self.compare.len().max(self.then.len()).max(self.or_else.len());
         let left = max.checked_sub(longest).ok_or(Refusal::TooManyOperations)?;
         let has_key =
@@ -200,8 +202,9 @@ impl Txn {
     }
 
     pub(super) fn result_bytes_max(&self) -> usize {
-        let of_span =
-            |span: &Span| if span.is_single() { ETCD_REQUEST_BYTES_MAX } else { RESULT_BYTES_MAX };
+        let of_span = |span: &Span| {
+            if span.is_single() { ETCD_REQUEST_BYTES_DEFAULT } else { RESULT_BYTES_MAX }
+        };
         let of_step = |step: &Step| match step {
             Step::Range(range) if !range.count_only => of_span(&range.span),
             Step::Delete(delete) if delete.has_previous => of_span(&delete.span),
