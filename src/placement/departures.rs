@@ -40,7 +40,11 @@ impl Catalog {
     /// Returns whether the removal of a node must wait while the node does not answer. Such a node
     /// may be cut off and accept writes of eventual namespaces, so no report proves that it has none.
     pub fn waits_for_writes_of(&self, node: NodeId) -> bool {
-        !self.drops_writes_of(node) && self.entries().any(|entry| entry.mode == Mode::Eventual)
+        !self.drops_writes_of(node) && self.has_eventual_namespace()
+    }
+
+    fn has_eventual_namespace(&self) -> bool {
+        self.entries().any(|entry| entry.mode == Mode::Eventual)
     }
 
     fn drops_writes_of(&self, node: NodeId) -> bool {
@@ -50,7 +54,14 @@ impl Catalog {
     /// Returns whether a leaving node may be removed once it holds no replica.
     pub fn may_end_removal(&self, node: NodeId, facts: &ClusterFacts) -> bool {
         let has_handed_over = facts.nodes.get(&node).is_some_and(|node| node.has_handed_over);
-        has_handed_over || (facts.is_gone(node) && !self.waits_for_writes_of(node))
+        has_handed_over || self.needs_no_handover(node, facts)
+    }
+
+    /// Returns whether a leaving node may be removed without its confirmation. A node whose disk takes no log
+    /// entries never learns that it leaves, so it cannot confirm that it has nothing to hand over.
+    pub fn needs_no_handover(&self, node: NodeId, facts: &ClusterFacts) -> bool {
+        (facts.is_gone(node) && !self.waits_for_writes_of(node))
+            || (facts.has_disk_trouble(node) && !self.has_eventual_namespace())
     }
 
     /// Returns whether a retired parent is only on dead nodes whose data an operator has given up. Their

@@ -236,11 +236,11 @@ async fn moves(
     let plan = move || {
         let began = clock.now();
         let (left, causes) = (work_left(&planned_from, &facts), waits(&planned_from, &facts));
-        (left, causes, clock.now().since(began))
+        (left, causes, facts, clock.now().since(began))
     };
-    let (left, mut causes, planning) = tasks.blocking(plan).await;
+    let (left, mut causes, facts, planning) = tasks.blocking(plan).await;
     causes.extend(reported_waits(&catalog, &report.steps));
-    let waits = service.describe_waits(&catalog, causes).await;
+    let waits = service.describe_waits(&catalog, &facts, causes).await;
     let texts: Vec<&str> = waits.iter().map(|wait| wait.text.as_str()).collect();
     let waits_for = waits_for.or_else(|| (!texts.is_empty()).then(|| texts.join("; ")));
     let planned = catalog.placement.iter().flat_map(|placement| &placement.changes);

@@ -11,7 +11,9 @@ use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
 use tetrarch_placement::links::{Link, holders, links};
 use tetrarch_placement::waits::{Obstacle, Wait, listed};
-use tetrarch_placement::{Catalog, Feature, LinkMode, Mode, NamespaceEntry, Topology};
+use tetrarch_placement::{
+    Catalog, ClusterFacts, Feature, LinkMode, Mode, NamespaceEntry, Topology,
+};
 
 use super::Service;
 use super::health::text::time;
@@ -39,11 +41,16 @@ impl Service {
     pub(super) async fn describe_waits(
         &self,
         catalog: &Catalog,
+        facts: &ClusterFacts,
         causes: Vec<Wait>,
     ) -> Vec<ChangeWait> {
         let describe = |cause: Wait| async move {
             let details = match cause {
-                Wait::Handover(node) => of_handover(catalog, node, &self.unsent_of(node).await),
+                Wait::Handover(node) => {
+                    let mut details = of_handover(catalog, node, &self.unsent_of(node).await);
+                    details.extend(facts.has_disk_trouble(node).then(|| of_disk_trouble(node)));
+                    details
+                }
                 Wait::DropOrder(node) => {
                     let namespaces = of_silent_node(catalog, node);
                     std::iter::once(namespaces).chain(early_order(catalog, node)).collect()
@@ -101,6 +108,14 @@ fn of_lost(catalog: &Catalog, groups: &[GroupId], obstacle: &Obstacle) -> Option
          history up to that split or merge, also on the other nodes",
         listed("node", nodes)
     ))
+}
+
+/// Says how a node leaves that cannot store the end of its eventual writes.
+fn of_disk_trouble(node: NodeId) -> String {
+    format!(
+        "Its disk is full or stalled: free some space on it. Or stop the node, and give up the writes that only it \
+         has with `tetrarch cluster remove {node} --drop-writes`"
+    )
 }
 
 fn links_of(catalog: &Catalog, entry: &NamespaceEntry) -> Vec<Link> {

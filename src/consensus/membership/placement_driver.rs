@@ -223,7 +223,8 @@ impl Driver {
             // The plan would be made from what is no longer true.
             return;
         }
-        for action in plan(catalog, &self.observations.facts(now)) {
+        let facts = self.observations.facts(now);
+        for action in plan(catalog, &facts) {
             if matches!(action, Action::Prefer { .. }) {
                 if self.preferred_at.is_some_and(|at| now.since(at) < PREFER_PAUSE) {
                     continue;
@@ -231,7 +232,7 @@ impl Driver {
                 self.preferred_at = Some(now);
             }
             if let Action::FinishRemoval { node } = action
-                && self.observations.report(node).is_some()
+                && !catalog.needs_no_handover(node, &facts)
                 && !confirms_handover(&self.groups, catalog, node).await
             {
                 continue;

@@ -204,6 +204,21 @@ fn silent_node_without_eventual_namespaces_leaves_by_itself() {
 }
 
 #[test]
+fn node_with_a_full_disk_leaves_unless_it_may_have_unsent_writes() {
+    for (has_eventual, state) in [(false, NodeState::Removed), (true, NodeState::Leaving)] {
+        let mut cluster = Cluster::new(4);
+        if has_eventual {
+            cluster.create_eventual(Topology::Mesh);
+        }
+        let full = NodeFacts { stable_ms: 0, silent_ms: 0, free_bytes: 0, has_handed_over: false };
+        cluster.facts.nodes.insert(NodeId(4), full);
+        cluster.order(remove(4));
+        cluster.settle();
+        assert_eq!(cluster.state(4), state);
+    }
+}
+
+#[test]
 fn answering_node_hands_over_despite_the_order_to_drop() {
     let mut cluster = Cluster::new(4);
     cluster.create_eventual(Topology::Mesh);

@@ -72,6 +72,11 @@ impl ClusterFacts {
         self.nodes.get(&node).map_or(0, |node| node.silent_ms)
     }
 
+    /// Returns whether a node answers, and reports a full or stalled disk.
+    pub fn has_disk_trouble(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.stable_ms == 0 && node.silent_ms == 0)
+    }
+
     /// Returns whether a node has been silent for so long that a change should not wait for it.
     pub fn is_gone(&self, node: NodeId) -> bool {
         self.silent_ms(node) >= NODE_GONE_MS

@@ -111,3 +111,31 @@ fn transactions_read_on_full_and_on_exhausted_disks() {
         assert!(written.position().unwrap().1 > revision);
     });
 }
+
+#[test]
+fn node_whose_log_takes_nothing_is_removed() {
+    run_with(Plan { nodes: 4, ..plan() }, async |cluster| {
+        cluster.world.disk(2).set_budget(Some(0));
+        let epoch = async |node| {
+            cluster.decide_at(node, &Call::get("/v1/cluster")).await.json()["epoch"]
+                .as_u64()
+                .unwrap()
+        };
+        // Changes of the catalog are the last entries that the node refuses.
+        for number in 0.. {
+            assert!(number < 2_000, "the log of the node still has room");
+            cluster
+                .decide_at(1, &Call::post("/v1/namespaces", &json!({"name": format!("n{number}")})))
+                .await;
+            if number % 50 == 0 && epoch(1).await > epoch(2).await + 20 {
+                break;
+            }
+        }
+        let ordered =
+            cluster.decide_at(1, &Call::post("/v1/cluster/remove", &json!({"node": 2}))).await;
+        assert!(ordered.status < 300, "{}", ordered.text());
+        cluster
+            .wait_until("the node is removed", || !cluster.world.living_members().contains(&2))
+            .await;
+    });
+}
