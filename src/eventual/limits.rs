@@ -185,3 +185,6 @@ pub const IMPORT_SOURCES_MAX: usize = 256;
 
 /// Actors of a vector above which sessions omit the earlier ones that all nodes have. Looking for them costs CPU.
 pub const SESSION_ACTORS_UNTRIMMED_MAX: usize = 32;
+
+/// How long a removal waits for the end of a state sync that has brought a newer version of its key.
+pub const SYNC_WRITE_WAIT_MAX: Duration = Duration::from_secs(2);

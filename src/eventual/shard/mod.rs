@@ -14,6 +14,7 @@ pub(crate) mod digests;
 pub(crate) mod duplicates;
 pub(crate) mod idempotency;
 mod key_view;
+mod local_write;
 pub(crate) mod log_positions;
 pub(crate) mod log_reader;
 pub(crate) mod log_trim;
@@ -43,7 +44,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock_offsets::ClockOffsets;
-use crate::limits::EVENTUAL_QUEUE_BYTES;
 use ages::Ages;
 use digests::{ShardDigests, ShardStats};
 use log_positions::LogPositions;
@@ -56,11 +56,9 @@ use tetrarch_model::eventual::{
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
 use tetrarch_runtime::{Env, Moment, Tasks};
-use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
 use tetrarch_storage::log::Log;
 use types::{
-    Digest, LogStart, PeerVector, ReadError, ReceiveResult, ShardStopped, ShardWriteResult,
-    SyncHeads, WriteError, WriteRequest,
+    Digest, LogStart, PeerVector, ReadError, ReceiveResult, ShardStopped, SyncHeads, WriteRequest,
 };
 use worker::ShardCommand;
 use write_batch::ShardRows;
@@ -242,44 +240,6 @@ impl Shard {
         let record = row.as_ref().map(IdempotencyRow::decode).transpose()?;
         let record = record.filter(|record| self.inner.retention().is_remembered(record));
         Ok(record.map(|record| record.body))
-    }
-
-    /// Makes a write; returns when it is flushed and visible.
-    ///
-    /// # Errors
-    ///
-    /// See [`WriteError`].
-    pub async fn write(&self, request: WriteRequest) -> Result<ShardWriteResult, WriteError> {
-        let inner = &*self.inner;
-        let deadline = request.deadline;
-        let bytes = request.bytes();
-        let waiting = QueuedBytes { sum: Arc::clone(&inner.waiting), bytes };
-        let queued = inner.waiting.fetch_add(bytes, Ordering::Relaxed);
-        let purpose =
-            || if request.change.only_removes() { Purpose::Reserved } else { Purpose::Write };
-        let admitted = inner.shard_rows.state.admit(&inner.log, DiskPressure::None, bytes, purpose);
-        if queued > EVENTUAL_QUEUE_BYTES || admitted.is_err() {
-            inner.counts.refused.fetch_add(1, Ordering::Relaxed);
-            let is_full = admitted == Err(Refusal::DiskFull);
-            return Err(if is_full { WriteError::DiskFull } else { WriteError::Overloaded });
-        }
-        let (answer, answered) = oneshot::channel();
-        let command = ShardCommand::Write(Box::new(request), answer, waiting);
-        match inner.queue.try_send(command) {
-            Ok(()) => {}
-            Err(mpsc::error::TrySendError::Full(_)) => {
-                inner.counts.refused.fetch_add(1, Ordering::Relaxed);
-                return Err(WriteError::Overloaded);
-            }
-            Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopped().into()),
-        }
-        let remaining = deadline.since(inner.env.clock.now());
-        match tokio::time::timeout(remaining, answered).await {
-            Ok(Ok(result)) => result,
-            // The worker ended with the write under way.
-            Ok(Err(_gone)) => Err(WriteError::TimeUp),
-            Err(_elapsed) => Err(WriteError::TimeUp),
-        }
     }
 
     /// Receives operations of other nodes; returns when they are flushed and visible. The result

@@ -187,8 +187,10 @@ async fn incomplete_sync_keeps_newer_versions() {
     assert_eq!(refused, WriteError::Refused(OpRejection::Incomplete));
     b.put(key, "a new value ranks above it").await;
     assert_eq!(b.value(key).as_deref(), Some("a new value ranks above it"));
-    assert!(a.sync_to(&b, usize::MAX, None).await);
-    b.write(key, KeyChange::Delete).await.unwrap();
+    // A delete waits for a sync that ends soon.
+    let (deleted, has_ended) =
+        tokio::join!(b.write(key, KeyChange::Delete), a.sync_to(&b, usize::MAX, None));
+    assert!(has_ended && deleted.is_ok(), "{deleted:?}");
     let both = [a, b];
     heal(&both).await;
     assert_equal(&both);
