@@ -46,11 +46,15 @@ cd "$new"
 ) || fail "nothing was installed: check the machine and the files, and run this again; --force ignores warnings"
 
 was_active=$(systemctl is-active tetrarch || true)
+touch $etc/.changed
 for file in *; do
   if cmp -s "./$file" "$etc/$file"; then rm "./$file" && continue; fi
-  rm -f "$etc/$file.previous"
-  [ ! -e "$etc/$file" ] || cp -p "$etc/$file" "$etc/$file.previous"
-  # A file records the need for a restart, in case this script is interrupted and run again.
+  # Two files record the changes and the need for a restart, in case this script is interrupted and run again.
+  if ! grep -qxF -- "$file" $etc/.changed; then
+    rm -f "$etc/$file.previous"
+    [ ! -e "$etc/$file" ] || cp -p "$etc/$file" "$etc/$file.previous"
+    echo "$file" >>$etc/.changed
+  fi
   case $file in
     *.pem | admin.env) ;;
     *) touch $etc/.needs-restart ;;
@@ -58,19 +62,23 @@ for file in *; do
 done
 # Only the changed files are left.
 set -- *
-if [ -e "$1" ]; then mv -- "$@" $etc/; else shift; fi
+if [ -e "$1" ]; then mv -- "$@" $etc/; fi
 cd $etc
 systemctl enable --quiet tetrarch
-if [ -e .needs-restart ]; then systemctl restart tetrarch; else systemctl start tetrarch; fi
+if [ -e .needs-restart ]; then systemctl restart tetrarch; else systemctl start tetrarch; fi || true
 rm -f .needs-restart
 
 # Some problems show only under the restrictions of the service, or once the node has reached its cluster.
+# A node that systemd has restarted meanwhile has another process.
+process() { systemctl show --property MainPID --value tetrarch; }
+first=$(process)
 sleep 5
-if ! systemctl is-active --quiet tetrarch; then
+mv .changed "$new/"
+if ! systemctl is-active --quiet tetrarch || [ "$(process)" != "$first" ]; then
   [ "$was_active" = active ] || fail "the files are installed, but the node has exited: see journalctl -u tetrarch"
-  for file in "$@"; do
-    if [ -e "$file.previous" ]; then mv -- "$file.previous" "$file"; else rm -- "$file"; fi
-  done
+  while read -r file; do
+    if [ -e "$file.previous" ]; then mv -- "$file.previous" "$file"; else rm -f -- "$file"; fi
+  done <"$new/.changed"
   systemctl restart tetrarch
   fail "the node exited with the new files, and was restarted with the previous ones: see journalctl -u tetrarch"
 fi

@@ -19,8 +19,10 @@ use crate::support::wait::wait_until;
 
 const GUIDE: &str = include_str!("../../docs/guides/production.md");
 
-/// Records its calls. Its node is active, unless the installed settings have the word `exits`.
+/// Records its calls. Its node is active, unless the installed settings have the word `exits`. With `crashes`,
+/// its process changes all the time.
 const SYSTEMCTL: &str = "echo $1 >> /run/calls
+    if [ $1 = show ] && grep -q crashes /etc/tetrarch/tetrarch.toml; then echo $$; fi
     [ $1 != is-active ] || { ! grep -q exits /etc/tetrarch/tetrarch.toml && echo active; }";
 
 /// Runs commands on the operator's workstation.
@@ -104,7 +106,8 @@ fn only_valid_changes_are_installed(dir: &Path, first: &Root) {
     assert_ne!(rotated, before);
     for (mistake, node, cause) in [
         ("true", 2, "has the data of node 1"),
-        ("echo '# exits' >> cluster/node-1/tetrarch.toml", 1, "restarted with the previous"),
+        ("echo '# crashes' >> cluster/node-1/tetrarch.toml", 1, "restarted with the previous"),
+        ("sed -i s/crashes/exits/ cluster/node-1/tetrarch.toml", 1, "restarted with the previous"),
         (&rotate.replace("127.0.0.1", "127.0.0.11"), 1, "cannot connect to 127.0.0.1"),
         ("cp cluster/node-2/node-2.pem cluster/node-1/node-1.pem", 1, "node-1.pem"),
         ("echo 'lissen = 1' >> cluster/node-1/tetrarch.toml", 1, "no such setting"),
