@@ -55,6 +55,9 @@ function transactionRate(kind) {
   return (sum * 1000) / (last.at - first.at);
 }
 
+/** The longest timeout of a request, which ends the last bucket. */
+const REQUEST_SECONDS_MAX = 60;
+
 /** Returns the upper end of the bucket that holds a percentile, in seconds. */
 function percentile(buckets, ends, share) {
   const all = buckets.reduce((sum, count) => sum + count, 0);
@@ -62,7 +65,7 @@ function percentile(buckets, ends, share) {
   let seen = 0;
   for (const [at, count] of buckets.entries()) {
     seen += count;
-    if (seen >= all * share) return ends[Math.min(at, ends.length - 1)];
+    if (seen >= all * share) return ends[at] ?? REQUEST_SECONDS_MAX;
   }
   return null;
 }

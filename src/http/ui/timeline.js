@@ -109,7 +109,7 @@ function eventList() {
   if (events.length === 0) return null;
   const item = (/** @type {ClusterEvent} */ { at_ms, kind, text, seen_by }) =>
     el("li", { key: `${at_ms}${text}` }, moment(at_ms), ` ${text}`, OBSERVATIONS.includes(kind) && el("span.faint", {}, `, as seen by ${nodeNames(seen_by)}`));
-  const same = [new Date().toDateString(), events[0].at_ms, events.flatMap((event) => event.seen_by).length].join();
+  const same = [new Date().toDateString(), ...events.map((event) => [event.at_ms, event.seen_by])].join();
   return el("section.sheet", { key: "events" },
     el("header", {}, el("h2", {}, "Events")),
     el("ul.events.small", { "aria-label": "Events", "aria-live": "polite", "data-same": same, children: () => events.map(item) }));

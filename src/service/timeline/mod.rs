@@ -26,7 +26,7 @@ use tetrarch_model::NodeId;
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
 
-use crate::limits::{OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT};
+use crate::limits::{OVERVIEW_PAUSE_FACTOR, REQUEST_TIMEOUT_MAX, STATUS_TIMEOUT};
 use crate::request_counts::bucket_ends;
 use crate::rpc_channels::TIMELINE;
 use crate::{Service, ServiceError, no_catalog};
@@ -172,7 +172,7 @@ fn rates(nodes: &[&Load]) -> Rates {
         reads: rate(|load| load.reads),
         writes: rate(|load| load.writes),
         failures: rate(|load| load.failures),
-        p99: bucket.and_then(|at| bucket_ends().take(at + 1).last()),
+        p99: bucket.map(|at| bucket_ends().nth(at).unwrap_or(REQUEST_TIMEOUT_MAX.as_secs_f64())),
     }
 }
 
