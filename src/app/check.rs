@@ -56,8 +56,11 @@ fn failure<T>(result: Result<T, impl std::error::Error + 'static>) -> Option<Str
 /// Returns a warning for each name of the node that its certificate lacks. Other nodes would not notice that.
 fn missing_names(config: &Config, certificate: &NodeTls) -> Vec<String> {
     let advertised = config.advertise.iter().filter_map(|it| Some(it.rsplit_once(':')?.0));
-    let others = config.security.host_names.iter().map(|it| it.replace('*', "any"));
-    let missing = advertised.map(str::to_owned).chain(others).filter(|it| !certificate.covers(it));
+    let others = config.security.host_names.iter().cloned();
+    let missing = advertised
+        .map(str::to_owned)
+        .chain(others)
+        .filter(|it| !certificate.covers(&it.replace('*', "any")));
     let warning = |host| {
         format!("clients cannot connect to {host}: create a certificate with `--host {host}` too")
     };
