@@ -42,6 +42,7 @@ pub(super) fn http_options(
         AuditLog::open(&audit.file, audit.includes_data, env).map_err(failed)
     };
     Ok(HttpOptions {
+        watches_max: config.watches_max.unwrap_or(tetrarch_service::limits::WATCHES_MAX),
         is_https: security.tls.as_ref().is_some_and(|tls| !tls.accepts_plain),
         has_open_metrics: security.has_open_metrics,
         host_names: security.host_names.clone(),

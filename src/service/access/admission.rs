@@ -206,6 +206,33 @@ impl Service {
         self.coordinator.check_admission(admission)
     }
 
+    /// Adds the rights that a client has gained since its admission, by the catalog of this node. The context of a
+    /// client that has lost one stays as it is, and so fails its next check.
+    pub fn with_gained_rights(&self, context: Context) -> Context {
+        let (Basis::User(admitted), Some(routes)) =
+            (&context.admission.0, self.coordinator.routing_table())
+        else {
+            return context;
+        };
+        let admission = match routes.access.find(&admitted.proof) {
+            _ if !routes.access.is_required => Admission::anybody(),
+            Some(present)
+                if self.coordinator.check_admission_by(&routes, &context.admission).is_ok() =>
+            {
+                let grant = Arc::clone(&present.grant);
+                Admission::of(Arc::new(Identity { grant, ..Identity::clone(admitted) }))
+            }
+            _ => return context,
+        };
+        Context { access: admission.access(), admission, ..context }
+    }
+
+    /// Does the same by the newest catalog, unless this node is cut off. Call it before a refusal on a stream.
+    pub async fn with_newest_rights(&self, context: Context) -> Context {
+        drop(self.confirm_access(&context, false).boxed().await);
+        self.with_gained_rights(context)
+    }
+
     /// Waits until the catalog of this node is as new as the groups demand whose changes watches have read.
     /// Call it before [`Service::check_admission`] if the data came from a watch.
     ///
