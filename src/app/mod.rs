@@ -252,6 +252,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("verification", divergence::run(Arc::clone(groups), config.verify_every));
+    tasks.spawn("etcd deletions", node.service.clone().finish_etcd_deletions());
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
     let founding_format = node.bootstrap.founding_format();

@@ -9,10 +9,21 @@ use bytes::Bytes;
 
 use super::numbers::NewStart;
 use super::salvage::{GroupRows, invalid};
-use tetrarch_model::etcd::Partition;
+use tetrarch_model::apply::continue_deletion;
 use tetrarch_model::etcd::rows::partition_of_row;
+use tetrarch_model::etcd::{Partition, deleting_partitions};
 use tetrarch_model::{Effect, NamespaceId, NamespaceUsage, rows};
 use tetrarch_storage::StorageError;
+
+/// Completes the large deletions of a group. After a jump, the keys that they have removed could not be read.
+pub(super) fn finish_deletions(group: GroupRows<'_>) -> Result<(), StorageError> {
+    while let Some(id) = deleting_partitions(&group).map_err(invalid)?.pop() {
+        for Effect { key, value, .. } in continue_deletion(&group, id).map_err(invalid)? {
+            group.put(&key, value)?;
+        }
+    }
+    Ok(())
+}
 
 /// Returns the changes with which the partitions of a group jump to new revisions.
 pub(super) fn jumps(

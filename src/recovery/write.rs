@@ -138,6 +138,7 @@ impl RecoveryPlan {
                 first_state.drop_group(group.0)?;
                 first_state
             };
+            super::etcd::finish_deletions(GroupRows { state, group: *group })?;
             let effects = self.effects(state, *group)?;
             offline::start_over(state, *group, self.first_entry(), effects).map_err(failed)?;
             // The keys that transactions write get the numbers of the new cluster.

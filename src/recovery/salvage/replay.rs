@@ -208,7 +208,7 @@ impl<'a> Replay<'a> {
                     put.lease == 0 && !put.keeps_value && !put.keeps_lease && asked.quota.is_none();
                 keys.push(row_key(&put.key));
             }
-            EtcdOp::Txn(txn) => {
+            EtcdOp::Txn(txn) | EtcdOp::LargeTxn(txn) => {
                 for step in txn.all_steps() {
                     match step {
                         Step::Put(put) => keys.push(row_key(&put.key)),
@@ -226,7 +226,8 @@ impl<'a> Replay<'a> {
             EtcdOp::Load(versions) => {
                 keys.extend(versions.iter().map(|version| row_key(&version.key)));
             }
-            EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim => {}
+            EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim | EtcdOp::ContinueDeletion => {
+            }
         }
         let certainty = if is_known || is_plain { Known } else { Uncertain };
         Ok(keys.into_iter().map(|key| (key, certainty)).collect())

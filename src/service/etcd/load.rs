@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_model::etcd::{EtcdOp, GrantKind, KeyValue, Refusal};
-use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
+use tetrarch_model::limits::ETCD_PAGE_BYTES;
 use tetrarch_model::{LeaseId, Slot};
 use tetrarch_placement::restore::is_restore_alias;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
@@ -39,10 +39,10 @@ impl EtcdNamespace {
         );
         let mut seen = BTreeSet::new();
         for KeyValue { key, value, .. } in &keys {
+            self.check_large_value(value.len())?;
             let refusal = match key.len() {
                 0 => Refusal::EmptyKey,
                 length if length > KEY_BYTES_MAX => Refusal::KeyTooLong(KEY_BYTES_MAX as u64),
-                _ if value.len() > ETCD_REQUEST_BYTES_MAX => Refusal::TooLarge,
                 _ if !seen.insert(key) => Refusal::DuplicateKey,
                 _ => continue,
             };
@@ -74,11 +74,12 @@ impl EtcdNamespace {
         for key in keys {
             let slot = self.slot_of(&key.key);
             let (bytes, entry) = open.entry(slot).or_default();
+            if *bytes + key.bytes() > ETCD_PAGE_BYTES / 4 && !entry.is_empty() {
+                full.push((slot, std::mem::take(entry)));
+                *bytes = 0;
+            }
             *bytes += key.bytes();
             entry.push(key);
-            if *bytes >= ETCD_PAGE_BYTES / 4 {
-                full.extend(open.remove(&slot).map(|(_, entry)| (slot, entry)));
-            }
         }
         full.extend(open.into_iter().map(|(slot, (_, entry))| (slot, entry)));
         full
