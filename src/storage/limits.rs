@@ -30,6 +30,9 @@ pub const INDEX_CACHE_BYTES: u64 = 64 * 1024 * 1024;
 /// Most rows that one step of a scan reads from the working index: bounds memory, amortises the seek.
 pub const INDEX_SCAN_ROWS: usize = 512;
 
+/// Bytes of values after which such a step may end.
+pub const INDEX_SCAN_BYTES: usize = 256 * 1024;
+
 /// Smallest target size of a block, which one lookup reads and checks.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 2 * 1024;
 

@@ -1,7 +1,7 @@
 //! Reads the rows of a checkpoint's files in one ordered pass; the newest file wins.
 //!
 //! Promises: each key of the window is returned once, in order, and a removed row as `None`. Memory holds
-//! one block of each file, and the files stay as long as the cursor.
+//! one small block of each file: a large value is read only when it is returned. The files stay as long as the cursor.
 
 use std::sync::Arc;
 
@@ -50,6 +50,23 @@ impl TableCursor {
         Ok(self.window.contains(&row.0).then_some(row))
     }
 
+    /// Returns the next row of the window, and leaves a large value in the file.
+    fn next_unread(&mut self) -> Result<Option<(Bytes, Value)>, StorageError> {
+        while self.payload.1.is_empty()
+            && self.rows.is_empty()
+            && let Some(number) = self.next_block.filter(|number| *number < self.table.blocks())
+        {
+            let key = self.table.first_key_of(number);
+            if self.table.has_large_value(number) && self.window.contains(key) {
+                self.next_block =
+                    if self.window.reverse { number.checked_sub(1) } else { Some(number + 1) };
+                return Ok(Some((Bytes::copy_from_slice(key), Value::InBlock(number))));
+            }
+            self.read_block(number)?;
+        }
+        Ok(self.next()?.map(|(key, value)| (key, Value::Read(value))))
+    }
+
     /// Reads a block without the rows before the window, unless the index shows that it has none of it.
     fn read_block(&mut self, number: usize) -> Result<(), StorageError> {
         let Self { table, window, .. } = self;
@@ -79,13 +96,37 @@ pub(crate) struct Cursor {
     /// The files that have more rows, newest first.
     files: Vec<FilePosition>,
     is_reverse: bool,
+    /// Whether large values are returned as empty ones.
+    skips_large_values: bool,
+}
+
+#[derive(Debug)]
+enum Value {
+    Read(Bytes),
+    /// It is the only one in the block with this number.
+    InBlock(usize),
 }
 
 #[derive(Debug)]
 struct FilePosition {
     rows: TableCursor,
     is_increment: bool,
-    next: (Bytes, Bytes),
+    next: (Bytes, Value),
+}
+
+impl FilePosition {
+    /// Returns the value of the next row; `None` if the row was removed.
+    fn value(&self, skips_large: bool) -> Result<Option<Bytes>, StorageError> {
+        let table = &self.rows.table;
+        let stored = match self.next.1 {
+            Value::Read(ref stored) => stored.clone(),
+            Value::InBlock(_) if skips_large => return Ok(Some(Bytes::new())),
+            Value::InBlock(number) => {
+                table.take_row(number, &mut table.payload_from(number, &[])?)?.1
+            }
+        };
+        if self.is_increment { untag(&stored) } else { Ok(Some(stored)) }
+    }
 }
 
 impl Cursor {
@@ -94,11 +135,16 @@ impl Cursor {
         let mut positions = Vec::with_capacity(files.len());
         for file in files.iter().rev() {
             let mut rows = TableCursor::new(Arc::clone(&file.table), window.clone());
-            if let Some(next) = rows.next()? {
+            if let Some(next) = rows.next_unread()? {
                 positions.push(FilePosition { rows, is_increment: file.is_increment(), next });
             }
         }
-        Ok(Self { files: positions, is_reverse: window.reverse })
+        Ok(Self { files: positions, is_reverse: window.reverse, skips_large_values: false })
+    }
+
+    /// Sets whether the pass returns large values as empty ones, without reading them.
+    pub(crate) fn skipping_large_values(self, skips_large_values: bool) -> Self {
+        Self { skips_large_values, ..self }
     }
 
     /// Returns the next key of any file, with its value, or with `None` if the row was removed.
@@ -111,13 +157,12 @@ impl Cursor {
         };
         let Some((newest, file)) = first else { return Ok(None) };
         let key = file.next.0.clone();
-        let value =
-            if file.is_increment { untag(&file.next.1)? } else { Some(file.next.1.clone()) };
+        let value = file.value(self.skips_large_values)?;
         for at in (newest..self.files.len()).rev() {
             let Some(file) = self.files.get_mut(at).filter(|file| file.next.0 == key) else {
                 continue;
             };
-            match file.rows.next()? {
+            match file.rows.next_unread()? {
                 Some(next) => file.next = next,
                 None => drop(self.files.remove(at)),
             }

@@ -186,6 +186,13 @@ impl Table {
         end.saturating_sub(at) > CHECKPOINT_BLOCK_BYTES_MAX as u64
     }
 
+    /// Returns whether a block has one row that is large by its value alone, and so is no removal.
+    pub(super) fn has_large_value(&self, number: usize) -> bool {
+        let (at, end) = self.bounds(number);
+        end.saturating_sub(at)
+            > (CHECKPOINT_BLOCK_BYTES_MAX + self.first_key_of(number).len()) as u64
+    }
+
     /// Returns about the length of a key's value, without reading a large one.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> Result<Option<usize>, StorageError> {
         let number = self.block_of(key);

@@ -49,7 +49,8 @@ pub trait Engine: Send + Sync + Debug + 'static {
     /// Removes a key and returns the previous value.
     fn remove(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
-    /// Returns at most `limit` rows from the key `from` on, in key order.
+    /// Returns at most `limit` rows from the key `from` on, in key order. A scan in either direction may end
+    /// early once its values have [`INDEX_SCAN_BYTES`](crate::limits::INDEX_SCAN_BYTES).
     fn scan(
         &self,
         space: Keyspace,

@@ -19,6 +19,7 @@ use parking_lot::RwLock;
 
 use super::{Engine, EngineRow, Keyspace};
 use crate::StorageError;
+use crate::limits::INDEX_SCAN_BYTES;
 use tetrarch_runtime::task::panic_text;
 
 /// An engine on a sled database, with one tree for each keyspace.
@@ -112,7 +113,7 @@ impl Engine for SledEngine {
         limit: usize,
     ) -> Result<Vec<EngineRow>, StorageError> {
         let _in_use = self.in_use.read();
-        self.tree(space)?.range(from..).take(limit).map(copied).collect()
+        copied(self.tree(space)?.range(from..).take(limit))
     }
 
     fn scan_back(
@@ -127,7 +128,7 @@ impl Engine for SledEngine {
             Some(below) => tree.range(..below),
             None => tree.iter(),
         };
-        rows.rev().take(limit).map(copied).collect()
+        copied(rows.rev().take(limit))
     }
 
     fn clear(&self, space: Keyspace) -> Result<(), StorageError> {
@@ -184,9 +185,20 @@ pub(crate) fn contain<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, Sto
     })
 }
 
-fn copied(row: sled::Result<(sled::IVec, sled::IVec)>) -> Result<EngineRow, StorageError> {
-    let (key, value) = row.map_err(failed)?;
-    Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
+/// Copies rows until their values reach [`INDEX_SCAN_BYTES`].
+fn copied(
+    rows: impl Iterator<Item = sled::Result<(sled::IVec, sled::IVec)>>,
+) -> Result<Vec<EngineRow>, StorageError> {
+    let (mut copies, mut bytes) = (Vec::new(), 0);
+    for row in rows {
+        let (key, value) = row.map_err(failed)?;
+        copies.push((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)));
+        bytes += value.len();
+        if bytes >= INDEX_SCAN_BYTES {
+            break;
+        }
+    }
+    Ok(copies)
 }
 
 fn failed(error: sled::Error) -> StorageError {

@@ -21,7 +21,7 @@ use super::history::History;
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
 use crate::changed_row::untag;
-use crate::checkpoint::{Applied, Checkpoint, Cursor, RowTotals, RowsFile};
+use crate::checkpoint::{Applied, Checkpoint, Cursor, RowTotals};
 use crate::engine::Engine;
 use crate::window::Window;
 use crate::{GroupId, StorageError};
@@ -188,24 +188,29 @@ impl Layers {
         group: GroupId,
         window: Window,
     ) -> Result<Merge<'a>, StorageError> {
-        let files = self.base.as_ref().map_or(&[][..], |base| &base.parts().rows);
-        self.merge_with(engine, group, window, files)
+        let stored = self.stored_rows(&window)?;
+        self.merge_with(engine, group, window, stored)
     }
 
-    /// Merges the layers above the checkpoint with some of its files.
+    /// Starts a pass over the rows of the checkpoint.
+    pub(super) fn stored_rows(&self, window: &Window) -> Result<Cursor, StorageError> {
+        Cursor::new(self.base.as_ref().map_or(&[][..], |base| &base.parts().rows), window)
+    }
+
+    /// Merges the layers above the checkpoint with a pass over its files.
     pub(super) fn merge_with<'a>(
         &'a self,
         engine: &'a dyn Engine,
         group: GroupId,
         window: Window,
-        files: &[RowsFile],
+        stored: Cursor,
     ) -> Result<Merge<'a>, StorageError> {
         let mut sources = vec![Source::memtable(&self.active, &window)];
         sources.extend(self.frozen.iter().rev().map(|table| Source::memtable(table, &window)));
         if self.delta.rows > 0 {
             sources.push(Source::index(engine, group, &window));
         }
-        sources.push(Source::Checkpoint(Cursor::new(files, &window)?));
+        sources.push(Source::Checkpoint(stored));
         Ok(Merge::new(sources, window)?.counting_removed(&self.skipped_rows))
     }
 }

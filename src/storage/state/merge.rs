@@ -15,7 +15,7 @@ use crate::changed_row::Layered;
 use crate::changed_row::untag;
 use crate::checkpoint::{Checkpoint, Cursor};
 use crate::engine::{Engine, Keyspace};
-use crate::limits::INDEX_SCAN_ROWS;
+use crate::limits::{INDEX_SCAN_BYTES, INDEX_SCAN_ROWS};
 use crate::window::Window;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -71,8 +71,9 @@ impl<'a> Source<'a> {
                     } else {
                         engine.scan(*space, &window.from, *limit)?
                     };
+                    let bytes: usize = found.iter().map(|(_, value)| value.len()).sum();
                     if let Some((last, _)) = found.last()
-                        && found.len() == *limit
+                        && (found.len() == *limit || bytes >= INDEX_SCAN_BYTES)
                     {
                         window.pass(last);
                         *remaining = Some(window);
@@ -92,7 +93,7 @@ impl<'a> Source<'a> {
 /// A pass over the rows of several layers.
 #[derive(Debug)]
 pub(super) struct Merge<'a> {
-    // The layers, newest first, each with its next row.
+    // The layers, newest first, each with its next row once that is read. A layer that has ended is removed.
     layers: Vec<(Source<'a>, Option<Layered>)>,
     window: Window,
     /// Counts the removed rows that the pass meets.
@@ -104,8 +105,7 @@ impl<'a> Merge<'a> {
     pub(super) fn new(sources: Vec<Source<'a>>, window: Window) -> Result<Self, StorageError> {
         let mut layers = Vec::with_capacity(sources.len());
         for mut source in sources {
-            let head = source.next()?;
-            layers.push((source, head));
+            layers.extend(source.next()?.map(|head| (source, Some(head))));
         }
         Ok(Self { layers, window, removed: None })
     }
@@ -117,6 +117,11 @@ impl<'a> Merge<'a> {
 
     /// Returns the next key of any layer, with its value, or with `None` if the row was removed.
     pub(super) fn visit(&mut self) -> Result<Option<Layered>, StorageError> {
+        // Only now, so that a pass that ends early has not read a row too many.
+        for (source, head) in self.layers.iter_mut().filter(|(_, head)| head.is_none()) {
+            *head = source.next()?;
+        }
+        self.layers.retain(|(_, head)| head.is_some());
         let heads = self.layers.iter().filter_map(|(_, head)| head.as_ref());
         let keys = heads.map(|(key, _)| key);
         let first = if self.window.reverse { keys.max() } else { keys.min() };
@@ -124,11 +129,10 @@ impl<'a> Merge<'a> {
             return Ok(None);
         };
         let mut newest: Option<Option<Bytes>> = None;
-        for (source, head) in &mut self.layers {
-            if head.as_ref().is_some_and(|(found, _)| *found == key) {
-                let taken = std::mem::replace(head, source.next()?);
+        for (_, head) in &mut self.layers {
+            if let Some((_, value)) = head.take_if(|(found, _)| *found == key) {
                 newest.take_if(|row| planted::active(Bug::RemovedRowReappears) && row.is_none());
-                newest = newest.or(taken.map(|(_, value)| value));
+                newest = newest.or(Some(value));
             }
         }
         if let (Some(None), Some(removed)) = (&newest, self.removed) {

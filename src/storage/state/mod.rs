@@ -149,15 +149,26 @@ impl Applying<'_> {
         to: &[u8],
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
+        self.scan_within(from..to, limit, usize::MAX)
+    }
+
+    /// As [`Self::scan`], but ends with the row at which keys and values reach `bytes`.
+    pub fn scan_within(
+        &self,
+        keys: std::ops::Range<&[u8]>,
+        limit: usize,
+        mut bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StorageError> {
         let copy = Bytes::copy_from_slice;
-        let window = Window { from: copy(from), to: Some(copy(to)), reverse: false };
+        let window = Window { from: copy(keys.start), to: Some(copy(keys.end)), reverse: false };
         let mut rows = Vec::new();
         if window.is_empty() {
             return Ok(rows);
         }
         let mut merge = self.layers.merge(&*self.inner.engine, self.group, window)?;
-        while rows.len() < limit {
+        while rows.len() < limit && bytes > 0 {
             let Some((key, value)) = merge.next()? else { break };
+            bytes = bytes.saturating_sub(key.len() + value.len());
             rows.push((copy(&key), copy(&value)));
         }
         Ok(rows)
@@ -175,7 +186,8 @@ impl Applying<'_> {
         let window = Window { from: copy(from), to: Some(copy(to)), reverse: false };
         let files: Vec<_> =
             self.layers.base.iter().flat_map(|it| it.files_with(companion)).collect();
-        match self.layers.merge_with(&*self.inner.engine, self.group, window, &files)?.next()? {
+        let stored = crate::checkpoint::Cursor::new(&files, &window)?;
+        match self.layers.merge_with(&*self.inner.engine, self.group, window, stored)?.next()? {
             Some((key, value)) => Ok(Some((copy(&key), copy(&value)))),
             None => Ok(self.scan(from, to, 1)?.pop()),
         }

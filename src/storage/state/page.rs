@@ -46,6 +46,12 @@ pub struct Page {
     pub keys_only: bool,
 }
 
+impl Page {
+    /// The `bytes_max` of a page that ends with the first step that finds rows: at most [`PAGE_STEP_BYTES`] and one
+    /// row. Other pages read ahead to decide [`PageRows::more`]; this one returns all that it reads.
+    pub const ONE_STEP: usize = usize::MAX - 1;
+}
+
 /// A page of rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageRows {
@@ -139,7 +145,7 @@ impl State {
             }
             let Some(rest) = step.rest else { return done(builder, step.at, false) };
             window = rest;
-            if steps >= limits.steps && !builder.rows.is_empty() {
+            if steps >= step_limits.steps && !builder.rows.is_empty() {
                 return done(builder, step.at, true);
             }
         }
@@ -162,6 +168,13 @@ impl PageBuilder {
     /// Returns the limits of the next step: at most the missing rows, and one more that decides
     /// `more`.
     fn step_limits(&self, limits: PageLimits) -> PageLimits {
+        if self.page.bytes_max == Page::ONE_STEP {
+            return PageLimits {
+                keys: limits.keys.min(self.page.limit).max(1),
+                steps: 1,
+                ..limits
+            };
+        }
         let wanted = self.page.limit.saturating_sub(self.rows.len()).saturating_add(1);
         PageLimits { keys: limits.keys.min(wanted).max(1), ..limits }
     }
@@ -247,7 +260,8 @@ impl Inner {
             if window.is_empty() {
                 return Ok(Ok(Step { at, rows: Vec::new(), rest: None }));
             }
-            let mut merge = layers.merge(&*self.engine, group.id, window.clone())?;
+            let stored = layers.stored_rows(window)?.skipping_large_values(keys_only);
+            let mut merge = layers.merge_with(&*self.engine, group.id, window.clone(), stored)?;
             let mut found: Vec<Layered> = Vec::new();
             let (mut keys, mut bytes) = (0, 0);
             while let Some((key, value)) = merge.visit()? {
@@ -267,23 +281,24 @@ impl Inner {
             let changed = (at < applied).then(|| Changed::of(&layers, at, &seen));
             (found, at, changed)
         };
+        let Some(changed) = changed else {
+            let rows = found.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+            return Ok(Ok(Step { at, rows, rest: window.without(&seen) }));
+        };
         let mut rows: BTreeMap<Bytes, Option<Bytes>> = found.into_iter().collect();
-        if let Some(changed) = changed {
-            let stored = changed.stored.clone();
-            let (before, shorter) = match (changed.overlay(at, limits.changes, seen), stored) {
-                (Err(error), Some(stored)) => return self.lose_history(&stored, error).map(Err),
-                (overlay, _) => overlay?,
-            };
-            rows.retain(|key, _| shorter.contains(key));
-            let before = before.into_iter();
-            rows.extend(before.map(|(key, value)| {
-                if keys_only && value.is_some() { without_value(&key) } else { (key, value) }
-            }));
-            seen = shorter;
-        }
+        let stored = changed.stored.clone();
+        let (before, shorter) = match (changed.overlay(at, limits.changes, seen), stored) {
+            (Err(error), Some(stored)) => return self.lose_history(&stored, error).map(Err),
+            (overlay, _) => overlay?,
+        };
+        rows.retain(|key, _| shorter.contains(key));
+        let before = before.into_iter();
+        rows.extend(before.map(|(key, value)| {
+            if keys_only && value.is_some() { without_value(&key) } else { (key, value) }
+        }));
         let rows = rows.into_iter().filter_map(|(key, value)| Some((key, value?)));
         let rows = if window.reverse { rows.rev().collect() } else { rows.collect::<Vec<_>>() };
-        Ok(Ok(Step { at, rows, rest: window.without(&seen) }))
+        Ok(Ok(Step { at, rows, rest: window.without(&shorter) }))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::disk::SimDisk;
 use crate::limits::{
     PREFETCH_BATCHES, PREFETCH_BLOCK_BYTES_MAX, PREFETCH_KEYS_MAX, PREFETCH_KEYS_MIN,
 };
-use crate::state::State;
+use crate::state::{Page, State};
 
 const KEYS: u64 = 900;
 
@@ -122,4 +122,24 @@ async fn only_row_of_a_range_is_read_from_the_files_of_its_companion() {
     write(&state, [300, 303].into_iter(), None);
     state.checkpoint(1).unwrap();
     assert_eq!(read(300, &name(303)).0, None);
+}
+
+#[tokio::test]
+async fn steps_read_only_the_large_values_that_they_return() {
+    let disk = SimDisk::new();
+    let state = incremental(&disk);
+    write(&state, 0..20, Some(300_000));
+    state.checkpoint(1).unwrap();
+    write(&state, 0..1, Some(290_000));
+    let step = |keys_only, reverse| {
+        let (from, to, bytes_max) = (name(0).into(), Some(name(20).into()), Page::ONE_STEP);
+        let page = Page { from, to, reverse, at: None, limit: 64, bytes_max, keys_only };
+        disk.empty_page_cache();
+        let page = state.page(1, page).unwrap().unwrap();
+        (page.rows.len(), page.more, disk.uncached_reads())
+    };
+    for reverse in [false, true] {
+        assert_eq!(step(false, reverse), (2, true, 2));
+        assert_eq!(step(true, reverse), (20, false, 0));
+    }
 }
