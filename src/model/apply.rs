@@ -44,15 +44,18 @@ use bytes::Bytes;
 use self::write_batch::EntryWriteBatch;
 use super::codec::CodecError;
 use super::command::{Action, Command, Ownership, Request, RequestV2};
+use super::etcd::deleting_partitions;
 use super::id::Slot;
 use super::lease::LeaseEvent;
+use super::limits::ETCD_PAGE_BYTES;
 use super::limits::RESULT_BYTES_MAX;
-use super::op::Patch;
+use super::op::{LeaseOp, Patch};
 use super::reply::Reply;
 use super::rows::OWNED_KEY;
 use tetrarch_runtime::Effect;
 use tetrarch_runtime::planted::{self, Bug};
 
+pub use etcd::continue_deletion;
 pub use maintenance::leases;
 pub use metadata_cache::MetadataCache;
 pub use prefetch::rows_to_prefetch;
@@ -65,6 +68,37 @@ pub trait View {
     /// Returns at most `limit` rows of `[from, to)`, in key order.
     fn scan(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Bytes)>, ViewError>;
 
+    /// As [`Self::scan`], but may end after the row at which keys and values reach `bytes`.
+    fn scan_within(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        _bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
+        self.scan(from, to, limit)
+    }
+
+    /// Returns the first rows of `[from, to)`: at most `limit`, and at most [`ETCD_PAGE_BYTES`] and one row. A view
+    /// for readers may return fewer, but one if there is any.
+    fn scan_step(&self, from: &[u8], to: &[u8], limit: usize) -> Scanned<(Bytes, Bytes)> {
+        let (mut rows, mut left) =
+            (self.scan_within(from, to, limit, ETCD_PAGE_BYTES)?, ETCD_PAGE_BYTES);
+        rows.retain(|(key, row)| {
+            let has_room = left > 0;
+            left = left.saturating_sub(key.len() + row.len());
+            has_room
+        });
+        let has_more = rows.len() == limit || left == 0;
+        Ok((rows, has_more))
+    }
+
+    /// As [`Self::scan_step`], but returns only the row keys.
+    fn scan_keys(&self, from: &[u8], to: &[u8], limit: usize) -> Scanned<Bytes> {
+        let (rows, has_more) = self.scan_step(from, to, limit)?;
+        Ok((rows.into_iter().map(|(key, _)| key).collect(), has_more))
+    }
+
     /// Returns the row of a range that has at most one. Each entry that removes or replaces it must also change the
     /// row `companion`, by which storage can skip files.
     fn only_row(
@@ -76,6 +110,9 @@ pub trait View {
         Ok(self.scan(from, to, 1)?.pop())
     }
 }
+
+/// The first items of a range, and whether more may follow.
+type Scanned<T> = Result<(Vec<T>, bool), ViewError>;
 
 /// The rows cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -286,6 +323,12 @@ fn refusal(
         && let Some(reply) = records::check(metadata, view, command)?
     {
         return Ok(Some(reply));
+    }
+    if let Action::Lease(LeaseOp::Revoke { id } | LeaseOp::RevokeCounted { id, .. }) =
+        request.action
+        && etcd::delays_lease(view, &deleting_partitions(view)?, id)?
+    {
+        return Ok(Some(Reply::Locked));
     }
     Ok(transaction::is_blocked(metadata, view, request)?.then_some(Reply::Locked))
 }

@@ -3,6 +3,8 @@
 //! Promises: a page is bounded in bytes and in work. It is complete up to the position that it names, or refused:
 //! the removal of compacted rows never shortens it in silence.
 
+mod count;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,8 @@ use crate::lease::LeaseId;
 use crate::limits::{ETCD_PAGE_BYTES, ETCD_PAGE_EVENTS, ETCD_PAGE_ROWS};
 use crate::row::Row;
 use crate::rows::ETCD_LEASE;
+
+pub use count::{CountCache, Counted};
 
 /// A read of a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,12 +142,16 @@ impl Query {
     }
 
     /// Executes the query. Entries may be applied meanwhile.
-    pub fn run(&self, view: &dyn View) -> Result<Result<Answer, Refusal>, ApplyError> {
+    pub fn run(
+        &self,
+        view: &dyn View,
+        counts: &mut dyn CountCache,
+    ) -> Result<Result<Answer, Refusal>, ApplyError> {
         let reader = PartitionReader { view, id: self.partition, floor: self.floor };
         let mut answer = Answer { state: reader.state()?, ..Answer::default() };
         match &self.wanted {
             Wanted::State => {}
-            Wanted::Keys(query) => return keys(reader, query, answer),
+            Wanted::Keys(query) => return keys(reader, query, counts, answer),
             Wanted::Events(query) => return events(reader, query, answer),
             Wanted::Leases(ids) => {
                 for id in ids {
@@ -177,6 +185,7 @@ impl Partition {
 fn keys(
     reader: PartitionReader<'_>,
     query: &KeysQuery,
+    counts: &mut dyn CountCache,
     mut answer: Answer,
 ) -> Result<Result<Answer, Refusal>, ApplyError> {
     let revision = match answer.state.readable(query.revision) {
@@ -184,11 +193,21 @@ fn keys(
         Err(Refusal::Compacted(_)) if query.is_continued => query.revision,
         Err(refusal) => return Ok(Err(refusal)),
     };
-    let (mut bytes, mut work) = (0, 0);
+    let (mut bytes, mut work, mut chunks) = (0, 0, 0);
     answer.rest = Some(query.span.clone());
-    while let Some(span) = answer.rest.take_if(|_| bytes < ETCD_PAGE_BYTES && work < ETCD_PAGE_ROWS)
+    // A chunk begins only if it will probably fit, since the rest of it would be read again.
+    while let Some(span) =
+        answer.rest.take_if(|_| bytes < ETCD_PAGE_BYTES / 2 && work < ETCD_PAGE_ROWS)
     {
-        let chunk = reader.chunk(&span, revision)?;
+        if answer.keys.len() >= query.limit {
+            let (counted, rest) = count::count(reader, span, revision, counts)?;
+            (answer.counted, answer.rest) = (answer.counted + counted, rest);
+            break;
+        }
+        // Rows may be newer than the revision, so a query that has found too few reads more at a time.
+        let limit = (query.limit - answer.keys.len()).max(chunks);
+        let chunk = reader.first_keys(&span, revision, limit)?;
+        chunks += 1;
         (answer.rest, work) = (chunk.rest, work + chunk.work);
         for mut found in chunk.keys {
             if answer.keys.len() >= query.limit {
@@ -224,12 +243,18 @@ fn events(
 ) -> Result<Result<Answer, Refusal>, ApplyError> {
     let end = EventPosition::first_of(query.until.min(answer.state.revision) + 1);
     let (from, to) = (reader.id.event_key(query.from), reader.id.event_key(end));
-    let rows =
-        if from < to { reader.view.scan(&from, &to, ETCD_PAGE_EVENTS + 1)? } else { Vec::new() };
+    let (mut rows, mut has_more) = (Vec::<(Bytes, Bytes)>::new(), from < to);
+    // The last row may serve only as the start of the next page.
+    while has_more && rows.len() < 2 {
+        let from = rows.last().map_or_else(|| from.clone(), |(last, _)| super::range::after(last));
+        let found;
+        (found, has_more) = reader.view.scan_step(&from, &to, ETCD_PAGE_EVENTS + 1 - rows.len())?;
+        rows.extend(found);
+    }
     let (mut bytes, mut is_complete) = (0, true);
-    for (number, (row_key, row)) in rows.iter().enumerate() {
+    for (number, (row_key, row)) in (1..).zip(&rows) {
         let Some(position) = split_event_key(row_key) else { continue };
-        if number == ETCD_PAGE_EVENTS || bytes >= ETCD_PAGE_BYTES {
+        if (has_more && number == rows.len()) || bytes >= ETCD_PAGE_BYTES {
             answer.next_event = Some(position);
             break;
         }

@@ -1,5 +1,7 @@
 //! Ranges of keys, and how the result of a read is filtered, sorted and cut.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -93,6 +95,62 @@ pub struct Range {
     pub creations: (i64, i64),
 }
 
+impl Range {
+    /// Returns the most keys that decide the result: one more than the limit, which shows whether there are more.
+    pub fn room(&self) -> usize {
+        match usize::try_from(self.limit) {
+            _ if self.count_only => 0,
+            Ok(0) | Err(_) => usize::MAX,
+            Ok(limit) => limit.saturating_add(1),
+        }
+    }
+
+    /// Returns whether the result has the order in which keys are stored.
+    pub fn is_in_key_order(&self) -> bool {
+        self.sort == SortTarget::Key && !self.is_descending
+    }
+
+    /// Returns whether it has bounds of revisions.
+    pub fn is_filtered(&self) -> bool {
+        self.revisions != (0, 0) || self.creations != (0, 0)
+    }
+
+    /// Returns how many of the next keys are needed after so many were admitted. Of later ones the count is enough.
+    pub fn wanted(&self, admitted: usize) -> usize {
+        match self.room().saturating_sub(admitted) {
+            _ if self.count_only => 0,
+            missing if self.is_in_key_order() && (missing == 0 || !self.is_filtered()) => missing,
+            _ => usize::MAX,
+        }
+    }
+
+    /// Returns whether the result depends on the values of the keys.
+    pub fn needs_values(&self) -> bool {
+        !self.keys_only || self.sort == SortTarget::Value
+    }
+
+    /// Returns whether a key is within the bounds of revisions.
+    pub fn admits(&self, found: &KeyValue) -> bool {
+        let is_within = |number: u64, (min, max): (i64, i64)| {
+            let number = i128::from(number);
+            (min == 0 || number >= min.into()) && (max == 0 || number <= max.into())
+        };
+        is_within(found.revision, self.revisions) && is_within(found.created, self.creations)
+    }
+
+    /// Returns the order of two keys in the result. Equal ones stay in key order.
+    pub fn order(&self, a: &KeyValue, b: &KeyValue) -> Ordering {
+        let order = match self.sort {
+            SortTarget::Key => a.key.cmp(&b.key),
+            SortTarget::Version => a.version.cmp(&b.version),
+            SortTarget::Created => a.created.cmp(&b.created),
+            SortTarget::Revision => a.revision.cmp(&b.revision),
+            SortTarget::Value => a.value.cmp(&b.value),
+        };
+        if self.is_descending { order.reverse() } else { order }
+    }
+}
+
 /// The result of a [`Range`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeResult {
@@ -118,31 +176,7 @@ pub struct RangeCollector<'a> {
 impl<'a> RangeCollector<'a> {
     /// Creates a collector without keys.
     pub fn new(range: &'a Range) -> Self {
-        let room = match usize::try_from(range.limit) {
-            _ if range.count_only => 0,
-            Ok(0) | Err(_) => usize::MAX,
-            Ok(limit) => limit.saturating_add(1),
-        };
-        Self { range, room, result: RangeResult::default(), bytes: 0 }
-    }
-
-    fn is_in_key_order(&self) -> bool {
-        self.range.sort == SortTarget::Key && !self.range.is_descending
-    }
-
-    /// Returns how many of the next keys it needs. Of later ones the count is enough.
-    pub fn wanted(&self) -> usize {
-        let is_filtered = self.range.revisions != (0, 0) || self.range.creations != (0, 0);
-        match self.room.saturating_sub(self.result.keys.len()) {
-            _ if self.room == 0 => 0,
-            missing if self.is_in_key_order() && (missing == 0 || !is_filtered) => missing,
-            _ => usize::MAX,
-        }
-    }
-
-    /// Returns whether it needs the values of the keys.
-    pub fn needs_values(&self) -> bool {
-        !self.range.keys_only || self.range.sort == SortTarget::Value
+        Self { range, room: range.room(), result: RangeResult::default(), bytes: 0 }
     }
 
     /// Returns the bytes of the keys that it holds.
@@ -150,25 +184,13 @@ impl<'a> RangeCollector<'a> {
         self.bytes
     }
 
-    /// Counts keys that it does not need.
-    pub const fn count(&mut self, keys: u64) {
-        self.result.count += keys;
-    }
-
     /// Adds the next key.
     pub fn add(&mut self, mut found: KeyValue) {
-        self.count(1);
-        let is_within = |number: u64, (min, max): (i64, i64)| {
-            let number = i128::from(number);
-            (min == 0 || number >= min.into()) && (max == 0 || number <= max.into())
-        };
-        if self.wanted() == 0
-            || !is_within(found.revision, self.range.revisions)
-            || !is_within(found.created, self.range.creations)
-        {
+        self.result.count += 1;
+        if self.range.wanted(self.result.keys.len()) == 0 || !self.range.admits(&found) {
             return;
         }
-        if !self.needs_values() {
+        if !self.range.needs_values() {
             found.value = Bytes::new();
         }
         self.bytes += found.bytes();
@@ -180,19 +202,7 @@ impl<'a> RangeCollector<'a> {
     }
 
     fn sort_and_cut(&mut self) {
-        if !self.is_in_key_order() {
-            let Range { sort, is_descending, .. } = *self.range;
-            self.result.keys.sort_by(|a, b| {
-                let order = match sort {
-                    SortTarget::Key => a.key.cmp(&b.key),
-                    SortTarget::Version => a.version.cmp(&b.version),
-                    SortTarget::Created => a.created.cmp(&b.created),
-                    SortTarget::Revision => a.revision.cmp(&b.revision),
-                    SortTarget::Value => a.value.cmp(&b.value),
-                };
-                if is_descending { order.reverse() } else { order }
-            });
-        }
+        self.result.keys.sort_by(|a, b| self.range.order(a, b));
         self.result.keys.truncate(self.room);
     }
 

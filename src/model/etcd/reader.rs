@@ -15,7 +15,7 @@ use super::range::after;
 use super::rows::split_past_key;
 use super::{KeyValue, Partition, PartitionId, Span};
 use crate::apply::{ApplyError, View};
-use crate::limits::{ETCD_BYTES_PER_ROW, ETCD_CHUNK_ROWS};
+use crate::limits::{ETCD_BYTES_PER_ROW, ETCD_CHUNK_ROWS, ETCD_PAGE_BYTES};
 use crate::row::Row;
 use crate::rows::{ETCD_PAST, data_key, split_data_key};
 
@@ -47,6 +47,15 @@ pub(crate) struct Chunk {
     pub(crate) rest: Option<Span>,
 }
 
+/// What ends a chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Bound {
+    Rows,
+    RowsAndBytes,
+}
+
+type Rows = Vec<(Bytes, Bytes)>;
+
 fn work_of(rows: &[(Bytes, Bytes)]) -> usize {
     rows.iter().map(|(_, row)| 1 + row.len() / ETCD_BYTES_PER_ROW).sum()
 }
@@ -64,15 +73,87 @@ impl PartitionReader<'_> {
             Ok(row.map(|row| KeyValue::of(key.clone(), row)))
         };
         let current = alive(self.view.get(&data_key(self.id.namespace, key))?.as_ref())?;
-        if current.is_some() || self.state()?.revision <= revision {
+        if current.is_some() || !self.state()?.has_changes_after(revision) {
             return Ok(current);
         }
         let (from, to) = (self.id.past_key(key, revision + 1), self.id.past_key(key, u64::MAX));
         alive(self.view.scan(&from, &to, 1)?.first().map(|(_, row)| row))
     }
 
-    /// Returns the first keys of a span at a revision.
+    /// Returns the first keys of a span at a revision, for a log entry.
     pub(crate) fn chunk(&self, span: &Span, revision: u64) -> Result<Chunk, ApplyError> {
+        // The work decides whether an entry is refused, so it must be that of release 0.3.0. For a past revision it
+        // depends on where the chunks end.
+        let is_past = !span.is_single() && self.state()?.revision > revision;
+        self.read(
+            span,
+            revision,
+            ETCD_CHUNK_ROWS,
+            if is_past { Bound::Rows } else { Bound::RowsAndBytes },
+        )
+    }
+
+    /// Returns the first keys of a span at a revision, from at most `limit` current rows and a bounded number of bytes.
+    pub(crate) fn first_keys(
+        &self,
+        span: &Span,
+        revision: u64,
+        limit: usize,
+    ) -> Result<Chunk, ApplyError> {
+        let end = self.end_among_deleted(span, revision)?;
+        let start = Span { from: span.from.clone(), to: end.clone().or(span.to.clone()) };
+        let chunk = self.read(&start, revision, limit.min(ETCD_CHUNK_ROWS), Bound::RowsAndBytes)?;
+        let next = chunk.rest.map(|rest| rest.from).or(end);
+        Ok(Chunk { rest: next.map(|from| Span { from, to: span.to.clone() }), ..chunk })
+    }
+
+    /// Returns an early end for a chunk among deleted keys. Otherwise each such chunk would pass the tombstones of all
+    /// of them, in search of a current row.
+    fn end_among_deleted(&self, span: &Span, revision: u64) -> Result<Option<Bytes>, ApplyError> {
+        if span.is_single() || span.is_empty() || !self.state()?.has_changes_after(revision) {
+            return Ok(None);
+        }
+        let (from, to) = (self.id.past_key(&span.from, 0), self.past_end(span));
+        let last_of = |limit| -> Result<_, ApplyError> {
+            let (rows, has_more) = self.view.scan_keys(&from, &to, limit)?;
+            Ok(rows.last().filter(|_| has_more).and_then(|row| split_past_key(row)))
+        };
+        let Some((first, _)) = last_of(1)? else { return Ok(None) };
+        let current = data_key(self.id.namespace, &first);
+        if !self.view.scan_keys(&current, &after(&current), 1)?.0.is_empty() {
+            return Ok(None);
+        }
+        Ok(last_of(ETCD_CHUNK_ROWS)?.map(|(last, _)| after(&last)))
+    }
+
+    /// Returns the row key after the past versions of a span.
+    fn past_end(&self, span: &Span) -> Bytes {
+        span.to.as_ref().map_or_else(|| self.id.end_of(ETCD_PAST), |to| self.id.past_key(to, 0))
+    }
+
+    /// Returns the first rows of a range, and whether more may follow.
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        bound: Bound,
+    ) -> Result<(Rows, bool), ApplyError> {
+        if bound == Bound::RowsAndBytes {
+            return Ok(self.view.scan_step(from, to, limit)?);
+        }
+        let rows = self.view.scan(from, to, limit)?;
+        let has_more = rows.len() == limit;
+        Ok((rows, has_more))
+    }
+
+    fn read(
+        &self,
+        span: &Span,
+        revision: u64,
+        limit: usize,
+        bound: Bound,
+    ) -> Result<Chunk, ApplyError> {
         if span.is_single() {
             let found = self.get(&span.from, revision)?;
             let work = 1 + found.as_ref().map_or(0, |it| it.value.len() / ETCD_BYTES_PER_ROW);
@@ -82,20 +163,20 @@ impl PartitionReader<'_> {
             return Ok(Chunk::default());
         }
         let (from, to) = span.row_bounds(self.id.namespace);
-        let rows = self.view.scan(&from, &to, ETCD_CHUNK_ROWS)?;
+        let (rows, has_more) = self.scan(&from, &to, limit, bound)?;
         let (mut found, mut end) = (BTreeMap::new(), None);
         for (number, (row_key, bytes)) in (1..).zip(&rows) {
             let Some((_, key)) = split_data_key(row_key) else { continue };
-            end = (number == ETCD_CHUNK_ROWS).then(|| after(key));
+            end = (has_more && number == rows.len()).then(|| after(key));
             let row = Row::decode(bytes)?;
             if row.revision <= revision {
                 found.insert(row_key.slice_ref(key), row);
             }
         }
         let mut work = work_of(&rows);
-        if self.state()?.revision > revision {
+        if self.state()?.has_changes_after(revision) {
             let covered = Span { from: span.from.clone(), to: end.clone().or(span.to.clone()) };
-            let (past, earlier_end) = self.add_past(&covered, revision, &mut found)?;
+            let (past, earlier_end) = self.add_past(&covered, revision, bound, &mut found)?;
             (work, end) = (work + past, earlier_end.or(end));
         }
         let is_covered = |(key, _): &(Bytes, Row)| end.as_ref().is_none_or(|end| key < end);
@@ -114,33 +195,34 @@ impl PartitionReader<'_> {
         &self,
         span: &Span,
         revision: u64,
+        bound: Bound,
         found: &mut BTreeMap<Bytes, Row>,
     ) -> Result<(usize, Option<Bytes>), ApplyError> {
         let mut from = self.id.past_key(&span.from, revision + 1);
-        let to = span
-            .to
-            .as_ref()
-            .map_or_else(|| self.id.end_of(ETCD_PAST), |to| self.id.past_key(to, 0));
+        let to = self.past_end(span);
         let (mut keys, mut work, mut last, mut is_decided) = (0, 0, None, false);
+        let mut kept = 0;
         loop {
-            let rows = self.view.scan(&from, &to, ETCD_CHUNK_ROWS)?;
+            let (rows, has_more) = self.scan(&from, &to, ETCD_CHUNK_ROWS, bound)?;
             work += work_of(&rows);
             for (row_key, bytes) in &rows {
                 let Some((key, replaced)) = split_past_key(row_key) else { continue };
                 if last.as_ref() != Some(&key) {
-                    if keys == ETCD_CHUNK_ROWS {
+                    if keys == ETCD_CHUNK_ROWS
+                        || (bound == Bound::RowsAndBytes && kept >= ETCD_PAGE_BYTES / 2)
+                    {
                         return Ok((work, Some(key)));
                     }
                     (keys, last, is_decided) = (keys + 1, Some(key.clone()), false);
                 }
                 if !is_decided && replaced > revision {
-                    is_decided = true;
+                    (is_decided, kept) = (true, kept + bytes.len());
                     let row = Row::decode(bytes)?;
                     found.extend((row.revision <= revision).then_some((key, row)));
                 }
             }
             // The other versions of the last key are skipped.
-            let Some(last) = last.as_ref().filter(|_| rows.len() == ETCD_CHUNK_ROWS) else {
+            let Some(last) = last.as_ref().filter(|_| has_more) else {
                 return Ok((work, None));
             };
             from = self.id.past_key(last, if is_decided { u64::MAX } else { revision + 1 });
