@@ -86,6 +86,7 @@ pub use server::accept::{
 };
 pub use server::client_certificate::ClientCertificate;
 pub use server::dispatch::HttpService;
+pub use server::grpc_rules::{CallKind, GrpcRules};
 
 use cors::ChosenOrigins;
 use namespace_metrics::NamespaceCollector;
@@ -135,6 +136,8 @@ pub(crate) struct ApiParts {
 pub struct HttpOptions {
     /// Maximum number of requests served at the same time.
     pub requests_max: usize,
+    /// Maximum number of watches of one user.
+    pub watches_max: usize,
     /// Whether the URLs of nodes in responses begin with `https://`.
     pub is_https: bool,
     /// Whether `/metrics` answers without a token although the cluster requires one.
@@ -155,6 +158,7 @@ impl Default for HttpOptions {
     fn default() -> Self {
         Self {
             requests_max: HTTP_REQUESTS_MAX,
+            watches_max: tetrarch_service::limits::WATCHES_MAX,
             is_https: false,
             has_open_metrics: false,
             host_names: Vec::new(),
@@ -175,6 +179,7 @@ pub fn router(
     options: HttpOptions,
 ) -> HttpService {
     NamespaceCollector::register(registry, &service);
+    service.set_watches_max(options.watches_max);
     let state = ApiState(Arc::new(ApiParts {
         service,
         metrics: HttpMetrics::new(registry),

@@ -196,6 +196,25 @@ pub const HTTP2_WRITE_BYTES: usize = 64 * 1024;
 /// the last bytes were sent to it. Requests that arrive before are answered.
 pub const HTTP2_GOODBYE_MAX: Duration = Duration::from_millis(500);
 
+/// Longest payload of an HTTP/2 frame from a client: the protocol's default.
+pub const HTTP2_FRAME_BYTES_MAX: usize = 16 * 1024;
+
+/// How long a connection is silent before TCP asks whether the client's machine still exists.
+pub const TCP_KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
+
+/// The time between two such questions. Linux gives up after nine.
+pub const TCP_KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
+
+/// The time between two pings of a gRPC connection. It is closed if one is not answered when the next is due.
+pub const GRPC_PING_EVERY: Duration = Duration::from_secs(300);
+
+/// How long a gRPC client reads nothing of a response before it counts as paused: less than other calls wait for
+/// memory.
+pub const GRPC_PAUSED_AFTER: Duration = Duration::from_secs(5);
+
+/// The responses of paused gRPC clients hold at most one of so many parts of the memory budget; further ones are reset.
+pub const GRPC_PAUSED_SHARE: usize = 8;
+
 /// ETags in one condition: they are written to the log.
 pub const ETAGS_MAX: usize = 64;
 

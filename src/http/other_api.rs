@@ -8,22 +8,25 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::StatusCode;
 use axum::http::request::Parts;
+use axum::http::{StatusCode, Version, header};
 use axum::response::Response;
 use axum::routing::MethodRouter;
 use bytes::Bytes;
 
+use tetrarch_model::etcd::Span;
 use tetrarch_placement::Right;
 use tetrarch_service::request_counts::RequestKind;
-use tetrarch_service::{Access, Context, ErrorCode, Outcome, Service};
+use tetrarch_service::{Access, Context, ErrorCode, Outcome, Place, Service};
+use tetrarch_wire as wire;
 
 use crate::access::authorize_by;
-use crate::audit::AuditNotes;
+use crate::audit::{AuditNotes, Subject};
 use crate::routes::RouteEntry;
 use crate::server::body::read_body;
 use crate::server::concurrency_limits::LimitClass;
 use crate::server::error::HttpError;
+use crate::server::grpc_rules::{CallKind, GrpcRules, PausedBytes};
 use crate::server::middleware::{RequestContext, RequestInProgress};
 use crate::{ApiState, HttpService};
 
@@ -35,9 +38,12 @@ static ROUTE: RouteEntry = RouteEntry {
     open: MethodRouter::new,
 };
 
+/// The route of those that have waited for a lock.
+static WAIT_ROUTE: RouteEntry = RouteEntry { path: "etcd_wait", ..ROUTE };
+
 /// The parts of the native API that another one uses. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct OtherApi(ApiState);
+pub struct OtherApi(ApiState, PausedBytes);
 
 /// Why a request was refused before it was executed.
 #[derive(Clone, Debug)]
@@ -53,6 +59,8 @@ pub struct OtherRequest<'a> {
     state: &'a ApiState,
     handling: RequestInProgress<'a>,
     request_ctx: RequestContext,
+    /// Its place, once it waits.
+    waiting: Option<Place>,
 }
 
 impl std::fmt::Debug for OtherRequest<'_> {
@@ -68,7 +76,8 @@ pub struct OtherAudit(AuditNotes);
 impl HttpService {
     /// Returns the parts for another API; `None` before the node is built.
     pub fn other_api(&self) -> Option<OtherApi> {
-        self.state().cloned().map(OtherApi)
+        let state = self.state()?;
+        Some(OtherApi(state.clone(), PausedBytes::of_budget(state.service.memory().limit())))
     }
 }
 
@@ -76,6 +85,11 @@ impl OtherApi {
     /// Returns the service of the node.
     pub fn service(&self) -> &Service {
         &self.0.service
+    }
+
+    /// Returns the connection rules of a listener. `kind_of` tells the kind of a call by its path.
+    pub fn grpc_rules(&self, kind_of: fn(&str) -> CallKind) -> GrpcRules {
+        GrpcRules { kind_of, paused: self.1.clone() }
     }
 
     /// Begins to handle a request that may take so long.
@@ -88,11 +102,12 @@ impl OtherApi {
         request: &mut Request,
         timeout: Duration,
     ) -> Result<OtherRequest<'_>, Refused> {
+        hide_metadata(request);
         match RequestInProgress::begin(&self.0, Some(&ROUTE), request) {
             (handling, Ok(request_ctx)) => {
                 let deadline = self.0.service.env().clock.now() + timeout;
                 let request_ctx = RequestContext { deadline, timeout, ..request_ctx };
-                Ok(OtherRequest { state: &self.0, handling, request_ctx })
+                Ok(OtherRequest { state: &self.0, handling, request_ctx, waiting: None })
             }
             (handling, Err(response)) => Err(match handling.finish(response).status() {
                 StatusCode::SERVICE_UNAVAILABLE => Refused::new(
@@ -108,6 +123,27 @@ impl OtherApi {
                 ),
             }),
         }
+    }
+}
+
+/// Removes the metadata of a gRPC call whose names have a meaning in the native API.
+fn hide_metadata(request: &mut Request) {
+    let is_http2 = request.version() == Version::HTTP_2;
+    let headers = request.headers_mut();
+    let kind = headers.get(header::CONTENT_TYPE);
+    if !is_http2 || !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        return;
+    }
+    for name in [wire::REQUEST_TIMEOUT, wire::KV_SESSION, wire::KV_CLUSTER] {
+        headers.remove(name);
+    }
+    // A web page cannot set `TE`. Firefox adds it, but browsers use HTTP/2 only with TLS, and then send
+    // `Sec-Fetch-Site`. Besides, this content type needs a preflight, which fails.
+    if headers.contains_key(header::ORIGIN)
+        && headers.contains_key(header::TE)
+        && !headers.contains_key("sec-fetch-site")
+    {
+        headers.remove(header::ORIGIN);
     }
 }
 
@@ -148,6 +184,21 @@ impl OtherRequest<'_> {
     ) -> Result<Bytes, Refused> {
         let read = read_body(head, body, limit as u64, &self.request_ctx, self.state).await;
         read.map_err(|error| self.refused(error))
+    }
+
+    /// Exchanges the place of a request that waits for that of a watch.
+    ///
+    /// # Errors
+    ///
+    /// When the user has its share of the watches.
+    pub fn begin_wait(&mut self) -> Result<(), Refused> {
+        if self.waiting.is_none() {
+            let place =
+                self.state.permits.watch(self.access()).map_err(|full| self.refused(full))?;
+            self.waiting = Some(place);
+            self.handling.begin_wait(&WAIT_ROUTE);
+        }
+        Ok(())
     }
 
     fn refused(&self, error: HttpError) -> Refused {
@@ -193,9 +244,14 @@ impl OtherAudit {
         self.0.detail(name, text);
     }
 
-    /// Adds keys with the rights that they need, if all requests are recorded.
-    pub fn keys<'a>(&self, keys: impl Iterator<Item = (&'a [Right], &'a [u8])>) {
-        self.0.transaction(keys);
+    /// Adds keys and ranges with the rights that they need, if all requests are recorded.
+    pub fn spans(&self, needs: &[(Right, Span)]) {
+        self.0.spans(needs);
+    }
+
+    /// Adds keys for which the client lacks a right, also if only refusals are recorded.
+    pub fn lacks(&self, right: Right, span: &Span) {
+        self.0.lacks(right, span);
     }
 
     /// Adds the reason why the client may not make the request.
@@ -203,15 +259,15 @@ impl OtherAudit {
         self.0.refused(reason);
     }
 
-    /// Writes a record of its own for a key of a stream: if it is refused, or all requests are recorded.
-    pub fn streamed(&self, right: Right, key: &[u8], is_allowed: bool) {
+    /// Writes a record of its own for keys of a stream: if they are refused, or all requests are recorded.
+    pub fn streamed(&self, right: Right, span: &Span, is_allowed: bool) {
         let reason =
             (!is_allowed).then(|| format!("the user lacks the permission `{}`", right.name()));
-        self.0.message(Some((std::slice::from_ref(&right), key)), reason.as_deref());
+        self.0.message(Subject::Keys(right, span), reason.as_deref());
     }
 
-    /// Writes a record of its own for a message of a stream that the client may not send.
-    pub fn refused_message(&self, reason: &str) {
-        self.0.message(None, Some(reason));
+    /// Writes a record of its own for a message of a stream about a lease that the client may not use.
+    pub fn refused_lease(&self, id: i64, reason: &str) {
+        self.0.message(Subject::Lease(id), Some(reason));
     }
 }

@@ -14,11 +14,13 @@
 //! Upgraded connections are outside these limits: the peer transport has its own. A connection of an
 //! HTTP/2 client begins here too; `http2` continues it.
 
+mod authority;
 mod connection_limits;
-mod empty_frames;
+mod frame_filter;
 mod http2;
 mod http2_socket;
 mod linger;
+mod pings;
 mod stream_set;
 mod tls;
 
@@ -32,13 +34,15 @@ use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use crate::limits::{
     HTTP_ACCEPT_PAUSE, HTTP_BACKLOG_MAX, HTTP_DRAIN_MAX, HTTP_EVICT_AGAIN, HTTP_EVICT_AT_ONCE,
-    HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_SPARE_TIMEOUT,
+    HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_SPARE_TIMEOUT, TCP_KEEPALIVE_AFTER,
+    TCP_KEEPALIVE_EVERY,
 };
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
 use tetrarch_runtime::{Env, Tasks};
@@ -232,6 +236,9 @@ async fn accept(
     // A listener on `[::]` reports a client of IPv4 as `::ffff:10.0.0.1`.
     from.set_ip(from.ip().to_canonical());
     stream.set_nodelay(true)?;
+    let keepalive =
+        TcpKeepalive::new().with_time(TCP_KEEPALIVE_AFTER).with_interval(TCP_KEEPALIVE_EVERY);
+    SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
     loop {
         let permit = Arc::clone(permits).acquire_owned();
         match tokio::time::timeout(Duration::ZERO, permit).await {

@@ -18,7 +18,7 @@ use crate::limits::{
 };
 use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_service::health::LimitUsage;
-use tetrarch_service::limits::{WATCHES_MAX, WATCHES_RESERVE};
+use tetrarch_service::limits::WATCHES_RESERVE_DIVISOR;
 use tetrarch_service::{Access, ErrorCode, Place, Service, SharedPlaces};
 
 use super::body::SlowBodies;
@@ -93,8 +93,8 @@ impl ConcurrencyLimits {
             request_reserve: SharedPlaces::new(0, options.requests_max / RESERVE_DIVISOR),
             // Watches are long: some connections must stay free for short requests.
             watches: SharedPlaces::new(
-                WATCHES_MAX.min(connections.div_ceil(4) * 3),
-                WATCHES_RESERVE.min(connections / 8),
+                options.watches_max.min(connections.div_ceil(4) * 3),
+                options.watches_max.div_ceil(WATCHES_RESERVE_DIVISOR).min(connections / 8),
             ),
             batches: SharedPlaces::new(BATCHES_MAX, BATCHES_MAX),
             scans: SharedPlaces::new(SCAN_STREAMS_MAX, SCAN_STREAMS_MAX),

@@ -434,7 +434,7 @@ impl hyper::service::Service<Request<Incoming>> for ActivityService {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let (mut request, body_end) = request::begun(request, &self.activity);
+        let (mut request, body_end) = request::begun(request, &self.service, &self.activity);
         if let Some(identity) = &self.identity {
             identity.insert(request.extensions_mut());
         }

@@ -23,6 +23,7 @@ use tokio::sync::SetOnce;
 use tower::ServiceExt;
 
 use super::error::{HttpError, rendered, status};
+use super::grpc_rules::GrpcRules;
 use super::middleware::{self, RequestInProgress, has_spans};
 use super::response_head::{Proxy, adapt};
 use crate::ApiState;
@@ -48,8 +49,8 @@ struct Inner {
     built: Option<Arc<SetOnce<HttpService>>>,
 }
 
-/// A function that answers all requests of a listener.
-struct Handler(Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>);
+/// A function that answers all requests of a listener, with the rules of its connections.
+struct Handler(GrpcRules, Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>);
 
 impl std::fmt::Debug for Handler {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -60,9 +61,10 @@ impl std::fmt::Debug for Handler {
 impl HttpService {
     /// Creates a service that gives every request to a function.
     pub fn of_handler(
+        rules: GrpcRules,
         handler: impl Fn(Request) -> BoxFuture<'static, Response> + Send + Sync + 'static,
     ) -> Self {
-        let handler = Some(Handler(Box::new(handler)));
+        let handler = Some(Handler(rules, Box::new(handler)));
         Self(Arc::new(Inner { state: None, router: Router::new(), handler, built: None }))
     }
 
@@ -91,6 +93,11 @@ impl HttpService {
         self.current().0.state.as_ref()
     }
 
+    /// Returns the rules of its connections, unless they are the native ones.
+    pub(crate) fn grpc_rules(&self) -> Option<&GrpcRules> {
+        self.0.handler.as_ref().map(|Handler(rules, _)| rules)
+    }
+
     /// Counts a refused connection.
     pub(crate) fn refused_connection(&self) {
         if let Some(state) = &self.current().0.state {
@@ -105,7 +112,7 @@ impl HttpService {
         let proxy = Proxy::of(&request);
         async move {
             let Some((state, entry)) = fast_path else {
-                if let Some(Handler(handler)) = &self.0.handler {
+                if let Some(Handler(_, handler)) = &self.0.handler {
                     return handler(request).await;
                 }
                 let Ok(mut response) = self.0.router.clone().oneshot(request).await;

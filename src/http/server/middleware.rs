@@ -307,6 +307,12 @@ impl<'a> RequestInProgress<'a> {
         self.counted = self.state.service.counted_namespace(namespace).map(|found| (found, kind));
     }
 
+    /// Gives back the permit of a request that now only waits. It is counted under another route, so that its time is
+    /// not taken for latency.
+    pub(crate) fn begin_wait(&mut self, entry: &'static RouteEntry) {
+        (self.entry, self.permit, self.counted) = (Some(entry), None, None);
+    }
+
     /// Records who the client is, for a request of another API, which is never administrative.
     pub(crate) fn identify_other(&self, request_ctx: &RequestContext, is_admitted: bool) {
         if self.audited.is_some() {

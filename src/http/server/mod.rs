@@ -8,6 +8,7 @@ pub(crate) mod concurrency_limits;
 pub(crate) mod connection_activity;
 pub(crate) mod dispatch;
 pub(crate) mod error;
+pub(crate) mod grpc_rules;
 pub(crate) mod header_text;
 pub(crate) mod json_text;
 pub(crate) mod memory;

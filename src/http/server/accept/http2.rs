@@ -13,7 +13,7 @@
 //! nothing at all the connection ends, if it does not read one response that request ends.
 //! Only requests keep a connection busy, not control frames. When the node stops, requests in
 //! progress are answered. A connection on which too many requests wait takes no new ones, and serves
-//! those that it has for as long as they last.
+//! those that it has for as long as they last. `grpc_rules` says what differs for gRPC.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -29,11 +29,13 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::connection_limits::ConnectionLimits;
+use super::frame_filter::FrameFilter;
 use super::http2_socket::Http2Socket;
+use super::pings::Pings;
 use super::stream_set::{CONNECTION, StreamSet, TIMER};
 use crate::limits::{
-    HTTP_DRAIN_MAX, HTTP_HEAD_BYTES_MAX, HTTP2_CONNECTION_WINDOW_BYTES, HTTP2_GOODBYE_MAX,
-    HTTP2_RESET_MEMORY, HTTP2_RESETS_PENDING_MAX, HTTP2_STREAM_ERRORS_MAX,
+    GRPC_PAUSED_AFTER, HTTP_DRAIN_MAX, HTTP_HEAD_BYTES_MAX, HTTP2_CONNECTION_WINDOW_BYTES,
+    HTTP2_GOODBYE_MAX, HTTP2_RESET_MEMORY, HTTP2_RESETS_PENDING_MAX, HTTP2_STREAM_ERRORS_MAX,
     HTTP2_STREAM_WINDOW_BYTES, HTTP2_STREAMS_MAX, HTTP2_UNREAD_BYTES_MAX,
 };
 use crate::server::client_stream::ClientStream;
@@ -60,7 +62,9 @@ pub(super) async fn serve<S: ClientStream>(
 ) {
     let activity = tracked.activity();
     activity.set_busy(false);
-    let socket = Http2Socket::new(start, Arc::clone(activity));
+    let is_grpc = requests.grpc_rules().is_some();
+    let unread_max = if is_grpc { GRPC_PAUSED_AFTER } else { limits.stall };
+    let socket = Http2Socket::new(start, FrameFilter::new(is_grpc), Arc::clone(activity));
     let streams = StreamSet::new(Arc::clone(&requests));
     let connection = Builder::new()
         .max_concurrent_streams(HTTP2_STREAMS_MAX)
@@ -87,11 +91,12 @@ pub(super) async fn serve<S: ClientStream>(
         service: Http2Service::new(Arc::clone(&requests)),
         requests,
         must_close: pin!(must_close),
-        timer: pin!(tokio::time::sleep(limits.idle.min(limits.stall))),
+        timer: pin!(tokio::time::sleep(limits.idle.min(unread_max))),
         streams,
         socket,
         activity,
         limits,
+        pings: None,
         closing_since: None,
         is_full: false,
         was_used: false,
@@ -112,6 +117,7 @@ struct Driver<'a, M, S: ClientStream> {
     socket: Http2Socket<S>,
     activity: &'a ConnectionActivity,
     limits: ConnectionLimits,
+    pings: Option<Pings>,
     /// Since when the connection takes no new requests.
     closing_since: Option<Moment>,
     /// Whether the client was told to use another connection, because too many requests wait.
@@ -183,6 +189,8 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
                     if self.closing_since.is_some() {
                         connection.graceful_shutdown();
                     }
+                    let pings = self.requests.grpc_rules().and_then(|_| connection.ping_pong());
+                    self.pings = pings.map(|pings| Pings::new(pings, self.activity.now()));
                     self.protocol = Protocol::Open(Box::new(connection));
                 }
                 Protocol::Open(connection) => {
@@ -265,9 +273,15 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
             let left = (since + max).since(now);
             (!left.is_zero()).then_some(left)
         };
-        let mut next = self.streams.drop_unread(self.limits.stall).min(self.limits.idle);
+        let (unread, lacks_room) = self.streams.drop_unread(self.limits.stall);
+        let mut next = unread.min(self.limits.idle);
         if let Some(stalled) = self.activity.stalled_since() {
-            next = next.min(left(stalled, self.limits.stall)?);
+            // The frame that is stuck before a full socket holds the memory of its response even after a reset.
+            let max = if lacks_room { GRPC_PAUSED_AFTER / 2 } else { self.limits.stall };
+            next = next.min(left(stalled, max)?);
+        }
+        if let Some(pings) = &mut self.pings {
+            next = next.min(pings.check(now)?);
         }
         self.report();
         let idle = self.activity.idle_from();

@@ -15,7 +15,7 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::empty_frames::EmptyFrames;
+use super::frame_filter::FrameFilter;
 use crate::limits::{HTTP2_READ_BYTES, HTTP2_WRITE_BYTES};
 use crate::server::client_stream::ClientStream;
 use crate::server::connection_activity::{BegunStream, ConnectionActivity};
@@ -33,11 +33,13 @@ impl<S> Clone for Http2Socket<S> {
 #[derive(Debug)]
 struct State<S> {
     stream: S,
-    /// Bytes that were read before the protocol was known.
-    first: Vec<u8>,
+    /// Bytes that were read before the protocol was known, or of which the filter needs to see more.
+    held: Vec<u8>,
+    /// How many of them have passed the filter.
+    passed: usize,
     /// Bytes that were read in this turn.
     read: usize,
-    empty_frames: EmptyFrames,
+    filter: FrameFilter,
     unsent: Vec<u8>,
     /// How many of the unsent bytes are sent.
     sent: usize,
@@ -50,12 +52,17 @@ struct State<S> {
 }
 
 impl<S: ClientStream> Http2Socket<S> {
-    pub(super) fn new((stream, first): BegunStream<S>, activity: Arc<ConnectionActivity>) -> Self {
+    pub(super) fn new(
+        (stream, mut held): BegunStream<S>,
+        mut filter: FrameFilter,
+        activity: Arc<ConnectionActivity>,
+    ) -> Self {
         let state = State {
             stream,
-            first,
+            passed: filter.pass(&mut held),
+            held,
             read: 0,
-            empty_frames: EmptyFrames::default(),
+            filter,
             unsent: Vec::new(),
             sent: 0,
             has_sent: false,
@@ -100,6 +107,31 @@ impl<S: ClientStream> Http2Socket<S> {
 }
 
 impl<S: ClientStream> State<S> {
+    /// Reads through the filter. Only the bytes around a split frame are copied.
+    fn receive(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        while self.passed == 0 {
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+            let read = buffer.filled_mut().split_at_mut(before).1;
+            if read.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            self.has_received = true;
+            let in_place = if self.held.is_empty() { self.filter.pass(read) } else { 0 };
+            self.held.extend_from_slice(read.split_at(in_place).1);
+            buffer.set_filled(before + in_place);
+            if in_place > 0 {
+                return Poll::Ready(Ok(()));
+            }
+            self.passed = self.filter.pass(&mut self.held);
+        }
+        let count = self.passed.min(buffer.remaining());
+        self.passed -= count;
+        let rest = self.held.split_off(count);
+        buffer.put_slice(&std::mem::replace(&mut self.held, rest));
+        Poll::Ready(Ok(()))
+    }
+
     fn send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while let Some(unsent) = self.unsent.get(self.sent..).filter(|unsent| !unsent.is_empty()) {
             let written = Pin::new(&mut self.stream).poll_write(cx, unsent);
@@ -152,17 +184,8 @@ impl<S: ClientStream> AsyncRead for Http2Socket<S> {
             return Poll::Pending;
         }
         let before = buffer.filled().len();
-        if state.first.is_empty() {
-            ready!(Pin::new(&mut state.stream).poll_read(cx, buffer))?;
-            state.has_received |= buffer.filled().len() > before;
-        } else {
-            let count = state.first.len().min(buffer.remaining());
-            let rest = state.first.split_off(count);
-            buffer.put_slice(&std::mem::replace(&mut state.first, rest));
-        }
-        let read = buffer.filled_mut().get_mut(before..).unwrap_or_default();
-        state.read += read.len();
-        state.empty_frames.hide(read);
+        ready!(state.receive(cx, buffer))?;
+        state.read += buffer.filled().len() - before;
         Poll::Ready(Ok(()))
     }
 }

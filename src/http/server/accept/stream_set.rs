@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use tetrarch_runtime::Moment;
+use tokio::sync::OwnedSemaphorePermit;
 
-use crate::limits::HTTP2_STREAMS_MAX;
+use crate::limits::{GRPC_PAUSED_AFTER, HTTP2_STREAMS_MAX};
 use crate::server::connection_activity::http2::{BodyStep, Http2Requests};
 
 type BoxedStream = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -75,10 +76,17 @@ impl Wake for BitWaker {
 #[derive(Default)]
 struct Slot {
     stream: Option<BoxedStream>,
-    /// Since when the client has not read enough for the body to be asked for more.
-    unread: Option<Moment>,
-    /// Whether the client may still send the body of its request.
-    is_receiving: bool,
+    unread: Option<Unread>,
+}
+
+/// A response whose client has not read enough for the body to be asked for more.
+struct Unread {
+    since: Moment,
+    step: BodyStep,
+    /// The length of the data that is being sent.
+    bytes: usize,
+    /// Its part of what paused gRPC clients may hold.
+    paused: Option<OwnedSemaphorePermit>,
 }
 
 /// The requests of one connection, and what has been woken of them and of the connection.
@@ -187,8 +195,12 @@ impl StreamSet {
                 BodyStep::Waits => slot.unread = None,
                 step => {
                     // A request that has ended needs no time.
-                    slot.unread = slot.stream.is_some().then(|| self.requests.now());
-                    slot.is_receiving = step == BodyStep::GaveWhileReceiving;
+                    slot.unread = slot.stream.is_some().then(|| Unread {
+                        since: self.requests.now(),
+                        step,
+                        bytes: self.requests.step_bytes(),
+                        paused: None,
+                    });
                 }
             }
         }
@@ -211,31 +223,41 @@ impl StreamSet {
     }
 
     /// Drops the requests whose clients have not read the response for `stall`, which resets their
-    /// streams. Returns how long the next one may still take.
-    pub(super) fn drop_unread(&mut self, stall: Duration) -> Duration {
+    /// streams. With gRPC, a response must fit into the share of paused clients before that, and a stream that does
+    /// is kept. Returns when to look again, and whether a response has not fitted.
+    pub(super) fn drop_unread(&mut self, stall: Duration) -> (Duration, bool) {
         let (now, received) = (self.requests.now(), self.requests.received());
+        let share = self.requests.grpc_rules().map(|rules| &rules.paused);
         // While the client reads other responses as fast as it can, one may have to wait for its
         // share. So a request is dropped only when no response has just made progress and waits.
         let recent = stall / 8;
-        let is_contended = self
-            .slots
-            .iter()
-            .any(|slot| slot.unread.is_some_and(|unread| now.since(unread) < recent));
-        let mut next = stall;
+        let mut all = self.slots.iter().flat_map(|slot| &slot.unread);
+        let is_contended = all.any(|unread| now.since(unread.since) < recent);
+        let first = share.map_or(stall, |_| GRPC_PAUSED_AFTER);
+        let (mut next, mut lacks_room) = (first, false);
         for (index, slot) in self.slots.iter_mut().enumerate() {
-            let Some(unread) = slot.unread else { continue };
+            let Some(Unread { since, step, bytes, paused }) = &mut slot.unread else { continue };
             // A client that sends before it reads is not stalled.
-            let since = if slot.is_receiving { unread.max(received) } else { unread };
-            let left = (since + stall).since(now);
+            let is_receiving = *step == BodyStep::GaveWhileReceiving;
+            let time = now.since(if is_receiving { received.max(*since) } else { *since });
+            if paused.is_none() && time >= first {
+                *paused = share.and_then(|share| share.hold(*bytes));
+            }
+            let left = match paused {
+                Some(_) if *step == BodyStep::GaveToStream => continue,
+                Some(_) => stall.saturating_sub(time),
+                None => first.saturating_sub(time),
+            };
             if left.is_zero() && is_contended {
                 next = next.min(recent);
             } else if left.is_zero() {
+                lacks_room |= share.is_some() && paused.is_none();
                 *slot = Slot::default();
                 self.free.push(index);
             } else {
                 next = next.min(left);
             }
         }
-        next
+        (next, lacks_room)
     }
 }

@@ -9,6 +9,7 @@ use crate::limits::HTTP_FIRST_REQUEST_MIN;
 use crate::tests::sockets;
 use tetrarch_runtime::clock::ManualClock;
 
+mod grpc;
 mod http2;
 mod http2_load;
 mod tls;
@@ -51,6 +52,15 @@ async fn a_stop_completes_the_requests_in_progress() {
     let serving = serve(listener, router, &env, closing);
     let both = async { tokio::join!(serving, client) };
     tokio::time::timeout(HTTP_DRAIN_MAX, both).await.expect("the server ends by itself");
+}
+
+#[tokio::test]
+async fn an_accepted_socket_has_tcp_keepalive() {
+    let (listener, all) = (sockets::listen(), ClientConnections::default());
+    let _client = sockets::connect(listener.local_addr().unwrap()).await;
+    let (stream, ..) = accept(&listener, &all.permits, &all.tracker).await.unwrap();
+    assert!(SockRef::from(&stream).keepalive().unwrap());
+    assert_eq!(SockRef::from(&stream).tcp_keepalive_time().unwrap(), TCP_KEEPALIVE_AFTER);
 }
 
 /// A server on a socket, for tests of accepting and of TLS. It needs the real clock, so a limit of

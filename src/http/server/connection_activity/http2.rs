@@ -12,23 +12,23 @@ use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, Bytes};
 use axum::http::uri::Authority;
 use axum::http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
-use h2::RecvStream;
 use h2::server::SendResponse;
+use h2::{Reason, RecvStream};
 use tetrarch_runtime::{Moment, Tasks};
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::OVERVIEW_PATH;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use super::header_index::HeaderIndex;
-use super::http2_response::{Broken, send_body, send_continue, send_head};
+use super::http2_response::{Broken, Unfinished, send_body, send_continue, send_head};
 use super::http2_upload::Upload;
-use super::request::{MayWait, Waits, resource};
+use super::request::{MayWait, Waits, call_kind, resource};
 use super::{ClientIdentity, ConnectionActivity, HttpService, Phase, host};
 use crate::limits::{
     HTTP_DISCARD_FIRST, HTTP_HEADERS_MAX, HTTP2_READS_MAX, HTTP2_STREAMS_MAX, HTTP2_WAITS_MAX,
@@ -36,6 +36,7 @@ use crate::limits::{
 use crate::parameters::query::FOLLOW;
 use crate::parse::Query;
 use crate::server::error::HttpError;
+use crate::server::grpc_rules::{CallKind, GrpcRules};
 use crate::{audit, trace};
 
 impl ConnectionActivity {
@@ -71,6 +72,8 @@ pub(crate) enum BodyStep {
     Gave = 2,
     /// The same, while the client may still send the body of its request.
     GaveWhileReceiving = 3,
+    /// The same, in a stream whose client may pause for as long as it likes.
+    GaveToStream = 4,
 }
 
 /// What the requests of one HTTP/2 connection share.
@@ -83,6 +86,8 @@ pub(crate) struct Http2Requests {
     tasks: Tasks,
     /// The last step of the body that was polled last. One task polls all requests of a connection.
     step: AtomicU8,
+    /// The length of the data that this body is sending.
+    step_bytes: AtomicUsize,
     /// When a client sent data that may come before it reads the response.
     received: AtomicU64,
     headers: HeaderIndex,
@@ -107,6 +112,7 @@ impl Http2Requests {
             activity,
             tasks,
             step: AtomicU8::new(0),
+            step_bytes: AtomicUsize::new(0),
             received: AtomicU64::new(0),
             headers: HeaderIndex::default(),
             waits: Arc::new(Semaphore::new(HTTP2_STREAMS_MAX as usize)),
@@ -133,8 +139,18 @@ impl Http2Requests {
             0 => BodyStep::None,
             1 => BodyStep::Waits,
             2 => BodyStep::Gave,
-            _ => BodyStep::GaveWhileReceiving,
+            3 => BodyStep::GaveWhileReceiving,
+            _ => BodyStep::GaveToStream,
         }
+    }
+
+    /// Returns the length of the data of the last step.
+    pub(crate) fn step_bytes(&self) -> usize {
+        self.step_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn grpc_rules(&self) -> Option<&GrpcRules> {
+        self.service.grpc_rules()
     }
 
     /// Returns when a client last sent data that may come before it reads the response.
@@ -203,9 +219,13 @@ impl Http2Service {
         respond: SendResponse<Bytes>,
     ) -> impl Future<Output = ()> + Send + use<> {
         let requests = Arc::clone(&self.requests);
-        let mut refusal =
-            self.convert(&mut request).map(|fault| Box::new(HttpError::invalid(fault)));
-        let kind = if *request.method() == Method::POST && resource(&request) == "batch" {
+        let call = call_kind(&request, &requests.service);
+        let fault = self.convert(&mut request).filter(|_| call.is_none());
+        let mut refusal = fault.map(|fault| Box::new(HttpError::invalid(fault)));
+        let kind = if call == Some(CallKind::Stream) {
+            // Without a permit the client has been sent to another connection already.
+            Kind::Stream { _permit: Arc::clone(&requests.waits).try_acquire_owned().ok() }
+        } else if *request.method() == Method::POST && resource(&request) == "batch" {
             Kind::Batch
         } else if *request.method() != Method::GET {
             Kind::Other
@@ -216,9 +236,10 @@ impl Http2Service {
         } else {
             Kind::Read
         };
-        let mut on_disconnect =
-            if request.method().is_safe() { OnDisconnect::Ends } else { OnDisconnect::GoesOn };
-        if Waits::of(&request) == Waits::ForLock {
+        let is_safe =
+            request.method().is_safe() || matches!(call, Some(CallKind::Read | CallKind::Stream));
+        let mut on_disconnect = if is_safe { OnDisconnect::Ends } else { OnDisconnect::GoesOn };
+        if Waits::of(&request, &requests.service) == Waits::ForLock {
             let clock = Arc::clone(&requests.activity.clock);
             let (may_wait, activity) = MayWait::of_stream(clock, Arc::clone(&requests.waits));
             request.extensions_mut().insert(may_wait);
@@ -252,6 +273,10 @@ impl Http2Service {
 enum Kind {
     /// A read that may wait for long, with its permit unless it is refused.
     Endless {
+        _permit: Option<OwnedSemaphorePermit>,
+    },
+    /// A stream of gRPC, which counts as a request that waits.
+    Stream {
         _permit: Option<OwnedSemaphorePermit>,
     },
     /// Any other read.
@@ -323,7 +348,7 @@ async fn exchange(
     let requests = Arc::clone(&request.requests);
     let read_permit = match kind {
         Kind::Read => Some(read_permit(&requests.reads, &mut respond).await?),
-        Kind::Endless { .. } | Kind::Batch | Kind::Other => None,
+        Kind::Endless { .. } | Kind::Stream { .. } | Kind::Batch | Kind::Other => None,
     };
     let answered = poll_fn(|cx| {
         if let Poll::Ready(response) = Pin::new(&mut request).poll(cx) {
@@ -335,19 +360,28 @@ async fn exchange(
         respond.poll_reset(cx).map(|_reason| Err(Broken))
     });
     let response = answered.await?;
-    if upload.is_refused() {
+    if upload.is_refused() && !matches!(kind, Kind::Stream { .. }) {
         // Some clients fail if the response arrives before they have sent a short body.
         let _late = Box::pin(tokio::time::timeout(HTTP_DISCARD_FIRST, upload.discard())).await;
     } else if response.status().is_success() && upload.take_continue(true) {
         send_continue(&mut respond)?;
     }
     if let Some((body, stream)) = send_head(&mut respond, response)? {
-        let record = |step| {
-            let is_receiving = step == BodyStep::Gave && matches!(kind, Kind::Batch);
-            let step = if is_receiving { BodyStep::GaveWhileReceiving } else { step };
-            requests.step.store(step as u8, Ordering::Relaxed);
+        let gave = match kind {
+            Kind::Batch => BodyStep::GaveWhileReceiving,
+            Kind::Stream { .. } => BodyStep::GaveToStream,
+            Kind::Endless { .. } | Kind::Read | Kind::Other => BodyStep::Gave,
         };
-        send_body(body, stream, record).await?;
+        let record = |bytes| {
+            let step = if bytes == 0 { BodyStep::Waits } else { gave };
+            requests.step.store(step as u8, Ordering::Relaxed);
+            requests.step_bytes.store(bytes, Ordering::Relaxed);
+        };
+        let reset = requests.grpc_rules().map(|_| Reason::INTERNAL_ERROR);
+        let mut unfinished = Unfinished { stream, reset };
+        let sent = send_body(body, &mut unfinished.stream, record).await;
+        unfinished.reset = None;
+        sent?;
     }
     drop((read_permit, kind));
     upload.discard().await;

@@ -14,8 +14,7 @@ use h2::server::SendResponse;
 use h2::{Reason, SendStream};
 use hyper::body::Body as _;
 
-use super::http2::BodyStep;
-use crate::limits::HTTP2_BODY_PART_BYTES;
+use crate::limits::{HTTP2_BODY_PART_BYTES, HTTP2_UNREAD_BYTES_MAX};
 
 /// The client has reset the stream or has disconnected, or the body has failed.
 #[derive(Clone, Copy, Debug)]
@@ -53,18 +52,33 @@ pub(super) fn send_head(
     Ok((!is_empty).then_some((body, stream)))
 }
 
-/// Sends a body. `record` is told [`BodyStep::Waits`] or [`BodyStep::Gave`] at each step.
+/// The stream of a body that is being sent.
+pub(super) struct Unfinished {
+    pub(super) stream: SendStream<Bytes>,
+    /// The code with which it is reset when it is dropped, in place of the library's choice.
+    pub(super) reset: Option<Reason>,
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let Some(reason) = self.reset {
+            self.stream.send_reset(reason);
+        }
+    }
+}
+
+/// Sends a body. At each step `record` is told the length of the data that is being sent, or 0.
 pub(super) async fn send_body(
     mut body: Body,
-    mut stream: SendStream<Bytes>,
-    record: impl Fn(BodyStep),
+    stream: &mut SendStream<Bytes>,
+    record: impl Fn(usize),
 ) -> Result<(), Broken> {
     loop {
         let next = poll_fn(|cx| {
             if stream.poll_reset(cx).is_ready() {
                 return Poll::Ready(Err(Broken));
             }
-            record(BodyStep::Waits);
+            record(0);
             Pin::new(&mut body).poll_frame(cx).map(Ok)
         });
         let mut data = match next.await? {
@@ -80,14 +94,19 @@ pub(super) async fn send_body(
                 return Err(Broken);
             }
         };
+        let length = data.len();
         while !data.is_empty() {
-            record(BodyStep::Gave);
-            room(&mut stream).await?;
-            let part = data.split_to(data.len().min(HTTP2_BODY_PART_BYTES));
+            record(length);
+            room(stream).await?;
+            let mut part = data.split_to(data.len().min(HTTP2_BODY_PART_BYTES));
+            if length > 2 * HTTP2_UNREAD_BYTES_MAX && data.len() < HTTP2_UNREAD_BYTES_MAX {
+                // Nobody notices if the last parts stay unread, so they must not keep all of long data in memory.
+                part = Bytes::copy_from_slice(&part);
+            }
             let is_last = data.is_empty() && body.is_end_stream();
             stream.send_data(part, is_last)?;
             if is_last {
-                record(BodyStep::Waits);
+                record(0);
                 return Ok(());
             }
         }

@@ -25,9 +25,10 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::http2::wait_permit;
-use super::{ConnectionActivity, Phase};
+use super::{ConnectionActivity, HttpService, Phase};
 use crate::limits::{HTTP_BODY_STALL_MAX, HTTP_DISCARD_FIRST, HTTP_READ_FIRST_BYTES};
 use crate::server::error::HttpError;
+use crate::server::grpc_rules::CallKind;
 use tetrarch_runtime::Clock;
 use tetrarch_service::ErrorCode;
 
@@ -90,11 +91,14 @@ pub(super) enum Waits {
 }
 
 impl Waits {
-    pub(super) fn of<B>(request: &Request<B>) -> Self {
+    pub(super) fn of<B>(request: &Request<B>, service: &HttpService) -> Self {
+        match call_kind(request, service) {
+            Some(CallKind::Stream) => return Self::ForChanges,
+            Some(CallKind::Read | CallKind::Write) => return Self::No,
+            None => {}
+        }
         let (method, resource) = (request.method(), resource(request));
-        let path = request.uri().path();
-        let is_etcd_watch = path.starts_with("/v3") && path.ends_with("/watch");
-        if (*method == Method::GET && resource == "watch") || is_etcd_watch {
+        if *method == Method::GET && resource == "watch" {
             Self::ForChanges
         } else if *method == Method::POST && (resource == "lock" || resource.starts_with("locks/"))
         {
@@ -103,6 +107,11 @@ impl Waits {
             Self::No
         }
     }
+}
+
+/// Returns the kind of a call at a listener for gRPC; `None` at a native one.
+pub(super) fn call_kind<B>(request: &Request<B>, service: &HttpService) -> Option<CallKind> {
+    service.grpc_rules().map(|rules| (rules.kind_of)(request.uri().path()))
 }
 
 /// Returns what the path of a request names within its namespace.
@@ -120,9 +129,10 @@ pub(super) fn expects_continue(headers: &HeaderMap) -> bool {
 /// Records the beginning of a request. Returns what tells the end of its body, if it has one.
 pub(super) fn begun(
     mut request: Request<Incoming>,
+    service: &HttpService,
     activity: &Arc<ConnectionActivity>,
 ) -> (Request<Body>, Option<BodyEnd>) {
-    let waits = Waits::of(&request);
+    let waits = Waits::of(&request, service);
     let is_watch = waits == Waits::ForChanges;
     let begun = activity.set_phase(if is_watch { Phase::Bound } else { Phase::Answering });
     activity.must_linger.store(false, Ordering::Relaxed);
