@@ -39,7 +39,7 @@ impl Failure {
         Self { kind: FailureKind::Anonymous, ..Self::new(Code::INVALID_ARGUMENT, text) }
     }
 
-    fn no_leader(detail: Option<String>) -> Self {
+    pub(crate) fn no_leader(detail: Option<String>) -> Self {
         Self { kind: FailureKind::NoLeader, detail, ..Self::new(Code::UNAVAILABLE, "no leader") }
     }
 

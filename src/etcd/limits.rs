@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
-
 /// The release of etcd whose API is served. Kubernetes and Patroni choose features by it, and parse it as numbers.
 pub const ETCD_VERSION: &str = "3.5.30";
 
@@ -13,14 +11,27 @@ pub const TIMEOUT_MAX: Duration = Duration::from_secs(7);
 /// The longest time of a call with the sending of its request, which takes that long at about 10 kB a second.
 pub const CALL_MAX: Duration = Duration::from_secs(180);
 
-/// Longest gRPC message that is read, so that a request that is a little too large gets the error for that: as etcd.
-pub const MESSAGE_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + 512 * 1024;
+/// By how much a gRPC message may exceed the longest request, so that one that is a little too large gets the error for
+/// that: as etcd.
+pub const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// Longest body of a request to the gateway: such a message in base64.
-pub const JSON_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2 * 3;
+/// Levels of transactions within a transaction that the decoder of protobuf always takes.
+pub const TXN_DEPTH_MAX: usize = 49;
+
+/// The same for the decoder of JSON.
+pub const JSON_TXN_DEPTH_MAX: usize = 41;
+
+/// Longest `grpc-message` and `kv-detail`, in bytes before escaping. Many clients take 8 KiB of metadata.
+pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
+
+/// How often a stream with `hasleader` checks that the node reaches a quorum.
+pub const QUORUM_CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a large watch response of the gateway waits for the memory to be sent as one chunk.
+pub const WATCH_CHUNK_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Most comparisons and steps of a transaction with all that it nests. An empty one has two bytes in a message, and
-/// hundreds in memory.
+/// hundreds in memory. It grows to hold three lists of `--etcd-max-txn-ops`.
 pub const TXN_ITEMS_MAX: usize = 16_384;
 
 /// Longest request on a stream, and of Authenticate: two keys, or a token.
@@ -28,9 +39,6 @@ pub const SHORT_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// The bytes of responses to the watches of a stream after which they are sent.
 pub const WATCH_SEND_BYTES: usize = 32 * 1024;
-
-/// The bytes after which a fragment of a revision ends: as etcd.
-pub const WATCH_FRAGMENT_BYTES: usize = ETCD_REQUEST_BYTES_MAX;
 
 /// How long a request waits for a namespace that does not exist, since it is often created while the nodes start.
 pub const NAMESPACE_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -49,3 +57,6 @@ pub const RENEWALS_PARALLEL_MAX: usize = 256;
 
 /// The bytes of responses on a stream that are encoded without waiting for the memory budget.
 pub const STREAM_UNRESERVED_BYTES: usize = 4 * WATCH_SEND_BYTES;
+
+/// How long a watcher that takes no bytes keeps a page for which others wait. Hundreds may pause at once.
+pub const WATCH_STALL_MAX: Duration = Duration::from_millis(200);

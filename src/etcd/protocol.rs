@@ -3,6 +3,8 @@
 //! Promises: a message of the gateway is one chunk of its response, since some clients parse each chunk alone. A long
 //! response counts for the memory budget until it is sent.
 
+pub(crate) mod compression;
+
 use std::convert::Infallible;
 use std::marker::PhantomData;
 
@@ -19,13 +21,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::limits::{STREAM_UNRESERVED_BYTES, TIMEOUT_MAX};
 use tetrarch_etcd_client::{Code, Status, frames};
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::{MemoryBudget, Purpose, Reservation};
 
 use crate::failure::Failure;
-use crate::limits::SHORT_MESSAGE_BYTES_MAX;
+use crate::limits::{
+    ERROR_TEXT_BYTES_MAX, SHORT_MESSAGE_BYTES_MAX, STREAM_UNRESERVED_BYTES, TIMEOUT_MAX,
+};
+use compression::Compression;
 
 /// The encoding of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,17 +60,29 @@ fn charged(bytes: Vec<u8>, memory: &MemoryBudget) -> Bytes {
     }
 }
 
+/// Cuts a text that may quote the request.
+fn shortened(text: &str) -> String {
+    match (0..=ERROR_TEXT_BYTES_MAX).rev().find_map(|end| text.get(..end)) {
+        Some(start) if start.len() < text.len() => format!("{start}..."),
+        _ => text.to_owned(),
+    }
+}
+
+fn trailers(Status { code, message }: &Status) -> HeaderMap {
+    Status::new(*code, shortened(message)).trailers()
+}
+
 fn add_detail(headers: &mut HeaderMap, failure: &Failure) {
     let text = failure.detail.iter().flat_map(|detail| detail.chars());
     let text: String =
         text.map(|it| if it == ' ' || it.is_ascii_graphic() { it } else { '?' }).collect();
-    if let (false, Ok(detail)) = (text.is_empty(), HeaderValue::try_from(text)) {
+    if let (false, Ok(detail)) = (text.is_empty(), HeaderValue::try_from(shortened(&text))) {
         headers.insert("kv-detail", detail);
     }
 }
 
 impl Protocol {
-    fn with_body(self, body: Body) -> Response {
+    pub(crate) fn with_body(self, body: Body) -> Response {
         let mut response = Response::new(body);
         let kind = if self == Self::Grpc { "application/grpc" } else { "application/json" };
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -102,7 +118,10 @@ impl Protocol {
         let mut response = match self {
             Self::Grpc => {
                 let mut response = self.with_body(Body::empty());
-                response.headers_mut().extend(failure.status.trailers());
+                response.headers_mut().extend(trailers(&failure.status));
+                response
+                    .headers_mut()
+                    .insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));
                 response
             }
             Self::Gateway => Self::json(
@@ -114,27 +133,60 @@ impl Protocol {
         response
     }
 
-    /// Returns the response of a stream. It ends at the first failure.
-    pub(crate) fn stream<M: Message + Serialize + 'static>(
+    /// Encodes the messages of a stream.
+    pub(crate) fn encode<M: Message + Serialize + 'static>(
         self,
         batches: impl Stream<Item = Result<Vec<M>, Failure>> + Send + 'static,
         memory: MemoryBudget,
+    ) -> impl Stream<Item = Result<Bytes, Failure>> + Send + 'static {
+        async_stream::try_stream! {
+            for await batch in batches {
+                let batch = batch?;
+                let mut reserved = self.reserve(batch.iter().map(Message::encoded_len).sum(), &memory).await?;
+                for chunk in self.chunks(batch) {
+                    yield match &mut reserved {
+                        Some(reserved) => reserved.split_exactly(chunk.len()).attach(chunk),
+                        None => charged(chunk, &memory),
+                    };
+                }
+            }
+        }
+    }
+
+    /// Returns the bytes that a message still lacks after this piece, or 1 if their number is unknown. A piece never
+    /// ends within the prefix of a message.
+    fn missing_after(self, mut missing: usize, piece: &[u8]) -> usize {
+        if self == Self::Gateway {
+            return piece.last().map_or(missing, |last| usize::from(*last != b'\n'));
+        }
+        while let Some(Ok(Some(length))) =
+            piece.get(missing..).map(|rest| frames::length(rest, usize::MAX))
+        {
+            missing += length;
+        }
+        missing.saturating_sub(piece.len())
+    }
+
+    /// Returns the response of a stream. It ends at the first failure, or between two messages when `ended` is ready.
+    pub(crate) fn stream_until(
+        self,
+        pieces: impl Stream<Item = Result<Bytes, Failure>> + Send + 'static,
+        ended: impl Future<Output = Failure> + Send + 'static,
     ) -> Response {
+        // Boxed, because the generator would hold them twice.
+        let (mut pieces, mut ended) = (pieces.boxed(), Box::pin(ended));
         let frames = async_stream::stream! {
-            let mut batches = std::pin::pin!(batches);
+            let mut missing = 0;
             let failure = loop {
-                match batches.next().await {
-                    Some(Ok(batch)) => {
-                        let mut reserved = match self.reserve(batch.iter().map(Message::encoded_len).sum(), &memory).await {
-                            Ok(reserved) => reserved,
-                            Err(failure) => break Some(failure),
-                        };
-                        for chunk in self.chunks(batch) {
-                            yield Frame::data(match &mut reserved {
-                                Some(reserved) => reserved.split_exactly(chunk.len()).attach(chunk),
-                                None => charged(chunk, &memory),
-                            });
-                        }
+                let next = tokio::select! {
+                    biased;
+                    failure = &mut ended, if missing == 0 => Some(Err(failure)),
+                    next = pieces.next() => next,
+                };
+                match next {
+                    Some(Ok(piece)) => {
+                        missing = self.missing_after(missing, &piece);
+                        yield Frame::data(piece);
                     }
                     Some(Err(failure)) => break Some(failure),
                     None => break None,
@@ -182,11 +234,11 @@ impl Protocol {
         vec![chunk]
     }
 
-    fn last_frame(self, failure: Option<&Failure>) -> Option<Frame<Bytes>> {
+    pub(crate) fn last_frame(self, failure: Option<&Failure>) -> Option<Frame<Bytes>> {
         match (self, failure) {
             (Self::Grpc, None) => Some(Frame::trailers(Status::success())),
             (Self::Grpc, Some(failure)) => {
-                let mut trailers = failure.status.trailers();
+                let mut trailers = trailers(&failure.status);
                 add_detail(&mut trailers, failure);
                 Some(Frame::trailers(trailers))
             }
@@ -203,6 +255,7 @@ impl Protocol {
 #[derive(Debug)]
 pub(crate) struct Incoming<M> {
     protocol: Protocol,
+    compression: Compression,
     /// `None` once it has ended.
     body: Option<Body>,
     buffer: BytesMut,
@@ -210,8 +263,14 @@ pub(crate) struct Incoming<M> {
 }
 
 impl<M: Message + Default + DeserializeOwned> Incoming<M> {
-    pub(crate) fn new(protocol: Protocol, body: Body) -> Self {
-        Self { protocol, body: Some(body), buffer: BytesMut::new(), message: PhantomData }
+    pub(crate) fn new(protocol: Protocol, compression: Compression, body: Body) -> Self {
+        Self {
+            protocol,
+            compression,
+            body: Some(body),
+            buffer: BytesMut::new(),
+            message: PhantomData,
+        }
     }
 
     /// Returns the next request; `None` after the last one. Cancel-safe.
@@ -240,11 +299,18 @@ impl<M: Message + Default + DeserializeOwned> Incoming<M> {
 
     fn take(&mut self) -> Result<Option<M>, Failure> {
         if self.protocol == Protocol::Grpc {
-            let message = frames::take(&mut self.buffer, SHORT_MESSAGE_BYTES_MAX)?;
+            let is_compressed = frames::is_compressed(&self.buffer);
+            let Some(bytes) = frames::take(&mut self.buffer, SHORT_MESSAGE_BYTES_MAX)? else {
+                return Ok(None);
+            };
             // A copy, since a watch keeps its keys, and those would keep the whole buffer.
-            return Ok(message
-                .map(|bytes| frames::decode(Bytes::copy_from_slice(&bytes)))
-                .transpose()?);
+            let mut message = Vec::new();
+            if is_compressed {
+                self.compression.expand(&bytes, SHORT_MESSAGE_BYTES_MAX, &mut message)?;
+            } else {
+                message.extend_from_slice(&bytes);
+            }
+            return Ok(Some(frames::decode(message.into())?));
         }
         let mut values = serde_json::Deserializer::from_slice(&self.buffer).into_iter();
         let (message, length) = match values.next() {
@@ -256,5 +322,41 @@ impl<M: Message + Default + DeserializeOwned> Incoming<M> {
         };
         self.buffer.advance(length);
         Ok(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_errors_fit_into_the_metadata_of_clients() {
+        let text = "\u{fffd}".repeat(5_000);
+        let failure =
+            Failure { detail: Some(text.clone()), ..Failure::new(Code::PERMISSION_DENIED, text) };
+        let trailers = Protocol::Grpc.last_frame(Some(&failure)).unwrap().into_trailers().unwrap();
+        for headers in [Protocol::Grpc.refuse(&failure).headers(), &trailers] {
+            assert!(headers.values().map(HeaderValue::len).sum::<usize>() < 5_000);
+            assert!(headers["kv-detail"].as_bytes().ends_with(b"?..."));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_is_ended_only_between_messages() {
+        for (protocol, pieces) in [
+            (Protocol::Grpc, ["\0\0\0\0\x01a\0\0\0\0\x07b", "\0\0\0\0\x09", "c", "\0\0\0\0\0"]),
+            (Protocol::Gateway, ["{", " ", "}\n", "{}\n"]),
+        ] {
+            let (end, ended) = tokio::sync::oneshot::channel();
+            let all = stream::iter(pieces.map(|piece| Ok(Bytes::from(piece))));
+            let mut body = protocol.stream_until(all, async { ended.await.unwrap() }).into_body();
+            let mut next = async || body.frame().await.unwrap().unwrap();
+            next().await;
+            end.send(Failure::no_leader(None)).unwrap();
+            for piece in &pieces[1..3] {
+                assert_eq!(next().await.into_data().unwrap(), piece);
+            }
+            assert!(format!("{:?}", next().await).contains("no leader"));
+        }
     }
 }

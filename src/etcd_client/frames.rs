@@ -18,22 +18,21 @@ pub fn write(message: &impl Message, out: &mut Vec<u8>) {
     message.encode(out).expect("a vector has room for every message");
 }
 
+/// Returns whether the frame that these bytes begin has a compressed message.
+pub fn is_compressed(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|flag| *flag != 0)
+}
+
 /// Returns the length of the frame that these bytes begin; `None` while its prefix is incomplete.
 ///
 /// # Errors
 ///
-/// When the message is compressed, or longer than `bytes_max`.
+/// When the message is longer than `bytes_max`.
 pub fn length(bytes: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
-    let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
+    let Some([_, length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
     };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    if *compressed != 0 {
-        return Err(Status::new(
-            Code::UNIMPLEMENTED,
-            "grpc: messages cannot be compressed: turn that off",
-        ));
-    }
     if length > bytes_max {
         let message = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
         return Err(Status::new(Code::RESOURCE_EXHAUSTED, message));
@@ -41,7 +40,7 @@ pub fn length(bytes: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
     Ok(Some(PREFIX_BYTES + length))
 }
 
-/// Removes the first message from a buffer, if it is complete.
+/// Removes the first message from a buffer, if it is complete. A server compresses it only for a client that asks.
 ///
 /// # Errors
 ///

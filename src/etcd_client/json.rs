@@ -1,7 +1,7 @@
 //! The JSON forms of fields, as etcd's gateway writes and accepts them.
 //!
 //! It writes 64-bit numbers as strings, bytes as base64 and enumerations by name. It also accepts plain numbers,
-//! and `null` for the default.
+//! whole numbers with a fraction or an exponent, and `null` for the default.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -24,7 +24,34 @@ pub(crate) fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Defaul
 #[serde(untagged, expecting = "a whole number, or a string")]
 enum NumberOrText<T> {
     Number(T),
+    Float(f64),
     Text(String),
+}
+
+/// The magnitude from which a number with a fraction or an exponent is refused. Lua rounds to 14 digits, and a watch
+/// from a rounded revision would miss events.
+const FLOAT_EXACT_BELOW: f64 = 1e14;
+
+impl<T: FromStr<Err: Display>> NumberOrText<T> {
+    fn whole(self) -> Result<T, String> {
+        let float = match self {
+            Self::Number(number) => return Ok(number),
+            Self::Float(float) => float,
+            Self::Text(text) => match text.parse::<T>() {
+                Ok(number) => return Ok(number),
+                Err(error) => text.parse().map_err(|_no_float| error.to_string())?,
+            },
+        };
+        if float.abs() >= FLOAT_EXACT_BELOW {
+            return Err(format!(
+                "{float:e} is out of range or may have been rounded: send all its digits"
+            ));
+        }
+        float
+            .to_string()
+            .parse()
+            .map_err(|_other| format!("{float:?} is not a whole number in the range of its field"))
+    }
 }
 
 pub(crate) mod number {
@@ -41,11 +68,9 @@ pub(crate) mod number {
     where
         T: Deserialize<'de> + Default + FromStr<Err: Display>,
     {
-        match Option::deserialize(from)? {
-            None => Ok(T::default()),
-            Some(NumberOrText::Number(number)) => Ok(number),
-            Some(NumberOrText::Text(text)) => text.parse().map_err(Error::custom),
-        }
+        Option::deserialize(from)?
+            .map_or(Ok(T::default()), NumberOrText::whole)
+            .map_err(Error::custom)
     }
 }
 
@@ -108,11 +133,12 @@ macro_rules! enumerations {
             pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<i32, D::Error> {
                 match Option::deserialize(from)? {
                     None => Ok(0),
-                    Some(NumberOrText::Number(value)) => Ok(value),
                     Some(NumberOrText::Text(text)) => {
                         let found = (0..).zip(NAMES).find(|(_, name)| **name == text);
-                        found.map(|(value, _)| value).ok_or_else(|| Error::unknown_variant(&text, NAMES))
+                        let value = found.map(|(value, _)| value).or_else(|| text.parse().ok());
+                        value.ok_or_else(|| Error::unknown_variant(&text, NAMES))
                     }
+                    Some(number) => number.whole().map_err(Error::custom),
                 }
             }
         }
@@ -170,6 +196,22 @@ mod tests {
             json!({}),
             "etcd3gw fails on `\"created\":false`"
         );
+    }
+
+    #[test]
+    fn a_number_has_any_form_in_which_it_is_exact() {
+        let read = |name: &str, form: &str| {
+            serde_json::from_str::<RangeRequest>(&format!(r#"{{"{name}":{form}}}"#))
+        };
+        for form in ["100.0", "1e2", r#""1e2""#, r#""100.0""#] {
+            assert_eq!(read("limit", form).unwrap().limit, 100, "{form}");
+        }
+        for form in ["1.0", r#""1""#] {
+            assert_eq!(read("sort_order", form).unwrap().sort_order, 1, "{form}");
+        }
+        for form in ["30.5", r#""""#, r#""NaN""#, "1.798751722551e+15", "9223372036854775808"] {
+            assert!(read("revision", form).is_err(), "{form}");
+        }
     }
 
     proptest! {

@@ -14,7 +14,9 @@ pub struct Code(pub u8);
 
 #[allow(missing_docs, reason = "the names are those of gRPC")]
 impl Code {
+    pub const UNKNOWN: Self = Self(2);
     pub const INVALID_ARGUMENT: Self = Self(3);
+    pub const DEADLINE_EXCEEDED: Self = Self(4);
     pub const NOT_FOUND: Self = Self(5);
     pub const PERMISSION_DENIED: Self = Self(7);
     pub const RESOURCE_EXHAUSTED: Self = Self(8);
@@ -35,6 +37,7 @@ impl Code {
             Self::RESOURCE_EXHAUSTED => 429,
             Self::UNIMPLEMENTED => 501,
             Self::UNAVAILABLE => 503,
+            Self::DEADLINE_EXCEEDED => 504,
             _ => 500,
         }
     }
