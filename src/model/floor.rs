@@ -9,6 +9,9 @@
 //! first raises the offset if the sum would not be above the floor. Namespaces without a floor use the
 //! index alone.
 //!
+//! The layout `etcd` has *short* floors, below [`FLOOR_MIN`], since some of its clients keep only 14 digits. They
+//! follow a slower clock, which begins in 2025.
+//!
 //! Promises: the numbers of a group only grow, and stay below 2^53. Relies on: clocks that are wrong by
 //! less than the time between two restores of one namespace.
 
@@ -16,7 +19,7 @@ use bytes::Bytes;
 
 use super::codec::{self, CodecError};
 
-/// The lowest floor. Every log index is below it.
+/// The lowest floor that is not short. Every log index is below it.
 pub const FLOOR_MIN: u64 = 1 << 49;
 
 /// The highest floor. It leaves room for every log index below 2^53.
@@ -36,6 +39,51 @@ pub fn floor_above(known: u64, wall_ms: u64) -> Option<u64> {
     // This clock or an earlier one is wrong. The remainder still puts a later restore of the same backup
     // above this one, unless it wraps around in between.
     known.checked_add(FLOOR_MARGIN + now % FLOOR_MARGIN).filter(|floor| *floor <= FLOOR_MAX)
+}
+
+/// The highest number that Lua's cjson encodes exactly, with `%.14g`.
+pub const SHORT_REVISION_MAX: u64 = 99_999_999_999_999;
+
+/// The time from which short floors count, in milliseconds since 1970: the beginning of 2025.
+const SHORT_START_MS: u64 = 1_735_689_600_000;
+
+/// How fast short floors grow: a namespace must stay below 100,000 revisions a second on average between two
+/// restores. 14 digits last until 2056.
+const SHORT_PER_MS: u64 = 100;
+
+/// The margin close to [`SHORT_REVISION_MAX`]: the billion that etcd's manual suggests for a restore.
+const SHORT_MARGIN_MIN: u64 = 1_000_000_000;
+
+/// Returns whether a floor is a short one; 0 is no floor.
+pub const fn is_short_floor(floor: u64) -> bool {
+    0 < floor && floor < FLOOR_MIN
+}
+
+/// Returns the short floor that stands for a time.
+pub const fn short_floor_at(wall_ms: u64) -> u64 {
+    wall_ms.saturating_sub(SHORT_START_MS).saturating_mul(SHORT_PER_MS)
+}
+
+/// Returns the time that a floor of either kind stands for, in milliseconds since 1970.
+pub const fn time_of_floor(floor: u64) -> u64 {
+    if is_short_floor(floor) { SHORT_START_MS + floor / SHORT_PER_MS } else { floor / 1_000 }
+}
+
+/// Does what [`floor_above`] does, for the layout `etcd`. `None` if `known` is too high for a short floor.
+pub fn short_floor_above(known: u64, wall_ms: u64) -> Option<u64> {
+    let now = short_floor_at(wall_ms);
+    if now > known && now <= SHORT_REVISION_MAX {
+        return Some(now);
+    }
+    let room = SHORT_REVISION_MAX.checked_sub(known).unwrap_or(u64::MAX);
+    let margin = (room / 4).clamp(SHORT_MARGIN_MIN, FLOOR_MARGIN);
+    let floor = known.checked_add(margin + wall_ms.saturating_mul(SHORT_PER_MS) % margin)?;
+    is_short_floor(floor).then_some(floor)
+}
+
+/// Returns the number above which the ETags of a namespace with this floor lie. It is never a log index.
+pub const fn etag_floor(floor: u64) -> u64 {
+    if is_short_floor(floor) { FLOOR_MIN + floor } else { floor }
 }
 
 /// What a group adds to its log indexes in namespaces with a floor. It has no row while it is 0.
@@ -90,7 +138,28 @@ mod tests {
         assert_eq!(floor_above(FLOOR_MAX, NOW_MS), None);
     }
 
+    #[test]
+    fn a_later_short_floor_is_above_the_writes_after_an_earlier_one() {
+        // A right clock, one in 1970, one in 2096, and a source that is ahead of the clock.
+        for (known, wall_ms) in [(7, NOW_MS), (7, 0), (7, 4_000_000_000_000), (1 << 45, NOW_MS)] {
+            let first = short_floor_above(known, wall_ms).unwrap();
+            assert_eq!(short_floor_above(known, wall_ms + 1_000), Some(first + 100_000));
+            assert!(first > known + SHORT_MARGIN_MIN);
+        }
+        assert_eq!(short_floor_above(7, NOW_MS).map(time_of_floor), Some(NOW_MS));
+        assert_eq!(short_floor_above(NOW_MS * 1_000, NOW_MS), None);
+    }
+
     proptest! {
+        #[test]
+        fn a_short_floor_has_14_digits_whatever_the_clock(
+            known in 0..SHORT_REVISION_MAX - 2 * SHORT_MARGIN_MIN,
+            wall_ms in 0..4 * NOW_MS,
+        ) {
+            let floor = short_floor_above(known, wall_ms).unwrap();
+            prop_assert!(known < floor && floor <= SHORT_REVISION_MAX);
+        }
+
         #[test]
         fn a_floor_is_above_the_known_and_leaves_room(known in 0..1_u64 << 54, wall_ms: u64) {
             if let Some(floor) = floor_above(known, wall_ms) {

@@ -78,6 +78,8 @@ pub enum Feature {
     Timeline,
     /// The built-in roles `backup` and `monitor`.
     BuiltInRoles,
+    /// Floors of at most 14 digits in the layout `etcd`.
+    ShortFloors,
     /// Values above etcd's default limit, and deletions of large ranges through etcd's API.
     EtcdLargeWrites,
 }
@@ -114,6 +116,7 @@ impl Feature {
             | Self::Timeline
             | Self::NamespaceReserve
             | Self::BuiltInRoles
+            | Self::ShortFloors
             | Self::EtcdLargeWrites
             | Self::TrackedRemovals => 4,
         }
@@ -177,8 +180,8 @@ impl CatalogCommand {
             | Self::StepSwitch { .. } => 1,
             Self::Placement(command) => command.min_format(),
             Self::Access(command) => command.min_format(),
+            Self::Restore(command) => command.min_format(),
             Self::Authorized { .. }
-            | Self::Restore(_)
             | Self::Join { .. }
             | Self::Activate { .. }
             | Self::Reshard(_)

@@ -3,15 +3,30 @@
 //! Promises: a namespace gets its floor in the change that assigns its id, so no node knows the one
 //! without the other. A mode switch passes the floor on to the new id. The floor goes with the namespace.
 //! In a recovered cluster every namespace has a floor, also one that is created later.
+//! The name of a deleted namespace with the layout `etcd` keeps its floor for a restore, until it is created anew.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Layout, NamespaceEntry};
+use super::feature::Feature;
+use crate::limits::DELETED_FLOORS_MAX;
 use tetrarch_model::NamespaceId;
-use tetrarch_model::floor::{FLOOR_MAX, FLOOR_MIN};
+use tetrarch_model::floor::{
+    FLOOR_MARGIN, FLOOR_MAX, FLOOR_MIN, is_short_floor, short_floor_at, time_of_floor,
+};
 
 /// The id under which a recovered catalog has the floor of new namespaces. No namespace gets this id.
 const NEW_NAMESPACES: NamespaceId = NamespaceId(u64::MAX);
+
+/// The first of the ids under which the catalog has the floors of deleted names. No namespace gets one of them.
+const DELETED_NAMES: NamespaceId = NamespaceId(1 << 63);
+
+fn id_of_deleted(name: &str) -> NamespaceId {
+    NamespaceId(DELETED_NAMES.0 | xxh3_64(name.as_bytes()) >> 2)
+}
 
 /// What separates a restored namespace from its past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,28 +37,81 @@ pub struct Floor {
     pub epoch: u64,
 }
 
+impl Floor {
+    /// Replaces a short floor by the other kind.
+    pub(super) fn lengthen(&mut self) {
+        if is_short_floor(self.number) {
+            self.number = (time_of_floor(self.number) * 1_000).min(FLOOR_MAX);
+        }
+    }
+}
+
 impl Catalog {
+    /// Returns the floor of a namespace; 0 if it has none.
+    pub fn floor_of(&self, namespace: NamespaceId) -> u64 {
+        self.floors.get(&namespace).map_or(0, |floor| floor.number)
+    }
+
+    /// Returns the number from which the revisions count that etcd's clients have seen under a name.
+    pub fn etcd_floor_of_name(&self, name: &str) -> u64 {
+        let present = self.namespaces.get(name).map_or(0, |entry| match entry.layout {
+            Layout::Etcd => self.floor_of(entry.id),
+            // Its revisions follow the clock.
+            Layout::Kubernetes => self.floor_of(entry.id).max(FLOOR_MIN),
+            Layout::Spread | Layout::Ordered => 0,
+        });
+        present.max(self.floor_of(id_of_deleted(name)))
+    }
+
+    /// Does what [`Self::set_floor`] does, with a short floor. Needs catalog format 4.
+    pub(super) fn set_short_floor(&mut self, namespace: NamespaceId, number: u64) {
+        let recovered = short_floor_at(time_of_floor(self.floor_of(NEW_NAMESPACES)));
+        self.floors
+            .insert(namespace, Floor { number: number.max(recovered), epoch: self.epoch + 1 });
+    }
+
     /// Gives a floor to a namespace that the present change creates. Needs catalog format 3.
     pub fn set_floor(&mut self, namespace: NamespaceId, number: u64) {
-        let number = number.max(self.floors.get(&NEW_NAMESPACES).map_or(0, |floor| floor.number));
+        let number = number.max(self.floor_of(NEW_NAMESPACES));
         let floor = Floor { number: number.clamp(FLOOR_MIN, FLOOR_MAX), epoch: self.epoch + 1 };
         self.floors.insert(namespace, floor);
     }
 
     /// Raises the floors of all present and future namespaces of a recovered catalog. The lost cluster may
-    /// have restored any name without the knowledge of this catalog.
-    pub fn raise_floors(&mut self, number: u64) {
+    /// have restored any name without the knowledge of this catalog. Those in `short` get that number instead.
+    pub fn raise_floors(&mut self, number: u64, short: &BTreeMap<NamespaceId, u64>) {
         let number = number.clamp(FLOOR_MIN, FLOOR_MAX);
         let ids: Vec<NamespaceId> = self.entries().map(|entry| entry.id).collect();
         for id in ids.into_iter().chain([NEW_NAMESPACES]) {
+            let number = short.get(&id).copied().unwrap_or(number);
             let floor = self.floors.entry(id).or_insert(Floor { number, epoch: self.epoch });
             floor.number = floor.number.max(number);
         }
     }
 
     /// Gives a new namespace the floor of the last recovery, if there was one.
-    pub(super) fn inherit_recovery_floor(&mut self, namespace: NamespaceId) {
-        self.inherit_floor(NEW_NAMESPACES, namespace);
+    pub(super) fn set_first_floor(&mut self, name: &str, id: NamespaceId, layout: Layout) {
+        self.floors.remove(&id_of_deleted(name));
+        self.inherit_floor(NEW_NAMESPACES, id);
+        let is_short = layout == Layout::Etcd && self.allows(Feature::ShortFloors);
+        if let Some(floor) = self.floors.get_mut(&id).filter(|_| is_short) {
+            floor.number = short_floor_at(time_of_floor(floor.number)).max(FLOOR_MARGIN);
+        }
+    }
+
+    /// Keeps the floor of a namespace that is being deleted: that is the first step of most restores.
+    pub(super) fn keep_floor_of_name(&mut self, name: &str, entry: &NamespaceEntry) {
+        if entry.layout != Layout::Etcd || !self.allows(Feature::ShortFloors) {
+            return;
+        }
+        self.inherit_floor(entry.id, id_of_deleted(name));
+        let kept = self.floors.range(DELETED_NAMES..NEW_NAMESPACES);
+        // The clock is most likely to have passed the lowest one.
+        if kept.clone().count() > DELETED_FLOORS_MAX
+            && let Some((&lowest, _)) = kept.min_by_key(|(_, floor)| floor.number)
+        {
+            self.floors.remove(&lowest);
+        }
     }
 
     /// Gives the target of a mode switch the floor of its source, if that has one.

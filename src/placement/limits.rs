@@ -149,3 +149,6 @@ pub const ETCD_LISTENERS_MAX: usize = 32;
 
 /// Longest name of a cluster.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
+
+/// Most names of deleted namespaces whose floors the catalog keeps.
+pub const DELETED_FLOORS_MAX: usize = 64;

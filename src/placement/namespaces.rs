@@ -134,7 +134,7 @@ impl Catalog {
             switch: None,
         };
         self.namespaces.insert(name.to_owned(), entry);
-        self.inherit_recovery_floor(id);
+        self.set_first_floor(name, id, layout);
         self.next_namespace = self.next_namespace.max(NamespaceId(id.0 + 1));
         Ok(Change::Made)
     }
@@ -201,6 +201,7 @@ impl Catalog {
         }
         let Some(entry) = self.namespaces.remove(name) else { return unknown(name) };
         self.restores.remove(name, entry.id);
+        self.keep_floor_of_name(name, &entry);
         self.deleted_namespaces.insert(entry.id, self.epoch + 1);
         if let Some(hidden) = entry.hidden() {
             self.deleted_namespaces.insert(hidden.id, self.epoch + 1);

@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, Layout, Mode, NamespaceEntry, NamespaceLimits};
+use super::feature::Feature;
 use tetrarch_model::eventual::{DataType, Vector};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 
@@ -161,6 +162,27 @@ pub enum RestoreCommand {
         /// The namespace, or its alias, which counts only while its run may write.
         name: String,
     },
+    /// As [`Self::Start`], with short floors for some namespaces. Needs format 4.
+    StartShort {
+        /// The run.
+        run: u64,
+        /// The number of its namespaces.
+        namespaces: u64,
+        /// The floor of the others.
+        floor: u64,
+        /// The short floors, by the name of the namespace.
+        short: BTreeMap<String, u64>,
+    },
+}
+
+impl RestoreCommand {
+    /// Returns the first format of the catalog in which the command may be proposed.
+    pub(super) const fn min_format(&self) -> u64 {
+        match self {
+            Self::StartShort { .. } => Feature::ShortFloors.min_format(),
+            _ => Feature::Restores.min_format(),
+        }
+    }
 }
 
 /// Returns the name under which a run writes into a namespace.

@@ -12,7 +12,7 @@ use super::{ApplyError, Outcome, View};
 use crate::apply::metadata_cache::MetadataCache;
 use crate::codec;
 use crate::command::{Ownership, RequestRules};
-use crate::floor::{FLOOR_MIN, IndexOffset};
+use crate::floor::{FLOOR_MIN, IndexOffset, etag_floor};
 use crate::id::{NamespaceId, Slot};
 use crate::lease::{LeaseEvent, LeaseId, LeaseRow, LeaseState};
 use crate::limits::{LEASE_KEYS_MAX, LEASES_MAX};
@@ -120,7 +120,7 @@ impl<'a> EntryWriteBatch<'a> {
     pub(super) fn count_above(&mut self, floor: u64) -> Result<(), ApplyError> {
         (self.number, self.floor) = (self.index, floor);
         if floor > 0 {
-            let least = IndexOffset::above(floor, self.index);
+            let least = IndexOffset::above(etag_floor(floor), self.index);
             self.number = self.metadata.raise_offset(self.view, least)?.number(self.index);
         }
         Ok(())

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{Restore, RestoreCommand, RestoreProgress, RestoreTarget};
-use crate::catalog::{Catalog, Mode, NamespaceEntry, wide};
+use crate::catalog::{Catalog, Layout, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
 use crate::limits::{NAMESPACE_IDS_MAX, RESTORE_SOURCE_BYTES_MAX};
@@ -51,7 +51,10 @@ impl Catalog {
         match command {
             RestoreCommand::Begin { targets } => self.begin_restore(targets),
             RestoreCommand::Start { run, namespaces, floor } => {
-                self.start_restore(*run, *namespaces, *floor)
+                self.start_restore(*run, *namespaces, *floor, &BTreeMap::new())
+            }
+            RestoreCommand::StartShort { run, namespaces, floor, short } => {
+                self.start_restore(*run, *namespaces, *floor, short)
             }
             RestoreCommand::Cancel { run } => {
                 let names = self.names_of(*run, |restore| !restore.is_filling);
@@ -171,7 +174,13 @@ impl Catalog {
         refuse(RejectionCode::TooManyNamespaces, reason)
     }
 
-    fn start_restore(&mut self, run: u64, namespaces: u64, floor: u64) -> Changed {
+    fn start_restore(
+        &mut self,
+        run: u64,
+        namespaces: u64,
+        floor: u64,
+        short: &BTreeMap<String, u64>,
+    ) -> Changed {
         self.all_names_of(run, namespaces)?;
         let closed = self.names_of(run, |restore| !restore.is_filling);
         self.check_room_for_ids(self.names_of(run, |r| !r.is_filling && r.before.is_some()).len())?;
@@ -182,7 +191,10 @@ impl Catalog {
             if restore.before.is_some() {
                 id = self.replace_entry(name, |id| restore.target.unlimited_entry(id, epoch));
             }
-            self.set_floor(id, floor);
+            match short.get(name).filter(|_| restore.target.layout == Layout::Etcd) {
+                Some(short) => self.set_short_floor(id, *short),
+                None => self.set_floor(id, floor),
+            }
             self.restores.unfinished.insert(name.clone(), Restore { is_filling: true, ..restore });
         }
         Ok(if closed.is_empty() { Change::None } else { Change::Made })
@@ -268,6 +280,11 @@ impl Catalog {
                 });
                 // The clients of the namespace may know revisions from before an earlier restore.
                 self.inherit_floor(id, new);
+                if let Some(floor) =
+                    self.floors.get_mut(&new).filter(|_| before.layout != Layout::Etcd)
+                {
+                    floor.lengthen();
+                }
             }
             Some(_) => {}
         }
