@@ -30,7 +30,7 @@ use tetrarch_client::{Client, ClientError};
 use tetrarch_model::rows;
 use tetrarch_runtime::Env;
 use tetrarch_storage::checkpoint::{RowTotals, decode_rows};
-use tetrarch_wire::{RestoreBegin, RestoreFinish, RestoresView};
+use tetrarch_wire::{RestoreFinish, RestoreRequest, RestoresView};
 
 use super::apply::verify_changes;
 use super::error::BackupError;
@@ -225,6 +225,7 @@ pub async fn restore(
     restored.counts = Counts { namespaces, bytes: writer.bytes, ..Counts::default() };
     for target in targets.into_iter().flatten() {
         restored.warnings.extend(topology::restore(&target, client).await);
+        restored.warnings.extend(etcd::revision_warning(&target, client).await);
         restored.counts.keys += target.progress.keys;
         restored.counts.changes += target.progress.changes;
         restored.continued.extend(target.is_continued.then_some(target.progress.name));
@@ -252,11 +253,17 @@ async fn begin(
     client: &Client,
 ) -> Result<(u64, u64), BackupError> {
     let revisions = parts.iter().map(|part| part.manifest.highest_revision());
-    let begin = RestoreBegin {
+    let own = parts.iter().zip(&*targets).flat_map(|(part, targets)| {
+        targets.iter().filter_map(|it| {
+            Some((it.progress.name.clone(), part.manifest.etcd_floor(it.namespace)?))
+        })
+    });
+    let begin = RestoreRequest {
+        etcd_revisions_above: own.collect(),
         namespaces: targets.iter().flatten().map(Target::request).collect(),
         revisions_above: revisions.max().unwrap_or(0),
     };
-    let begun = client.begin_restore(&begin).await;
+    let begun = client.request_restore(&begin).await;
     let begun = begun.map_err(failed("cannot begin the restore".to_owned()))?;
     let mut known: BTreeMap<_, _> =
         begun.namespaces.into_iter().map(|one| (one.name.clone(), one)).collect();

@@ -80,6 +80,11 @@ pub struct NamespaceSource {
 }
 
 impl Choice {
+    /// Lets the namespaces with the layout `etcd` continue above a revision that the backups do not know of.
+    pub fn raise_etcd_revisions(&mut self, revision: u64) {
+        self.manifests.iter_mut().for_each(|manifest| manifest.raise_etcd_floors(revision));
+    }
+
     /// Returns the newest source, which says which namespaces exist.
     pub fn lead(&self) -> &Manifest {
         self.manifests.first().expect("a choice has its lead")

@@ -9,7 +9,7 @@ use crate::limits::{CLIENT_RESTORE_KEYS_BYTES, CLIENT_RESTORE_KEYS_MAX, CLIENT_R
 use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_wire::{
     NAMESPACES_PATH, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys,
-    RestoreRun, RestoresView,
+    RestoreRequest, RestoreRun, RestoresView,
 };
 
 impl Client {
@@ -32,6 +32,21 @@ impl Client {
     ///
     /// 409 when one has keys, or an unfinished restore from another source.
     pub async fn begin_restore(&self, begin: &RestoreBegin) -> Result<RestoreRun, ClientError> {
+        let RestoreBegin { namespaces, revisions_above } = begin.clone();
+        self.request_restore(&RestoreRequest {
+            namespaces,
+            revisions_above,
+            ..RestoreRequest::default()
+        })
+        .await
+    }
+
+    /// Does what [`Self::begin_restore`] does, with all fields of the request.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::begin_restore`].
+    pub async fn request_restore(&self, begin: &RestoreRequest) -> Result<RestoreRun, ClientError> {
         // A second execution takes over from the first.
         let call = self.restore_call(Method::POST, RESTORES_PATH.to_owned(), Repeat::Free);
         self.call(Call { needs_probe: true, ..call.json(begin) }).await?.json()
@@ -104,14 +119,15 @@ fn portions(all: &RestoreKeys) -> Vec<RestoreKeys> {
     let leases: BTreeMap<i64, _> = all.leases.iter().map(|lease| (lease.id, *lease)).collect();
     let (mut portions, mut bytes) = (Vec::<RestoreKeys>::new(), 0);
     for key in &all.keys {
+        let size = key.key64.len() + key.value64.len();
         let is_full = |last: &RestoreKeys| {
-            bytes >= CLIENT_RESTORE_KEYS_BYTES || last.keys.len() >= CLIENT_RESTORE_KEYS_MAX
+            bytes + size > CLIENT_RESTORE_KEYS_BYTES || last.keys.len() >= CLIENT_RESTORE_KEYS_MAX
         };
         if portions.last().is_none_or(is_full) {
             portions.push(empty());
             bytes = 0;
         }
-        bytes += key.key64.len() + key.value64.len();
+        bytes += size;
         if let Some(last) = portions.last_mut() {
             last.leases.extend(leases.get(&key.lease));
             last.keys.push(key.clone());

@@ -229,6 +229,7 @@ fn view(namespace: &service::NamespaceView) -> wire::NamespaceView {
         keys: namespace.keys,
         bytes: namespace.bytes,
         groups: namespace.groups,
+        revision_floor: namespace.revision_floor,
         data_type: namespace.data_type.map(|data_type| data_type.name().to_owned()),
         topology: namespace.topology.as_ref().map(topology::to_wire),
     }

@@ -55,7 +55,7 @@ pub(super) async fn list(
 
 /// Starts or resumes a restore, and closes its namespaces to clients.
 #[utoipa::path(post, path = "/v1/restores", operation_id = "begin_restore", tag = "namespaces",
-    request_body = wire::RestoreBegin,
+    request_body = wire::RestoreRequest,
     responses((status = 200, description = "The run may write", body = wire::RestoreRun)))]
 pub(super) async fn begin(
     state: &ApiState,
@@ -64,12 +64,15 @@ pub(super) async fn begin(
 ) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
     refuse_query(parts.uri.query())?;
-    let (begin, _): (wire::RestoreBegin, _) =
+    let (begin, _): (wire::RestoreRequest, _) =
         read_json_and_bytes(&parts.headers, body, RESTORE_BODY_BYTES_MAX, request_ctx, state)
             .await?;
     let targets = by_name(begin.namespaces.into_iter().map(parse_target))?;
     let context = request_ctx.context();
-    let begun = state.service.begin_restore(targets, begin.revisions_above, &context).await?;
+    let begun = state
+        .service
+        .begin_restore(targets, begin.revisions_above, &begin.etcd_revisions_above, &context)
+        .await?;
     let namespaces = begun.progress.iter().map(|(name, one)| progress_view(name, one)).collect();
     let prefix = restore_alias(begun.run, "");
     Ok(json(

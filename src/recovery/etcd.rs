@@ -7,12 +7,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::numbers::NewStart;
+use super::numbers::{NewStart, short_number_above};
+use super::plan::highest_floor;
 use super::salvage::{GroupRows, invalid};
 use tetrarch_model::apply::continue_deletion;
 use tetrarch_model::etcd::rows::partition_of_row;
 use tetrarch_model::etcd::{Partition, deleting_partitions};
+use tetrarch_model::floor::is_short_floor;
 use tetrarch_model::{Effect, NamespaceId, NamespaceUsage, rows};
+use tetrarch_placement::{Catalog, Feature, Layout};
 use tetrarch_storage::StorageError;
 
 /// Completes the large deletions of a group. After a jump, the keys that they have removed could not be read.
@@ -25,11 +28,29 @@ pub(super) fn finish_deletions(group: GroupRows<'_>) -> Result<(), StorageError>
     Ok(())
 }
 
+/// Returns the new floors of the namespaces that can have short ones. `is_whole` says whether the catalog of the lost
+/// cluster has all its changes.
+pub(super) fn short_floors(
+    old: &Catalog,
+    is_whole: bool,
+    counters: &BTreeMap<NamespaceId, u64>,
+    wall_ms: u64,
+) -> BTreeMap<NamespaceId, u64> {
+    // Otherwise a restore that the catalog lacks may have set a floor of the other kind.
+    let is_safe = is_whole || old.allows(Feature::ShortFloors);
+    let entries = old.entries().filter(|entry| is_safe && entry.layout == Layout::Etcd);
+    let floors = entries.filter_map(|entry| {
+        let known = old.floor_of(entry.id).max(counters.get(&entry.id).copied().unwrap_or(0));
+        Some((entry.id, short_number_above(known, wall_ms)?))
+    });
+    floors.collect()
+}
+
 /// Returns the changes with which the partitions of a group jump to new revisions.
 pub(super) fn jumps(
     group: GroupRows<'_>,
     start: NewStart,
-    floor: u64,
+    catalog: &Catalog,
 ) -> Result<Vec<Effect>, StorageError> {
     let (mut effects, mut highest) = (Vec::new(), BTreeMap::<NamespaceId, u64>::new());
     let all = Bytes::from_static(&[rows::ETCD_PARTITION])
@@ -37,7 +58,10 @@ pub(super) fn jumps(
     group.for_each(&all, &mut |row_key, row| {
         let Some(id) = partition_of_row(&row_key) else { return Ok(()) };
         let state = Partition::of_row(Some(&row), 0).map_err(invalid)?;
-        let state = state.jumped_to(start.counter(state.revision, floor));
+        let state = state.jumped_to(match catalog.floor_of(id.namespace) {
+            floor if is_short_floor(floor) => floor.max(state.revision + 1),
+            _ => start.counter(state.revision, highest_floor(catalog)),
+        });
         let counter = highest.entry(id.namespace).or_default();
         *counter = state.revision.max(*counter);
         effects.push(Effect::plain(id.state_key(), Some(state.encode())));

@@ -5,7 +5,9 @@
 //! restore, and need not have any trace of it. They do not add the jump of the log index, which would take
 //! them days ahead of the clock, and so above a later restore.
 
-use tetrarch_model::floor::{FLOOR_MIN, IndexOffset, floor_above};
+use tetrarch_model::floor::{
+    FLOOR_MIN, IndexOffset, floor_above, is_short_floor, short_floor_above, time_of_floor,
+};
 use tetrarch_model::recovery::UNSEEN_ENTRIES_MAX;
 
 /// How far the numbers that a recovery has chosen itself may be ahead of its clock: a second.
@@ -19,6 +21,15 @@ pub(super) fn number_above(known: u64, wall_ms: u64) -> u64 {
     }
     // The highest floor leaves room for this margin at every recovery.
     floor_above(known, wall_ms).unwrap_or(known + UNSEEN_ENTRIES_MAX)
+}
+
+/// Does that for the layout `etcd`; `None` if `known` is too high for a short floor.
+pub(super) fn short_number_above(known: u64, wall_ms: u64) -> Option<u64> {
+    let lead_ms = time_of_floor(known).checked_sub(wall_ms);
+    if is_short_floor(known) && lead_ms.is_some_and(|lead| lead < OWN_LEAD_MAX / 1_000) {
+        return Some(known + 1);
+    }
+    short_floor_above(known, wall_ms)
 }
 
 /// The start of the new cluster.

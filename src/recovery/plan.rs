@@ -101,12 +101,14 @@ impl RecoveryPlan {
             groups.push(group_loss(&old, &survivors, *group, source.as_ref(), &mut found)?);
             sources.insert(*group, source);
         }
-        let Findings { unknown, highest, transactions } = found;
+        let Findings { unknown, highest, counters, transactions } = found;
         let (cluster, ids) = (ClusterId(env.rng.next()), unknown.keys().copied().collect());
         let mut catalog = old
             .recovered(cluster, origin.recoveries, only.clone(), &ids)
             .map_err(RecoveryError::Catalog)?;
-        catalog.raise_floors(number_above(highest, env.clock.wall_ms()));
+        let wall_ms = env.clock.wall_ms();
+        let short = super::etcd::short_floors(&old, has_whole_catalog(&groups), &counters, wall_ms);
+        catalog.raise_floors(number_above(highest, wall_ms), &short);
         let mut namespaces = Vec::new();
         for (name, entry) in catalog.namespaces.iter().filter(|(_, e)| e.mode == Mode::Eventual) {
             namespaces.push(eventual_loss(&old, &survivors, name, entry, &mut damage)?);

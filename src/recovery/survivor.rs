@@ -33,6 +33,8 @@ pub(super) struct Findings {
     pub(super) unknown: UnknownNamespaces,
     /// The highest revision or fencing token above a floor.
     pub(super) highest: u64,
+    /// The highest revision of each namespace that counts its own.
+    pub(super) counters: BTreeMap<NamespaceId, u64>,
     pub(super) transactions: OpenTransactions,
 }
 
@@ -182,7 +184,7 @@ fn count_keys(
     catalog: &Catalog,
     state: &State,
     group: GroupId,
-    Findings { unknown, highest, .. }: &mut Findings,
+    Findings { unknown, highest, counters, .. }: &mut Findings,
 ) -> Result<u64, RecoveryError> {
     let read = state.get(group.0, rows::OFFSET_KEY)?;
     let offset = read.value.as_ref().map(IndexOffset::decode).transpose();
@@ -199,6 +201,8 @@ fn count_keys(
         })?;
         all += usage.keys;
         *highest = usage.counter.max(*highest);
+        let counter = counters.entry(namespace).or_default();
+        *counter = usage.counter.max(*counter);
         let is_known = catalog.entries().any(|entry| entry.id == namespace)
             || catalog.deleted_namespaces.contains_key(&namespace);
         if !is_known {

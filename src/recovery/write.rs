@@ -196,7 +196,7 @@ impl RecoveryPlan {
             usage.counter = start.counter(usage.counter, floor);
             effects.push(Effect::plain(key, Some(usage.encode())));
         }
-        effects.extend(super::etcd::jumps(GroupRows { state, group }, start, floor)?);
+        effects.extend(super::etcd::jumps(GroupRows { state, group }, start, &self.catalog)?);
         Ok(effects)
     }
 

@@ -297,6 +297,8 @@ impl Service {
             keys,
             bytes,
             history_bytes: self.coordinator.usage.history_bytes(entry.id),
+            revision_floor: (entry.layout == Layout::Etcd)
+                .then(|| routes.catalog.floor_of(entry.id)),
             groups: u64::try_from(groups).unwrap_or(u64::MAX),
             data_type: entry.data_type,
             topology: (entry.mode == Mode::Eventual).then(|| entry.topology.clone()),

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
+use crate::floors::Floors;
 use crate::limits::{EPOCH_FENCE_PARALLEL_MAX, SWITCH_STEP_MAX};
 use crate::replica_read::{PageQuery, ReplicaQuery, read_index, read_page, scan_error};
 use crate::routing::epoch_fence::{groups_with_keys, holders_of};
@@ -63,7 +64,7 @@ impl Service {
     }
 
     /// Closes namespaces for clients, and begins a run that fills them or continues to. Their
-    /// revisions will be above `revisions_above`.
+    /// revisions will be above `revisions_above`, or above their own number in `etcd_above`.
     ///
     /// # Errors
     ///
@@ -73,12 +74,15 @@ impl Service {
         &self,
         targets: BTreeMap<String, RestoreTarget>,
         revisions_above: u64,
+        etcd_above: &BTreeMap<String, u64>,
         context: &Context,
     ) -> Result<RestoreRun, ServiceError> {
         // Each step is a command with an idempotency key of its own.
         let context = &Context { idempotency_key: None, ..context.clone() };
         let catalog = self.restores(context).await?;
-        let floor = self.revision_floor(revisions_above)?;
+        let wall_ms = self.env().clock.wall_ms();
+        let floors = Floors::choose(&catalog, &targets, (revisions_above, etcd_above), wall_ms)?;
+        let floor = floors.common;
         // The clients of a namespace that is in use must not notice a restore that is refused.
         for name in targets.keys() {
             if let Some(entry) = catalog.namespace(name) {
@@ -87,7 +91,7 @@ impl Service {
         }
         let names: Vec<String> = targets.keys().cloned().collect();
         let run = self.step_restore(RestoreCommand::Begin { targets }, context).await?;
-        if let Err(error) = self.start_restore(run, &names, floor, context).await {
+        if let Err(error) = self.start_restore(run, &names, floors, context).await {
             let deadline = self.coordinator.env.clock.now() + SWITCH_STEP_MAX;
             let context = Context::new(deadline, context.request_id.clone());
             self.step_restore(RestoreCommand::Cancel { run }, &context).await?;
@@ -106,7 +110,7 @@ impl Service {
         &self,
         run: u64,
         names: &[String],
-        floor: u64,
+        floors: Floors,
         context: &Context,
     ) -> Result<(), ServiceError> {
         let catalog = self.restores(context).await?;
@@ -122,7 +126,7 @@ impl Service {
             self.check_no_keys(&catalog, name, entry, context).await?;
         }
         let namespaces = u64::try_from(names.len()).unwrap_or(u64::MAX);
-        self.step_restore(RestoreCommand::Start { run, namespaces, floor }, context).await.map(drop)
+        self.step_restore(floors.start(run, namespaces), context).await.map(drop)
     }
 
     /// Records what a run has written. The vector of an eventual namespace counts once most nodes of

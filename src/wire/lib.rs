@@ -89,8 +89,8 @@ pub use readiness::{Readiness, Serves};
 pub use resharding::{RESHARDING_PATH, ReshardOrder, ReshardingView};
 pub use restores::{
     RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreProgress,
-    RestoreRun, RestoreSource, RestoreTarget, RestoredKey, RestoredLease, RestoresView,
-    UnfinishedRestore,
+    RestoreRequest, RestoreRun, RestoreSource, RestoreTarget, RestoredKey, RestoredLease,
+    RestoresView, UnfinishedRestore,
 };
 pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,

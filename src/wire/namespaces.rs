@@ -181,6 +181,10 @@ pub struct NamespaceView {
     /// The number of groups that hold it; 0 for an eventual namespace, which nodes hold without
     /// groups.
     pub groups: u64,
+    /// In the layout `etcd`: the revision at which its last copy, restore or recovery began; 0 if it had none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub revision_floor: Option<u64>,
 }
 
 /// The response to `GET /v1/namespaces`.

@@ -1,5 +1,7 @@
 //! The bodies of the requests with which a restore closes, fills and opens namespaces.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
 
@@ -39,7 +41,21 @@ pub struct RestoreTarget {
 
 /// The body of `POST /v1/restores`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = RestoreBegin))]
+pub struct RestoreRequest {
+    /// The namespaces.
+    pub namespaces: Vec<RestoreTarget>,
+    /// The highest revision of the backups: those of the namespaces will be above it.
+    #[serde(default)]
+    pub revisions_above: u64,
+    /// Replaces `revisions_above` for namespaces with the layout `etcd`, by name. Their revisions then stay within 14
+    /// digits if they can.
+    #[serde(default)]
+    pub etcd_revisions_above: BTreeMap<String, u64>,
+}
+
+/// A [`RestoreRequest`] with one revision for all namespaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreBegin {
     /// The namespaces.
     pub namespaces: Vec<RestoreTarget>,

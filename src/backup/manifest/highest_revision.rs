@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 
-use tetrarch_model::floor::{FLOOR_MIN, IndexOffset};
+use tetrarch_model::floor::{FLOOR_MIN, IndexOffset, time_of_floor};
 use tetrarch_model::rows::{DATA, FIGURES, OFFSET_KEY};
 use tetrarch_model::{CodecError, NamespaceUsage, Row};
+use tetrarch_wire::NamespaceView;
 
 use super::Manifest;
 use crate::id::{is_of_future, time_text};
@@ -54,10 +55,25 @@ impl Manifest {
         rows.chain(changes).flatten().max().unwrap_or(0)
     }
 
+    /// Returns that number for one namespace, if it has the layout `etcd`. Its revisions have grown more slowly
+    /// since than floors do. A backup of release 0.3.0 only has a number for all namespaces.
+    pub(crate) fn etcd_floor(&self, namespace: &NamespaceView) -> Option<u64> {
+        (namespace.layout == "etcd")
+            .then(|| namespace.revision_floor.unwrap_or_else(|| self.highest_revision()))
+    }
+
+    /// Raises that number for all namespaces with the layout `etcd`.
+    pub(crate) fn raise_etcd_floors(&mut self, revision: u64) {
+        let floors: Vec<_> = self.namespaces.iter().map(|it| self.etcd_floor(it)).collect();
+        for (namespace, floor) in self.namespaces.iter_mut().zip(floors) {
+            namespace.revision_floor = floor.map(|floor| floor.max(revision));
+        }
+    }
+
     /// Returns a warning if the floor that a cluster has chosen for this backup is not the true time.
     /// `now_ms` is the clock of the command.
     pub fn floor_warning(&self, floor: u64, now_ms: u64) -> Option<String> {
-        let floor_ms = floor / 1_000;
+        let floor_ms = time_of_floor(floor);
         let reason = if is_of_future(&self.id, floor_ms) {
             "before the backup was made"
         } else if floor_ms.abs_diff(now_ms) / 1_000 > CLOCK_ERROR_S.unsigned_abs() {

@@ -8,17 +8,45 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
+use tetrarch_client::Client;
 use tetrarch_model::etcd::KeyValue;
+use tetrarch_model::floor::SHORT_REVISION_MAX;
 use tetrarch_model::{NamespaceId, Row, rows};
 use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease};
 
 use super::leases::LeaseTimes;
 use super::steps::Step;
+use super::targets::Target;
 use super::{damaged, read_rows};
 use crate::apply::read_changes;
 use crate::error::BackupError;
 use crate::limits::RESTORE_LEASE_TTL_MS;
 use crate::repository::Repository;
+
+/// Returns the warning for a namespace whose revisions have become longer than those of its source.
+pub(crate) fn long_revisions_warning(name: &str) -> String {
+    format!(
+        "the revisions of {name} have more than 14 digits, which Lua clients cannot use: the upgrade of the cluster \
+         is not finalized, or this name may have had such revisions before; see docs/reference/etcd.md"
+    )
+}
+
+/// Returns what an operator must know about the revisions of a restored namespace.
+pub(super) async fn revision_warning(target: &Target<'_>, client: &Client) -> Option<String> {
+    let (name, before) = (&target.progress.name, target.namespace.revision_floor);
+    if target.namespace.layout != "etcd" || before > Some(SHORT_REVISION_MAX) {
+        return None;
+    }
+    match client.namespace(name).await.ok()?.revision_floor {
+        Some(floor @ ..=SHORT_REVISION_MAX) => before.is_none().then(|| {
+            format!(
+                "{name} continues at revision {floor}. If release 0.3.0 has restored or recovered it since this \
+                 backup, clients know higher revisions: restart them, or restore again with --etcd-revisions-above"
+            )
+        }),
+        _ => Some(long_revisions_warning(name)),
+    }
+}
 
 /// The keys of one namespace, and the times to live of their leases in milliseconds.
 #[derive(Debug, Default)]

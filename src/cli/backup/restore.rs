@@ -37,6 +37,10 @@ pub(crate) struct RestoreArgs {
     /// Restores even if a node seems to lack disk space, or capacity for the keys with a TTL.
     #[arg(long)]
     skip_disk_check: bool,
+    /// Continues namespaces with the layout etcd above this revision. Only needed in a new cluster, if a clock was
+    /// wrong or release 0.3.0 has restored them since the backup.
+    #[arg(long, value_name = "REVISION")]
+    etcd_revisions_above: Option<u64>,
     #[command(flatten)]
     access: AccessArgs,
     /// The backup location: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
@@ -65,6 +69,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
         one_moment,
         source_cluster,
         skip_disk_check,
+        etcd_revisions_above,
         access,
         place,
         id,
@@ -75,7 +80,10 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let now_ms = env.clock.wall_ms();
     let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms };
     let begun = unfinished(&client).await.map_err(failed)?;
-    let choice = repository.choose(&wanted, &selection, &begun).await.map_err(failed)?;
+    let mut choice = repository.choose(&wanted, &selection, &begun).await.map_err(failed)?;
+    if let Some(revision) = etcd_revisions_above {
+        choice.raise_etcd_revisions(revision);
+    }
     warn_about(&choice);
     let saved = choice.lead().access.as_ref();
     let mut users = AccessRestore::prepare(access, saved, &selection, &client).await?;

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use self::doubts::Certainty;
 use self::ranges::{KeyRange, of_kind};
 use self::recount::recount;
-use crate::numbers::number_above;
+use crate::numbers::{number_above, short_number_above};
 use tetrarch_model::floor::{FLOOR_MIN, IndexOffset};
 use tetrarch_model::recovery::UNSEEN_ENTRIES_MAX;
 use tetrarch_model::rows::{self as keys, DATA, LEASE, LEASE_USER, LOCK};
@@ -279,7 +279,12 @@ fn renumber(
     written.sort();
     let usage = group.decoded(&keys::usage_key(namespace), NamespaceUsage::decode)?;
     let highest = written.last().map(|(revision, _)| *revision).max(usage.map(|it| it.counter));
-    for (revision, (_, key)) in (context.number_above(highest.unwrap_or(0))..).zip(written) {
+    let highest = highest.unwrap_or(0);
+    let is_etcd = context.etcd_layouts().get(&namespace) == Some(&Layout::Etcd);
+    let short = short_number_above(highest, context.wall_ms).filter(|_| is_etcd);
+    for (revision, (_, key)) in
+        (short.unwrap_or_else(|| context.number_above(highest))..).zip(written)
+    {
         let Some(row) = group.decoded(key, Row::decode)? else { continue };
         let created = if row.created == row.revision { revision } else { row.created };
         group.put(key, Some(Row { created, revision, ..row }.encode()))?;

@@ -98,6 +98,7 @@ impl Recount<'_> {
                 let id = PartitionId { namespace, slot: slot_of(namespace, *layout, key) };
                 let revision = partitions.entry(id).or_default();
                 *revision = row.revision.max(*revision);
+                usage.counter = usage.counter.max(row.revision);
             }
             if let Some(lease) = row.lease
                 && !self.attach(lease, &row_key, ordered)?

@@ -20,7 +20,7 @@ use super::doubts::Doubts;
 use super::ranges::{after, of_kind};
 use super::rows::{GroupRows, invalid};
 use tetrarch_model::etcd::{EtcdOp, EtcdRequest, Step};
-use tetrarch_model::floor::IndexOffset;
+use tetrarch_model::floor::{IndexOffset, etag_floor};
 use tetrarch_model::{
     Action, Command, Compare, KeyExpiry, KeyOp, KeyReply, LeaseId, LeaseOp, LeaseRow, LockOp,
     Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Request,
@@ -128,7 +128,10 @@ impl<'a> Replay<'a> {
             return Ok(Known);
         }
         if let Some(highest) = self.highest.take() {
-            let offset = IndexOffset::above(self.context.number_above(highest.max(*floor)), index);
+            let offset = IndexOffset::above(
+                self.context.number_above(highest.max(etag_floor(*floor))),
+                index,
+            );
             self.group.put(rows::OFFSET_KEY, Some(offset.encode()))?;
         }
         Ok(Uncertain)

@@ -28,7 +28,7 @@ async fn begin(
         data_type,
     };
     let targets = BTreeMap::from([(name.to_owned(), target)]);
-    Ok(service.begin_restore(targets, 0, &within(service, 15_000)).await?.run)
+    Ok(service.begin_restore(targets, 0, &[].into(), &within(service, 15_000)).await?.run)
 }
 
 async fn finish(service: &Service, run: u64, name: &str, copies: Option<RestoredCopies>) {
