@@ -22,10 +22,22 @@ pub(super) async fn check(config: Config) -> Findings {
     let (env, security) = (Env::system(), &config.security);
     let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     if let Some(tls) = &security.tls {
-        match NodeTls::load(tls.files.clone(), config.node, &*env.clock) {
+        match NodeTls::load_with_etcd_ca(
+            tls.files.clone(),
+            config.etcd.trusted_ca.as_deref(),
+            config.node,
+            &*env.clock,
+        ) {
             Ok(certificate) => warnings.extend(missing_names(&config, &certificate)),
             Err(error) => errors.push(causes(&error)),
         }
+    }
+    warnings.extend(super::etcd::shared_ca_warning(&config));
+    if config.etcd.requires_client_cert && security.admin_token_file.is_none() {
+        warnings.push(format!(
+            "unless the cluster requires authentication, {}",
+            super::etcd::OPEN_WARNING
+        ));
     }
     errors.extend(security.secret.iter().filter_map(|it| failure(ClusterSecret::load(&it.file))));
     errors.extend(failure(AdminToken::load(&config)));

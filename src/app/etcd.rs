@@ -11,8 +11,36 @@ use tetrarch_cli::config::Config;
 use tetrarch_etcd::EtcdOptions;
 use tetrarch_http as http;
 use tetrarch_placement::EtcdUrls;
+use tetrarch_service::Service;
 
+use super::limits::{OPEN_CHECK_EVERY, OPEN_REPORT_EVERY};
 use super::{AppError, Node};
+
+/// What client certificates at these listeners do not prevent.
+pub(super) const OPEN_WARNING: &str = "anybody can read the keys of the etcd listeners without a certificate, through \
+    the native API, the web UI or a backup: run `tetrarch auth require`, or set admin-token-file";
+
+/// Returns a warning if the CA of etcd's clients opens several namespaces.
+pub(super) fn shared_ca_warning(config: &Config) -> Option<String> {
+    let mut names = config.etcd.listeners.iter().map(|(name, _)| name);
+    let first = names.next().filter(|_| config.etcd.trusted_ca.is_some())?;
+    let other = names.find(|name| *name != first)?;
+    Some(format!(
+        "etcd-trusted-ca applies to all etcd listeners, so the clients of {first} can also use {other}: to keep them \
+         apart, serve the namespaces from different nodes"
+    ))
+}
+
+/// Logs an error again and again while the cluster requires no authentication.
+async fn report_open_cluster(service: Service) {
+    loop {
+        tokio::time::sleep(OPEN_CHECK_EVERY).await;
+        if service.catalog().is_some_and(|catalog| !catalog.access.is_required) {
+            tracing::error!("{OPEN_WARNING}");
+            tokio::time::sleep(OPEN_REPORT_EVERY).await;
+        }
+    }
+}
 
 /// The bound ports, each with its namespace.
 #[derive(Debug)]
@@ -28,16 +56,17 @@ impl EtcdListeners {
         config.etcd.listeners.iter().map(bind).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Starts the background work of the namespaces, and returns each listener with its service.
+    /// Starts the background work of the namespaces, and returns each listener with its namespace and service.
     pub(super) fn start(
         self,
         config: &Config,
         node: &Node,
-    ) -> Vec<(TcpListener, http::HttpService)> {
+    ) -> Vec<(Arc<str>, TcpListener, http::HttpService)> {
         let is_https = config.security.tls.as_ref().is_some_and(|tls| !tls.accepts_plain);
         let (service, tasks) = (&node.service, &node.env.tasks);
         let url = |bound: &SocketAddr| {
-            let scheme = if is_https { "https" } else { "http" };
+            let scheme =
+                if is_https || config.etcd.requires_client_cert { "https" } else { "http" };
             // The certificate has the advertised name.
             let is_like_native = bound.ip().is_unspecified() || bound.ip() == config.listen.ip();
             match node.address.rsplit_once(':').filter(|_| is_like_native) {
@@ -50,6 +79,13 @@ impl EtcdListeners {
         let derived = derived.filter(|(name, _)| given.iter().all(|(known, _)| known != name));
         let urls: EtcdUrls = derived.chain(given.iter().cloned()).collect();
         tasks.spawn("etcd urls", service.clone().announce_etcd_urls(urls));
+        if let Some(warning) = shared_ca_warning(config) {
+            tracing::warn!("{warning}");
+        }
+        // A node with that file serves nobody while the cluster is open.
+        if config.etcd.requires_client_cert && config.security.admin_token_file.is_none() {
+            tasks.spawn("etcd access", report_open_cluster(service.clone()));
+        }
         let api = node.router.other_api().expect("the node is built");
         let serve = |(namespace, _, listener): (Arc<str>, _, _)| {
             if let Some(age) = config.etcd.compact_after {
@@ -59,13 +95,13 @@ impl EtcdListeners {
                 );
             }
             let options = EtcdOptions {
-                namespace,
+                namespace: Arc::clone(&namespace),
                 progress_every: config.etcd.progress_every,
                 is_https,
                 request_bytes_max: config.etcd.request_bytes_max,
                 txn_ops_max: config.etcd.txn_ops_max,
             };
-            (listener, tetrarch_etcd::service(api.clone(), options))
+            (namespace, listener, tetrarch_etcd::service(api.clone(), options))
         };
         self.0.into_iter().map(serve).collect()
     }

@@ -40,3 +40,9 @@ pub const BACKUP_REQUEST_MAX: Duration = Duration::from_secs(10);
 
 /// How long `serve --check` waits for the backup location.
 pub const CHECK_BACKUPS_MAX: Duration = Duration::from_secs(10);
+
+/// How often a node whose etcd listeners require certificates checks that the cluster requires authentication.
+pub const OPEN_CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// How often it reports that the cluster does not.
+pub const OPEN_REPORT_EVERY: Duration = Duration::from_secs(60);

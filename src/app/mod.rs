@@ -119,9 +119,12 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     watch_for_panics(&env);
     abort_if_stop_hangs(&env);
     server.listeners.connections.report_to(&node.service);
-    for (listener, service) in etcd.start(&config, &node) {
+    for (namespace, listener, service) in etcd.start(&config, &node) {
+        let tls =
+            server.listeners.tls.as_ref().map(|it| security::etcd_server(&config, it, &namespace));
+        let listeners = Listeners { tls, ..server.listeners.clone() };
         // The first listener waits for the connections of all.
-        drop(server.listeners.serve(listener, service, &env));
+        drop(listeners.serve(listener, service, &env));
     }
     let served = serve_node(&config, &node, server, stop_signal).await;
     // In every case, everything that can still be flushed is flushed, and the first failure is
@@ -145,6 +148,7 @@ struct HttpServer {
 }
 
 /// What all listeners of a node share.
+#[derive(Clone)]
 struct Listeners {
     closing: CancellationToken,
     connections: http::ClientConnections,

@@ -15,7 +15,12 @@ use tetrarch_tls::{ClientFiles, ClientTls, NodeTls, TlsError};
 pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError> {
     let settings = &config.security;
     let tls = match &settings.tls {
-        Some(tls) => Some(NodeTls::load(tls.files.clone(), config.node, &*env.clock)?),
+        Some(tls) => Some(NodeTls::load_with_etcd_ca(
+            tls.files.clone(),
+            config.etcd.trusted_ca.as_deref(),
+            config.node,
+            &*env.clock,
+        )?),
         None => None,
     };
     if let Some(tls) = &tls {
@@ -59,6 +64,17 @@ pub(super) fn restrict_data(root: &Path) {
 pub(super) fn server(security: &PeerSecurity) -> Option<ServerTls> {
     let certificates = security.tls.clone()?;
     Some(ServerTls { certificates, accepts_plain: security.accepts_plain })
+}
+
+/// Returns how the listener for etcd's API of a namespace uses TLS.
+pub(super) fn etcd_server(config: &Config, native: &ServerTls, namespace: &str) -> ServerTls {
+    match config.etcd.requires_client_cert {
+        true => ServerTls {
+            certificates: native.certificates.for_etcd(namespace),
+            accepts_plain: false,
+        },
+        false => native.clone(),
+    }
 }
 
 /// Returns the TLS of the requests that the node sends as a client, with its own certificate.

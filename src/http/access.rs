@@ -27,7 +27,7 @@ use tetrarch_wire::{FINALIZE_PATH, IDEMPOTENCY_KEY, NODES_PATH};
 use super::keys::read::key_of;
 use super::parse::{Query, lock_of, namespace_text, segment};
 use super::routes::RouteEntry;
-use super::server::client_certificate::UnfitCertificate;
+use super::server::client_certificate::{EtcdGrant, UnfitCertificate};
 use super::server::error::HttpError;
 use super::watch::watched;
 use super::{ApiState, ClientCertificate, RequestContext};
@@ -253,7 +253,10 @@ fn credentials(request: RequestHead<'_>) -> Credentials<'_> {
         return Credentials::Token(token);
     }
     if let Some(ClientCertificate(user)) = request.extensions.get() {
-        return Credentials::Certificate(user);
+        return match request.extensions.get() {
+            Some(EtcdGrant(grant)) => Credentials::EtcdClient(grant),
+            None => Credentials::Certificate(user),
+        };
     }
     match request.extensions.get() {
         Some(CertificateOwner::Nodes(_)) => Credentials::Node,

@@ -191,10 +191,22 @@ pub struct Grant {
     rules: Rules,
 }
 
+/// What precedes the name in the certificate of an etcd client. No user has a colon in its name.
+const ETCD_CLIENT: &str = "etcd-ca:";
+
 impl Grant {
-    /// Returns a name that no earlier or later user has.
+    /// Returns what a certificate from the CA of etcd's clients allows: the use of all keys of one namespace.
+    pub fn of_etcd_client(name: &str, namespace: &str) -> Self {
+        let rights = [Right::Read, Right::Write, Right::Delete, Right::Watch, Right::Lock].into();
+        let rules = vec![Rule { namespace: namespace.to_owned(), prefix: Bytes::new(), rights }];
+        let role = Arc::new(Role { name: ETCD_CLIENT.to_owned(), rules, built_in: None });
+        Self { user: format!("{ETCD_CLIENT}{name}"), created: None, rules: Rules(vec![role]) }
+    }
+
+    /// Returns a name that no earlier or later user has. The clients of etcd's CA share one, and so their leases.
     pub fn identity(&self) -> String {
         match self.created {
+            None if self.user.starts_with(ETCD_CLIENT) => ETCD_CLIENT.to_owned(),
             Some(epoch) => format!("{}\0{epoch}", self.user),
             None => self.user.clone(),
         }

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::RootCertStore;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
 use super::end::CertificateEnd;
@@ -32,6 +32,34 @@ impl Authorities {
         let roots = Arc::new(contents.authorities(path)?);
         let ends = contents.certificates(path)?.iter().map(end_of).collect();
         Ok(Self { roots, ends })
+    }
+
+    /// Reads further authorities, which must not be among these, nor be signed by one of them: their certificates
+    /// could name any node or user.
+    pub(super) fn others(&self, contents: &Contents, path: &Path) -> Result<Self, TlsError> {
+        let others = Self::of(contents, path)?;
+        let is_own = |other: &TrustAnchor<'_>| {
+            self.roots
+                .roots
+                .iter()
+                .any(|own| own.subject_public_key_info == other.subject_public_key_info)
+        };
+        let is_below = |other: &CertificateDer<'_>| {
+            EndEntityCert::try_from(other).is_ok_and(|it| {
+                it.issuer() != it.subject()
+                    && self.roots.roots.iter().any(|own| *own.subject == *it.issuer())
+            })
+        };
+        if others.roots.roots.iter().any(is_own)
+            || contents.certificates(path)?.iter().any(is_below)
+        {
+            return Err(TlsError::Unsupported {
+                path: path.to_owned(),
+                reason: "tls-ca trusts this CA too, so etcd's clients could act as nodes or users; the cluster \
+                         needs a CA of its own".to_owned(),
+            });
+        }
+        Ok(others)
     }
 
     /// Returns the end of a chain that begins with the certificate of a node or user; `None` if it has

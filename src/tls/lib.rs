@@ -54,7 +54,7 @@ pub use create::{CertificateDirectory, CreateError, CreatedFiles};
 pub use end::CertificateEnd;
 pub use error::TlsError;
 #[cfg(feature = "node")]
-pub use node::{NodeFiles, NodeTls};
+pub use node::{EtcdCertificate, NodeFiles, NodeTls};
 pub use node_name::node_name;
 #[cfg(feature = "node")]
 pub use owner::CertificateOwner;

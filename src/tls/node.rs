@@ -19,7 +19,9 @@ use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{
+    ClientCertVerifierBuilder, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
+};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
@@ -29,7 +31,7 @@ use super::error::TlsError;
 use super::files::Contents;
 use super::limits::{CERTIFICATE_WARN_BEFORE, CERTIFICATE_WARN_EVERY, TLS_FILES_CHECK};
 use super::node_name::node_name;
-use super::owner::CertificateOwner;
+use super::owner::{CertificateOwner, common_name};
 use super::provider;
 use super::refusal::refusal_reason;
 use tetrarch_model::NodeId;
@@ -52,14 +54,16 @@ struct AllContents {
     certificate: Contents,
     key: Contents,
     authority: Contents,
+    etcd_authority: Option<Contents>,
 }
 
 impl AllContents {
-    fn read(files: &NodeFiles) -> Result<Self, TlsError> {
+    fn read(files: &NodeFiles, etcd_ca: Option<&Path>) -> Result<Self, TlsError> {
         Ok(Self {
             certificate: Contents::read(&files.certificate)?,
             key: Contents::read(&files.key)?,
             authority: Contents::read(&files.authority)?,
+            etcd_authority: etcd_ca.map(Contents::read).transpose()?,
         })
     }
 }
@@ -68,7 +72,10 @@ impl AllContents {
 #[derive(Debug)]
 struct Configurations {
     server: Arc<ServerConfig>,
+    /// The one that requires a client certificate.
+    etcd_server: Arc<ServerConfig>,
     peer: Arc<ClientConfig>,
+    etcd_authorities: Option<Arc<Authorities>>,
     authorities: Arc<Authorities>,
     end: CertificateEnd,
 }
@@ -88,11 +95,32 @@ struct Loaded {
 
 /// The certificates of a node. Cheap to clone; all clones use new files at the same time.
 #[derive(Clone, Debug)]
-pub struct NodeTls(Arc<Inner>);
+pub struct NodeTls(Arc<Inner>, Port);
+
+/// The port whose connections are accepted.
+#[derive(Clone, Debug)]
+enum Port {
+    /// One at which client certificates are optional.
+    Native,
+    /// One that serves this namespace through etcd's API, and requires them.
+    Etcd(Arc<str>),
+}
+
+/// A certificate from the CA of etcd's clients. It proves neither a node nor a user, whatever its names are.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EtcdCertificate {
+    /// Its common name, which may be empty.
+    pub name: String,
+    /// The namespace of the listener that has accepted it.
+    pub namespace: Arc<str>,
+    /// Its end.
+    pub end: CertificateEnd,
+}
 
 struct Inner {
     node: NodeId,
     files: NodeFiles,
+    etcd_ca: Option<PathBuf>,
     current: RwLock<Loaded>,
     /// When the present certificate ends, in seconds since the Unix epoch.
     end: Gauge,
@@ -100,7 +128,7 @@ struct Inner {
 
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, files, current: _, end: _ } = self;
+        let Self { node, files, .. } = self;
         f.debug_struct("NodeTls").field("node", node).field("files", files).finish_non_exhaustive()
     }
 }
@@ -113,12 +141,51 @@ impl NodeTls {
     /// When a file cannot be read, or other nodes would not accept the certificate as that of this
     /// node.
     pub fn load(files: NodeFiles, node: NodeId, clock: &dyn Clock) -> Result<Self, TlsError> {
-        let contents = AllContents::read(&files)?;
-        let configurations = configure(&contents, &files, node, clock)?;
+        Self::load_with_etcd_ca(files, None, node, clock)
+    }
+
+    /// Also reads the CA of etcd's clients, which only [`Self::for_etcd`] trusts.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::load`], or when that CA is also one of the cluster.
+    pub fn load_with_etcd_ca(
+        files: NodeFiles,
+        etcd_ca: Option<&Path>,
+        node: NodeId,
+        clock: &dyn Clock,
+    ) -> Result<Self, TlsError> {
+        let contents = AllContents::read(&files, etcd_ca)?;
+        let configurations = configure(&contents, &files, etcd_ca, node, clock)?;
         let end = Gauge::default();
         end.set(configurations.end_seconds());
         let current = RwLock::new(Loaded { contents, configurations });
-        Ok(Self(Arc::new(Inner { node, files, current, end })))
+        let etcd_ca = etcd_ca.map(Path::to_owned);
+        Ok(Self(Arc::new(Inner { node, files, etcd_ca, current, end }), Port::Native))
+    }
+
+    /// Returns the certificates for a listener of etcd's API that requires client certificates.
+    #[must_use]
+    pub fn for_etcd(&self, namespace: &str) -> Self {
+        Self(Arc::clone(&self.0), Port::Etcd(namespace.into()))
+    }
+
+    /// Returns the certificate of a client of such a listener, if it is from etcd's CA and not from the cluster's.
+    pub fn etcd_certificate(
+        &self,
+        chain: &[CertificateDer<'_>],
+        clock: &dyn Clock,
+    ) -> Option<EtcdCertificate> {
+        let Port::Etcd(namespace) = &self.1 else { return None };
+        let authorities = self.0.current.read().configurations.etcd_authorities.clone()?;
+        let end = authorities.end(chain, unix_time(clock))?;
+        let (name, namespace) =
+            (common_name(chain.first()?).unwrap_or_default(), Arc::clone(namespace));
+        (self.end_of(chain, clock) == CertificateEnd(0)).then_some(EtcdCertificate {
+            name,
+            namespace,
+            end,
+        })
     }
 
     /// Registers the metric of the certificate's end.
@@ -153,9 +220,13 @@ impl NodeTls {
     }
 
     /// Returns the configuration for connections that others make to this node. It offers HTTP/2
-    /// and HTTP/1.1. Clients may have a certificate, which is verified.
+    /// and HTTP/1.1. The certificates of clients are verified.
     pub fn server(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.0.current.read().configurations.server)
+        let current = self.0.current.read();
+        Arc::clone(match self.1 {
+            Port::Native => &current.configurations.server,
+            Port::Etcd(_) => &current.configurations.etcd_server,
+        })
     }
 
     /// Returns the configuration for connections to other nodes. Use [`node_name`] of the other node
@@ -183,13 +254,13 @@ impl NodeTls {
     /// Reads the files, and uses them if they have changed and are fit. Returns whether they are
     /// new.
     pub(super) fn read_again(&self, clock: &dyn Clock) -> Result<bool, UnfitFiles> {
-        let Inner { node, files, current, end } = &*self.0;
-        let contents =
-            AllContents::read(files).map_err(|error| UnfitFiles { contents: None, error })?;
+        let Inner { node, files, etcd_ca, current, end } = &*self.0;
+        let contents = AllContents::read(files, etcd_ca.as_deref())
+            .map_err(|error| UnfitFiles { contents: None, error })?;
         if current.read().contents == contents {
             return Ok(false);
         }
-        match configure(&contents, files, *node, clock) {
+        match configure(&contents, files, etcd_ca.as_deref(), *node, clock) {
             Ok(configurations) => {
                 end.set(configurations.end_seconds());
                 *current.write() = Loaded { contents, configurations };
@@ -284,6 +355,7 @@ fn unix_time(clock: &dyn Clock) -> UnixTime {
 fn configure(
     contents: &AllContents,
     files: &NodeFiles,
+    etcd_ca: Option<&Path>,
     node: NodeId,
     clock: &dyn Clock,
 ) -> Result<Configurations, TlsError> {
@@ -310,19 +382,16 @@ fn configure(
     let identity = Arc::new(SingleCertAndKey::from(certified));
     let failed = |error: rustls::Error| unfit(error.to_string());
 
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider())
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| unfit(error.to_string()))?;
-    let mut server = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(failed)?
-        .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::clone(&identity) as Arc<_>);
-    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would keep the certificates of its first connection, also after their end.
-    server.session_storage = Arc::new(NoServerSessionStorage {});
-    server.send_tls13_tickets = 0;
+    let etcd_authorities = contents.etcd_authority.as_ref().zip(etcd_ca);
+    let etcd_authorities = etcd_authorities
+        .map(|(pem, path)| authorities.others(pem, path).map(Arc::new))
+        .transpose()?;
+    let mut both = RootCertStore::clone(&roots);
+    both.extend(etcd_authorities.iter().flat_map(|it| it.roots.roots.iter().cloned()));
+    let verifier = |roots| WebPkiClientVerifier::builder_with_provider(roots, provider());
+    let etcd_server = server(verifier(Arc::new(both)), &identity).map_err(failed)?;
+    let server =
+        server(verifier(Arc::clone(&roots)).allow_unauthenticated(), &identity).map_err(failed)?;
     let mut peer = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(failed)?
@@ -331,7 +400,30 @@ fn configure(
     peer.alpn_protocols = vec![b"http/1.1".to_vec()];
     // Each connection verifies the other node anew, so that an exchanged authority takes effect.
     peer.resumption = Resumption::disabled();
-    Ok(Configurations { server: Arc::new(server), peer: Arc::new(peer), authorities, end })
+    Ok(Configurations {
+        server,
+        etcd_server,
+        peer: Arc::new(peer),
+        etcd_authorities,
+        authorities,
+        end,
+    })
+}
+
+fn server(
+    verifier: ClientCertVerifierBuilder,
+    identity: &Arc<SingleCertAndKey>,
+) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
+    let mut server = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::clone(identity) as Arc<_>);
+    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    // A resumed session would keep the certificates of its first connection, also after their end.
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
+    Ok(Arc::new(server))
 }
 
 /// Verifies a certificate as other nodes do, at both ends of a connection.

@@ -66,6 +66,12 @@ impl CertificateOwner {
     }
 }
 
+/// Returns the first common name of a certificate.
+pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    parsed.subject().iter_common_name().next()?.as_str().ok().map(str::to_owned)
+}
+
 /// Returns whether a DNS name is in the domain of the names of nodes, in any spelling.
 pub(super) fn is_in_node_domain(name: &str) -> bool {
     name.to_ascii_lowercase().trim_end_matches('.').ends_with(NODE_DOMAIN)

@@ -9,6 +9,7 @@ use axum::http::Extensions;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::limits::{TLS_CLOSE_BEFORE_END, TLS_CLOSING_MAX};
+use tetrarch_placement::Grant;
 use tetrarch_runtime::Clock;
 use tetrarch_tls::{CertificateEnd, CertificateOwner, NodeTls};
 
@@ -16,6 +17,10 @@ use tetrarch_tls::{CertificateEnd, CertificateOwner, NodeTls};
 /// among its extensions, until the certificate ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCertificate(pub Arc<str>);
+
+/// What a [`ClientCertificate`] allows if it is from the CA of etcd's clients.
+#[derive(Clone, Debug)]
+pub(crate) struct EtcdGrant(pub(crate) Arc<Grant>);
 
 /// Why a certificate that TLS has accepted proves nobody.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +49,7 @@ impl UnfitCertificate {
 pub(crate) struct ClientIdentity {
     /// `None` if it names neither a node nor a user.
     owner: Option<CertificateOwner>,
+    grant: Option<EtcdGrant>,
     end: CertificateEnd,
     clock: Arc<dyn Clock>,
 }
@@ -55,8 +61,19 @@ impl ClientIdentity {
         tls: &NodeTls,
         clock: &Arc<dyn Clock>,
     ) -> Option<Self> {
+        if let Some(found) = tls.etcd_certificate(chain, &**clock) {
+            let grant = Grant::of_etcd_client(&found.name, &found.namespace);
+            let owner = Some(CertificateOwner::User(grant.user.as_str().into()));
+            let grant = Some(EtcdGrant(Arc::new(grant)));
+            return Some(Self { owner, grant, end: found.end, clock: Arc::clone(clock) });
+        }
         let owner = CertificateOwner::of(chain.first()?);
-        Some(Self { owner, end: tls.end_of(chain, &**clock), clock: Arc::clone(clock) })
+        Some(Self {
+            owner,
+            grant: None,
+            end: tls.end_of(chain, &**clock),
+            clock: Arc::clone(clock),
+        })
     }
 
     /// Adds the certificate to the extensions of a request: its [`CertificateEnd`], and the name of a user
@@ -72,6 +89,9 @@ impl ClientIdentity {
             }
             Some(CertificateOwner::User(name)) => {
                 extensions.insert(ClientCertificate(Arc::clone(name)));
+                if let Some(grant) = &self.grant {
+                    extensions.insert(grant.clone());
+                }
             }
             Some(nodes @ CertificateOwner::Nodes(_)) => {
                 extensions.insert(nodes.clone());

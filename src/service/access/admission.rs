@@ -29,6 +29,7 @@ use crate::{Coordinator, Service};
 /// What a token or a certificate proves.
 #[derive(Clone, Debug)]
 pub(super) struct Identity {
+    /// `Proof::None` if the rights come from a listener, and not from the catalog.
     pub(super) proof: Proof,
     pub(super) grant: Arc<Grant>,
     /// When the proof ends, in milliseconds since 1970.
@@ -98,9 +99,15 @@ impl Admission {
             _ => return Ok(None),
         };
         let has_ended = admitted.ends_ms.is_some_and(|end| end <= now_ms());
-        let Some(present) = table.find(&admitted.proof).filter(|_| !has_ended) else {
+        let present = match &admitted.proof {
+            Proof::None => Some(admitted),
+            proof => table.find(proof),
+        };
+        let Some(present) = present.filter(|_| !has_ended) else {
             let reason = match admitted.proof {
-                Proof::Certificate(_) if has_ended => "the certificate has expired".to_owned(),
+                Proof::None | Proof::Certificate(_) if has_ended => {
+                    "the certificate has expired".to_owned()
+                }
                 Proof::Certificate(_) => Unauthenticated::UnknownUser.to_string(),
                 Proof::None | Proof::Token(_) => Unauthenticated::BadToken.to_string(),
             };
@@ -134,7 +141,7 @@ impl Service {
                 access.tokens.get(&token_hash(token)).map(|entry| entry.user.as_str())
             }
             Credentials::Certificate(user) => access.users.contains_key(user).then_some(user),
-            Credentials::None | Credentials::Node => None,
+            Credentials::None | Credentials::Node | Credentials::EtcdClient(_) => None,
         };
         Admission(Basis::Anybody(user.map(Arc::from)))
     }
