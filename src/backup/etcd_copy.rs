@@ -4,35 +4,30 @@
 //!   close the namespace --> write pages of keys --> compare --> give the leases their times --> open it
 //! ```
 //!
-//! Promises: clients see all keys or none. The revisions of all keys rise by one amount, so their order stays.
-//! Leases keep their ids. The source is only read. A copy that fails is deleted.
+//! Promises: clients see all keys or none. Keys keep their revisions, and leases their ids. New revisions are above
+//! those that the source reaches meanwhile. The source is only read. A copy that fails is deleted.
+
+pub(super) mod back;
+pub(super) mod check;
+mod read;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
 
-use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use xxhash_rust::xxh3::Xxh3;
+use futures_util::TryStreamExt;
 
 use tetrarch_client::{Client, ClientError, Item, ScanRequest};
-use tetrarch_etcd_client::messages::{
-    self, LeaseLeasesRequest, LeaseTimeToLiveRequest, NO_END, RangeRequest,
-};
-use tetrarch_etcd_client::{Code, EtcdClient, Status};
-use tetrarch_model::etcd::KeyValue;
-use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
-use tetrarch_runtime::limits::KEY_BYTES_MAX;
+use tetrarch_etcd_client::{EtcdClient, Status};
+use tetrarch_model::floor::SHORT_REVISION_MAX;
 use tetrarch_wire::{
-    NamespaceCreate, Outcome, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys,
-    RestoreProgress, RestoreRun, RestoreSource, RestoreTarget,
+    NamespaceCreate, Outcome, RestoreAdvance, RestoreFinish, RestoreKeys, RestoreProgress,
+    RestoreRequest, RestoreRun, RestoreSource, RestoreTarget,
 };
 
-use crate::limits::{
-    ETCD_CALL_TIMEOUT, ETCD_CALLS_PARALLEL_MAX, ETCD_PAGE_BYTES, ETCD_PAGE_KEYS, WRITE_PAUSE,
-    WRITE_TRIES,
-};
-use crate::restore::etcd::Load;
+use crate::limits::{ETCD_PAGE_KEYS, WRITE_PAUSE, WRITE_TRIES};
+use crate::restore::etcd::{Load, long_revisions_warning};
 use crate::restore::requests::is_transient;
+use read::Contents;
 
 /// Why a copy has failed.
 #[derive(Debug, thiserror::Error)]
@@ -59,11 +54,9 @@ pub enum EtcdCopyError {
         "{0}; the copy may be left unfinished: look with `tetrarch ns list`, and delete it with `tetrarch ns abort-restore`"
     )]
     NotDeleted(String),
-    /// A key or its value is too long.
-    #[error(
-        "the key {0:?} is longer than {KEY_BYTES_MAX} bytes, or its value longer than 1.5 MiB; remove it from etcd, and try again"
-    )]
-    TooLong(String),
+    /// The check before the copy has failed.
+    #[error("nothing was copied: {}", .0.join("; also, "))]
+    Unfit(Vec<String>),
     /// The request that opens the namespace has failed.
     #[error("the copy is complete, but may not be open: {0}; look with `tetrarch ns get`")]
     NotOpened(ClientError),
@@ -75,6 +68,16 @@ pub enum EtcdCopyError {
         /// The number of keys in the namespace.
         found: u64,
     },
+}
+
+impl From<Status> for EtcdCopyError {
+    fn from(status: Status) -> Self {
+        if status.message.ends_with("has been compacted") {
+            Self::Compacted
+        } else {
+            Self::Source(status)
+        }
+    }
 }
 
 /// What was copied.
@@ -94,17 +97,21 @@ pub struct EtcdCopied {
     pub later_revisions: Option<u64>,
 }
 
-/// The count and the hash of keys with their values, in their order.
-#[derive(Default)]
-struct Contents(u64, Xxh3);
-
-impl Contents {
-    fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.0 += 1;
-        for part in [key, value] {
-            self.1.update(&(part.len() as u64).to_be_bytes());
-            self.1.update(part);
-        }
+impl EtcdCopied {
+    /// Returns what the operator must know about this copy.
+    pub fn warnings(&self, namespace: &NamespaceCreate) -> Vec<String> {
+        let later = self.later_revisions.filter(|later| *later > 0).map(|later| {
+            format!(
+                "etcd has written {later} more revisions meanwhile, which the copy lacks; to get them, stop its \
+                 clients, delete the namespace, and copy again"
+            )
+        });
+        let is_longer = namespace.layout.as_deref() == Some("etcd")
+            && (self.source_revision..self.revision).contains(&SHORT_REVISION_MAX);
+        later
+            .into_iter()
+            .chain(is_longer.then(|| long_revisions_warning(&namespace.name)))
+            .collect()
     }
 }
 
@@ -112,7 +119,7 @@ struct EtcdCopy<'a> {
     source: &'a EtcdClient,
     client: &'a Client,
     name: &'a str,
-    begin: RestoreBegin,
+    begin: RestoreRequest,
     run: RestoreRun,
     progress: &'a dyn Fn(u64, &str),
     copied: EtcdCopied,
@@ -131,7 +138,7 @@ pub async fn copy_etcd(
     progress: &dyn Fn(u64, &str),
     stop: impl Future<Output = ()>,
 ) -> Result<EtcdCopied, EtcdCopyError> {
-    let (name, source_revision) = (&namespace.name, revision(source).await?);
+    let (name, (source_revision, keys)) = (&namespace.name, read::state(source).await?);
     let origin = RestoreSource {
         backup: format!("etcd-{source_revision}"),
         namespace: name.clone(),
@@ -139,17 +146,19 @@ pub async fn copy_etcd(
         ..RestoreSource::default()
     };
     let namespaces = vec![RestoreTarget { namespace: namespace.clone(), source: origin }];
-    let begin = RestoreBegin { namespaces, revisions_above: source_revision };
+    let etcd_revisions_above = [(name.clone(), source_revision)].into();
+    let begin =
+        RestoreRequest { namespaces, revisions_above: source_revision, etcd_revisions_above };
     // Polled first, so that it notices a signal while the run begins.
     let mut stop = pin!(stop);
     if futures_util::poll!(&mut stop).is_ready() {
         return Err(EtcdCopyError::Stopped);
     }
-    let run = client.begin_restore(&begin).await.map_err(|error| match error.outcome() {
+    let run = client.request_restore(&begin).await.map_err(|error| match error.outcome() {
         Outcome::NotApplied => EtcdCopyError::Cluster(error),
         Outcome::Applied | Outcome::Unknown => EtcdCopyError::NotDeleted(error.to_string()),
     })?;
-    let copied = EtcdCopied { source_revision, revision: run.floor, ..EtcdCopied::default() };
+    let copied = EtcdCopied { keys, source_revision, revision: run.floor, ..EtcdCopied::default() };
     let mut copy = EtcdCopy { source, client, name, begin, run, progress, copied };
     let filled = tokio::select! {
         biased;
@@ -162,33 +171,8 @@ pub async fn copy_etcd(
     let opened = client.finish_restore(copy.run.run, RestoreFinish { namespaces: 1 }).await;
     opened.map_err(EtcdCopyError::NotOpened)?;
     let later_revisions =
-        revision(source).await.ok().map(|now| now.saturating_sub(source_revision));
+        read::state(source).await.ok().map(|(now, _)| now.saturating_sub(source_revision));
     Ok(EtcdCopied { later_revisions, ..copy.copied })
-}
-
-async fn call<Q: messages::Request>(
-    source: &EtcdClient,
-    request: &Q,
-) -> Result<Q::Response, EtcdCopyError> {
-    let late = |_elapsed| {
-        Status::new(Code::UNAVAILABLE, format!("no response within {ETCD_CALL_TIMEOUT:?}"))
-    };
-    let response =
-        tokio::time::timeout(ETCD_CALL_TIMEOUT, source.call(request)).await.map_err(late);
-    response.flatten().map_err(|status| match status.message.ends_with("has been compacted") {
-        true => EtcdCopyError::Compacted,
-        false => EtcdCopyError::Source(status),
-    })
-}
-
-async fn revision(source: &EtcdClient) -> Result<u64, EtcdCopyError> {
-    let request = RangeRequest {
-        key: NO_END,
-        range_end: NO_END,
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    Ok(messages::revision_of(call(source, &request).await?.header.as_ref()).unsigned_abs())
 }
 
 impl EtcdCopy<'_> {
@@ -212,21 +196,21 @@ impl EtcdCopy<'_> {
     }
 
     async fn fill(&mut self) -> Result<(), EtcdCopyError> {
-        let leases = Load { leases: self.leases().await?, keys: Vec::new() };
+        let leases = Load { leases: read::leases(self.source).await?, keys: Vec::new() };
         // This creates also those that have no key.
         self.write(&leases.keys_request(self.name)).await?;
         let written = self.copy_keys(&leases.leases).await?;
         (self.progress)(self.copied.bytes, "comparing");
         let found = self.contents().await?;
-        if found.1.digest128() != written.1.digest128() {
-            return Err(EtcdCopyError::Differs { written: written.0, found: found.0 });
+        if found != written {
+            return Err(EtcdCopyError::Differs { written: written.keys, found: found.keys });
         }
-        (self.copied.keys, self.copied.leases) = (written.0, leases.leases.len() as u64);
+        (self.copied.keys, self.copied.leases) = (written.keys, leases.leases.len() as u64);
         self.write(&leases.leases_request(self.name)).await?;
         let done = RestoreProgress {
             name: self.name.to_owned(),
             steps: 1,
-            keys: written.0,
+            keys: written.keys,
             ..RestoreProgress::default()
         };
         Ok(self
@@ -235,65 +219,25 @@ impl EtcdCopy<'_> {
             .await?)
     }
 
-    /// Returns the granted time of each lease, in milliseconds.
-    async fn leases(&self) -> Result<BTreeMap<i64, u64>, EtcdCopyError> {
-        let listed = call(self.source, &LeaseLeasesRequest {}).await?.leases;
-        let times = stream::iter(listed).map(async |lease| {
-            let life =
-                call(self.source, &LeaseTimeToLiveRequest { id: lease.id, keys: false }).await?;
-            let ttl_ms = life.granted_ttl.unsigned_abs().saturating_mul(1_000);
-            Ok::<_, EtcdCopyError>((ttl_ms > 0).then_some((lease.id, ttl_ms)))
-        });
-        let times: Vec<_> = times.buffer_unordered(ETCD_CALLS_PARALLEL_MAX).try_collect().await?;
-        Ok(times.into_iter().flatten().collect())
-    }
-
     /// Copies the keys, except those whose leases have ended since the revision.
     async fn copy_keys(&mut self, leases: &BTreeMap<i64, u64>) -> Result<Contents, EtcdCopyError> {
-        let (revision, mut contents) = (self.copied.source_revision, Contents::default());
-        let (shift, limit) = (self.copied.revision - revision, *ETCD_PAGE_KEYS.start());
-        let mut request = RangeRequest {
-            key: NO_END,
-            range_end: NO_END,
-            limit,
-            revision: revision.cast_signed(),
-            ..RangeRequest::default()
-        };
-        loop {
-            let page = call(self.source, &request).await?;
-            let next = page.kvs.last().map(|last| Bytes::from([&last.key, &[0][..]].concat()));
-            let (mut load, mut bytes) = (Load::default(), 0);
-            for found in
-                page.kvs.into_iter().filter(|it| it.lease == 0 || leases.contains_key(&it.lease))
-            {
-                let messages::KeyValue { key, value, lease, .. } = found;
-                if key.len() > KEY_BYTES_MAX || value.len() > ETCD_REQUEST_BYTES_MAX {
-                    return Err(EtcdCopyError::TooLong(String::from_utf8_lossy(&key).into_owned()));
-                }
-                contents.add(&key, &value);
-                bytes += key.len() + value.len();
-                load.leases.extend(leases.get(&lease).map(|ttl_ms| (lease, *ttl_ms)));
-                let [created, revision] = [found.create_revision, found.mod_revision]
-                    .map(|old| old.unsigned_abs() + shift);
-                load.keys.push(KeyValue {
-                    key,
-                    value,
-                    created,
-                    revision,
-                    version: found.version.unsigned_abs(),
-                    lease,
-                });
+        let mut contents = Contents::default();
+        let mut pages = pin!(read::pages(self.source, self.copied.source_revision));
+        while let Some(mut keys) = pages.try_next().await? {
+            keys.retain(|it| it.lease == 0 || leases.contains_key(&it.lease));
+            for it in &keys {
+                contents.add(&it.key, &it.value, it.revision);
             }
-            self.write(&load.keys_request(self.name)).await?;
-            self.copied.bytes += bytes as u64;
-            let all = contents.0 + (page.count - request.limit).max(0).unsigned_abs();
-            (self.progress)(self.copied.bytes, &format!("{} of {all} keys", contents.0));
-            let Some(next) = next.filter(|_| page.more) else { return Ok(contents) };
-            // etcd counts all further keys for each page, so that short pages are slow.
-            let limit = if bytes < ETCD_PAGE_BYTES { request.limit * 2 } else { request.limit / 2 };
-            (request.key, request.limit) =
-                (next, limit.clamp(*ETCD_PAGE_KEYS.start(), *ETCD_PAGE_KEYS.end()));
+            let leases =
+                keys.iter().filter_map(|it| Some((it.lease, *leases.get(&it.lease)?))).collect();
+            self.write(&Load { keys, leases }.keys_request(self.name)).await?;
+            self.copied.bytes = contents.bytes;
+            (self.progress)(
+                contents.bytes,
+                &format!("{} of {} keys", contents.keys, self.copied.keys),
+            );
         }
+        Ok(contents)
     }
 
     async fn write(&mut self, keys: &RestoreKeys) -> Result<(), EtcdCopyError> {
@@ -305,7 +249,7 @@ impl EtcdCopy<'_> {
             }
             tokio::time::sleep(WRITE_PAUSE).await;
             // A new run makes the groups refuse the failed try, which may still arrive.
-            self.run = self.client.begin_restore(&self.begin).await?;
+            self.run = self.client.request_restore(&self.begin).await?;
         }
     }
 
@@ -320,7 +264,11 @@ impl EtcdCopy<'_> {
             let page = self.client.scan_page(&alias, &all, cursor.as_deref()).await?;
             for item in &page.items {
                 if let Item::Row(row) = item {
-                    contents.add(&row.key, row.value.as_deref().unwrap_or_default());
+                    contents.add(
+                        &row.key,
+                        row.value.as_deref().unwrap_or_default(),
+                        row.revision.unwrap_or(0),
+                    );
                 }
             }
             cursor = page.next;

@@ -47,6 +47,8 @@ pub use access::{AccessError, AccessPlan, LeftOut, SavedAccess};
 pub use choice::{ChoiceError, ClusterSummary, Wanted};
 pub use create::{CutPolicy, Source, create};
 pub use error::BackupError;
+pub use etcd_copy::back::{EtcdExport, EtcdExportError, EtcdExported};
+pub use etcd_copy::check::{EtcdChecked, check_etcd_copy};
 pub use etcd_copy::{EtcdCopied, EtcdCopyError, copy_etcd};
 pub use gaps::Gap;
 pub use id::{parse_time, time_text};

@@ -244,6 +244,18 @@ pub const ETCD_PAGE_BYTES: usize = 8 * 1024 * 1024;
 /// Most calls that a copy makes to an etcd at once.
 pub const ETCD_CALLS_PARALLEL_MAX: usize = 32;
 
+/// The characters of a key that the errors of a copy show.
+pub const ETCD_KEY_SHOWN_CHARS: usize = 200;
+
+/// Most bytes of keys and values in a transaction that a copy sends to an etcd, whose default limit is 1.5 MiB.
+pub const ETCD_TXN_BYTES: usize = 1024 * 1024;
+
+/// The bytes from which such a copy warns: half of etcd's default quota, since its pages are not full.
+pub const ETCD_QUOTA_WARN_BYTES: u64 = 1 << 30;
+
+/// How long it waits between two renewals of a lease, for each second of the TTL.
+pub const ETCD_RENEW_EVERY: Duration = Duration::from_millis(250);
+
 /// How long a copy waits for one response of an etcd.
 pub const ETCD_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -1,162 +1,223 @@
-//! `tetrarch etcd`: moves the data of an etcd into the cluster.
+//! `tetrarch etcd`: moves the data of an etcd into the cluster, and back.
 
-use std::path::PathBuf;
+mod protection;
+mod remote;
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::backup::Progress;
-use super::connection::read_token;
+use super::connection::print_warning;
 use super::key::NameArgs;
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
-use tetrarch_backup::{EtcdCopyError, copy_etcd};
-use tetrarch_etcd_client::EtcdClient;
+use protection::ClusterProtection;
+use remote::{Remote, SourceArgs, TargetArgs};
+use tetrarch_backup::{
+    EtcdChecked, EtcdCopyError, EtcdExport, EtcdExportError, check_etcd_copy, copy_etcd,
+};
+use tetrarch_client::Client;
 use tetrarch_runtime::Env;
-use tetrarch_tls::{ClientFiles, ClientTls};
-use tetrarch_wire::NamespaceCreate;
+use tetrarch_wire::{NamespaceCreate, NamespaceView};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EtcdCommand {
-    /// Copies the keys and leases of an etcd cluster into a new or empty namespace, and verifies the
-    /// copy.
+    /// Copies the keys and leases of an etcd cluster into a namespace, or back, and verifies the copy.
     ///
-    /// Stop etcd's clients first: later writes are not copied. Neither are users and history.
-    Copy {
-        #[command(flatten)]
-        cluster: ClusterArgs,
-        #[command(flatten)]
-        source: SourceArgs,
-        /// The layout of the namespace [default: that of the existing namespace, or etcd].
-        #[arg(long, value_parser = ["etcd", "kubernetes"])]
-        layout: Option<String>,
-        #[command(flatten)]
-        name: NameArgs,
-    },
+    /// The target must have no keys. Stop the clients first: later writes are not copied. Neither are users and
+    /// history.
+    Copy(Box<CopyArgs>),
 }
 
 #[derive(Debug, Args)]
-pub(super) struct SourceArgs {
-    /// The client URL of an etcd node, such as http://10.0.0.1:2379.
-    #[arg(long, value_name = "URL")]
-    from: String,
-    /// The CA certificates to trust for etcd [default: the system's].
-    #[arg(long, value_name = "FILE")]
-    from_ca_file: Option<PathBuf>,
-    /// The client certificate for etcd.
-    #[arg(long, value_name = "FILE", requires = "from_key_file")]
-    from_cert_file: Option<PathBuf>,
-    /// The private key of that certificate.
-    #[arg(long, value_name = "FILE", requires = "from_cert_file")]
-    from_key_file: Option<PathBuf>,
-    /// An etcd user with permission to read all keys.
-    #[arg(long, value_name = "NAME", requires = "from_password_file")]
-    from_user: Option<String>,
-    /// A file with the password of that user.
-    #[arg(long, value_name = "FILE", requires = "from_user")]
-    from_password_file: Option<PathBuf>,
+pub(super) struct CopyArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    target: TargetArgs,
+    /// The layout of the namespace [default: that of the existing namespace, or etcd].
+    #[arg(long, value_parser = ["etcd", "kubernetes"])]
+    layout: Option<String>,
+    /// Only checks that the keys fit and stay protected. The clients can keep running.
+    #[arg(long)]
+    dry_run: bool,
+    /// Copies even if a node seems to lack disk space.
+    #[arg(long)]
+    skip_disk_check: bool,
+    #[command(flatten)]
+    name: NameArgs,
 }
 
-impl SourceArgs {
-    async fn connect(&self, env: &Env) -> Result<EtcdClient, CommandError> {
-        let mut files = ClientFiles::default();
-        files.authority.clone_from(&self.from_ca_file);
-        files.certificate.clone_from(&self.from_cert_file);
-        files.key.clone_from(&self.from_key_file);
-        let scheme = if files == ClientFiles::default() { "http" } else { "https" };
-        let url = if self.from.contains("://") {
-            self.from.clone()
-        } else {
-            format!("{scheme}://{}", self.from)
-        };
-        let tls = url.starts_with("https:").then(|| ClientTls::load(&files)).transpose();
-        let tls = tls.map_err(|error| CommandError::usage(error.to_string()))?;
-        let password = self.from_password_file.as_deref().map(read_password).transpose()?;
-        let connect = async {
-            let mut source = EtcdClient::connect(&url, tls.as_ref(), env).await?;
-            if let Some((user, password)) = self.from_user.as_ref().zip(password) {
-                source.authenticate(user, &password).await?;
-            }
-            Ok::<_, tetrarch_etcd_client::Status>(source)
-        };
-        let failed = |why: &dyn std::fmt::Display| {
-            CommandError::failed(format!(
-                "cannot use etcd at {url}: {why}; for TLS and users see the flags --from-*"
-            ))
-        };
-        let connected = tokio::time::timeout(crate::limits::ETCD_CONNECT_TIMEOUT, connect).await;
-        connected
-            .map_err(|_elapsed| failed(&"it does not respond"))?
-            .map_err(|status| failed(&status))
-    }
+/// A copy in either direction.
+struct Migration<'a> {
+    client: Client,
+    protection: ClusterProtection,
+    is_dry: bool,
+    is_json: bool,
+    warnings: Vec<String>,
+    env: &'a Env,
 }
 
-/// Reads a password, which may have spaces, unlike a token.
-fn read_password(path: &std::path::Path) -> Result<String, CommandError> {
-    let text = std::fs::read_to_string(path).ok();
-    let line = text
-        .as_deref()
-        .map(|text| text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
-    line.filter(|line| !line.is_empty())
-        .map_or_else(|| read_token(path), |line| Ok(line.to_owned()))
-}
-
-pub(super) async fn run(command: EtcdCommand, env: &Env) -> Result<(), CommandError> {
-    let EtcdCommand::Copy { mut cluster, source, layout, name } = command;
+pub(super) async fn run(
+    EtcdCommand::Copy(args): EtcdCommand,
+    env: &Env,
+) -> Result<(), CommandError> {
+    let CopyArgs { mut cluster, source, target, layout, dry_run, skip_disk_check, name } = *args;
     cluster.connection.is_bulk = true;
-    let (client, source, name) =
-        (cluster.connection.client(env)?, source.connect(env).await?, name.get());
+    let (client, name) = (cluster.connection.client(env)?, name.get());
+    let read = |error| CommandError::read(&error);
+    let has_tls = client.endpoints().iter().all(|url| url.starts_with("https:"));
+    let protection = ClusterProtection { has_tls, auth: client.auth().await.map_err(read)? };
+    let found = client.namespaces().await.map_err(read)?.into_iter().find(|it| it.name == name);
+    if let Some(found) = found.as_ref().filter(|it| !["etcd", "kubernetes"].contains(&&*it.layout))
+    {
+        return Err(CommandError::failed(format!(
+            "the namespace {name} has the layout {}, which etcd's API cannot use; give another name",
+            found.layout
+        )));
+    }
+    let migration = Migration {
+        client,
+        protection,
+        is_dry: dry_run,
+        is_json: cluster.json,
+        warnings: Vec::new(),
+        env,
+    };
+    if let Some(target) = target.remote() {
+        let namespace = migration.client.namespace(name).await.map_err(read)?;
+        return Box::pin(migration.export(&target, &namespace)).await;
+    }
+    let source = source.remote().ok_or_else(|| CommandError::usage("give --from or --to"))?;
     let mut namespace =
         NamespaceCreate { name: name.to_owned(), layout, ..NamespaceCreate::default() };
-    let known = client.namespaces().await.map_err(|error| CommandError::read(&error))?;
-    if let Some(found) = known.into_iter().find(|found| found.name == name) {
-        if !["etcd", "kubernetes"].contains(&&*found.layout) {
-            return Err(CommandError::failed(format!(
-                "the namespace {name} has the layout {}, which etcd's API cannot use; delete it, or give another name",
-                found.layout
-            )));
-        }
+    if let Some(found) = found {
         namespace.layout.get_or_insert(found.layout);
         (namespace.limits, namespace.quota, namespace.history) =
             (Some(found.limits), found.quota, Some(found.history));
     }
     namespace.layout.get_or_insert_with(|| "etcd".to_owned());
+    Box::pin(migration.import(&source, &namespace, !skip_disk_check)).await
+}
+
+async fn with_progress<T>(work: impl AsyncFnOnce(&dyn Fn(u64, &str)) -> T) -> T {
     let progress = Progress::new();
-    let on_progress = |bytes, what: &str| progress.set(bytes, what);
-    let copied = copy_etcd(&source, &client, &namespace, &on_progress, super::stopped()).await;
+    let result = work(&|bytes, what| progress.set(bytes, what)).await;
     progress.end();
-    let copied = copied.map_err(|error| match &error {
-        EtcdCopyError::NotOpened(cause) => {
-            CommandError { text: error.to_string(), ..CommandError::write(cause) }
+    result
+}
+
+fn amounts(keys: u64, bytes: u64, leases: u64) -> String {
+    format!("{keys} keys ({}) and {leases} leases", HumanBytes(bytes))
+}
+
+impl Migration<'_> {
+    async fn import(
+        mut self,
+        remote: &Remote,
+        namespace: &NamespaceCreate,
+        checks_disks: bool,
+    ) -> Result<(), CommandError> {
+        let failed = |error: EtcdCopyError| match &error {
+            EtcdCopyError::NotOpened(cause) => {
+                CommandError { text: error.to_string(), ..CommandError::write(cause) }
+            }
+            EtcdCopyError::NotDeleted(_) => {
+                CommandError { code: CommandError::UNKNOWN, text: error.to_string() }
+            }
+            _ => CommandError::failed(error.to_string()),
+        };
+        let (source, client, name) =
+            (remote.connect(self.env).await?, self.client.clone(), &namespace.name);
+        self.warn(self.protection.as_target(remote.protection(&source, self.env).await, name));
+        let checked = with_progress(async |progress| {
+            check_etcd_copy(&source, &client, namespace, checks_disks, progress).await
+        });
+        if self.ends_after(&checked.await.map_err(failed)?) {
+            return Ok(());
         }
-        EtcdCopyError::NotDeleted(_) => {
-            CommandError { code: CommandError::UNKNOWN, text: error.to_string() }
-        }
-        _ => CommandError::failed(error.to_string()),
-    })?;
-    if let Some(later @ 1..) = copied.later_revisions {
-        print::note(format!(
-            "warning: etcd has written {later} more revisions meanwhile, which the copy lacks; to get them, stop its \
-             clients, delete the namespace, and copy again"
-        ));
-    }
-    if namespace.quota.is_some_and(|quota| quota <= copied.bytes) {
-        print::note(format!(
-            "warning: the keys exceed the quota of {name}, which now rejects puts; raise it with `tetrarch ns set`"
-        ));
-    }
-    if cluster.json {
-        print::json(&json!(copied));
-    } else {
-        print::line(format!(
-            "copied and verified {} keys ({}) and {} leases of revision {}; {name} begins at revision {}",
-            copied.keys,
-            HumanBytes(copied.bytes),
-            copied.leases,
+        let copied = with_progress(async |progress| {
+            copy_etcd(&source, &client, namespace, progress, super::stopped()).await
+        });
+        let copied = copied.await.map_err(failed)?;
+        self.warn(copied.warnings(namespace));
+        let text = format!(
+            "copied and verified {} of revision {}; {name} begins at revision {}",
+            amounts(copied.keys, copied.bytes, copied.leases),
             copied.source_revision,
             copied.revision
-        ));
+        );
+        self.report(json!(copied), &text);
+        Ok(())
     }
-    Ok(())
+
+    async fn export(
+        mut self,
+        remote: &Remote,
+        namespace: &NamespaceView,
+    ) -> Result<(), CommandError> {
+        let failed = |error: EtcdExportError| match error {
+            EtcdExportError::Partial(_) => {
+                CommandError { code: CommandError::UNKNOWN, text: error.to_string() }
+            }
+            _ => CommandError::failed(error.to_string()),
+        };
+        let (target, client) = (remote.connect(self.env).await?, self.client.clone());
+        self.warn(self.protection.as_source(remote.protection(&target, self.env).await));
+        let (export, clock) =
+            (EtcdExport { client: &client, namespace, target: &target }, &*self.env.clock);
+        let checked = with_progress(async |progress| export.check(progress).await);
+        if self.ends_after(&checked.await.map_err(failed)?) {
+            return Ok(());
+        }
+        let copied =
+            with_progress(async |progress| export.copy(clock, progress, super::stopped()).await);
+        let copied = copied.await.map_err(failed)?;
+        self.warn(copied.source_changed.then(|| {
+            format!(
+                "{} has changed meanwhile, which the copy lacks; unless only leases have expired, stop its clients, \
+                 and copy again into a new etcd",
+                namespace.name
+            )
+        }));
+        self.warn([format!(
+            "etcd has assigned new, lower revisions. Before clients connect, run `etcdctl snapshot save FILE`, and \
+             restore each member with `etcdutl snapshot restore FILE --bump-revision {} --mark-compacted`. Otherwise \
+             restart every program that has seen a revision, in Kubernetes also all kubelets and controllers",
+            copied.bump_revision
+        )]);
+        let amounts = amounts(copied.keys, copied.bytes, copied.leases);
+        self.report(
+            json!(copied),
+            &format!("copied and verified {amounts}; etcd is at revision {}", copied.revision),
+        );
+        Ok(())
+    }
+
+    /// Prints warnings at once, and keeps them for the result.
+    fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
+        self.warnings.extend(warnings.into_iter().inspect(|warning| print_warning(warning)));
+    }
+
+    /// Reports the check, and returns whether that is all to do.
+    fn ends_after(&mut self, checked: &EtcdChecked) -> bool {
+        self.warn(checked.warnings.clone());
+        if self.is_dry {
+            let amounts = amounts(checked.keys, checked.bytes, checked.leases);
+            self.report(json!(checked), &format!("{amounts} fit; nothing was copied"));
+        }
+        self.is_dry
+    }
+
+    fn report(&self, mut result: Value, text: &str) {
+        if let Some(fields) = result.as_object_mut().filter(|_| self.is_json) {
+            fields.insert("warnings".to_owned(), json!(self.warnings));
+            print::json(&result);
+        } else {
+            print::line(text);
+        }
+    }
 }

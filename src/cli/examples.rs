@@ -184,6 +184,8 @@ tetrarch backup restore s3://backups/tetrarch
 tetrarch backup restore --at 2026-12-24T06:15:00Z --ns orders=orders-old /mnt/backups
 # Copy an etcd cluster into the namespace etcd
 tetrarch etcd copy --from http://10.0.0.9:2379 etcd
+# Copy the namespace back into an empty etcd
+tetrarch etcd copy --to http://10.0.0.9:2379 etcd
 # Check a data directory
 tetrarch inspect /var/lib/tetrarch
 # Extract a namespace for `kv import`

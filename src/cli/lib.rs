@@ -128,7 +128,7 @@ enum Command {
     /// Creates, verifies and restores backups, including point-in-time recovery.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Migrates data from etcd.
+    /// Migrates data from or to etcd.
     #[command(subcommand)]
     Etcd(etcd::EtcdCommand),
     /// Checks and shows the data directory of a stopped node. Read-only, and needs no cluster.

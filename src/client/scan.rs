@@ -166,7 +166,7 @@ impl Client {
         &self,
         ns: &str,
         request: ScanRequest,
-    ) -> impl Stream<Item = Result<Item, ClientError>> + Send + 'static {
+    ) -> impl Stream<Item = Result<Item, ClientError>> + Send + 'static + use<> {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
             let mut remaining = request.limit.unwrap_or(u64::MAX);

@@ -46,7 +46,7 @@ pub mod waits;
 
 pub use access::{
     ADMIN_ROLE, AccessState, BuiltInRole, Grant, Right, Rule, Rules, TokenEntry, TokenHash,
-    token_hash,
+    matches_pattern, token_hash,
 };
 pub use access_changes::AccessCommand;
 pub use authorized::Proof;

@@ -12,7 +12,7 @@ use tetrarch_client::Client;
 use tetrarch_model::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use tetrarch_model::{Row, Slot, rows};
 use tetrarch_placement::Feature;
-use tetrarch_wire::{GroupView, OverviewDocument, UpgradeView};
+use tetrarch_wire::{GroupView, OverviewDocument};
 
 use super::steps::{self, Step};
 use super::targets::{self, Target};
@@ -84,6 +84,14 @@ impl Sizes {
         let share = self.linearizable.saturating_mul(slots) / u64::from(Slot::COUNT);
         let linearizable = if slots == 0 { 0 } else { share.max(self.undivided) };
         (linearizable + self.eventual) * RESTORE_DISK_FACTOR
+    }
+
+    /// Returns a node that lacks disk space, with the needed and the free MiB.
+    fn lacking_node(&self, document: &OverviewDocument) -> Option<(u64, u64, u64)> {
+        free_bytes(document).find_map(|(node, free)| {
+            let needed = self.needed(slots_of(node, &document.overview.status.view.groups));
+            (needed > free).then_some((node, needed.div_ceil(MIB), free / MIB))
+        })
     }
 
     /// Checks that groups with these limits of leases take the keys with a TTL.
@@ -180,11 +188,31 @@ fn slots(group: &GroupView) -> u64 {
 
 /// Returns the most leases that each group may take before catalog format 4. After a resharding, which leaves a gap
 /// in the ids, that grows with its slots.
-fn lease_limits(groups: &[GroupView]) -> Vec<u64> {
+pub(crate) fn lease_limits(groups: &[GroupView]) -> Vec<u64> {
     let groups: Vec<_> = groups.iter().filter(|it| !it.slots.is_empty()).collect();
     let is_resharded = groups.iter().any(|it| it.id > groups.len() as u64);
     let shares = |group| if is_resharded { slots(group).div_ceil(LEASES_MAX_SLOTS) } else { 1 };
     groups.into_iter().map(|group| shares(group) * LEASES_MAX).collect()
+}
+
+/// Returns the nodes that report their free disk space, with its bytes.
+fn free_bytes(document: &OverviewDocument) -> impl Iterator<Item = (u64, u64)> {
+    document.overview.load.iter().filter_map(|load| {
+        // A released node reports no reserve.
+        let disk = document.disks.iter().find(|it| it.node == load.node);
+        Some((load.node, disk.map(|it| it.available_bytes).or(load.disk_free_bytes)?))
+    })
+}
+
+/// Returns whether a cluster may lack a feature that is newer than release 0.3.0, which reports no disks.
+pub(crate) fn may_lack(document: &OverviewDocument, feature: Feature) -> bool {
+    let upgrade = document.overview.status.upgrade.as_ref();
+    document.disks.is_empty() || upgrade.is_some_and(|it| it.format < feature.min_format())
+}
+
+/// Returns a node that lacks the disk space for rows that may all be in one group, with the needed and the free MiB.
+pub(crate) fn lacks_disk_for(document: &OverviewDocument, bytes: u64) -> Option<(u64, u64, u64)> {
+    Sizes { linearizable: bytes, undivided: bytes, ..Sizes::default() }.lacking_node(document)
 }
 
 /// Checks that each node that reports its free disk space has enough for its part of a restore, and that the
@@ -200,19 +228,11 @@ pub async fn check_capacity(
 ) -> Result<(), BackupError> {
     let overview = client.overview_document().await;
     let overview = overview.map_err(failed("cannot read the free disk space".to_owned()))?;
-    let OverviewDocument { overview, disks, .. } = overview.unwrap_or_default();
-    let nodes = overview.load.iter().filter_map(|load| {
-        // A released node reports no reserve.
-        let available = disks.iter().find(|it| it.node == load.node).map(|it| it.available_bytes);
-        Some((load.node, available.or(load.disk_free_bytes)?))
-    });
+    let document = overview.unwrap_or_default();
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
-    let is_before_index = |it: &UpgradeView| it.format < Feature::TtlIndex.min_format();
-    let limits_ttls =
-        disks.is_empty() || overview.status.upgrade.as_ref().is_some_and(is_before_index);
+    let limits_ttls = may_lack(&document, Feature::TtlIndex);
     if !limits_ttls
-        && nodes
-            .clone()
+        && free_bytes(&document)
             .all(|(_, free)| free / RESTORE_DISK_FACTOR >= whole * RESTORE_TTL_FACTOR_MAX)
     {
         return Ok(());
@@ -223,16 +243,11 @@ pub async fn check_capacity(
         sizes.add(repository, part.manifest, targets).await?;
     }
     if limits_ttls {
-        sizes.check_ttl_keys(&lease_limits(&overview.status.view.groups))?;
+        sizes.check_ttl_keys(&lease_limits(&document.overview.status.view.groups))?;
     }
-    for (node, free) in nodes {
-        let needed = sizes.needed(slots_of(node, &overview.status.view.groups));
-        if needed > free {
-            let (needed_mib, free_mib) = (needed.div_ceil(MIB), free / MIB);
-            return Err(BackupError::NoDiskSpace { node, needed_mib, free_mib });
-        }
-    }
-    Ok(())
+    sizes.lacking_node(&document).map_or(Ok(()), |(node, needed_mib, free_mib)| {
+        Err(BackupError::NoDiskSpace { node, needed_mib, free_mib })
+    })
 }
 
 #[cfg(test)]
