@@ -101,7 +101,7 @@ pub(crate) fn txn(request: wire::TxnRequest) -> Result<Txn, Failure> {
     })
 }
 
-fn key_value(found: KeyValue) -> wire::KeyValue {
+pub(crate) fn key_value(found: KeyValue) -> wire::KeyValue {
     let KeyValue { key, value, created, revision, version, lease } = found;
     let [create_revision, mod_revision, version] =
         [created, revision, version].map(u64::cast_signed);

@@ -1,5 +1,10 @@
 //! The service `KV`: ranges, puts, deletions, transactions and compaction.
 
+mod read;
+
+use std::pin::pin;
+
+use axum::response::Response;
 use bytes::Bytes;
 use prost::Message;
 
@@ -8,7 +13,6 @@ use tetrarch_etcd_client::messages::{
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use tetrarch_model::etcd::{Put, Refusal, Span, Step, Txn};
-use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_placement::Right;
 use tetrarch_service::etcd::{EtcdNamespace, Written};
 use tetrarch_service::request_counts::RequestKind;
@@ -17,8 +21,8 @@ use crate::call::{Call, header};
 use crate::convert;
 use crate::failure::Failure;
 
-fn check_length(request: &impl Message) -> Result<(), Refusal> {
-    if request.encoded_len() > ETCD_REQUEST_BYTES_MAX { Err(Refusal::TooLarge) } else { Ok(()) }
+fn check_length(call: &Call<'_>, length: usize) -> Result<(), Refusal> {
+    if length > call.listener.options.request_bytes_max { Err(Refusal::TooLarge) } else { Ok(()) }
 }
 
 /// Returns the rights for a write. One whose response has the versions before needs the right to read too.
@@ -61,18 +65,18 @@ fn response(call: &mut Call<'_>, namespace: &EtcdNamespace, written: Written) ->
     convert::txn_response(header(call.service(), namespace, revision), result)
 }
 
-pub(crate) async fn range(
-    call: &mut Call<'_>,
-    namespace: &EtcdNamespace,
-    request: RangeRequest,
-) -> Result<RangeResponse, Failure> {
-    let is_serializable = request.serializable;
-    let range = convert::range(request)?;
+pub(crate) async fn range(call: &mut Call<'_>) -> Result<Response, Failure> {
+    let namespace = call.admit().await?;
+    let request: RangeRequest = call.message().await?;
+    if request.revision > 0 {
+        call.request.audit().detail("revision", &request.revision.to_string());
+    }
+    let (options, range) = (read::options(request.serializable), convert::range(request)?);
     call.require(&[(Right::Read, range.span.clone())]).await?;
-    let read = namespace.range(&range, is_serializable, &call.context()).await?;
-    call.memory = read.memory;
-    call.request.count_for(namespace.name(), RequestKind::Read);
-    Ok(convert::range_response(header(call.service(), namespace, read.revision), read.result))
+    let sized =
+        read::in_time(call.ended(), pin!(namespace.size_range(&range, options, &call.context())))
+            .await?;
+    read::respond::<RangeResponse>(call, &namespace, sized).await
 }
 
 pub(crate) async fn put(
@@ -80,7 +84,7 @@ pub(crate) async fn put(
     namespace: &EtcdNamespace,
     request: PutRequest,
 ) -> Result<PutResponse, Failure> {
-    check_length(&request)?;
+    check_length(call, request.encoded_len())?;
     let put = convert::put(request);
     call.require(&rights_to_put(&put)).await?;
     let written = namespace.put(put, &call.context()).await?;
@@ -96,32 +100,44 @@ pub(crate) async fn delete_range(
     namespace: &EtcdNamespace,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Failure> {
-    check_length(&request)?;
-    let txn = Txn { then: vec![Step::Delete(convert::delete(request))], ..Txn::default() };
-    let TxnResponse { header, mut responses, .. } = execute(call, namespace, txn).await?;
+    check_length(call, request.encoded_len())?;
+    let delete = convert::delete(request);
+    let rights: Vec<_> =
+        rights_to_write(Right::Delete, &delete.span, delete.has_previous).collect();
+    call.require(&rights).await?;
+    let written = namespace.delete(delete, &call.context()).await?;
+    let TxnResponse { header, mut responses, .. } = response(call, namespace, written);
     Ok(DeleteRangeResponse {
         header,
         ..responses.pop().and_then(|step| step.response_delete_range).unwrap_or_default()
     })
 }
 
-pub(crate) async fn txn(
-    call: &mut Call<'_>,
-    namespace: &EtcdNamespace,
-    request: TxnRequest,
-) -> Result<TxnResponse, Failure> {
-    check_length(&request)?;
-    execute(call, namespace, convert::txn(request)?).await
+/// Returns whether a transaction has steps, and all are serializable ranges.
+fn is_serializable(request: &TxnRequest) -> bool {
+    let mut steps = request.success.iter().chain(&request.failure).peekable();
+    steps.peek().is_some()
+        && steps.all(|step| step.request_range.as_ref().is_some_and(|it| it.serializable))
 }
 
-async fn execute(
-    call: &mut Call<'_>,
-    namespace: &EtcdNamespace,
-    txn: Txn,
-) -> Result<TxnResponse, Failure> {
-    call.require(&rights_of(&txn)).await?;
-    let written = namespace.txn(txn, &call.context()).await?;
-    Ok(response(call, namespace, written))
+pub(crate) async fn txn(call: &mut Call<'_>) -> Result<Response, Failure> {
+    let namespace = call.admit().await?;
+    let request: TxnRequest = call.message().await?;
+    let (length, options) = (request.encoded_len(), read::options(is_serializable(&request)));
+    let txn = convert::txn(request)?;
+    txn.check_lists(call.listener.options.txn_ops_max)?;
+    let rights = rights_of(&txn);
+    call.require(&rights).await?;
+    let context = call.context();
+    if rights.iter().all(|(right, _)| *right == Right::Read) {
+        let sized =
+            read::in_time(call.ended(), Box::pin(namespace.size_txn(&txn, options, &context)))
+                .await?;
+        return Box::pin(read::respond::<TxnResponse>(call, &namespace, sized)).await;
+    }
+    check_length(call, length)?;
+    let response = response(call, &namespace, namespace.txn(txn, &context).await?);
+    Ok(call.protocol.respond(&response, call.service().memory()))
 }
 
 pub(crate) async fn compact(
@@ -129,6 +145,7 @@ pub(crate) async fn compact(
     namespace: &EtcdNamespace,
     request: CompactionRequest,
 ) -> Result<HeaderResponse, Failure> {
+    call.request.audit().detail("revision", &request.revision.to_string());
     // It deletes versions of all keys.
     call.require(&[(Right::Delete, Span::default())]).await?;
     let revision = u64::try_from(request.revision).map_err(|_negative| Refusal::Compacted(0))?;

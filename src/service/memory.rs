@@ -92,14 +92,15 @@ pub enum Purpose {
     LargeBody,
     /// The parsed form of a body, while it is converted.
     Parsing,
-    /// The lines of a batch that are being executed, and their results.
+    /// The lines of a batch that are being executed, and their results; or the keys that etcd's API sorts.
     Batch,
     /// A result or an event of at most [`MEMORY_SMALL_BYTES`], or the longest result that a write can
     /// have.
     SmallResult,
     /// A longer result or event.
     LargeResult,
-    /// Values that a batch reads a second time, because they exceeded its estimate.
+    /// Values that a batch reads a second time, because they exceeded its estimate; or unsent keys of a read of
+    /// etcd's API, which can be read a second time.
     BatchValues,
     /// A page of a scan, of lost writes, or of an export.
     Scan,
@@ -256,6 +257,11 @@ impl MemoryBudget {
         let mut account = self.0.account.lock();
         let reserved: usize = purposes.iter().map(|purpose| *account.of(*purpose)).sum();
         reserved >= account.limit / 2
+    }
+
+    /// Returns whether a reservation waits.
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.0.account.lock().waiters.is_empty()
     }
 
     /// Reserves bytes for a result or an event, without waiting.

@@ -11,33 +11,39 @@
 //! on [`tetrarch_model::etcd`] for the semantics.
 
 mod compaction;
+mod count_cache;
+mod election;
 mod feed;
 mod leases;
 mod load;
 mod members;
+mod quorum;
 mod range;
 pub(crate) mod replica;
 mod watch;
 mod write;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use tetrarch_model::etcd::{PartitionId, Refusal, Span, kubernetes_partition, partition_of_span};
-use tetrarch_model::{NamespaceId, Slot};
+use tetrarch_model::{GroupId, NamespaceId, Slot};
 use tetrarch_placement::{Layout, NamespaceEntry, slot_of};
 
 use crate::limits::ETCD_TRIMS_MAX;
 use crate::routing::route::RoutingTable;
 use crate::{Context, ErrorKind, Service, ServiceError};
 
+pub use election::{Candidacy, Candidate, Election, ElectionError};
 pub use feed::WatchEnd;
-pub use leases::LeaseLife;
+pub use leases::{LeaseLife, lease_text};
 pub use members::{EtcdMember, EtcdStatus};
-pub use range::RangeRead;
-pub use watch::{Delivery, EtcdWatches, Progress, WatchSpec};
+pub use range::{Measure, RangeRead, ReadOptions, SizedRead};
+pub use watch::{Delivery, EtcdWatches, EventsPart, LargeDelivery, Progress, WatchSpec};
 pub use write::Written;
 
 /// What all such namespaces of a node share.
@@ -46,11 +52,19 @@ pub(crate) struct EtcdState {
     feeds: feed::Feeds,
     /// The places of the removals of compacted rows.
     trims: Arc<Semaphore>,
+    /// For each group, the index of the last write that this node has acknowledged.
+    acknowledged: Mutex<BTreeMap<GroupId, u64>>,
+    counts: Arc<Mutex<count_cache::Counts>>,
 }
 
 impl Default for EtcdState {
     fn default() -> Self {
-        Self { feeds: feed::Feeds::default(), trims: Arc::new(Semaphore::new(ETCD_TRIMS_MAX)) }
+        Self {
+            feeds: feed::Feeds::default(),
+            trims: Arc::new(Semaphore::new(ETCD_TRIMS_MAX)),
+            acknowledged: Mutex::default(),
+            counts: Arc::default(),
+        }
     }
 }
 

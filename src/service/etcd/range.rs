@@ -1,168 +1,201 @@
-//! Reads a range of keys whole, in pages of one revision.
+//! Executes ranges and read-only transactions, at one revision of each partition.
 //!
-//! Promises: the result is reserved in the memory budget, or refused. A range over several partitions has no
-//! revision of its own: it is a native scan.
+//! gRPC sends the length of a message first. So a read has two passes: [`sizing`] divides the result into *parts* and
+//! measures them, and [`sending`] hands them out. A short result stays in memory between the passes. The parts of a
+//! long one are read again, one at a time.
+//!
+//! Promises: keys are held only within the memory budget, and a read waits for its share. A result is that of its
+//! revision, or ends with an error.
+
+mod pages;
+mod sending;
+mod sizing;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
 
 use tetrarch_model::Slot;
 use tetrarch_model::etcd::{
-    KeyValue, KeysQuery, Range, RangeCollector, RangeResult, Refusal, Wanted,
+    KeyValue, Range, RangeResult, Refusal, Span, StepResult, Txn, TxnResult,
 };
-use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
 
-use super::replica::Freshness;
+use self::pages::Pages;
+use self::sizing::{Sizing, Stop};
 use super::{EtcdError, EtcdNamespace};
-use crate::limits::{ETCD_STEP_MAX, SCAN_LIMIT_MAX};
 use crate::memory::{Purpose, Reservation};
-use crate::{Context, ErrorCode, ErrorKind, Item, KeyRange, RowFields, ScanRequest};
+use crate::{Context, ErrorKind};
 
-/// The bytes of the longest page.
-const PAGE_BYTES_MAX: usize = ETCD_PAGE_BYTES + ETCD_REQUEST_BYTES_MAX;
+/// The memory for the order of a result. A holder may wait for [`UNSENT`].
+const ORDER: Purpose = Purpose::Batch;
+/// The memory of keys that wait for their client. A holder may wait for that of a page.
+const UNSENT: Purpose = Purpose::BatchValues;
 
-/// The result of a read.
+/// Returns the encoded length of a key in a response.
+pub type Measure = fn(&KeyValue) -> usize;
+
+/// How a read is executed.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadOptions {
+    /// Whether any replica may serve it that has the writes which this node has acknowledged.
+    pub is_serializable: bool,
+    /// The length of a key.
+    pub measure: Measure,
+}
+
+/// The whole result of a range.
 #[derive(Debug)]
 pub struct RangeRead {
     /// The current revision.
     pub revision: u64,
     /// The keys.
     pub result: RangeResult,
-    /// The memory of the keys and of their encoded form, unless one key was requested.
+    /// The memory of the keys, unless they are short.
     pub memory: Option<Reservation>,
 }
 
+/// A result whose length is known.
+#[derive(Debug)]
+pub struct SizedRead {
+    /// The current revision.
+    pub revision: u64,
+    /// The result without its keys. That of a range has one step.
+    pub outline: TxnResult,
+    pages: Pages,
+    plan: Plan,
+}
+
+/// The keys of a result.
+#[derive(Debug, Default)]
+struct Plan {
+    /// The executed ranges in their order, each with the encoded length of its keys.
+    ranges: Vec<(Range, usize)>,
+    parts: Vec<Part>,
+    /// The keys of all parts, unless they must be read again.
+    kept: Option<Kept>,
+    /// The memory of the parts, and of keys that are being sorted.
+    memory: Option<Reservation>,
+}
+
+/// Consecutive keys of the result of one range, of about a page.
+#[derive(Debug, Default)]
+struct Part {
+    /// The number of the range.
+    range: usize,
+    /// The spans that have the keys, in the order of the result. Each is in one partition.
+    spans: Vec<Span>,
+    keys: usize,
+    /// The size of the keys in memory.
+    bytes: usize,
+}
+
+/// Keys of the first pass.
+#[derive(Debug, Default)]
+struct Kept {
+    keys: VecDeque<KeyValue>,
+    bytes: usize,
+    memory: Option<Reservation>,
+}
+
+#[derive(Clone, Copy)]
+enum Request<'a> {
+    Range(&'a Range),
+    Txn(Slot, &'a Txn),
+}
+
+fn single(key: &[u8]) -> Span {
+    let to: Bytes = crate::scan::range::after(key);
+    Span { from: to.slice(..key.len()), to: Some(to) }
+}
+
+fn overtaken() -> EtcdError {
+    let reason = "a compaction has overtaken the read: try again, or read fewer keys".to_owned();
+    ErrorKind::Overloaded { reason }.into()
+}
+
 impl EtcdNamespace {
-    /// Reads keys. A serializable read may be of any replica. Cancel-safe.
+    /// Reads a few keys whole. The caller bounds the result. Cancel-safe.
     ///
     /// # Errors
     ///
-    /// When the revision cannot be read, or the result does not fit into the memory budget.
+    /// As [`Self::size_range`].
     pub async fn range(
         &self,
         range: &Range,
         is_serializable: bool,
         context: &Context,
     ) -> Result<RangeRead, EtcdError> {
+        let options = ReadOptions { is_serializable, measure: KeyValue::bytes };
+        let read = Box::pin(self.size_range(range, options, context)).await?;
+        let (revision, mut whole, memory) = read.whole().await?;
+        let result = match whole.results.pop() {
+            Some((_, StepResult::Range(result))) => result,
+            _ => RangeResult::default(),
+        };
+        Ok(RangeRead { revision, result, memory })
+    }
+
+    /// Makes the first pass of a range. The deadline applies to the choice of the revision. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// When the revision cannot be read, the result is too long, or the node stays busy.
+    pub async fn size_range(
+        &self,
+        range: &Range,
+        options: ReadOptions,
+        context: &Context,
+    ) -> Result<SizedRead, EtcdError> {
         if range.span.from.is_empty() {
             return Err(Refusal::EmptyKey.into());
         }
-        let freshness = if is_serializable { Freshness::Any } else { Freshness::Linearizable };
-        let slot = match self.partition_prefix(&range.span) {
-            Ok(_) => self.slot_of(&range.span.from),
-            Err(_) if range.revision == 0 => return Box::pin(self.merge(range, context)).await,
-            Err(refusal) => return Err(refusal.into()),
-        };
-        loop {
-            match self.pages(slot, range, freshness, context).await {
-                // A compaction has overtaken the read.
-                Err(EtcdError::Refused(Refusal::Compacted(_))) if range.revision == 0 => {}
-                result => return result,
-            }
-            if self.service.env().clock.now() >= context.deadline {
-                let reason = "compactions have overtaken the read: read fewer keys".to_owned();
-                return Err(ErrorKind::Unavailable { reason }.into());
-            }
-        }
+        self.size(Request::Range(range), options, context).await
     }
 
-    async fn pages(
+    /// Makes the first pass of a transaction without writes, which needs no log entry. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::size_range`], and when the transaction is invalid.
+    pub async fn size_txn(
         &self,
-        slot: Slot,
-        range: &Range,
-        mut freshness: Freshness,
+        txn: &Txn,
+        options: ReadOptions,
         context: &Context,
-    ) -> Result<RangeRead, EtcdError> {
-        let mut memory = match range.span.is_single() {
-            true => None,
-            false => Some(self.reserve_page(context).await?),
-        };
-        let mut collector = RangeCollector::new(range);
-        let (mut span, mut current, mut later) = (range.span.clone(), None, None);
-        loop {
-            let wanted = Wanted::Keys(KeysQuery {
-                span,
-                revision: current.filter(|_| range.revision == 0).unwrap_or(range.revision),
-                is_continued: current.is_some(),
-                limit: collector.wanted(),
-                has_values: collector.needs_values(),
-            });
-            let answer;
-            (answer, freshness) =
-                self.read(slot, &wanted, freshness, later.as_ref().unwrap_or(context)).await?;
-            let revision = *current.get_or_insert(answer.state.revision);
-            answer.keys.into_iter().for_each(|found| collector.add(found));
-            collector.count(answer.counted);
-            if let Some(memory) = &mut memory {
-                self.hold(memory, &collector, answer.rest.is_some())?;
-            }
-            let Some(rest) = answer.rest else {
-                return Ok(RangeRead { revision, result: collector.finish(), memory });
-            };
-            (span, later) = (rest, Some(self.for_next_page(context)));
-        }
+    ) -> Result<SizedRead, EtcdError> {
+        txn.check()?;
+        self.size(Request::Txn(self.slot_of_txn(txn)?, txn), options, context).await
     }
 
-    /// Reads the current keys of several partitions.
-    async fn merge(&self, range: &Range, context: &Context) -> Result<RangeRead, EtcdError> {
-        let revision = self.revision(context).await?;
-        let mut collector = RangeCollector::new(range);
-        let request = ScanRequest {
-            range: KeyRange::new(b"", &range.span.from, range.span.to.as_deref()),
-            fields: if collector.needs_values() { RowFields::Rows } else { RowFields::Heads },
-            ..ScanRequest::default()
-        };
-        // Each page reserves its own memory.
-        let (mut memory, mut cursor) =
-            (self.service.memory().charge_for(Purpose::LargeResult, 0), None);
-        loop {
-            let (request, context) = (request.clone(), self.for_next_page(context));
-            let page =
-                self.service.scan(&self.name, request, SCAN_LIMIT_MAX, cursor.as_deref(), context);
-            let page = page.await?;
-            for item in page.items {
-                if let Item::Key { key, row: Some(row), .. } = item {
-                    collector.add(KeyValue::of(key, row));
-                }
-            }
-            self.hold(&mut memory, &collector, false)?;
-            cursor = page.next;
-            if cursor.is_none() {
-                return Ok(RangeRead {
-                    revision,
-                    result: collector.finish(),
-                    memory: Some(memory),
-                });
-            }
-        }
-    }
-
-    /// Returns the context of a further page: a long range may take longer than the timeout of a request.
-    fn for_next_page(&self, context: &Context) -> Context {
-        Context { deadline: self.service.env().clock.now() + ETCD_STEP_MAX, ..context.clone() }
-    }
-
-    async fn reserve_page(&self, context: &Context) -> Result<Reservation, EtcdError> {
-        let wait = context.deadline.since(self.service.env().clock.now()) / 2;
-        Ok(self.service.memory().reserve_for(Purpose::Scan, PAGE_BYTES_MAX, wait).await?)
-    }
-
-    /// Adjusts a reservation to the keys so far, their encoded form, and the next page.
-    fn hold(
+    async fn size(
         &self,
-        memory: &mut Reservation,
-        collector: &RangeCollector<'_>,
-        has_next_page: bool,
-    ) -> Result<(), EtcdError> {
-        let bytes = 2 * collector.bytes() + if has_next_page { PAGE_BYTES_MAX } else { 0 };
-        // One page is always possible, so that a client with a limit gets through.
-        if collector.bytes() > PAGE_BYTES_MAX && !memory.try_grow_to(bytes) {
-            let reason = format!(
-                "this node has no memory for a response of more than {} bytes in its budget of {} bytes: read the \
-                 keys with a limit, or raise --memory-budget-mib",
-                collector.bytes(),
-                self.service.memory().limit()
-            );
-            return Err(ErrorKind::Rejected { code: ErrorCode::ResultTooLarge, reason }.into());
+        request: Request<'_>,
+        options: ReadOptions,
+        context: &Context,
+    ) -> Result<SizedRead, EtcdError> {
+        let mut pages = Pages::new(self.clone(), options.is_serializable, context.clone());
+        let mut memory = None;
+        loop {
+            let mut sizing = Sizing::new(&mut pages, options.measure, memory.take());
+            let sized = sizing.run(request).await;
+            let plan = sizing.plan;
+            let stop = match sized {
+                Ok((revision, outline)) => return Ok(SizedRead { revision, outline, pages, plan }),
+                Err(stop) => stop,
+            };
+            // A holder must not wait for more.
+            drop(plan);
+            match stop {
+                Stop::Failed(error) => return Err(error),
+                Stop::NeedsMemory(bytes) => memory = Some(pages.reserve(ORDER, bytes).await?),
+                Stop::Overtaken if self.service.env().clock.now() >= context.deadline => {
+                    return Err(overtaken());
+                }
+                Stop::Overtaken => pages.forget_revisions(),
+            }
         }
-        memory.resize(bytes);
-        Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

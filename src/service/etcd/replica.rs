@@ -6,12 +6,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::etcd::{Answer, Query, Refusal, Wanted};
 use tetrarch_model::{GroupId, Slot, View, ViewError};
 use tetrarch_storage::state::Page;
 
+use super::count_cache::{Counts, QueryCounts};
 use super::{EtcdError, EtcdNamespace};
 use crate::limits::SESSION_WAIT_MAX;
 use crate::routing::forward::{ForwardError, GroupRequest, GroupResponse};
@@ -39,6 +41,17 @@ pub(crate) struct EtcdAnswer {
     answer: Result<Answer, Refusal>,
 }
 
+impl EtcdAnswer {
+    /// Returns the length of the first value, which is all that a short query can return.
+    pub(crate) fn first_value_bytes(&self) -> usize {
+        self.answer
+            .as_ref()
+            .ok()
+            .and_then(|answer| answer.keys.first())
+            .map_or(0, |it| it.value.len())
+    }
+}
+
 /// How new the state must be that a query reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Freshness {
@@ -56,6 +69,33 @@ pub(crate) struct ReplicaRows<'a> {
     pub(crate) group: GroupId,
 }
 
+type Rows = Vec<(Bytes, Bytes)>;
+
+impl ReplicaRows<'_> {
+    /// Returns the first rows of a range, and whether more may follow.
+    fn step(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        keys_only: bool,
+    ) -> Result<(Rows, bool), ViewError> {
+        let (from, to) = (Bytes::copy_from_slice(from), Some(Bytes::copy_from_slice(to)));
+        let page = Page {
+            from,
+            to,
+            reverse: false,
+            at: None,
+            limit,
+            bytes_max: Page::ONE_STEP,
+            keys_only,
+        };
+        let page =
+            self.groups.page(self.group, page).map_err(|error| ViewError(error.to_string()))?;
+        page.map(|page| (page.rows, page.more)).map_err(|error| ViewError(error.to_string()))
+    }
+}
+
 impl View for ReplicaRows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
         let row = self.groups.get(self.group, key);
@@ -66,23 +106,27 @@ impl View for ReplicaRows<'_> {
         let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
         loop {
             let next = rows.last().map(|(last, _)| crate::scan::range::after(last));
-            let page = Page {
-                from: next.unwrap_or_else(|| Bytes::copy_from_slice(from)),
-                to: Some(Bytes::copy_from_slice(to)),
-                reverse: false,
-                at: None,
-                limit: limit - rows.len(),
-                bytes_max: usize::MAX,
-                keys_only: false,
-            };
-            let page =
-                self.groups.page(self.group, page).map_err(|error| ViewError(error.to_string()))?;
-            let page = page.map_err(|error| ViewError(error.to_string()))?;
-            rows.extend(page.rows);
-            if !page.more || rows.len() >= limit {
+            let (found, has_more) =
+                self.scan_step(next.as_deref().unwrap_or(from), to, limit - rows.len())?;
+            rows.extend(found);
+            if !has_more || rows.len() >= limit {
                 return Ok(rows);
             }
         }
+    }
+
+    fn scan_step(&self, from: &[u8], to: &[u8], limit: usize) -> Result<(Rows, bool), ViewError> {
+        self.step(from, to, limit, false)
+    }
+
+    fn scan_keys(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<(Vec<Bytes>, bool), ViewError> {
+        let (rows, has_more) = self.step(from, to, limit, true)?;
+        Ok((rows.into_iter().map(|(key, _)| key).collect(), has_more))
     }
 }
 
@@ -102,20 +146,50 @@ impl LocalExecution<'_> {
         let (groups, group) = (&self.coordinator.groups, self.group);
         // A child of a resharding lacks rows until it owns its slots.
         self.check_ownership(query.partition.slot)?;
-        let answer = if query.is_short() {
-            query.run(&ReplicaRows { groups: &**groups, group })
+        let (cached, scope) = (&self.coordinator.etcd.counts, (self.epoch, query.partition));
+        let run = move |query: &Query, groups: &dyn LocalGroups, cached: &Mutex<Counts>| {
+            let mut counts = QueryCounts { cached, scope, offered: Vec::new() };
+            (query.run(&ReplicaRows { groups, group }, &mut counts), counts.offered)
+        };
+        let (answer, counts) = if query.is_short() {
+            run(query, &**groups, cached)
         } else {
-            let (groups, query) = (Arc::clone(groups), query.clone());
-            let read = move || query.run(&ReplicaRows { groups: &*groups, group });
-            self.coordinator.env.tasks.blocking(read).await
+            let (query, groups, cached) = (query.clone(), Arc::clone(groups), Arc::clone(cached));
+            self.coordinator.env.tasks.blocking(move || run(&query, &*groups, &cached)).await
         };
         let index = self.check_ownership(query.partition.slot)?;
         let answer = answer.map_err(|error| ForwardError::Stopped { reason: error.to_string() })?;
+        if answer.is_ok() && !counts.is_empty() {
+            cached.lock().add(scope, counts);
+        }
         Ok(EtcdAnswer { index, answer })
     }
 }
 
 impl EtcdNamespace {
+    /// Records a write before it is acknowledged, so that serializable reads at this node see it.
+    pub(super) fn acknowledge(&self, group: GroupId, index: u64) {
+        let mut acknowledged = self.service.coordinator.etcd.acknowledged.lock();
+        if let Some(known) = acknowledged.get_mut(&group) {
+            *known = index.max(*known);
+            return;
+        }
+        if let Some(catalog) = self.service.catalog() {
+            acknowledged.retain(|group, _| catalog.groups.contains_key(group));
+        }
+        acknowledged.insert(group, index);
+    }
+
+    /// Returns the freshness of a serializable read: it has the writes that this node has acknowledged.
+    pub(super) fn serializable(&self, slot: Slot) -> Freshness {
+        let coordinator = &self.service.coordinator;
+        let written = || {
+            let group = coordinator.routing_table()?.group(slot)?;
+            Some(Freshness::AtLeast(group, *coordinator.etcd.acknowledged.lock().get(&group)?))
+        };
+        written().unwrap_or(Freshness::Any)
+    }
+
     fn query_by(
         &self,
         routes: &RoutingTable,

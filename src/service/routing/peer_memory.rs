@@ -52,13 +52,17 @@ impl<'a> PeerMemory<'a> {
 
     /// Reserves the row of a read without waiting. Returns its length if there is no room for it.
     pub(super) fn lacks_room_for(&mut self, response: &GroupResponse) -> Option<usize> {
-        let GroupResponse::Read { row: Some(row), .. } = response else { return None };
-        if row.len() <= MEMORY_UNRESERVED_BYTES {
+        let bytes = match response {
+            GroupResponse::Read { row: Some(row), .. } => row.len(),
+            GroupResponse::Etcd(answer) => answer.first_value_bytes(),
+            _ => 0,
+        };
+        if bytes <= MEMORY_UNRESERVED_BYTES {
             return None;
         }
         let budget = self.budget;
         let reserved = self.reservation.get_or_insert_with(|| budget.charge_for(Purpose::Peer, 0));
-        (!reserved.try_grow_to(row.len())).then_some(row.len())
+        (!reserved.try_grow_to(bytes)).then_some(bytes)
     }
 
     /// Returns a response that keeps its memory reserved until it is sent.

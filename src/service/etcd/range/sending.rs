@@ -1,0 +1,209 @@
+//! The second pass of a read: hands out the parts of the result.
+//!
+//! Promises: a client that does not read delays others for at most [`ETCD_UNSENT_HOLD_MAX`]. Then its keys are dropped,
+//! and read again when it continues. A compaction ends a response only if it has removed a version that is yet to be
+//! sent.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use futures_util::Stream;
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
+
+use tetrarch_model::etcd::{KeyValue, KeysQuery, Range, Refusal, Span, StepResult, TxnResult};
+
+use super::pages::{Pages, Snapshot};
+use super::{Kept, Part, SizedRead, UNSENT, overtaken};
+use crate::etcd::{EtcdError, Written};
+use crate::limits::{ETCD_PIECE_BYTES, ETCD_REREADS_PARALLEL_MAX, ETCD_UNSENT_HOLD_MAX};
+use crate::memory::{MemoryBudget, Reservation};
+
+/// What a response holds while it waits for its client.
+#[derive(Default)]
+struct Unsent {
+    /// The part that is being sent.
+    encoded: Option<Bytes>,
+    /// The keys of the later parts.
+    kept: Option<Kept>,
+}
+
+impl Unsent {
+    fn take_part(&mut self, part: &Part) -> Option<(Vec<KeyValue>, Option<Reservation>)> {
+        let Kept { keys, memory, .. } = self.kept.as_mut()?;
+        Some((keys.drain(..part.keys).collect(), memory.as_mut().map(|it| it.split(part.bytes))))
+    }
+}
+
+/// Frees the memory of a response whenever others wait for some, until the response ends.
+async fn evict(unsent: Weak<Mutex<Unsent>>, budget: MemoryBudget) {
+    loop {
+        tokio::time::sleep(ETCD_UNSENT_HOLD_MAX).await;
+        let Some(unsent) = unsent.upgrade() else { return };
+        if budget.has_waiters() {
+            *unsent.lock() = Unsent::default();
+        }
+    }
+}
+
+/// Gives each range of a result the next list of keys.
+fn fill(result: &mut TxnResult, lists: &mut impl Iterator<Item = Vec<KeyValue>>) {
+    for (_, step) in &mut result.results {
+        match step {
+            StepResult::Range(range) => range.keys = lists.next().unwrap_or_default(),
+            StepResult::Txn(nested) => fill(nested, lists),
+            StepResult::Put(_) | StepResult::Delete(..) => {}
+        }
+    }
+}
+
+impl SizedRead {
+    /// Returns the encoded length of the keys of each range in the outline, depth first.
+    pub fn lengths(&self) -> impl Iterator<Item = usize> {
+        self.plan.ranges.iter().map(|(_, length)| *length)
+    }
+
+    /// Returns whether the keys are no longer than one piece.
+    pub fn is_short(&self) -> bool {
+        self.lengths().sum::<usize>() <= ETCD_PIECE_BYTES
+    }
+
+    /// Returns the revision, the result with all its keys, and their memory.
+    ///
+    /// # Errors
+    ///
+    /// When keys cannot be read again.
+    pub async fn whole(mut self) -> Result<Written, EtcdError> {
+        let (parts, mut kept) = (std::mem::take(&mut self.plan.parts), self.plan.kept.take());
+        let memory = match &mut kept {
+            Some(kept) => kept.memory.take(),
+            None => Some(self.pages.reserve(UNSENT, parts.iter().map(|it| it.bytes).sum()).await?),
+        };
+        let mut lists = vec![Vec::new(); self.plan.ranges.len()];
+        for part in &parts {
+            let list = lists.get_mut(part.range).expect("each part has its range");
+            match &mut kept {
+                Some(kept) => list.extend(kept.keys.drain(..part.keys)),
+                None => list.extend(Box::pin(self.read_again(part)).await?),
+            }
+        }
+        fill(&mut self.outline, &mut lists.into_iter());
+        Ok((self.revision, self.outline, memory))
+    }
+
+    /// Returns the encoded keys in short pieces, each with the number of its range. `encode` gets some keys and whether
+    /// they are the first of their range, and must be deterministic. The stream ends at the first error.
+    pub fn pieces(
+        mut self,
+        encode: fn(Vec<KeyValue>, bool) -> Vec<u8>,
+    ) -> impl Stream<Item = Result<(usize, Bytes), EtcdError>> + Send {
+        let service = self.pages.namespace.service.clone();
+        let unsent = Arc::new(Mutex::new(Unsent { encoded: None, kept: self.plan.kept.take() }));
+        service
+            .env()
+            .tasks
+            .spawn("etcd unsent keys", evict(Arc::downgrade(&unsent), service.memory().clone()));
+        async_stream::try_stream! {
+            let mut last_range = None;
+            for part in std::mem::take(&mut self.plan.parts) {
+                let is_first = last_range.replace(part.range) != Some(part.range);
+                let (mut sent, mut is_done) = (0, false);
+                while !is_done {
+                    let held = unsent.lock().encoded.clone();
+                    let encoded = match held {
+                        Some(encoded) => encoded,
+                        None => self.load(&part, &unsent, |keys| encode(keys, is_first)).await?,
+                    };
+                    let end = encoded.len().min(sent + ETCD_PIECE_BYTES);
+                    // A copy, since a slice would keep the whole part in the connection.
+                    let piece = Bytes::copy_from_slice(&encoded.slice(sent..end));
+                    (sent, is_done) = (end, end == encoded.len());
+                    unsent.lock().encoded = (!is_done).then_some(encoded);
+                    yield (part.range, piece);
+                }
+            }
+        }
+    }
+
+    async fn load(
+        &mut self,
+        part: &Part,
+        unsent: &Mutex<Unsent>,
+        encode: impl FnOnce(Vec<KeyValue>) -> Vec<u8>,
+    ) -> Result<Bytes, EtcdError> {
+        let kept = unsent.lock().take_part(part);
+        let (keys, memory) = if let Some(kept) = kept {
+            kept
+        } else {
+            let memory = self.pages.reserve(UNSENT, part.bytes).await?;
+            (Box::pin(self.read_again(part)).await?, Some(memory))
+        };
+        let encoded = encode(keys);
+        let mut memory = memory.unwrap_or_else(|| self.pages.budget().charge_for(UNSENT, 0));
+        memory.resize(encoded.len());
+        Ok(memory.attach(encoded))
+    }
+
+    async fn read_again(&mut self, part: &Part) -> Result<Vec<KeyValue>, EtcdError> {
+        let (range, _) = self.plan.ranges.get(part.range).expect("each part has its range");
+        let (mut keys, mut compacted) = (Vec::with_capacity(part.keys), None);
+        for spans in part.spans.chunks(ETCD_REREADS_PARALLEL_MAX) {
+            tokio::task::coop::consume_budget().await;
+            let mut snapshots = Vec::new();
+            for span in spans {
+                snapshots
+                    .push(self.pages.snapshot(self.pages.namespace.slot_of(&span.from)).await?);
+            }
+            let reads =
+                spans.iter().zip(snapshots).map(|(span, at)| self.pages.surviving(range, span, at));
+            for (found, refusal) in try_join_all(reads).await? {
+                keys.extend(found);
+                compacted = compacted.or(refusal);
+            }
+        }
+        if (keys.len(), keys.iter().map(KeyValue::bytes).sum()) == (part.keys, part.bytes) {
+            return Ok(keys);
+        }
+        Err(compacted.filter(|_| range.revision != 0).map_or_else(overtaken, EtcdError::from))
+    }
+}
+
+impl Pages {
+    /// Returns the keys of a range within a span. If their revision is compacted, returns those that have not changed
+    /// since, and that refusal.
+    async fn surviving(
+        &self,
+        range: &Range,
+        span: &Span,
+        snapshot: Snapshot,
+    ) -> Result<(Vec<KeyValue>, Option<Refusal>), EtcdError> {
+        let revision = snapshot.state.readable(range.revision)?;
+        let (mut keys, mut compacted, mut rest) = (Vec::new(), None, Some(span.clone()));
+        while let Some(span) = rest.clone() {
+            let query = KeysQuery {
+                span,
+                revision: if compacted.is_some() { 0 } else { revision },
+                is_continued: true,
+                limit: usize::MAX,
+                has_values: !range.keys_only,
+            };
+            match self.page_after(snapshot, query).await {
+                Ok((page, _memory)) => {
+                    keys.extend(
+                        page.keys
+                            .into_iter()
+                            .filter(|it| it.revision <= revision && range.admits(it)),
+                    );
+                    rest = page.rest;
+                }
+                Err(EtcdError::Refused(refusal @ Refusal::Compacted(_))) => {
+                    if compacted.replace(refusal).is_some() {
+                        break;
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok((keys, compacted))
+    }
+}
