@@ -43,7 +43,7 @@ use crate::limits::AUDIT_QUEUE_RECORDS;
 pub(crate) use certificates::RefusedCertificates;
 use file::AuditFiles;
 use limits::AUDIT_QUEUE_BYTES;
-pub(crate) use request::{AuditNotes, AuditedRequest};
+pub(crate) use request::{AuditNotes, AuditedRequest, Subject};
 pub use token_file::AuditedTokenFile;
 
 /// The status of the record that precedes an administrative change.

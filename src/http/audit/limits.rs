@@ -14,3 +14,6 @@ pub(super) const AUDIT_RECORD_KEYS_MAX: usize = 128;
 
 /// Time after the report of a refused client certificate in which further ones are only counted.
 pub(super) const AUDIT_CERTIFICATE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Most query parameters in the target of a record. A valid request has fewer that name its target.
+pub(super) const AUDIT_PARAMETERS_MAX: usize = 6;

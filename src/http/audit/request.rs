@@ -15,13 +15,14 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
+use tetrarch_model::etcd::Span;
 use tetrarch_placement::{AccessState, Right};
 use tetrarch_service::{Access, ErrorCode, Outcome, RequestId, Service};
 
 use super::limits::{AUDIT_AHEAD_WAIT_MAX, AUDIT_RECORD_KEYS_MAX};
-use super::text::{body_fields, remove_tokens, target, without_tokens};
+use super::text::{body_fields, key_text, remove_tokens, target, without_tokens};
 use super::{AuditLog, AuditRecord, Kind, STATUS_CLIENT_LEFT, outcome_name};
 use crate::access::Need;
 use crate::limits::ADMIN_BODY_BYTES_MAX;
@@ -186,7 +187,8 @@ impl Drop for AuditedRequest {
             Class::Transfer | Class::Other => Kind::Data,
         };
         let mut details = body_fields(&notes.body);
-        details.append(&mut notes.details);
+        // The messages of a stream need them later.
+        details.extend(notes.details.clone());
         let (outcome, reason, pending) =
             (outcome_name(outcome), notes.reason.take(), notes.pending);
         drop(notes);
@@ -219,7 +221,7 @@ impl Known {
             user,
             from: self.from.map(|address| address.to_string()),
             method: self.method,
-            target: without_tokens(&target(&self.uri), access),
+            target: target(&self.uri, access),
             reason: record.reason.as_ref().map(|reason| without_tokens(reason, access)),
             ..record
         }
@@ -228,6 +230,14 @@ impl Known {
 
 /// An operation in a body: the rights that it needs, and its key.
 pub(crate) type Operation<'a> = (&'a [Right], &'a [u8]);
+
+/// What a message of a stream is about.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Subject<'a> {
+    Keys(Right, &'a Span),
+    /// A lease of etcd's API.
+    Lease(i64),
+}
 
 /// The handle with which a handler adds to the record of its request. Without an audit log it does nothing.
 #[derive(Clone, Debug, Default)]
@@ -258,13 +268,16 @@ impl AuditNotes {
 
     /// Writes a record of its own for a message of a stream, with the details of the request: if it is refused for a
     /// reason, or all requests are recorded.
-    pub(crate) fn message(&self, operation: Option<Operation<'_>>, reason: Option<&str>) {
+    pub(crate) fn message(&self, subject: Subject<'_>, reason: Option<&str>) {
         let Some(known) = self.0.as_ref().filter(|it| reason.is_some() || it.log.includes_data)
         else {
             return;
         };
         let mut details = known.notes.lock().details.clone();
-        details.append(&mut keys_by_right(operation.into_iter()));
+        match subject {
+            Subject::Keys(right, span) => details.extend(spans_by_right(&[(right, span.clone())])),
+            Subject::Lease(id) => details.extend([("lease".to_owned(), format!("{id:x}").into())]),
+        }
         let (kind, status, outcome) = match reason {
             Some(_) => (Kind::Refusal, 403, Outcome::NotApplied),
             None => (Kind::Data, 200, Outcome::Applied),
@@ -277,6 +290,20 @@ impl AuditNotes {
     pub(crate) fn transaction<'a>(&self, operations: impl Iterator<Item = Operation<'a>>) {
         if let Some(known) = self.0.as_ref().filter(|known| known.log.includes_data) {
             known.notes.lock().details.append(&mut keys_by_right(operations));
+        }
+    }
+
+    /// Adds keys and ranges, if all requests are recorded.
+    pub(crate) fn spans(&self, needs: &[(Right, Span)]) {
+        if let Some(known) = self.0.as_ref().filter(|known| known.log.includes_data) {
+            known.notes.lock().details.extend(spans_by_right(needs));
+        }
+    }
+
+    /// Adds keys for which the client lacks a right, unless [`Self::spans`] has added all keys.
+    pub(crate) fn lacks(&self, right: Right, span: &Span) {
+        if let Some(known) = self.0.as_ref().filter(|known| !known.log.includes_data) {
+            known.notes.lock().details.extend(spans_by_right(&[(right, span.clone())]));
         }
     }
 
@@ -317,9 +344,22 @@ fn keys_by_right<'a>(operations: impl Iterator<Item = Operation<'a>>) -> Map<Str
             if let Value::Array(keys) =
                 lists.entry(right.name()).or_insert(Value::Array(Vec::new()))
             {
-                keys.push(String::from_utf8_lossy(key).into());
+                keys.push(key_text(key).into());
             }
         }
     }
     lists
+}
+
+/// Returns the first key of each span as [`keys_by_right`] does, and under `ranges` each span that is not one key.
+fn spans_by_right(needs: &[(Right, Span)]) -> Map<String, Value> {
+    let firsts = needs.iter().map(|(right, span)| (std::slice::from_ref(right), &*span.from));
+    let mut details = keys_by_right(firsts);
+    let range = |(right, span): &(Right, Span)| {
+        let (start, end) = (key_text(&span.from), span.to.as_deref().map(key_text));
+        json!({"permission": right.name(), "start": start, "end": end})
+    };
+    let ranges: Vec<_> = needs.iter().filter(|(_, span)| !span.is_single()).map(range).collect();
+    details.extend((!ranges.is_empty()).then(|| ("ranges".to_owned(), ranges.into())));
+    details
 }

@@ -118,6 +118,20 @@ async fn with_data_the_keys_of_bodies_are_recorded_without_values() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_record_names_the_whole_target() {
+    let node = Audited::new(true);
+    let release = "/v1/ns/default/lock?name64=_w&token=7";
+    assert_eq!(node.record("admin", ("DELETE", release), "").await["target"], release);
+    let mistaken = format!("/v1/ns/default/locks/a?token={SECRET}");
+    let record = node.record("admin", ("DELETE", &mistaken), "").await;
+    assert_eq!(record["target"], "/v1/ns/default/locks/a");
+    let scan = format!("/v1/ns/default/keys?start={}&end=b", "a".repeat(2 * AUDIT_TARGET_BYTES));
+    let record = node.record("admin", ("GET", &scan), "").await;
+    assert!(record["target"].as_str().unwrap().ends_with("aa&end=b"), "{record}");
+    assert_eq!(text::key_text(b"\xc3\xa9\xfe\xff"), r"é\xfe\xff");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_change_whose_client_leaves_is_recorded_as_unknown() {
     let node = Audited::new(false);
     let mut change = Box::pin(node.api.ask("admin", ("POST", "/v1/namespaces"), r#"{"name":"x"}"#));

@@ -10,9 +10,12 @@ use serde_json::{Map, Value};
 use tetrarch_placement::{AccessState, TokenHash};
 use tetrarch_service::token_hash;
 
+use super::limits::AUDIT_PARAMETERS_MAX;
 use crate::is_token;
 use crate::limits::AUDIT_TARGET_BYTES;
-use crate::parameters::query::{END, KEY, PREFIX, START};
+use crate::parameters::query::{
+    END, END64, KEY, KEY64, LEASE, NAME64, NAMESPACE, PREFIX, PREFIX64, START, START64, TOKEN,
+};
 
 /// The fields of administrative bodies that are recorded: all but `token`.
 pub(super) const BODY_FIELDS: &[&str] = &[
@@ -61,22 +64,36 @@ const TOKENS_PATH: &str = "/v1/auth/tokens/";
 /// The characters at which a text is divided into the words that may be tokens.
 const SEPARATORS: [char; 6] = ['/', '?', '&', '=', '"', ' '];
 
-/// Returns the path, with the parameters that name keys.
-pub(super) fn target(uri: &Uri) -> String {
+/// Returns the path, with the parameters that name keys, locks and their holders. Each part is cut by itself, so that
+/// a long start of a range does not hide its end.
+pub(super) fn target(uri: &Uri, access: &AccessState) -> String {
     let mut target = match uri.path().strip_prefix(TOKENS_PATH) {
         Some(id) if !TokenHash::is_id(id) => format!("{TOKENS_PATH}(not an id)"),
-        _ => uri.path().to_owned(),
+        _ => without_tokens(uri.path(), access),
     };
-    let names_keys = |pair: &&str| {
-        let name = pair.split('=').next().unwrap_or_default();
-        [KEY, PREFIX, START, END].iter().any(|known| known.name() == name.trim_end_matches("64"))
+    let names_target = |pair: &&str| {
+        let keys = [KEY, KEY64, PREFIX, PREFIX64, START, START64, END, END64, NAME64];
+        keys.iter().any(|known| known.value_in(pair).is_some())
+            || NAMESPACE.value_in(pair).or(LEASE.value_in(pair)).is_some()
+            // A fencing token is a number. Anything else under this name may be a secret.
+            || TOKEN.value_in(pair).is_some_and(|raw| TOKEN.parse(raw).is_ok())
     };
-    let pairs = uri.query().unwrap_or_default().split('&').filter(names_keys);
-    for (number, pair) in pairs.enumerate() {
+    let pairs = uri.query().unwrap_or_default().split('&').filter(names_target);
+    for (number, pair) in pairs.take(AUDIT_PARAMETERS_MAX).enumerate() {
         target.push(if number == 0 { '?' } else { '&' });
-        target.push_str(pair);
+        target.push_str(&without_tokens(pair, access));
     }
     target
+}
+
+/// Returns a key as text, with `\xNN` for each byte that is not UTF-8.
+pub(super) fn key_text(key: &[u8]) -> String {
+    let mut text = String::with_capacity(key.len());
+    for chunk in key.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }
 
 /// Returns the recorded fields of a body; none if it is no JSON object.
