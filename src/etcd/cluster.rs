@@ -1,22 +1,17 @@
-//! What a client asks about the cluster and itself: members, status, alarms, health, and Authenticate.
-
-use axum::response::Response;
-use serde_json::json;
+//! What a client asks about the cluster and itself: members, status, alarms, and authentication.
 
 use tetrarch_etcd_client::Code;
 use tetrarch_etcd_client::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, AuthenticateRequest, AuthenticateResponse,
-    DefragmentRequest, HeaderResponse, Member, MemberListRequest, MemberListResponse,
-    StatusRequest, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AuthStatusRequest, AuthStatusResponse,
+    AuthenticateRequest, AuthenticateResponse, DefragmentRequest, HeaderResponse, Member,
+    MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
+use tetrarch_service::Access;
 use tetrarch_service::etcd::EtcdNamespace;
-use tetrarch_service::{Access, Context};
 
-use crate::Listener;
 use crate::call::{Call, TERM, header};
 use crate::failure::Failure;
-use crate::limits::{ETCD_VERSION, HEALTH_TIMEOUT};
-use crate::protocol::Protocol;
+use crate::limits::ETCD_VERSION;
 
 /// `AlarmRequest::action` that raises an alarm.
 const ACTIVATE: i32 = 1;
@@ -109,6 +104,7 @@ pub(crate) async fn defragment(
 /// Returns the password as the token, if it is a token of the user.
 pub(crate) async fn authenticate(call: &mut Call<'_>) -> Result<AuthenticateResponse, Failure> {
     let AuthenticateRequest { name, password } = call.message().await?;
+    call.request.audit().detail("user", &name);
     call.present(&password);
     let is_other = |access: &Access| access.user().is_some_and(|user| user != name);
     match call.authorize(|access| is_other(access).then(|| format!("the name {name:?}"))).await {
@@ -131,18 +127,17 @@ pub(crate) async fn authenticate(call: &mut Call<'_>) -> Result<AuthenticateResp
     }
 }
 
-/// Answers anybody whether a linearizable read of the namespace succeeds.
-pub(crate) async fn health(listener: &Listener) -> Response {
-    let service = listener.api.service();
-    let context = Context::new(service.env().clock.now() + HEALTH_TIMEOUT, "health");
-    let read = async {
-        service.etcd(&listener.options.namespace, &context).await?.revision(&context).await
-    };
-    match read.await {
-        Ok(_) => Protocol::json(200, &json!({"health": "true", "reason": ""})),
-        Err(error) => Protocol::json(
-            503,
-            &json!({"health": "false", "reason": Failure::from(error).status.message}),
-        ),
-    }
+/// Returns whether the cluster requires authentication. The epoch of the catalog stands for etcd's revision of the
+/// users and roles: it rises when they change.
+pub(crate) async fn auth_status(
+    call: &mut Call<'_>,
+    namespace: &EtcdNamespace,
+    _: AuthStatusRequest,
+) -> Result<AuthStatusResponse, Failure> {
+    let revision = namespace.revision(&call.context()).await?;
+    Ok(AuthStatusResponse {
+        header: header(call.service(), namespace, revision),
+        enabled: call.request.access().user().is_some(),
+        auth_revision: call.service().catalog().map_or(0, |catalog| catalog.epoch),
+    })
 }

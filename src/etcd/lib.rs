@@ -1,7 +1,7 @@
 //! The server of etcd's v3 API, for one namespace: gRPC and the JSON gateway on one port.
 //!
 //! ```text
-//!   the HTTP server ---> `routes` ---> a `Call` (limits, user, audit log) ---> kv, leases, watch, cluster
+//!   the HTTP server ---> `routes` ---> a `Call` (limits, user, audit log) ---> kv, leases, watch, elections, cluster
 //!                                        '-- `protocol`: gRPC or JSON          '--> service::etcd
 //! ```
 //!
@@ -13,7 +13,9 @@
 mod call;
 mod cluster;
 mod convert;
+mod elections;
 mod failure;
+mod health;
 mod kv;
 mod leases;
 pub mod limits;
@@ -50,6 +52,9 @@ struct Listener {
 
 /// Creates the HTTP service of a listener.
 pub fn service(api: OtherApi, options: EtcdOptions) -> HttpService {
+    let rules = api.grpc_rules(call::kind_of);
     let listener = Arc::new(Listener { api, options });
-    HttpService::of_handler(move |request| Box::pin(routes::handle(Arc::clone(&listener), request)))
+    HttpService::of_handler(rules, move |request| {
+        Box::pin(routes::handle(Arc::clone(&listener), request))
+    })
 }

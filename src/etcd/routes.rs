@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::Request;
-use axum::http::Method;
+use axum::http::{Method, header};
 use axum::response::Response;
 use serde_json::json;
 
@@ -12,11 +12,12 @@ use tetrarch_service::Outcome;
 
 use crate::call::Call;
 use crate::failure::{Failure, FailureKind};
+use crate::health::Probe;
 use crate::limits::ETCD_VERSION;
 use crate::protocol::Protocol;
-use crate::{Listener, cluster, kv, leases, watch};
+use crate::{Listener, cluster, elections, health, kv, leases, watch};
 
-/// The paths of the gateway, with their gRPC methods.
+/// The paths of the gateway, with their gRPC methods. The package `etcdserverpb` is left out.
 const GATEWAY: &[(&str, &str)] = &[
     ("kv/range", "KV/Range"),
     ("kv/put", "KV/Put"),
@@ -37,12 +38,23 @@ const GATEWAY: &[(&str, &str)] = &[
     ("maintenance/alarm", "Maintenance/Alarm"),
     ("maintenance/defragment", "Maintenance/Defragment"),
     ("auth/authenticate", "Auth/Authenticate"),
+    ("auth/status", "Auth/AuthStatus"),
+    ("lock/lock", "/v3lockpb.Lock/Lock"),
+    ("lock/unlock", "/v3lockpb.Lock/Unlock"),
+    ("election/campaign", "/v3electionpb.Election/Campaign"),
+    ("election/proclaim", "/v3electionpb.Election/Proclaim"),
+    ("election/leader", "/v3electionpb.Election/Leader"),
+    ("election/observe", "/v3electionpb.Election/Observe"),
+    ("election/resign", "/v3electionpb.Election/Resign"),
 ];
 
 /// Words in the paths of calls that are not served, with what does their job.
 const ELSEWHERE: &[(&[&str], &str)] = &[
-    (&["auth"], "users, roles and tokens are changed with `tetrarch auth`"),
-    (&["snapshot"], "backups are made with `tetrarch backup create`"),
+    (&["auth"], "users, roles and tokens are listed and changed with `tetrarch auth`"),
+    (
+        &["snapshot"],
+        "backups are made with `tetrarch backup create`, and `tetrarch etcd copy --to` copies the keys into an etcd",
+    ),
     (&["hash"], "replicas are compared with `tetrarch cluster verify`"),
     (&["moveleader", "transfer-leadership"], "leaders are moved with `tetrarch cluster move`"),
     (
@@ -50,10 +62,6 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
         "nodes join with `tetrarch serve --join`, and leave with `tetrarch cluster remove`",
     ),
     (&["downgrade"], "see `tetrarch cluster finalize`"),
-    (
-        &["lock", "election"],
-        "use the locks and elections of the client library, which need only keys and leases, or `tetrarch lock`",
-    ),
 ];
 
 /// Answers a request.
@@ -65,7 +73,7 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
     let kind = request.headers().get("content-type");
     let (protocol, method) = match (below, uri.path()) {
         _ if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) => {
-            (Protocol::Grpc, uri.path().strip_prefix("/etcdserverpb."))
+            (Protocol::Grpc, uri.path().strip_prefix("/etcdserverpb.").or(Some(uri.path())))
         }
         (Some(below), _) => (
             Protocol::Gateway,
@@ -77,20 +85,23 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
                 &json!({"etcdserver": ETCD_VERSION, "etcdcluster": "3.5.0"}),
             );
         }
-        // A liveness probe asks so, and must not fail for the lack of a majority.
-        (None, "/health") if uri.query().is_some_and(|it| it.contains("serializable=true")) => {
-            return Protocol::json(200, &json!({"health": "true", "reason": ""}));
-        }
-        (None, "/health" | "/readyz") => return Box::pin(cluster::health(&listener)).await,
-        (None, "/livez") => return Protocol::json(200, &json!({"health": "true"})),
         (None, _) => {
+            if let Some(probe) = Probe::at(&uri) {
+                return Box::pin(probe.answer(&listener)).await;
+            }
             let text = "this port serves etcd's v3 API below /v3/; the native API, the web UI and /metrics are at the node's own port";
             return Protocol::Gateway.refuse(&Failure::new(Code::NOT_FOUND, text));
         }
     };
     // The origin check lets a web page send other methods.
     if request.method() != Method::POST {
-        return protocol.refuse(&Failure::new(Code::UNIMPLEMENTED, "use the method POST"));
+        let text = match request.headers().contains_key(header::SEC_WEBSOCKET_KEY) {
+            true => {
+                "Tetrarch does not serve WebSocket: use gRPC, or POST to this path and read the streamed response"
+            }
+            false => "use the method POST",
+        };
+        return protocol.refuse(&Failure::new(Code::UNIMPLEMENTED, text));
     }
     let mut call = match Call::begin(&listener, protocol, request) {
         Ok(call) => call,
@@ -127,10 +138,10 @@ async fn execute(call: &mut Call<'_>, method: &str, path: &str) -> Result<Respon
         }};
     }
     Ok(match method {
-        "KV/Range" => unary!(kv::range),
+        "KV/Range" => Box::pin(kv::range(call)).await?,
         "KV/Put" => unary!(kv::put),
         "KV/DeleteRange" => unary!(kv::delete_range),
-        "KV/Txn" => unary!(kv::txn),
+        "KV/Txn" => Box::pin(kv::txn(call)).await?,
         "KV/Compact" => unary!(kv::compact),
         "Watch/Watch" => Box::pin(watch::watch(call)).await?,
         "Lease/LeaseGrant" => unary!(leases::grant),
@@ -145,6 +156,18 @@ async fn execute(call: &mut Call<'_>, method: &str, path: &str) -> Result<Respon
         "Auth/Authenticate" => {
             protocol.respond(&Box::pin(cluster::authenticate(call)).await?, memory)
         }
+        "Auth/AuthStatus" => unary!(cluster::auth_status),
+        "/v3lockpb.Lock/Lock" => unary!(elections::lock),
+        "/v3lockpb.Lock/Unlock" => unary!(elections::unlock),
+        "/v3electionpb.Election/Campaign" => unary!(elections::campaign),
+        "/v3electionpb.Election/Proclaim" => unary!(elections::proclaim),
+        "/v3electionpb.Election/Leader" => unary!(elections::leader),
+        "/v3electionpb.Election/Resign" => unary!(elections::resign),
+        "/v3electionpb.Election/Observe" => Box::pin(elections::observe(call)).await?,
+        "/grpc.health.v1.Health/Check" => {
+            protocol.respond(&Box::pin(health::check(call)).await?, memory)
+        }
+        "/grpc.health.v1.Health/Watch" => Box::pin(health::watch(call)).await?,
         _ => return Err(not_served(path)),
     })
 }

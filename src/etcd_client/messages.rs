@@ -1,4 +1,4 @@
-//! The messages, with the field numbers and names of `rpc.proto` and `kv.proto` of etcd 3.5.
+//! The messages, with the field numbers and names of the `.proto` files of etcd 3.5 and of gRPC's health service.
 //!
 //! The members of a `oneof` are separate fields, which is the same on the wire. Defaults are left out in both
 //! encodings.
@@ -71,29 +71,39 @@ pub trait Request: prost::Message + Default {
 macro_rules! methods {
     ($($path:literal: $request:ident => $response:ident;)+) => {$(
         impl Request for $request {
-            const PATH: &'static str = concat!("/etcdserverpb.", $path);
+            const PATH: &'static str = $path;
             type Response = $response;
         }
     )+};
 }
 
 methods! {
-    "KV/Range": RangeRequest => RangeResponse;
-    "KV/Put": PutRequest => PutResponse;
-    "KV/DeleteRange": DeleteRangeRequest => DeleteRangeResponse;
-    "KV/Txn": TxnRequest => TxnResponse;
-    "KV/Compact": CompactionRequest => HeaderResponse;
-    "Watch/Watch": WatchRequest => WatchResponse;
-    "Lease/LeaseGrant": LeaseGrantRequest => LeaseResponse;
-    "Lease/LeaseRevoke": LeaseRevokeRequest => HeaderResponse;
-    "Lease/LeaseKeepAlive": LeaseKeepAliveRequest => LeaseResponse;
-    "Lease/LeaseTimeToLive": LeaseTimeToLiveRequest => LeaseTimeToLiveResponse;
-    "Lease/LeaseLeases": LeaseLeasesRequest => LeaseLeasesResponse;
-    "Cluster/MemberList": MemberListRequest => MemberListResponse;
-    "Maintenance/Status": StatusRequest => StatusResponse;
-    "Maintenance/Alarm": AlarmRequest => AlarmResponse;
-    "Maintenance/Defragment": DefragmentRequest => HeaderResponse;
-    "Auth/Authenticate": AuthenticateRequest => AuthenticateResponse;
+    "/etcdserverpb.KV/Range": RangeRequest => RangeResponse;
+    "/etcdserverpb.KV/Put": PutRequest => PutResponse;
+    "/etcdserverpb.KV/DeleteRange": DeleteRangeRequest => DeleteRangeResponse;
+    "/etcdserverpb.KV/Txn": TxnRequest => TxnResponse;
+    "/etcdserverpb.KV/Compact": CompactionRequest => HeaderResponse;
+    "/etcdserverpb.Watch/Watch": WatchRequest => WatchResponse;
+    "/etcdserverpb.Lease/LeaseGrant": LeaseGrantRequest => LeaseResponse;
+    "/etcdserverpb.Lease/LeaseRevoke": LeaseRevokeRequest => HeaderResponse;
+    "/etcdserverpb.Lease/LeaseKeepAlive": LeaseKeepAliveRequest => LeaseResponse;
+    "/etcdserverpb.Lease/LeaseTimeToLive": LeaseTimeToLiveRequest => LeaseTimeToLiveResponse;
+    "/etcdserverpb.Lease/LeaseLeases": LeaseLeasesRequest => LeaseLeasesResponse;
+    "/etcdserverpb.Cluster/MemberList": MemberListRequest => MemberListResponse;
+    "/etcdserverpb.Maintenance/Status": StatusRequest => StatusResponse;
+    "/etcdserverpb.Maintenance/Alarm": AlarmRequest => AlarmResponse;
+    "/etcdserverpb.Maintenance/Defragment": DefragmentRequest => HeaderResponse;
+    "/etcdserverpb.Auth/Authenticate": AuthenticateRequest => AuthenticateResponse;
+    "/etcdserverpb.Auth/AuthStatus": AuthStatusRequest => AuthStatusResponse;
+    "/v3lockpb.Lock/Lock": LockRequest => LockResponse;
+    "/v3lockpb.Lock/Unlock": UnlockRequest => HeaderResponse;
+    "/v3electionpb.Election/Campaign": CampaignRequest => CampaignResponse;
+    "/v3electionpb.Election/Proclaim": ProclaimRequest => HeaderResponse;
+    "/v3electionpb.Election/Leader": LeaderRequest => LeaderResponse;
+    "/v3electionpb.Election/Observe": ObserveRequest => LeaderResponse;
+    "/v3electionpb.Election/Resign": ResignRequest => HeaderResponse;
+    "/grpc.health.v1.Health/Check": HealthCheckRequest => HealthCheckResponse;
+    "/grpc.health.v1.Health/Watch": HealthWatchRequest => HealthCheckResponse;
 }
 
 messages! {
@@ -250,6 +260,28 @@ messages! {
     DefragmentRequest {}
     AuthenticateRequest { 1 name: string, 2 password: string, }
     AuthenticateResponse { 1 header: optional<ResponseHeader>, 2 token: string, }
+    AuthStatusRequest {}
+    AuthStatusResponse {
+        1 header: optional<ResponseHeader>,
+        2 enabled: bool,
+        #[rename = "authRevision"] 3 auth_revision: uint64,
+    }
+
+    LockRequest { 1 name: bytes, 2 lease: int64, }
+    LockResponse { 1 header: optional<ResponseHeader>, 2 key: bytes, }
+    UnlockRequest { 1 key: bytes, }
+    LeaderKey { 1 name: bytes, 2 key: bytes, 3 rev: int64, 4 lease: int64, }
+    CampaignRequest { 1 name: bytes, 2 lease: int64, 3 value: bytes, }
+    CampaignResponse { 1 header: optional<ResponseHeader>, 2 leader: optional<LeaderKey>, }
+    ProclaimRequest { 1 leader: optional<LeaderKey>, 2 value: bytes, }
+    LeaderRequest { 1 name: bytes, }
+    ObserveRequest { 1 name: bytes, }
+    LeaderResponse { 1 header: optional<ResponseHeader>, 2 kv: optional<KeyValue>, }
+    ResignRequest { 1 leader: optional<LeaderKey>, }
+
+    HealthCheckRequest { 1 service: string, }
+    HealthWatchRequest { 1 service: string, }
+    HealthCheckResponse { 1 status: enumeration, }
 }
 
 /// `Event::kind` of a deletion.

@@ -74,6 +74,16 @@ impl EtcdNamespace {
         Ok(self.service.usage().of(self.id).ok_or_else(unknown)?.0 >= quota)
     }
 
+    /// Makes the shortest read of the home partition, for a health check.
+    ///
+    /// # Errors
+    ///
+    /// When it does not succeed in time.
+    pub async fn probe(&self, is_serializable: bool, context: &Context) -> Result<(), EtcdError> {
+        let freshness = if is_serializable { Freshness::Any } else { Freshness::Linearizable };
+        self.read(self.home(), &Wanted::State, freshness, context).await.map(drop)
+    }
+
     /// Returns the status.
     ///
     /// # Errors
@@ -98,6 +108,11 @@ impl EtcdNamespace {
 }
 
 impl Service {
+    /// Returns whether the log of this node has failed.
+    pub fn has_storage_failed(&self) -> bool {
+        (self.coordinator.health)().is_some()
+    }
+
     /// Keeps the URLs at which this node serves etcd's API in the catalog, for ever.
     pub async fn announce_etcd_urls(self, urls: EtcdUrls) {
         let node = self.node();
