@@ -7,8 +7,9 @@
 //! The current keys are ordinary data rows. The history is rows too, unlike the change history of `storage`,
 //! since a transaction may read the past and all replicas must get the same result.
 //!
-//! Promises: enums grow at the end only. Everything here needs catalog format 3.
+//! Promises: enums grow at the end only. Everything here needs catalog format 3, and a [`Deletion`] format 4.
 
+mod deletion;
 mod partitions;
 mod query;
 mod range;
@@ -26,8 +27,9 @@ use crate::limits::{
 };
 use crate::row::Row;
 
+pub use deletion::{Deletion, deleting_partitions};
 pub use partitions::{kubernetes_partition, partition_of_span, pinned_slot};
-pub use query::{Answer, Event, EventPosition, EventsQuery, KeysQuery, Query, Wanted};
+pub use query::{Answer, CountCache, Counted, Event, EventPosition, EventsQuery, KeysQuery, Query, Wanted};
 pub use range::{Range, RangeCollector, RangeResult, SortTarget, Span};
 pub use reader::PartitionReader;
 pub use rows::Partition;
@@ -116,6 +118,10 @@ pub enum EtcdOp {
     Trim,
     /// Stores keys of a restore as they are, without history. Version 0 removes a key.
     Load(Vec<KeyValue>),
+    /// Executes a transaction that may begin a [`Deletion`]. Its last step then has a higher revision than the reply.
+    LargeTxn(Txn),
+    /// Removes the next keys of the partition's [`Deletion`].
+    ContinueDeletion,
 }
 
 /// A request for a lease.
@@ -160,10 +166,19 @@ pub enum Done {
     Txn(TxnResult),
     /// The lease exists, with this native id.
     Granted(LeaseId),
-    /// Rows of the history were removed, and more are left.
+    /// Rows were removed, and more are left.
     Partly,
     /// Nothing is left to do.
     All,
+    /// Nothing was done, since a [`Deletion`] runs.
+    Blocked,
+    /// The newest [`Deletion`] is complete.
+    Deleted {
+        /// Its revision.
+        revision: u64,
+        /// See [`Deletion::counts`].
+        counts: Vec<u64>,
+    },
 }
 
 /// Why a request was refused. It has changed nothing. The texts without a colon of advice are those of etcd, which
@@ -253,29 +268,36 @@ impl EtcdRequest {
                 steps.iter().any(|step| matches!(step, Step::Delete(_)))
                     && !steps.iter().any(|step| matches!(step, Step::Put(_)))
             }
-            EtcdOp::Compact { .. } | EtcdOp::Trim => true,
-            EtcdOp::Put(_) | EtcdOp::Grant(_) | EtcdOp::Load(_) => false,
+            EtcdOp::Compact { .. } | EtcdOp::Trim | EtcdOp::ContinueDeletion => true,
+            // The history of a large deletion may need more than the reserve of a full disk.
+            EtcdOp::LargeTxn(_) | EtcdOp::Put(_) | EtcdOp::Grant(_) | EtcdOp::Load(_) => false,
         }
     }
 
     /// Estimates the encoded length.
     pub(crate) fn bytes(&self) -> usize {
         match &self.op {
-            EtcdOp::Txn(txn) => txn.bytes(),
+            EtcdOp::Txn(txn) | EtcdOp::LargeTxn(txn) => txn.bytes(),
             EtcdOp::Put(put) => put.key.len() + put.value.len(),
             EtcdOp::Load(keys) => keys.iter().map(KeyValue::bytes).sum(),
-            EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim => 0,
+            EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim | EtcdOp::ContinueDeletion => {
+                0
+            }
         }
     }
 }
 
 impl EtcdOp {
-    /// Returns the most bytes of keys and values in the reply.
+    /// Returns the most bytes of keys and values in the reply, if no value is above the default limit.
     pub fn result_bytes_max(&self) -> usize {
         match self {
-            Self::Txn(txn) => txn.result_bytes_max(),
+            Self::Txn(txn) | Self::LargeTxn(txn) => txn.result_bytes_max(),
             Self::Put(put) => put.result_bytes_max(),
-            Self::Grant(_) | Self::Compact { .. } | Self::Trim | Self::Load(_) => 0,
+            Self::Grant(_)
+            | Self::Compact { .. }
+            | Self::Trim
+            | Self::Load(_)
+            | Self::ContinueDeletion => 0,
         }
     }
 }

@@ -162,3 +162,18 @@ pub const ETCD_PAGE_EVENTS: usize = 1024;
 
 /// Most events of a compacted history that one log entry removes.
 pub const ETCD_TRIM_EVENTS_MAX: usize = 2048;
+
+/// Keys of a namespace of etcd's API that one step of a count reads, and the most later events by which it is corrected.
+pub const ETCD_COUNT_STEP_ROWS: usize = 4096;
+
+/// Keys in one cached part of such a count.
+pub const ETCD_COUNTED_KEYS: usize = 64;
+
+/// Bytes of versions after which a log entry of a large deletion ends: about 2,000 small keys.
+pub const ETCD_DELETION_STEP_BYTES: usize = 256 * 1024;
+
+/// The bytes of a value that count as one for that limit, since they cost far less than further keys.
+pub const ETCD_DELETION_VALUE_PART: usize = 16;
+
+/// Most ranges that a transaction leaves to further entries: each key is compared with them.
+pub const ETCD_DELETION_SPANS_MAX: usize = 128;

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::command::{Action, Command};
+use super::etcd::EtcdOp;
 use super::op::{KeyExpiry, LeaseOp, RowTest, Txn, WriteOp};
 use super::reshard::{MovedRow, Reshard};
 
@@ -44,10 +45,25 @@ impl Action {
                 1
             }
             Self::Txn(_, txn) => txn.min_format(),
-            Self::Lease(LeaseOp::GrantTo { .. }) | Self::Etcd(_) => 3,
+            Self::Lease(LeaseOp::GrantTo { .. }) => 3,
+            Self::Etcd(asked) => asked.op.min_format(),
             Self::Prepare(_, asked) => asked.part.txn.min_format().max(3),
             Self::Commit(_, asked) => asked.part.txn.min_format().max(3),
             Self::Note(..) | Self::Lease(LeaseOp::RevokeCounted { .. }) => 4,
+        }
+    }
+}
+
+impl EtcdOp {
+    const fn min_format(&self) -> u64 {
+        match self {
+            Self::Txn(_)
+            | Self::Put(_)
+            | Self::Grant(_)
+            | Self::Compact { .. }
+            | Self::Trim
+            | Self::Load(_) => 3,
+            Self::LargeTxn(_) | Self::ContinueDeletion => 4,
         }
     }
 }

@@ -40,6 +40,7 @@
 //! | `0x2b` | name of a lease there | namespace 8, slot 2, id 8 |
 //! | `0x2c` | event there | namespace 8, slot 2, revision 8, number 4 |
 //! | `0x2d` | past version of a key there | namespace 8, slot 2, escaped key, the revision that replaced it 8 |
+//! | `0x2d` | newest large deletion there | namespace 8, slot 2 |
 //! | `0x30` | entry of the TTL index | deadline 8, lease 8 |
 //! | `0x31` | reserve of leases | none, id 8, or tenant 16 |
 //! | `0x32` | idempotency records that a user has taken from their reserve | hash of the user 8 |

@@ -4,9 +4,12 @@
 //! includes its history, and its counter is the highest revision of its partitions in the group.
 
 mod compaction;
+mod deletion;
 mod revision;
 mod txn;
 
+pub use deletion::continue_deletion;
+pub(super) use deletion::delays_lease;
 pub(super) use revision::Expiry;
 
 use super::write_batch::{EntryWriteBatch, cost};
@@ -52,7 +55,11 @@ pub(super) fn run(
         matches!(request.op, EtcdOp::Load(_) | EtcdOp::Grant(Grant { kind: GrantKind::Any, .. }));
     batch.limits_leases = !(is_restore && batch.rules.has_lease_reserve);
     let done = match &request.op {
-        EtcdOp::Txn(asked) => txn::run(batch, request, before, asked),
+        EtcdOp::ContinueDeletion => deletion::step(batch, request.partition).map_err(Stop::from),
+        EtcdOp::Txn(_) | EtcdOp::LargeTxn(_) | EtcdOp::Put(_) if before.is_deleting => {
+            Ok(Done::Blocked)
+        }
+        EtcdOp::Txn(asked) | EtcdOp::LargeTxn(asked) => txn::run(batch, request, before, asked),
         EtcdOp::Put(asked) => txn::put(batch, request, before, asked),
         EtcdOp::Grant(asked) => grant(batch, request, asked),
         EtcdOp::Compact { revision, is_checked } => {

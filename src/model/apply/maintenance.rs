@@ -10,10 +10,12 @@
 
 use bytes::Bytes;
 
+use super::etcd::delays_lease;
 use super::transaction::postpones_expiry;
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, View, idempotency, lease, records};
 use crate::command::Maintenance;
+use crate::etcd::deleting_partitions;
 use crate::etcd::rows::named_lease;
 use crate::id::NamespaceId;
 use crate::lease::{LeaseRow, LeaseState};
@@ -37,10 +39,14 @@ pub(super) fn run(
     asked: &Maintenance,
 ) -> Result<MaintenanceReply, ApplyError> {
     let mut reply = MaintenanceReply::default();
+    let has_granted =
+        !asked.remote_expired.is_empty() || asked.expired_leases.iter().any(|(id, _)| !id.is_own());
+    let deleting = if has_granted { deleting_partitions(batch.view)? } else { Vec::new() };
     for &(id, renewed) in &asked.expired_leases {
         let over = |row: &LeaseRow| !row.remote && row.renewed == renewed;
         if let Some(row) = batch.lease(id)?.filter(over)
             && !postpones_expiry(batch, id, &row)?
+            && !delays_lease(batch.view, &deleting, id)?
         {
             let is_indexed = TtlEntry::of(id, &row).is_some();
             if reply.keys >= MAINTENANCE_KEYS_MAX
@@ -57,6 +63,7 @@ pub(super) fn run(
     for &id in &asked.remote_expired {
         if let Some(row) = batch.lease(id)?.filter(|row| row.remote)
             && !postpones_expiry(batch, id, &row)?
+            && !delays_lease(batch.view, &deleting, id)?
         {
             if reply.keys >= MAINTENANCE_KEYS_MAX {
                 reply.more = true;

@@ -35,7 +35,7 @@ fn data_rows(action: &Action) -> Vec<Bytes> {
             let row = |key: &Bytes| data_key(asked.partition.namespace, key);
             match &asked.op {
                 EtcdOp::Put(put) => vec![row(&put.key)],
-                EtcdOp::Txn(txn) => {
+                EtcdOp::Txn(txn) | EtcdOp::LargeTxn(txn) => {
                     let steps = txn.then.iter().filter_map(|step| match step {
                         Step::Put(put) => Some(&put.key),
                         Step::Delete(delete) => Some(&delete.span.from),
@@ -44,7 +44,10 @@ fn data_rows(action: &Action) -> Vec<Bytes> {
                     txn.compare.iter().map(|test| &test.span.from).chain(steps).map(row).collect()
                 }
                 EtcdOp::Load(keys) => keys.iter().map(|loaded| row(&loaded.key)).collect(),
-                EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim => Vec::new(),
+                EtcdOp::Grant(_)
+                | EtcdOp::Compact { .. }
+                | EtcdOp::Trim
+                | EtcdOp::ContinueDeletion => Vec::new(),
             }
         }
         Action::Catalog(_) | Action::Lease(_) | Action::Lock(..) | Action::Note(..) => Vec::new(),

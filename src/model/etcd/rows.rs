@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EventPosition, PartitionId};
 use crate::apply::{ApplyError, View};
-use crate::codec;
+use crate::codec::{self, CodecError};
 use crate::id::{NamespaceId, Slot};
 use crate::lease::LeaseId;
 use crate::rows::{
@@ -31,6 +31,9 @@ pub struct Partition {
     pub trimmed: EventPosition,
     /// The newest revision of which an event is removed.
     pub removed: u64,
+    /// Whether a [`Deletion`](super::Deletion) runs. It is one more byte in the row, and in no message.
+    #[serde(skip)]
+    pub is_deleting: bool,
 }
 
 impl Partition {
@@ -42,8 +45,20 @@ impl Partition {
 
     /// Decodes the row, as [`Self::read`] does.
     pub fn of_row(row: Option<&Bytes>, floor: u64) -> Result<Self, ApplyError> {
-        let stored = row.map(|row| codec::open_whole("partition", row)).transpose()?;
-        let stored = stored.unwrap_or(Self { revision: 1, ..Self::default() });
+        let stored = match row.map(|row| codec::open("partition", row)).transpose()? {
+            None => Self { revision: 1, ..Self::default() },
+            Some((state, tail)) if matches!(*tail, [] | [1]) => {
+                Self { is_deleting: !tail.is_empty(), ..state }
+            }
+            Some((_, tail)) => {
+                return Err(CodecError::Length {
+                    what: "partition",
+                    expected: 0,
+                    found: tail.len(),
+                }
+                .into());
+            }
+        };
         Ok(if stored.revision < floor { stored.jumped_to(floor) } else { stored })
     }
 
@@ -53,9 +68,14 @@ impl Partition {
         Self { revision, compacted: revision, ..self }
     }
 
+    /// Returns whether the current rows may differ from the keys at a revision.
+    pub const fn has_changes_after(&self, revision: u64) -> bool {
+        self.revision > revision || (self.is_deleting && self.revision == revision)
+    }
+
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::seal(self, if self.is_deleting { &[&[1]] } else { &[] })
     }
 }
 
@@ -141,6 +161,11 @@ impl PartitionId {
     /// Returns the row key of the state.
     pub fn state_key(self) -> Bytes {
         self.prefix(ETCD_PARTITION, 0).into()
+    }
+
+    /// Returns the row key of the [`Deletion`](super::Deletion), which precedes those of all past versions.
+    pub fn deletion_key(self) -> Bytes {
+        self.prefix(ETCD_PAST, 0).into()
     }
 
     /// Returns the row key of a lease's name.

@@ -12,7 +12,7 @@ use crate::etcd::{EventPosition, Partition, PartitionId};
 
 /// A revision that is being made. Without a change it has no effect.
 pub(super) struct NewRevision {
-    id: PartitionId,
+    pub(super) id: PartitionId,
     pub(super) before: Partition,
     /// The position of its next event.
     pub(super) next: EventPosition,

@@ -1,5 +1,7 @@
 //! Compares a partition with a model that keeps a copy of all keys for each revision.
 
+mod deletion;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::revision::NewRevision;
-use super::{Stop, check_quota, native_lease, replace, row_of};
+use super::{Stop, check_quota, deletion, native_lease, replace, row_of};
 use crate::apply::key;
 use crate::apply::write_batch::EntryWriteBatch;
 use crate::etcd::{
-    Compare, Delete, Done, EtcdRequest, KeyValue, Partition, PartitionReader, Put, Range,
-    RangeCollector, Refusal, Span, Step, StepResult, Txn, TxnResult,
+    Compare, Delete, Deletion, Done, EtcdOp, EtcdRequest, KeyValue, Partition, PartitionReader,
+    Put, Range, RangeCollector, Refusal, Span, Step, StepResult, Txn, TxnResult,
 };
 use crate::floor::FLOOR_MAX;
 use crate::limits::{
-    ETCD_CHANGED_BYTES_MAX, ETCD_CHANGES_MAX, ETCD_ITEM_BYTES, ETCD_READ_ROWS_MAX, RESULT_BYTES_MAX,
+    ETCD_CHANGED_BYTES_MAX, ETCD_CHANGES_MAX, ETCD_DELETION_SPANS_MAX, ETCD_DELETION_STEP_BYTES,
+    ETCD_ITEM_BYTES, ETCD_READ_ROWS_MAX, RESULT_BYTES_MAX,
 };
 use crate::rows::data_key;
 use tetrarch_runtime::planted::{self, Bug};
@@ -52,6 +53,9 @@ struct Execution<'a, 'b> {
     revision: NewRevision,
     /// The keys that the steps so far have changed.
     changed: BTreeMap<Bytes, Option<KeyValue>>,
+    /// What the deletions so far have left to further entries. Later steps do not see these keys.
+    deletion: Deletion,
+    deletion_work: usize,
     rows_read: usize,
     bytes_changed: usize,
     result_bytes: usize,
@@ -109,17 +113,29 @@ impl<'a, 'b> Execution<'a, 'b> {
             request,
             revision: NewRevision::after(id, state, least),
             changed: BTreeMap::new(),
+            deletion: Deletion::default(),
+            deletion_work: 0,
             rows_read: 0,
             bytes_changed: 0,
             result_bytes: 0,
         }
     }
 
-    fn finish(self, result: TxnResult) -> Result<Done, Stop> {
+    fn finish(mut self, result: TxnResult) -> Result<Done, Stop> {
         if self.changed.values().any(Option::is_some) {
             check_quota(self.batch, self.request)?;
         }
-        self.revision.finish(self.batch)?;
+        if self.deletion.left.is_empty() {
+            self.revision.finish(self.batch)?;
+        } else if self
+            .changed
+            .iter()
+            .any(|(key, now)| now.is_some() && self.deletion.span_of(key).is_some())
+        {
+            return Err(Refusal::DuplicateKey.into());
+        } else {
+            deletion::store(self.batch, &self.revision, &mut self.deletion)?;
+        }
         Ok(Done::Txn(result))
     }
 
@@ -135,7 +151,12 @@ impl<'a, 'b> Execution<'a, 'b> {
         let mut changed =
             changed.take_while(|(key, _)| revision == 0 && span.contains(key)).peekable();
         let mut rest = Some(span.clone());
+        let deleted = |key: &[u8]| self.deletion.span_of(key).filter(|_| revision == 0);
         while let Some(span) = rest {
+            if let Some(skipped) = deleted(&span.from) {
+                rest = skipped.to.clone().map(|from| Span { from, to: span.to });
+                continue;
+            }
             let chunk = self.reader.chunk(&span, at)?;
             self.rows_read += chunk.work;
             if self.rows_read > ETCD_READ_ROWS_MAX {
@@ -147,7 +168,7 @@ impl<'a, 'b> Execution<'a, 'b> {
                     is_replaced = *key == stored.key;
                     now.clone().map_or(Ok(()), &mut visit)?;
                 }
-                if !is_replaced {
+                if !is_replaced && deleted(&stored.key).is_none() {
                     visit(stored)?;
                 }
             }
@@ -271,28 +292,38 @@ impl<'a, 'b> Execution<'a, 'b> {
     }
 
     fn delete(&mut self, delete: &Delete) -> Result<StepResult, Stop> {
-        let (id, mut found) = (self.request.partition, Vec::new());
+        let may_leave = matches!(self.request.op, EtcdOp::LargeTxn(_))
+            && !delete.has_previous
+            && !delete.span.is_single()
+            && self.deletion.left.len() < ETCD_DELETION_SPANS_MAX;
+        let (mut found, mut work, mut first_left) = (Vec::new(), self.deletion_work, None);
         let (mut keys, mut bytes) = (self.changed.len() as u64, self.bytes_changed);
-        self.for_each(&delete.span, 0, |old| {
-            (keys, bytes) = (keys + 1, bytes + old.bytes());
+        let visited = self.for_each(&delete.span, 0, |old| {
+            if may_leave && work >= ETCD_DELETION_STEP_BYTES {
+                first_left = Some(old.key);
+                return Err(Refusal::TooManyChanges);
+            }
+            (keys, bytes, work) = (keys + 1, bytes + old.bytes(), work + deletion::work_of(&old));
             found.push(old);
             let is_bounded = keys <= ETCD_CHANGES_MAX && bytes <= ETCD_CHANGED_BYTES_MAX;
             if is_bounded { Ok(()) } else { Err(Refusal::TooManyChanges) }
-        })?;
+        });
+        match first_left.map(|from| Span { from, to: delete.span.to.clone() }) {
+            Some(left) => self.deletion.left.push((self.deletion.counts.len(), left)),
+            None => visited?,
+        }
         if delete.has_previous {
             self.add_to_result(bytes - self.bytes_changed)?;
         }
-        self.bytes_changed = bytes;
+        (self.bytes_changed, self.deletion_work) = (bytes, work);
         for KeyValue { key, .. } in &found {
             if self.changed.insert(key.clone(), None).is_some() {
                 return Err(Refusal::DuplicateKey.into());
             }
-            let before = key::read(self.batch, &data_key(id.namespace, key))?;
-            let stored = before.as_ref().map(|(bytes, _)| bytes.clone());
-            self.revision.record(self.batch, key, stored, true)?;
-            replace(self.batch, id, key, before, None)?;
+            deletion::remove(self.batch, &mut self.revision, key)?;
         }
         let deleted = found.len() as u64;
+        self.deletion.counts.push(deleted);
         Ok(StepResult::Delete(deleted, if delete.has_previous { found } else { Vec::new() }))
     }
 }
