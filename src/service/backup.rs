@@ -17,15 +17,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use tetrarch_consensus::ReadError;
-use tetrarch_model::rows::{DATA, lease_key};
+use tetrarch_model::etcd::Partition;
+use tetrarch_model::rows::{DATA, ETCD_PARTITION, kind_rows, lease_key};
 use tetrarch_model::{GroupId, NodeId, Row};
 use tetrarch_placement::RejectionCode;
-use tetrarch_storage::checkpoint::{ChangePage, KeyChange, RowStream};
+use tetrarch_storage::checkpoint::{ChangePage, CheckpointRows, KeyChange, RowStream};
 use tetrarch_storage::state::HistoryTrimmed;
 
 use super::access::admission::catalog_behind;
 use super::error::{ErrorKind, ExpiredCursor, ServiceError};
-use super::limits::GROUP_CHANGES_BYTES;
+use super::limits::{GROUP_CHANGES_BYTES, SCAN_LIMIT_MAX};
 use super::local_groups::LocalGroups;
 use super::replica_read::{read_index, scan_error};
 use super::request::Context;
@@ -51,7 +52,10 @@ impl GroupRows {
     /// When the replica has left this node, or its disk fails.
     pub fn open(self) -> Result<RowStream, ServiceError> {
         let opened = match self.coordinator.groups.checkpoint(self.group) {
-            Ok(checkpoint) => RowStream::open(&checkpoint),
+            Ok(checkpoint) => {
+                self.refuse_deletions(&checkpoint)?;
+                RowStream::open(&checkpoint)
+            }
             Err(ReadError::NotHere) => return Err(not_here(self.coordinator.node, self.group)),
             Err(error) => return Err(ErrorKind::Unavailable { reason: error.to_string() }.into()),
         };
@@ -61,6 +65,26 @@ impl GroupRows {
             return Err(catalog_behind());
         }
         opened.map_err(|error| internal(self.group, &error.to_string()))
+    }
+
+    /// Fails if the rows have half of a large deletion, which a restore would make permanent.
+    fn refuse_deletions(&self, checkpoint: &CheckpointRows) -> Result<(), ServiceError> {
+        let unreadable = |error: &dyn fmt::Display| internal(self.group, &error.to_string());
+        let (from, to) = kind_rows(ETCD_PARTITION);
+        let (mut rest, mut has_more) = (from..to, true);
+        while has_more {
+            let rows;
+            (rows, has_more) = checkpoint
+                .page(&rest, SCAN_LIMIT_MAX, GROUP_CHANGES_BYTES)
+                .map_err(|it| unreadable(&it))?;
+            for (key, row) in rows {
+                if Partition::of_row(Some(&row), 0).map_err(|it| unreadable(&it))?.is_deleting {
+                    return Err(Service::deletion_runs());
+                }
+                rest.start = crate::scan::range::after(&key);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -108,6 +132,7 @@ impl Service {
         context: &Context,
     ) -> Result<GroupRows, ServiceError> {
         self.wait_for_newest(group, context).await?;
+        self.wait_for_deletions(group, &kind_rows(ETCD_PARTITION), context).await?;
         Ok(GroupRows { coordinator: Arc::clone(&self.coordinator), group })
     }
 

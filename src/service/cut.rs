@@ -13,6 +13,7 @@
 //! write is that began after that moment. This follows from the two equal readings alone: all first readings end
 //! before the second ones begin, and what was not changed at both was not changed in between. No participant of a
 //! committed transaction still has its intent at that moment. Holding the writes only makes all that likely.
+//! No large deletion of etcd's API is half done then.
 //! Relies on: linearizable read indexes (`replica_read`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use tetrarch_model::rows::{ETCD_PARTITION, kind_rows};
 use tetrarch_model::transaction::TxnId;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::planted::{self, Bug};
@@ -55,6 +57,8 @@ impl Service {
         let nodes: Vec<NodeId> = catalog.present_nodes().map(|(node, _)| node).collect();
         let ids: Vec<GroupId> =
             catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect();
+        // A deletion cannot end while the writes are held.
+        self.wait_for_all_deletions(&kind_rows(ETCD_PARTITION), context).await?;
         let cut = self.stable_indexes(&nodes, &ids, context).await;
         // Nodes that do not get this release their writes themselves.
         self.hold(&nodes, false).await;
@@ -76,6 +80,7 @@ impl Service {
         for _ in 1..CUT_READINGS_MAX {
             let wall_ms = self.env().clock.wall_ms();
             let is_whole = self.has_only_whole_transactions(&before, context).await?;
+            self.refuse_deletions(&before, context).await?;
             let groups = self.indexes(ids, context).await?;
             if groups == before && is_whole {
                 return Ok(Cut { wall_ms, groups });
@@ -100,6 +105,18 @@ impl Service {
         let mut intents = tables.iter().flat_map(|(table, ..)| &table.locks);
         Ok(intents.all(|locks| !committed.contains(&locks.id))
             || planted::active(Bug::CutAcceptsIntents))
+    }
+
+    /// Fails if a large deletion runs, at these indexes or later ones.
+    async fn refuse_deletions(
+        &self,
+        indexes: &BTreeMap<GroupId, u64>,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let states = kind_rows(ETCD_PARTITION);
+        let read = |at| self.has_deletion(at, &states, context);
+        let reads = stream::iter(indexes.clone()).map(read).buffer_unordered(CUT_READS_MAX);
+        if reads.try_any(std::future::ready).await? { Err(Self::deletion_runs()) } else { Ok(()) }
     }
 
     /// Holds the writes of all nodes, or releases them; returns the nodes that did not confirm it.

@@ -57,11 +57,10 @@ declare_settings! {
     /// node's host with the port of the listener].
     etcd_advertise_url: Option<Vec<(String, String)>> = etcd_urls, "NAME=URL,...",
         example "etcd=https://kv.example:2379";
-    /// Requires a certificate of every client of etcd's API, signed by --etcd-trusted-ca or else
-    /// by --tls-ca.
+    /// Rejects etcd clients without a certificate from --tls-ca or --etcd-trusted-ca.
     etcd_client_cert_auth: bool = switch, "BOOL", default false;
-    /// The CA certificates that clients of etcd's API are verified with; implies
-    /// --etcd-client-cert-auth.
+    /// The CA of existing etcd clients. Its certificates can use all keys that the etcd listeners
+    /// serve, and nothing else. Implies --etcd-client-cert-auth.
     etcd_trusted_ca: Option<PathBuf> = path, "FILE", example "/etc/kubernetes/pki/etcd/ca.crt";
     /// The largest write through etcd's API, up to 3000KiB [default].
     etcd_max_request_bytes: usize = etcd_request_size, "BYTES", default ETCD_REQUEST_BYTES_DEFAULT;

@@ -80,7 +80,8 @@ async fn watches_and_leases_outlast_reshardings_and_kills() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn longest_values_are_written_and_resharded_with_the_smallest_segments() {
-    let shape = Shape { flags: vec!["--segment-mib", "9"], ..Shape::one_node() };
+    let flags = vec!["--segment-mib", "9", "--etcd-max-request-bytes", "3000KiB"];
+    let shape = Shape { flags, ..Shape::one_node() };
     let cluster = start(shape, &["--layout", "etcd"]).await;
     let etcd = Etcd::at(&cluster, 1, "one").await;
     // A copier reads the first value and the second together.
