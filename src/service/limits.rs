@@ -1,16 +1,20 @@
 //! The limits of the service: timeouts, intervals, sizes and counts.
 
+mod etcd;
+
 use std::time::Duration;
+
+pub use etcd::*;
 
 /// The longest timeout of a request: a client that needs longer repeats the request.
 pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// The most watches that a node serves for one user; one more gets 503. They wait most of the time, so
+/// The default of the most watches that a node serves for one user. They wait most of the time, so
 /// they do not count as requests.
 pub const WATCHES_MAX: usize = 20_000;
 
-/// The watches beyond [`WATCHES_MAX`], for users that hold few.
-pub const WATCHES_RESERVE: usize = 4_000;
+/// The limit of watches divided by this is the reserve beyond it, for users that hold few.
+pub const WATCHES_RESERVE_DIVISOR: usize = 5;
 
 /// The memory budget of a node whose memory is unknown, or between 1 and 8 GiB.
 pub const MEMORY_BUDGET_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
@@ -433,39 +437,6 @@ pub const LEASE_APPROVALS_MAX: usize = 1024;
 
 /// The longest ttl until an upgrade is finalized: that of release 0.2.0.
 pub const UNFINALIZED_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// Shortest time to live of a lease of etcd's API, in seconds, to which shorter ones are raised: as etcd by default.
-pub const ETCD_TTL_MIN_S: i64 = 2;
-
-/// Longest time to live of such a lease, in seconds: as etcd.
-pub const ETCD_TTL_MAX_S: i64 = 9_000_000_000;
-
-/// How long a status waits until a majority confirms the leader; it names none otherwise.
-pub const ETCD_STATUS_CONFIRM_MAX: Duration = Duration::from_secs(2);
-
-/// How long the reads of new events may fail before the watches of that API end: longer than an election.
-pub const ETCD_FEED_FAILING_MAX: Duration = Duration::from_secs(5);
-
-/// How often new events are read while the watch hub cannot tell of them.
-pub const ETCD_FEED_POLL_EVERY: Duration = Duration::from_millis(50);
-
-/// The timeout of one step of longer work for that API.
-pub const ETCD_STEP_MAX: Duration = Duration::from_secs(10);
-
-/// The time from a compaction to the removal of its rows, in which watches that lag can still read them.
-pub const ETCD_TRIM_AFTER: Duration = Duration::from_secs(1);
-
-/// The same if the client waits for the removal.
-pub const ETCD_TRIM_PHYSICAL_AFTER: Duration = Duration::from_millis(50);
-
-/// Most such removals that a node runs. The rows of a further compaction are removed by those, or after the next one.
-pub const ETCD_TRIMS_MAX: usize = 64;
-
-/// How often a history is compacted within the age for which it is kept.
-pub const ETCD_COMPACTIONS_PER_AGE: u32 = 10;
-
-/// Most log entries of one request of a restore that are proposed at a time.
-pub const ETCD_LOADS_PARALLEL_MAX: usize = 64;
 
 /// Most leases or locks on a page of their list, and most rows of one read for it.
 pub const LIST_ITEMS_MAX: usize = 1_000;

@@ -28,6 +28,7 @@ use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Env, Rng, Tasks};
 use tetrarch_storage::state::Change;
 
+pub use etcd::TestEtcd;
 use local_groups::FakeLocalGroups;
 use machine::AllRows;
 use transport::FakeTransport;
@@ -45,6 +46,7 @@ pub enum LinkState {
     Hangs,
 }
 
+mod etcd;
 mod eventual;
 mod held_catalog;
 mod histories;
