@@ -28,7 +28,7 @@ use tetrarch_runtime::limits::{
 use tetrarch_service::WATCH_UNCONFIRMED_MAX;
 use tetrarch_service::limits::{
     CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, TXN_BYTES_MAX,
-    TXN_OPS_MAX, WATCH_BOOKMARK_EVERY, WATCHES_MAX,
+    TXN_OPS_MAX, WATCH_BOOKMARK_EVERY,
 };
 use tetrarch_storage::limits::HISTORY_BYTES;
 use tetrarch_wire::{LimitView, LimitsView};
@@ -49,7 +49,8 @@ pub(super) async fn limits(
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
     let allows = |feature| state.service.catalog().is_some_and(|catalog| catalog.allows(feature));
-    let mut response = json(StatusCode::OK, &view(state.service.memory().limit(), allows));
+    let limits = view(state.service.memory().limit(), state.service.watches_max(), allows);
+    let mut response = json(StatusCode::OK, &limits);
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)
 }
@@ -57,7 +58,7 @@ pub(super) async fn limits(
 /// Name, value, unit, meaning.
 type LimitEntry = (&'static str, u64, &'static str, &'static str);
 
-fn view(memory_budget: usize, allows: impl Fn(Feature) -> bool) -> LimitsView {
+fn view(memory_budget: usize, watches: usize, allows: impl Fn(Feature) -> bool) -> LimitsView {
     let leases = if allows(Feature::LeaseReserve) { GRANTED_LEASES_MAX } else { LEASES_MAX };
     let what = "Memory for bodies, results and unsent events at this node; beyond it requests wait or get 503";
     let memory = ("memory_budget", u64::try_from(memory_budget).unwrap_or(u64::MAX), "bytes", what);
@@ -67,7 +68,7 @@ fn view(memory_budget: usize, allows: impl Fn(Feature) -> bool) -> LimitsView {
     let limits = sizes()
         .into_iter()
         .chain([memory, ("leases", leases, "leases", "Active granted leases in any group")])
-        .chain(counts())
+        .chain(counts(watches))
         .chain(records(allows(Feature::RequestsV2)))
         .chain([overviews()])
         .chain(http2())
@@ -151,7 +152,7 @@ fn records(is_finalized: bool) -> Vec<LimitEntry> {
     ]
 }
 
-fn counts() -> Vec<LimitEntry> {
+fn counts(watches: usize) -> Vec<LimitEntry> {
     let count = |name, number: usize, unit, what| {
         (name, u64::try_from(number).unwrap_or(u64::MAX), unit, what)
     };
@@ -180,7 +181,7 @@ fn counts() -> Vec<LimitEntry> {
             "connections",
             "Open at a node; beyond it, the longest idle are closed",
         ),
-        count("watches", WATCHES_MAX, "watches", "Served concurrently by a node"),
+        count("watches", watches, "watches", "Served concurrently by a node"),
         count("batches", limits::BATCHES_MAX, "batches", "Of one user, at a node at the same time"),
         count(
             "scan_streams",

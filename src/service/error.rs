@@ -242,7 +242,7 @@ pub enum ErrorKind {
     },
     /// This node serves the greatest allowed number of watches.
     #[error(
-        "this node serves {limit} watches already, and this user has its share: use another node"
+        "this node serves {limit} watches already, and this user has its share: use another node, or raise --max-watches"
     )]
     TooManyWatches {
         /// That number.

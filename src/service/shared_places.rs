@@ -37,6 +37,17 @@ impl SharedPlaces {
         Self(Arc::new(Mutex::new(Account { limit, reserve, ..Account::default() })))
     }
 
+    /// Changes both numbers. Places that are held stay.
+    pub(crate) fn resize(&self, limit: usize, reserve: usize) {
+        let mut account = self.0.lock();
+        (account.limit, account.reserve) = (limit, reserve);
+    }
+
+    /// Returns the limit without the reserve.
+    pub(crate) fn limit(&self) -> usize {
+        self.0.lock().limit
+    }
+
     /// Returns a place; `None` if the user has its share.
     pub fn take(&self, access: &Access) -> Option<Place> {
         let user = access.user().unwrap_or_default();

@@ -24,7 +24,7 @@ use crate::access::changes_epoch::EpochReader;
 use crate::cursor::Vector;
 use crate::limits::{
     CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY, WATCH_TICK_PHASES,
-    WATCHES_MAX, WATCHES_RESERVE,
+    WATCHES_MAX, WATCHES_RESERVE_DIVISOR,
 };
 use crate::local_groups::LocalGroups;
 use crate::replica_read::ChangesResponse;
@@ -147,7 +147,7 @@ impl WatchHub {
             memory,
             index: RwLock::default(),
             groups: Mutex::default(),
-            places: SharedPlaces::new(WATCHES_MAX, WATCHES_RESERVE),
+            places: SharedPlaces::new(WATCHES_MAX, WATCHES_MAX / WATCHES_RESERVE_DIVISOR),
             next_id: AtomicU64::new(0),
             closing: CancellationToken::new(),
             ticks: (0..WATCH_TICK_PHASES).map(|_| watch::channel(None).0).collect(),
@@ -165,11 +165,15 @@ impl WatchHub {
         self: &Arc<Self>,
         access: &Access,
     ) -> Result<WatchRegistration, ServiceError> {
-        let place =
-            self.places.take(access).ok_or(ErrorKind::TooManyWatches { limit: WATCHES_MAX })?;
+        let too_many = || ErrorKind::TooManyWatches { limit: self.places.limit() };
+        Ok(self.register_at(Some(self.places.take(access).ok_or_else(too_many)?)))
+    }
+
+    /// Registers a reader. One that only serves other watches needs no place.
+    pub(super) fn register_at(self: &Arc<Self>, place: Option<Place>) -> WatchRegistration {
         self.start_ticking();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        Ok(WatchRegistration { hub: Arc::clone(self), id, groups: Vec::new(), _place: place })
+        WatchRegistration { hub: Arc::clone(self), id, groups: Vec::new(), _place: place }
     }
 
     /// Returns the receiver of bookmarks for a watch.
@@ -326,7 +330,7 @@ pub(crate) struct WatchRegistration {
     pub(super) hub: Arc<WatchHub>,
     pub(crate) id: u64,
     pub(super) groups: Vec<Arc<FollowedGroup>>,
-    _place: Place,
+    _place: Option<Place>,
 }
 
 impl WatchRegistration {

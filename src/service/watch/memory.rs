@@ -30,13 +30,15 @@ pub enum WatchShare {
     Frames,
     /// The newest changes of groups that are followed at other nodes.
     Buffers,
+    /// Large responses of etcd's gateway that are sent as one chunk. Their holders cannot give them up.
+    Chunks,
 }
 
 /// The memory of all watches of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct WatchMemory {
     budget: MemoryBudget,
-    shares: [Arc<Share>; 4],
+    shares: [Arc<Share>; 5],
 }
 
 #[derive(Debug, Default)]
@@ -165,19 +167,20 @@ impl WatchMemory {
     }
 
     fn share(&self, share: WatchShare) -> &Arc<Share> {
-        let [reads, events, frames, buffers] = &self.shares;
+        let [reads, events, frames, buffers, chunks] = &self.shares;
         match share {
             WatchShare::Reads => reads,
             WatchShare::Events => events,
             WatchShare::Frames => frames,
             WatchShare::Buffers => buffers,
+            WatchShare::Chunks => chunks,
         }
     }
 
     /// Returns the size of a share in bytes.
     pub fn limit(&self, share: WatchShare) -> usize {
         let parts = match share {
-            WatchShare::Reads | WatchShare::Events => 4,
+            WatchShare::Reads | WatchShare::Events | WatchShare::Chunks => 4,
             WatchShare::Frames | WatchShare::Buffers => 1,
         };
         self.budget.limit() / WATCH_MEMORY_PARTS * parts
@@ -237,6 +240,11 @@ impl WatchMemory {
     /// `WATCH_HOLD_MAX`, and another watch waits for the share. Cancel-safe.
     pub async fn wanted_back(&self, share: WatchShare, held_since: Instant) {
         sleep_until(held_since + WATCH_HOLD_MAX).await;
+        self.wanted(share).await;
+    }
+
+    /// Completes when a watch waits for a share. Cancel-safe.
+    pub async fn wanted(&self, share: WatchShare) {
         let mut has_waiters = self.share(share).has_waiters.subscribe();
         has_waiters.wait_for(|has| *has).await.expect("the share owns the sender");
     }

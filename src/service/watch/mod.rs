@@ -176,6 +176,17 @@ impl Service {
         Ok(namespace.covers_any(&catalog, &vector).then(|| vector.into_keys().collect()))
     }
 
+    /// Sets the most watches that this node serves for one user, over all APIs.
+    pub fn set_watches_max(&self, limit: usize) {
+        let reserve = limit.div_ceil(crate::limits::WATCHES_RESERVE_DIVISOR);
+        self.query_context.hub.places.resize(limit, reserve);
+    }
+
+    /// Returns that limit.
+    pub fn watches_max(&self) -> usize {
+        self.query_context.hub.places.limit()
+    }
+
     /// Returns the shares of the memory budget that the watches of this node use.
     pub fn watch_memory(&self) -> &WatchMemory {
         &self.query_context.hub.memory

@@ -11,9 +11,8 @@ use tetrarch_runtime::Moment;
 
 use super::change_notifier::ChangeNotifier;
 use super::hub::{WatchHub, WatchRegistration};
-use crate::{Access, ServiceError};
 
-/// A place in the hub, which counts as a watch.
+/// A registration at the hub. Only the watches that it serves count toward their limit.
 #[derive(Debug)]
 pub(crate) struct Wakeup {
     registration: WatchRegistration,
@@ -23,16 +22,11 @@ pub(crate) struct Wakeup {
 }
 
 impl Wakeup {
-    /// Registers at the hub, unless the user has its share of watches.
-    pub(crate) fn new(
-        hub: &Arc<WatchHub>,
-        namespace: NamespaceId,
-        prefix: Bytes,
-        access: &Access,
-    ) -> Result<Self, ServiceError> {
-        let (registration, notifier) = (hub.register(access)?, Arc::new(ChangeNotifier::default()));
+    /// Registers at the hub.
+    pub(crate) fn new(hub: &Arc<WatchHub>, namespace: NamespaceId, prefix: Bytes) -> Self {
+        let (registration, notifier) = (hub.register_at(None), Arc::new(ChangeNotifier::default()));
         hub.index.write().add(namespace, &prefix, registration.id, Arc::clone(&notifier));
-        Ok(Self { registration, namespace, prefix, notifier })
+        Self { registration, namespace, prefix, notifier }
     }
 
     /// Follows this group and no other. Returns whether its leader has confirmed in time that this node has its
