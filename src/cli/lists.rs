@@ -50,7 +50,13 @@ pub(super) async fn leases(cluster: ClusterArgs, env: &Env) -> Result<(), Comman
                 seconds(lease.ttl_ms),
                 lease.expires_in_ms.map_or_else(|| "?".to_owned(), seconds),
             );
-            print::line(format!("{}  {ttl:>10}  {left:>10}  {:>5}  {user}", lease.id, found.keys));
+            let etcd = found.etcd_id.zip(found.etcd_ns);
+            let etcd =
+                etcd.map(|(id, ns)| format!("  (etcd lease {id} in {ns})")).unwrap_or_default();
+            print::line(format!(
+                "{}  {ttl:>10}  {left:>10}  {:>5}  {user}{etcd}",
+                lease.id, found.keys
+            ));
         }
         cursor = page.next;
         if cursor.is_none() {

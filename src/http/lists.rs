@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use tetrarch_model::rows::{DATA, LOCK};
 use tetrarch_model::{LeaseId, LockRow};
+use tetrarch_service::etcd::lease_text;
 use tetrarch_service::{ErrorCode, ceil_ms};
 use tetrarch_wire::{
     LeaseKey, LeaseKeys, LeaseList, LeaseView, ListedLease, LockHolder, LockList, LockView,
@@ -45,7 +46,8 @@ pub(super) async fn leases(
     let leases = found.into_iter().map(|it| {
         let (ttl_ms, expires_in_ms) = (ceil_ms(it.ttl), it.remaining.map(ceil_ms));
         let lease = LeaseView { id: it.id.to_string(), ttl_ms, expires_in_ms };
-        ListedLease { lease, keys: it.keys, user: it.user }
+        let (etcd_ns, etcd_id) = it.etcd.map(|(ns, id)| (ns, lease_text(id))).unzip();
+        ListedLease { lease, keys: it.keys, user: it.user, etcd_id, etcd_ns }
     });
     let list = LeaseList { leases: leases.collect(), next: next.map(|id| id.to_string()) };
     Ok(answer(state, request_ctx, list))

@@ -16,6 +16,12 @@ pub struct ListedLease {
     /// The user who was granted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// For a lease of etcd's API: the id that its clients know, in hex as etcdctl prints it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_id: Option<String>,
+    /// The namespace in which it has that id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_ns: Option<String>,
 }
 
 /// The response to `GET /v1/leases`.

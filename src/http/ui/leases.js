@@ -1,7 +1,7 @@
 // The leases of the cluster, and the locks of a namespace.
 // @ts-check
 
-/** @typedef {{ id: string, ttl_ms: number, expires_in_ms: number | null, keys: number, user?: string }} Lease */
+/** @typedef {{ id: string, ttl_ms: number, expires_in_ms: number | null, keys: number, user?: string, etcd_id?: string, etcd_ns?: string }} Lease */
 /** @typedef {{ name: string, holder: { lease: string, token: number, owner: string }, waiting: number }} HeldLock */
 
 /** @type {{ rows: Listing<Lease> | null }} */
@@ -26,7 +26,7 @@ function leases() {
   const { rows } = leaseList;
   const hasUsers = rows?.items.some((lease) => lease.user);
   const row = (/** @type {Lease} */ lease) => el("tr", { key: lease.id },
-    el("td.mono", {}, lease.id),
+    el("td.mono", {}, lease.etcd_id ? `${lease.id} (etcd lease ${lease.etcd_id} in ${lease.etcd_ns})` : lease.id),
     cells(isShown(lease.expires_in_ms) ? duration(lease.expires_in_ms) : "not known", duration(lease.ttl_ms), number(lease.keys)),
     hasUsers && el("td.number", {}, lease.user ?? "–"));
   return el("section.sheet", { key: "leases", "aria-label": "Leases" },

@@ -118,7 +118,8 @@ pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
         let ordered = codec::open_whole("attachment", &ordered)?;
         end_one(batch, id, &row_key, ordered, &mut expiry)?;
         batch.put(attached, None);
-        keys += 1;
+        // The name of a lease of etcd's API is no key. Replies are stored, and release 0.3.0 counts it.
+        keys += u64::from(row_key.first() != Some(&ETCD_LEASE) || !batch.rules.has_lease_reserve);
     }
     expiry.finish(batch)?;
     batch.set_lease(id, None)?;

@@ -117,6 +117,31 @@ impl Service {
         counts.collect::<Vec<_>>().await.iter().sum()
     }
 
+    /// Returns whether these groups have a dependent of a range of leases whose row key passes a test, linearizably.
+    pub(crate) async fn has_dependent(
+        &self,
+        (first, last): (LeaseId, LeaseId),
+        groups: Vec<GroupId>,
+        test: impl Fn(&[u8]) -> bool,
+        context: &Context,
+    ) -> Result<bool, ServiceError> {
+        let (reader, deadline) = (self.query_context.reader.as_ref(), context.deadline);
+        let test = &test;
+        let reads = groups.into_iter().map(|group| async move {
+            let at_least = read_index(reader, group, deadline).await.map_err(scan_error)?;
+            let query = PageQuery { to: attached_rows(last).1, ..attachments_of(first, at_least) };
+            let mut pages = Pages::new(reader, group, query, deadline);
+            while let Some(items) = pages.next().await? {
+                if items.iter().filter_map(|it| split_attached_key(&it.key)).any(|it| test(it.1)) {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        });
+        let found = stream::iter(reads.collect::<Vec<_>>()).buffer_unordered(LEASE_GROUPS_AT_ONCE);
+        found.try_any(std::future::ready).await
+    }
+
     /// Returns for each group the row keys of the dependents of a lease, linearizably.
     pub(crate) fn dependents(
         &self,

@@ -43,6 +43,8 @@ pub struct ListedLease {
     pub keys: u64,
     /// The user who owns it, if there is one, and it still exists.
     pub user: Option<String>,
+    /// Its namespace and its id there, if it was granted through etcd's API.
+    pub etcd: Option<(String, i64)>,
 }
 
 /// Leases in the order of their ids, and the id at which the next page begins.
@@ -120,7 +122,14 @@ impl Service {
             let row = LeaseRow::decode(row).map_err(|error| internal(group, &error.to_string()))?;
             if !id.is_own() && !row.remote {
                 let ttl = Duration::from_millis(row.ttl_ms);
-                leases.push(ListedLease { id, ttl, remaining: None, keys: row.keys, user: None });
+                leases.push(ListedLease {
+                    id,
+                    ttl,
+                    remaining: None,
+                    keys: row.keys,
+                    user: None,
+                    etcd: None,
+                });
             }
         }
         if let Some((first, last)) = leases.first().zip(leases.last()) {
@@ -141,22 +150,26 @@ impl Service {
         }
         let access = &context.access;
         leases.retain(|lease| access.allows_cluster() || lease.user.as_deref() == access.user());
-        self.add_remote_keys(&routes.catalog, group, &mut leases, context).await?;
+        let holders = self.add_remote_keys(&routes.catalog, group, &mut leases, context).await?;
+        let cut =
+            self.add_etcd_names(&routes.catalog, (group, holders), &mut leases, context).await?;
         // Any user may learn an id: it gives no right.
         let last = page.items.last().and_then(|item| split_lease_key(&item.key));
         let after = last.and_then(|id| id.0.checked_add(1)).map(LeaseId);
-        Ok((leases, after.filter(|_| page.next.is_some()).or(end)))
+        Ok((leases, cut.or(after.filter(|_| page.next.is_some())).or(end)))
     }
 
-    /// Adds the keys in other groups to the leases of one owner group, which are in the order of their ids.
+    /// Adds the keys in other groups to the leases of one owner group, which are in the order of their ids. Returns
+    /// those groups for each lease.
     async fn add_remote_keys(
         &self,
         catalog: &Catalog,
         owner: GroupId,
         leases: &mut [ListedLease],
         context: &Context,
-    ) -> Result<(), ServiceError> {
-        let Some((first, last)) = leases.first().zip(leases.last()) else { return Ok(()) };
+    ) -> Result<BTreeMap<LeaseId, Vec<GroupId>>, ServiceError> {
+        let mut holders = BTreeMap::<_, Vec<_>>::new();
+        let Some((first, last)) = leases.first().zip(leases.last()) else { return Ok(holders) };
         let range = &(lease_key(first.id), lease_key(LeaseId(last.id.0 + 1)));
         let (reader, deadline) = (self.query_context.reader.as_ref(), context.deadline);
         let others =
@@ -174,16 +187,18 @@ impl Service {
                     counts.insert(id, row.keys);
                 }
             }
-            Ok::<_, ServiceError>(counts)
+            Ok::<_, ServiceError>((group, counts))
         });
         let mut groups =
             stream::iter(reads.collect::<Vec<_>>()).buffer_unordered(LEASE_GROUPS_AT_ONCE);
-        while let Some(counts) = groups.try_next().await? {
+        while let Some((group, counts)) = groups.try_next().await? {
             for lease in &mut *leases {
-                lease.keys += counts.get(&lease.id).unwrap_or(&0);
+                let Some(keys) = counts.get(&lease.id) else { continue };
+                lease.keys += keys;
+                holders.entry(lease.id).or_default().push(group);
             }
         }
-        Ok(())
+        Ok(holders)
     }
 
     /// Lists the held locks whose names have a prefix, from a name with that prefix on.

@@ -1,5 +1,6 @@
 //! Leases and locks.
 
+mod etcd_names;
 pub(crate) mod lease;
 pub(crate) mod lease_access;
 pub(crate) mod lease_keys;
