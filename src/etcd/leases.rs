@@ -18,8 +18,17 @@ use crate::call::{Call, header};
 use crate::failure::Failure;
 use crate::limits::{RENEWALS_PARALLEL_MAX, TIMEOUT_MAX};
 
-fn lacks_write(access: &Access) -> Option<String> {
-    (!access.has_any(&[Right::Write])).then(|| "the permission `write` for any key".to_owned())
+/// Refuses a client that may write nothing in the namespace.
+async fn require_writer(call: &mut Call<'_>, namespace: &EtcdNamespace) -> Result<(), Failure> {
+    let lacks = |access: &Access| {
+        let may_write = access.allows_some_keys(Right::Write, namespace.name());
+        (!may_write).then(|| "the permission `write` for any key of this namespace".to_owned())
+    };
+    call.authorize(lacks).await
+}
+
+fn audit_lease(call: &Call<'_>, id: i64) {
+    call.request.audit().detail("lease", &format!("{id:x}"));
 }
 
 pub(crate) async fn grant(
@@ -27,12 +36,14 @@ pub(crate) async fn grant(
     namespace: &EtcdNamespace,
     request: LeaseGrantRequest,
 ) -> Result<LeaseResponse, Failure> {
-    let lacks = |access: &Access| {
-        let may_write = access.allows_some_keys(Right::Write, namespace.name());
-        (!may_write).then(|| "the permission `write` for any key of this namespace".to_owned())
-    };
-    call.authorize(lacks).await?;
+    if request.id != 0 {
+        audit_lease(call, request.id);
+    }
+    require_writer(call, namespace).await?;
     let (revision, id, ttl) = namespace.grant(request.id, request.ttl, &call.context()).await?;
+    if request.id == 0 {
+        audit_lease(call, id);
+    }
     Ok(LeaseResponse { header: header(call.service(), namespace, revision), id, ttl })
 }
 
@@ -41,8 +52,8 @@ pub(crate) async fn revoke(
     namespace: &EtcdNamespace,
     request: LeaseRevokeRequest,
 ) -> Result<HeaderResponse, Failure> {
-    call.authorize(lacks_write).await?;
-    call.request.audit().detail("lease", &format!("{:x}", request.id));
+    audit_lease(call, request.id);
+    require_writer(call, namespace).await?;
     let revision = namespace.revoke(request.id, &call.context()).await?;
     Ok(HeaderResponse { header: header(call.service(), namespace, revision) })
 }
@@ -52,6 +63,7 @@ pub(crate) async fn time_to_live(
     namespace: &EtcdNamespace,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Failure> {
+    audit_lease(call, request.id);
     let (revision, life) = namespace.lease(request.id, request.keys, &call.context()).await?;
     let header = header(call.service(), namespace, revision);
     let missing = LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
@@ -78,7 +90,7 @@ pub(crate) async fn list(
 /// Renews a lease for each request of a stream. One that has ended gets the time to live 0.
 pub(crate) async fn keep_alive(call: &mut Call<'_>) -> Result<Response, Failure> {
     let namespace = call.admit().await?;
-    call.authorize(lacks_write).await?;
+    require_writer(call, &namespace).await?;
     let mut requests = call.messages::<LeaseKeepAliveRequest>().await?;
     let (service, admitted) = (call.service().clone(), call.context());
     let waits = service.clone();
@@ -92,12 +104,17 @@ pub(crate) async fn keep_alive(call: &mut Call<'_>) -> Result<Response, Failure>
             yield id;
         }
     };
+    let audit = call.request.audit();
     let renewals = ids.map_ok(move |id| {
-        let (service, namespace) = (service.clone(), namespace.clone());
+        let (service, namespace, audit) = (service.clone(), namespace.clone(), audit.clone());
         let context =
             Context { deadline: service.env().clock.now() + TIMEOUT_MAX, ..admitted.clone() };
         async move {
-            let (revision, ttl) = namespace.renew(id, &context).await?;
+            let renewed = namespace.renew(id, &context).await.map_err(Failure::from);
+            if let Some(reason) = renewed.as_ref().err().and_then(Failure::denial) {
+                audit.refused_lease(id, reason);
+            }
+            let (revision, ttl) = renewed?;
             let ttl = ttl.map_or(0, |ttl| ttl.as_secs().cast_signed());
             Ok::<_, Failure>(vec![LeaseResponse {
                 header: header(&service, &namespace, revision),
@@ -106,11 +123,5 @@ pub(crate) async fn keep_alive(call: &mut Call<'_>) -> Result<Response, Failure>
             }])
         }
     });
-    let audit = call.request.audit();
-    let responses = renewals.try_buffered(RENEWALS_PARALLEL_MAX).inspect_err(move |failure| {
-        if let Some(reason) = failure.denial() {
-            audit.refused_message(reason);
-        }
-    });
-    Ok(call.protocol.stream(responses, call.service().memory().clone()))
+    Ok(call.stream(renewals.try_buffered(RENEWALS_PARALLEL_MAX)))
 }

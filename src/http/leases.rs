@@ -45,6 +45,7 @@ pub(super) async fn grant(
     let near = near.as_ref().map(|near| (near.ns.as_str(), Bytes::from(near.key.clone())));
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let granted = state.service.lease_grant(ttl, near, context).await?;
+    request_ctx.audit.detail("lease", &granted.id.to_string());
     let mut response = granted_lease(StatusCode::CREATED, &granted, state, request_ctx);
     if let Ok(location) = HeaderValue::try_from(format!("{LEASES_PATH}/{}", granted.id)) {
         response.headers_mut().insert(header::LOCATION, location);

@@ -1,24 +1,29 @@
 //! Leases with ids that clients choose. Each id names a native lease in the group of the home partition.
 //!
 //! Promises: an id may be used again after its lease has ended. The rules of native leases decide who may use one.
+//! As in etcd, revoking and listing also need permissions for the attached keys. A refusal names no key.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_model::etcd::{Done, EtcdOp, Grant, GrantKind, Refusal, Wanted};
 use tetrarch_model::limits::ETCD_PAGE_ROWS;
-use tetrarch_model::{GroupId, LeaseId, split_data_key};
+use tetrarch_model::{Command, GroupId, LeaseId, Maintenance, split_data_key};
+use tetrarch_placement::Right;
 
 use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
-use crate::limits::{ETCD_TTL_MAX_S, ETCD_TTL_MIN_S};
+use crate::limits::{ETCD_TTL_MAX_S, ETCD_TTL_MIN_S, LEASE_GROUPS_AT_ONCE, REPLICA_READ_RETRY};
 use crate::locks::lease_access::{LeaseCheck, LeaseUse, lease_user};
 use crate::resharding::across_resharding;
 use crate::routing::epoch_fence::holders_of;
-use crate::{Context, ErrorKind, ServiceError, internal};
+use crate::routing::forward::GroupRequest;
+use crate::routing::retry::{RoutedRequest, execute_with_retry};
+use crate::routing::route::{RoutingTable, Target};
+use crate::{Context, ErrorCode, ErrorKind, ServiceError, internal};
 
 /// The state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +42,19 @@ fn unless_ended<T>(result: Result<T, ServiceError>) -> Result<Option<T>, Service
         Err(ServiceError { kind: ErrorKind::NoLease { .. }, .. }) => Ok(None),
         other => other.map(Some),
     }
+}
+
+/// Formats the id of a lease as etcdctl does.
+pub fn lease_text(id: i64) -> String {
+    if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
+}
+
+/// Makes the refusal of a native lease name the id that the client knows.
+fn renamed(mut error: ServiceError, native: LeaseId, id: i64) -> ServiceError {
+    if let ErrorKind::Rejected { reason, .. } = &mut error.kind {
+        *reason = reason.replace(&native.to_string(), &lease_text(id));
+    }
+    error
 }
 
 impl EtcdNamespace {
@@ -101,16 +119,16 @@ impl EtcdNamespace {
         let (answer, _) = self.read(self.home(), &wanted, Freshness::Linearizable, context).await?;
         let mut allowed = Vec::new();
         for (id, native) in answer.leases {
-            if self.service.check_lease_use(native, LeaseUse::Attach, context).await?
-                == LeaseCheck::Allowed
-            {
+            let check = self.service.check_lease_use(native, LeaseUse::Attach, context).await;
+            if check.map_err(|error| renamed(error, native, id))? == LeaseCheck::Allowed {
                 allowed.push((id, native));
             }
         }
         Ok(allowed)
     }
 
-    /// Renews a lease. Returns the revision, and its time to live unless it has ended.
+    /// Renews a lease. Returns the revision, and its time to live unless it has ended. The context may be that of a
+    /// long stream: permissions that the client has gained since count.
     ///
     /// # Errors
     ///
@@ -122,25 +140,118 @@ impl EtcdNamespace {
     ) -> Result<(u64, Option<Duration>), EtcdError> {
         let (revision, native) = self.find(id, context).await?;
         let Some(native) = native else { return Ok((revision, None)) };
-        let renewed = unless_ended(self.service.lease_renew(native, context.clone()).await)?;
+        let context = self.service.with_gained_rights(context.clone());
+        let mut renewed = self.service.lease_renew(native, context.clone()).await;
+        if renewed.as_ref().is_err_and(|error| error.error_code() == ErrorCode::Forbidden) {
+            let context = self.service.with_newest_rights(context).await;
+            renewed = self.service.lease_renew(native, context).await;
+        }
+        let renewed = unless_ended(renewed).map_err(|error| renamed(error, native, id))?;
         Ok((revision, renewed.map(|lease| lease.ttl)))
     }
 
-    /// Ends a lease, and deletes its keys. Returns the revision afterwards.
+    /// Ends a lease, and deletes its keys in all partitions. Returns the revision afterwards.
     ///
     /// # Errors
     ///
-    /// When the lease has ended already, or is not the client's.
+    /// When the lease has ended already, is not the client's, or has a key that the client may not change.
     pub async fn revoke(&self, id: i64, context: &Context) -> Result<u64, EtcdError> {
         let native = self.find(id, context).await?.1.ok_or(Refusal::LeaseNotFound)?;
-        let revoked = unless_ended(
-            self.service.revoke(native, crate::KeyCount::OwnerGroup, context.clone()).await,
-        )?;
-        revoked.ok_or(Refusal::LeaseNotFound)?;
+        let action = format!("revoke lease {}", lease_text(id));
+        self.check_keys((native, native), &[Right::Write, Right::Delete], &action, context).await?;
+        let revoked =
+            self.service.revoke(native, crate::KeyCount::OwnerGroup, context.clone()).await;
+        let revoked = unless_ended(revoked).map_err(|error| renamed(error, native, id))?;
+        let revoked = revoked.ok_or(Refusal::LeaseNotFound)?;
+        self.acknowledge(revoked.group, revoked.index);
+        if self.is_partitioned() {
+            let coordinator = &self.service.coordinator;
+            let ended = across_resharding!(
+                coordinator,
+                context,
+                Box::pin(self.end_in_all(native, context)).await
+            );
+            ended.map_err(|error| ErrorKind::Unfinished {
+                reason: format!(
+                    "the lease is revoked, but some keys may be deleted later: {error}"
+                ),
+            })?;
+        }
         self.revision(context).await.map_err(|error| {
             let reason = format!("the lease is revoked, but the revision cannot be read: {error}");
             ErrorKind::Unfinished { reason }.into()
         })
+    }
+
+    /// Deletes the keys of an ended lease in all groups. Their leaders would do that themselves, a second or two later.
+    async fn end_in_all(&self, lease: LeaseId, context: &Context) -> Result<(), ServiceError> {
+        let routes = self.service.coordinator.wait_for_catalog(context).await?;
+        let holders = holders_of(&routes.catalog, self.entry(&routes)?);
+        let ends: Vec<_> = holders.into_iter().map(|it| self.end_in(it, lease, context)).collect();
+        stream::iter(ends).buffer_unordered(LEASE_GROUPS_AT_ONCE).try_collect().await
+    }
+
+    async fn end_in(
+        &self,
+        group: GroupId,
+        lease: LeaseId,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let (service, target) = (&self.service, Target::Group(group));
+        let router = |routes: &RoutingTable| {
+            routes.group_entry(target).ok_or(ErrorKind::Resharded)?;
+            let work = Maintenance { remote_expired: vec![lease], ..Maintenance::default() };
+            let request = GroupRequest::Propose(Command::Maintenance(work).encode());
+            Ok(RoutedRequest { target, request, repeatable: true, earlier: None })
+        };
+        let mut is_postponed = false;
+        while service.has_dependent((lease, lease), vec![group], |_| true, context).await? {
+            if service.env().clock.now() >= context.deadline {
+                let reason = format!("a transaction or a deletion holds them in group {group}");
+                return Err(ErrorKind::Unavailable { reason }.into());
+            }
+            if std::mem::replace(&mut is_postponed, true) {
+                tokio::time::sleep(REPLICA_READ_RETRY).await;
+            }
+            let result = execute_with_retry(&service.coordinator, context, &router).await?;
+            self.acknowledge(group, result.proposal_result()?.index);
+        }
+        Ok(())
+    }
+
+    /// Refuses an action if the client has none of these rights for some key of a range of leases.
+    async fn check_keys(
+        &self,
+        leases: (LeaseId, LeaseId),
+        rights: &[Right],
+        action: &str,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let service = &self.service;
+        if rights.iter().any(|right| context.access.allows_namespace(*right, &self.name)) {
+            return Ok(());
+        }
+        let access = &service.with_newest_rights(context.clone()).await.access;
+        let is_forbidden = |row_key: &[u8]| {
+            split_data_key(row_key).is_some_and(|(namespace, key)| {
+                namespace == self.id
+                    && !rights.iter().any(|it| access.allows_key(*it, &self.name, key))
+            })
+        };
+        let attempt = || async move {
+            let routes = service.coordinator.wait_for_catalog(context).await?;
+            let holders = holders_of(&routes.catalog, self.entry(&routes)?);
+            service.has_dependent(leases, holders, is_forbidden, context).await
+        };
+        if !across_resharding!(service.coordinator, context, attempt().await)? {
+            return Ok(());
+        }
+        let names: Vec<_> = rights.iter().map(|right| right.name()).collect();
+        let (user, names) = (access.user().unwrap_or_default(), names.join("` or `"));
+        let reason = format!(
+            "user {user} may not {action}: that needs the permission `{names}` for all attached keys"
+        );
+        Err(ErrorKind::Rejected { code: ErrorCode::Forbidden, reason }.into())
     }
 
     /// Returns the revision, and the state of a lease unless it has ended.
@@ -190,8 +301,10 @@ impl EtcdNamespace {
     ///
     /// # Errors
     ///
-    /// When the group does not respond in time.
+    /// When a lease has a key that the client may not read, or a group does not respond in time.
     pub async fn leases(&self, context: &Context) -> Result<(u64, Vec<i64>), EtcdError> {
+        let all = (LeaseId::new(self.home(), 0), LeaseId::new(self.home(), u64::MAX));
+        self.check_keys(all, &[Right::Read], "list the leases", context).await?;
         let (mut ids, mut freshness) = (Vec::new(), Freshness::Linearizable);
         loop {
             let wanted = Wanted::AllLeases(ids.last().map_or(0, |last: &i64| last.wrapping_add(1)));
@@ -205,3 +318,6 @@ impl EtcdNamespace {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
