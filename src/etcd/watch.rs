@@ -1,30 +1,39 @@
 //! The service `Watch`: one stream with any number of watches.
 //!
 //! Promises: creations are answered in their order, and before their events. A revision is split only for a watch that
-//! asks for fragments. The end of the requests ends no watch.
+//! asks for fragments. The end of the requests ends no watch. The newest permissions decide before a watch is refused.
+//!
+//! Each stream has a task, since the body of a client that does not read is not polled: it could neither give memory
+//! back nor end.
+
+mod outbox;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
 
 use axum::response::Response;
-use futures_util::{FutureExt, Stream, TryStreamExt};
-use prost::Message;
+use futures_util::future::OptionFuture;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use tetrarch_etcd_client::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tetrarch_etcd_client::{Code, messages};
 use tetrarch_http::OtherAudit;
-use tetrarch_model::etcd::{Event, Refusal, Span};
+use tetrarch_model::etcd::{Refusal, Span};
 use tetrarch_placement::Right;
 use tetrarch_service::etcd::{
-    Delivery, EtcdError, EtcdNamespace, EtcdWatches, Progress, WatchEnd, WatchSpec,
+    Delivery, EtcdError, EtcdNamespace, EtcdWatches, LargeDelivery, Progress, WatchEnd, WatchSpec,
 };
+use tetrarch_service::limits::ETCD_READ_BYTES_MAX;
 use tetrarch_service::{Context, Service};
 
 use crate::call::{Call, allows, header};
 use crate::convert;
 use crate::failure::Failure;
-use crate::limits::{TIMEOUT_MAX, WATCH_FRAGMENT_BYTES, WATCH_KEY_BYTES_MAX, WATCH_SEND_BYTES};
+use crate::limits::{TIMEOUT_MAX, WATCH_KEY_BYTES_MAX};
 use crate::protocol::Incoming;
+use outbox::{Outbox, SizedDelivery, resumable};
 
 /// The id in a response that belongs to no watch, or to all.
 const NO_WATCH: i64 = -1;
@@ -42,127 +51,129 @@ struct Options {
 struct WatchStream {
     service: Service,
     namespace: EtcdNamespace,
-    admitted: Context,
+    /// The client, with all permissions that its watches rely on.
+    admitted: watch::Sender<Context>,
     audit: OtherAudit,
     watches: EtcdWatches,
     options: BTreeMap<i64, Options>,
     next_id: i64,
-    responses: Vec<WatchResponse>,
-    bytes: usize,
-}
-
-/// What a stream does next.
-enum Work {
-    Request(Option<WatchRequest>),
-    Deliver(Vec<i64>),
-    PeriodicProgress,
+    /// The bytes after which a fragment of a revision ends.
+    fragment_bytes: usize,
+    outbox: Outbox,
 }
 
 pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Response, Failure> {
     let requires_leader = call.requires_leader();
     let namespace = call.admit().await.map_err(|failure| failure.of_stream(requires_leader))?;
     let requests = call.messages().await?;
+    let (service, options) = (call.service(), &call.listener.options);
+    let (outbox, mut batches) = Outbox::new(call.protocol, service.watch_memory().clone());
     let stream = WatchStream {
-        service: call.service().clone(),
+        service: service.clone(),
         watches: EtcdWatches::new(namespace.clone()),
         namespace,
-        admitted: call.context(),
+        admitted: watch::Sender::new(call.context()),
         audit: call.request.audit(),
         options: BTreeMap::new(),
         next_id: 0,
-        responses: Vec::new(),
-        bytes: 0,
+        fragment_bytes: options.request_bytes_max,
+        outbox,
     };
-    let responses = stream.run(requests, call.listener.options.progress_every);
-    let responses = responses.map_err(move |failure| failure.of_stream(requires_leader));
-    Ok(call.protocol.stream(responses, call.service().memory().clone()))
+    let ended = ended(service.clone(), stream.admitted.subscribe());
+    let ((mut report, failure), progress_every) = (oneshot::channel(), options.progress_every);
+    service.env().tasks.spawn("etcd watch", async move {
+        let failure = tokio::select! {
+            biased;
+            () = report.closed() => return,
+            failure = ended => failure,
+            Err(failure) = stream.run(requests, progress_every) => failure.of_stream(requires_leader),
+        };
+        drop(report.send(failure));
+    });
+    Ok(call.stream_encoded(async_stream::stream! {
+        while let Some(batch) = batches.recv().await {
+            for chunk in batch {
+                yield Ok(chunk);
+            }
+        }
+        yield Err(failure.await.unwrap_or_else(|_| WatchEnd::Stopping.into()));
+    }))
+}
+
+/// Waits until a stream must end: the node stops, or the client has lost a right.
+async fn ended(service: Service, mut admitted: watch::Receiver<Context>) -> Failure {
+    loop {
+        let admission = admitted.borrow_and_update().admission.clone();
+        tokio::select! {
+            biased;
+            () = service.env().tasks.waits_ended() => return WatchEnd::Stopping.into(),
+            () = service.admission_ended(admission.clone()) => {
+                let lost = service.check_admission(&admission).err();
+                // The client learns of its new rights when it watches again.
+                return lost.map_or_else(|| WatchEnd::Stopping.into(), Failure::from).of_stream(false);
+            }
+            Ok(()) = admitted.changed() => {}
+        }
+    }
 }
 
 impl WatchStream {
-    fn run(
+    async fn run(
         mut self,
         requests: Incoming<WatchRequest>,
-        progress_every: std::time::Duration,
-    ) -> impl Stream<Item = Result<Vec<WatchResponse>, Failure>> {
-        async_stream::try_stream! {
-            let (mut requests, mut ended) = (Some(requests), self.ended().boxed());
-            let mut ticks = interval_at(Instant::now() + progress_every, progress_every);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            loop {
-                let request = futures_util::future::OptionFuture::from(requests.as_mut().map(Incoming::next));
-                let work = tokio::select! {
-                    failure = &mut ended => Err(failure),
-                    Some(request) = request => request.map(Work::Request),
-                    ids = self.watches.ready() => Ok(Work::Deliver(ids.into_iter().collect())),
-                    _ = ticks.tick() => Ok(Work::PeriodicProgress),
-                };
-                let (mut due, mut is_common) = (Progress::new(), false);
-                match work? {
-                    Work::Request(None) => requests = None,
-                    Work::Request(Some(request)) => {
+        progress_every: Duration,
+    ) -> Result<Infallible, Failure> {
+        let mut requests = Some(requests);
+        let mut ticks = interval_at(Instant::now() + progress_every, progress_every);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let (mut due, mut is_common) = (Progress::new(), false);
+            tokio::select! {
+                Some(request) = OptionFuture::from(requests.as_mut().map(Incoming::next)) => match request? {
+                    None => requests = None,
+                    Some(request) => {
                         due = Box::pin(self.handle(request)).await?;
                         is_common = !self.namespace.is_partitioned();
                     }
-                    Work::PeriodicProgress => due = self.periodic_progress(),
-                    Work::Deliver(ids) => for id in ids {
-                        self.deliver(id, u64::MAX).await?;
-                        if self.bytes >= WATCH_SEND_BYTES {
-                            yield self.take();
-                        }
-                    },
-                }
-                for (id, revision) in &due {
-                    while self.deliver(*id, *revision).await? {
-                        if self.bytes >= WATCH_SEND_BYTES {
-                            yield self.take();
-                        }
-                    }
-                }
-                self.report(due, is_common);
-                if !self.responses.is_empty() {
-                    yield self.take();
-                }
+                },
+                ids = self.watches.ready() => for id in ids {
+                    self.deliver(id, u64::MAX).await?;
+                },
+                _ = ticks.tick() => due = self.periodic_progress(),
             }
-        }
-    }
-
-    /// Waits until the stream must end: the node stops, or the client has lost a right.
-    fn ended(&self) -> impl Future<Output = Failure> + Send + use<> {
-        let (service, admission) = (self.service.clone(), self.admitted.admission.clone());
-        async move {
-            tokio::select! {
-                () = service.env().tasks.waits_ended() => WatchEnd::Stopping.into(),
-                () = service.admission_ended(admission.clone()) => {
-                    service.check_admission(&admission).err().map_or_else(|| WatchEnd::Stopping.into(), Failure::from)
-                        // The client learns of its new rights when it watches again.
-                        .of_stream(false)
-                }
+            for (id, revision) in &due {
+                while self.deliver(*id, *revision).await? {}
             }
+            self.report(due, is_common);
+            self.outbox.flush().await;
         }
     }
 
     fn context(&self) -> Context {
-        Context { deadline: self.service.env().clock.now() + TIMEOUT_MAX, ..self.admitted.clone() }
+        let deadline = self.service.env().clock.now() + TIMEOUT_MAX;
+        Context { deadline, ..self.admitted.borrow().clone() }
     }
 
     fn push(&mut self, revision: u64, response: WatchResponse) {
-        self.bytes += response.encoded_len();
-        self.responses.push(WatchResponse {
-            header: header(&self.service, &self.namespace, revision),
-            ..response
-        });
+        let header = header(&self.service, &self.namespace, revision);
+        self.outbox.push(&WatchResponse { header, ..response });
     }
 
-    fn take(&mut self) -> Vec<WatchResponse> {
-        self.bytes = 0;
-        std::mem::take(&mut self.responses)
+    /// Returns whether the client may watch these keys, which it may have been allowed since the stream began.
+    async fn may_watch(&self, span: &Span) -> bool {
+        let is_allowed =
+            || allows(&self.admitted.borrow().access, Right::Watch, self.namespace.name(), span);
+        if !is_allowed() {
+            self.admitted.send_replace(self.service.with_newest_rights(self.context()).await);
+        }
+        is_allowed()
     }
 
     /// Handles a request; returns the progress that it asks for.
     async fn handle(&mut self, request: WatchRequest) -> Result<Progress, Failure> {
         if let Some(request) = request.create_request {
             if let Err(cancel_reason) = self.create(request).await? {
-                let revision = self.namespace.revision(&self.context()).await?;
+                let revision = self.watches.revision(&self.context()).await?;
                 let refusal = WatchResponse {
                     created: true,
                     canceled: true,
@@ -190,8 +201,8 @@ impl WatchStream {
     async fn create(&mut self, request: WatchCreateRequest) -> Result<Result<(), String>, Failure> {
         let key = if request.key.is_empty() { messages::NO_END } else { request.key };
         let span = Span::new(key, request.range_end);
-        let is_allowed = allows(&self.admitted.access, Right::Watch, self.namespace.name(), &span);
-        self.audit.streamed(Right::Watch, &span.from, is_allowed);
+        let is_allowed = self.may_watch(&span).await;
+        self.audit.streamed(Right::Watch, &span, is_allowed);
         let refusal = match request.watch_id {
             _ if !is_allowed => {
                 "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
@@ -256,53 +267,57 @@ impl WatchStream {
     /// Adds the next responses of a watch, without events after `until`. Returns whether it may have more.
     async fn deliver(&mut self, watch_id: i64, until: u64) -> Result<bool, Failure> {
         let delivery = self.watches.deliver(watch_id, until, &self.context()).await;
-        // A client gives up a watch after any other code.
-        let resumable = |error| {
-            Failure::new(Code::UNAVAILABLE, format!("the events cannot be read now: {error}"))
-        };
         match delivery.map_err(resumable)? {
             None => return Ok(false),
             Some(Delivery::End(end)) => return Err(end.into()),
+            Some(Delivery::Events(_, events)) if events.is_empty() => {}
             Some(Delivery::Events(revision, events)) => {
-                self.push_events(watch_id, revision, events);
+                self.options.entry(watch_id).and_modify(|options| options.was_active = true);
+                let events = events.into_iter().map(convert::event).collect();
+                self.push(revision, WatchResponse { watch_id, events, ..Default::default() });
             }
-            Some(Delivery::Compacted(compacted)) => {
-                self.options.remove(&watch_id);
-                let compact_revision = compacted.cast_signed();
-                self.push(
-                    0,
-                    WatchResponse {
-                        watch_id,
-                        canceled: true,
-                        compact_revision,
-                        ..Default::default()
-                    },
-                );
-            }
+            Some(Delivery::Large(large)) => Box::pin(self.deliver_large(watch_id, large)).await?,
+            Some(Delivery::Compacted(compacted)) => self.end_watch(watch_id, compacted, ""),
         }
+        self.outbox.flush_if_full().await;
         Ok(true)
     }
 
-    fn push_events(&mut self, watch_id: i64, revision: u64, all: Vec<Event>) {
-        let Some(options) = self.options.get_mut(&watch_id).filter(|_| !all.is_empty()) else {
-            return;
-        };
-        options.was_active = true;
-        let bytes_max = if options.has_fragments { WATCH_FRAGMENT_BYTES } else { usize::MAX };
-        let (mut events, mut bytes) = (Vec::with_capacity(all.len()), 0);
-        for event in all {
-            if !events.is_empty() && bytes + event.bytes() > bytes_max {
-                let events = std::mem::take(&mut events);
-                self.push(
-                    revision,
-                    WatchResponse { watch_id, events, fragment: true, ..Default::default() },
-                );
-                bytes = 0;
+    async fn deliver_large(
+        &mut self,
+        watch_id: i64,
+        large: Box<LargeDelivery>,
+    ) -> Result<(), Failure> {
+        let has_fragments = self.options.get(&watch_id).is_some_and(|it| it.has_fragments);
+        let bytes_max = if has_fragments { self.fragment_bytes } else { usize::MAX };
+        let header = header(&self.service, &self.namespace, large.revision());
+        match SizedDelivery::of(large, bytes_max, self.context()).await {
+            Err(EtcdError::Refused(Refusal::Compacted(compacted))) => {
+                self.end_watch(watch_id, compacted, "");
             }
-            bytes += event.bytes();
-            events.push(convert::event(event));
+            Err(error) => return Err(resumable(error)),
+            Ok(sized) if sized.longest().is_none() => {}
+            Ok(sized) if sized.longest() > Some(ETCD_READ_BYTES_MAX) => {
+                let reason =
+                    "etcdserver: a revision exceeds the 2 GiB of a message: watch with `fragment`";
+                self.end_watch(watch_id, 0, reason);
+            }
+            Ok(sized) => {
+                self.options.entry(watch_id).and_modify(|options| options.was_active = true);
+                let head = WatchResponse { header, watch_id, ..Default::default() };
+                self.outbox.send_large(head, sized).await?;
+            }
         }
-        self.push(revision, WatchResponse { watch_id, events, ..Default::default() });
+        Ok(())
+    }
+
+    /// Ends a watch that cannot get its next events: they are compacted, or there is another reason.
+    fn end_watch(&mut self, watch_id: i64, compacted: u64, reason: &str) {
+        self.watches.cancel(watch_id);
+        self.options.remove(&watch_id);
+        let (compact_revision, cancel_reason) = (compacted.cast_signed(), reason.to_owned());
+        let canceled = WatchResponse { watch_id, canceled: true, ..Default::default() };
+        self.push(0, WatchResponse { compact_revision, cancel_reason, ..canceled });
     }
 
     /// Returns the progress of the watches that ask for it, and were idle since the last time.

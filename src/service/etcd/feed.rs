@@ -1,8 +1,9 @@
 //! Reads the new events of a partition once for all watches of this node, and marks the watches that they concern.
 //!
 //! Promises: a watch that is not marked has no event up to the revision of the feed. The feed never waits for a
-//! watch, and holds only its newest events: a watch that is behind reads the rows of the history. It ends when this
-//! node cannot tell any more that it has all events. Relies on the watch hub to wake it.
+//! watch, and holds only its newest events: a watch that is behind reads the rows of the history. Of a revision
+//! that exceeds a page it holds only an index. Without a quorum it follows any replica, as etcd does; it ends when
+//! its reads keep failing. Relies on the watch hub to wake it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,11 +18,10 @@ use tetrarch_model::etcd::{Event, EventPosition, EventsQuery, PartitionId, Refus
 use tetrarch_model::{GroupId, Slot};
 
 use super::replica::Freshness;
+use super::watch::history::{EventsPage, SparseIndex, overlaps};
+use super::watch::limits::{FEED_FAILING_MAX, FEED_POLL_EVERY, QUORUM_CHECK_EVERY};
 use super::{EtcdError, EtcdNamespace};
-use crate::limits::{
-    CHANGE_BUFFER_BYTES_MAX, ETCD_FEED_FAILING_MAX, ETCD_FEED_POLL_EVERY, REPLICA_READ_RETRY,
-    WATCH_BOOKMARK_EVERY,
-};
+use crate::limits::{CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY};
 use crate::routing::retry::wait_until;
 use crate::watch::{Wakeup, WatchIndex};
 use crate::{Context, WatchReservation, WatchShare};
@@ -52,6 +52,7 @@ pub(super) struct ReadyWatches {
 #[derive(Debug)]
 pub(super) struct Subscriber {
     pub(super) id: i64,
+    pub(super) span: Span,
     pub(super) ready: Arc<ReadyWatches>,
     /// The first revision that may concern the watch; `u64::MAX` for none.
     pub(super) first: AtomicU64,
@@ -85,6 +86,8 @@ pub(super) struct FeedState {
     /// The revision after which `events` is complete.
     pub(super) floor: u64,
     pub(super) events: VecDeque<Event>,
+    /// The index of the newest long revision.
+    pub(super) long: Option<Arc<SparseIndex>>,
     pub(super) watches: WatchIndex<Arc<Subscriber>>,
     pub(super) end: Option<WatchEnd>,
     bytes: usize,
@@ -92,6 +95,19 @@ pub(super) struct FeedState {
 }
 
 impl FeedState {
+    /// Returns the events of a range of revisions, if it has them all.
+    pub(super) fn buffered(&self, first: u64, last: u64) -> Option<impl Iterator<Item = &Event>> {
+        let start = self.events.partition_point(|event| event.current.revision < first);
+        let events = self.events.range(start..).take_while(move |it| it.current.revision <= last);
+        (first > self.floor).then_some(events)
+    }
+
+    /// Advances to a revision without its events: the watches read those from the history.
+    fn skip_to(&mut self, revision: u64) {
+        self.shrink(0, u64::MAX);
+        (self.revision, self.floor) = (revision, revision);
+    }
+
     /// Drops the oldest events beyond so many bytes, but none after `kept_after`.
     fn shrink(&mut self, bytes_max: usize, kept_after: u64) {
         while let Some(first) = self.events.front()
@@ -107,24 +123,19 @@ impl FeedState {
 
 impl EtcdNamespace {
     /// Returns the feed of the keys with a prefix. A new one begins after `revision`, which the partition has reached.
-    pub(super) fn feed(
-        &self,
-        prefix: Bytes,
-        revision: u64,
-        context: &Context,
-    ) -> Result<Arc<Feed>, EtcdError> {
+    pub(super) fn feed(&self, prefix: Bytes, revision: u64) -> Arc<Feed> {
         let key = (self.partition(self.slot_of(&prefix)), prefix);
         let mut feeds = self.service.coordinator.etcd.feeds.0.lock();
         let known = feeds.get(&key).and_then(Weak::upgrade);
         if let Some(feed) = known.filter(|feed| feed.state.read().end.is_none()) {
-            return Ok(feed);
+            return feed;
         }
-        let wakeup =
-            Wakeup::new(&self.service.query_context.hub, self.id, key.1.clone(), &context.access)?;
+        let wakeup = Wakeup::new(&self.service.query_context.hub, self.id, key.1.clone());
         let state = FeedState {
             revision,
             floor: revision,
             events: VecDeque::new(),
+            long: None,
             watches: WatchIndex::default(),
             end: None,
             bytes: 0,
@@ -143,42 +154,7 @@ impl EtcdNamespace {
             gives_up_at: None,
         };
         self.service.env().tasks.spawn("etcd feed", task.run());
-        Ok(feed)
-    }
-
-    /// Reads the events of some whole revisions. Returns them, the revision up to which they are complete, and
-    /// whether the query has later ones.
-    pub(super) async fn events(
-        &self,
-        slot: Slot,
-        mut query: EventsQuery,
-        mut freshness: Freshness,
-        context: &Context,
-    ) -> Result<(Vec<Event>, u64, bool), EtcdError> {
-        let (mut events, first) = (Vec::new(), query.from.revision);
-        loop {
-            let answer;
-            (answer, freshness) =
-                self.read(slot, &Wanted::Events(query.clone()), freshness, context).await?;
-            events.extend(answer.events);
-            let Some(next) = answer.next_event else {
-                return Ok((
-                    events,
-                    query.until.min(answer.state.revision),
-                    query.until < answer.state.revision,
-                ));
-            };
-            let has_whole_revision =
-                events.first().is_some_and(|it: &Event| it.current.revision < next.revision);
-            if next.number == 0
-                || has_whole_revision
-                || (events.is_empty() && next.revision > first)
-            {
-                events.retain(|event| event.current.revision < next.revision);
-                return Ok((events, next.revision - 1, true));
-            }
-            (query.from, query.until) = (next, next.revision);
-        }
+        feed
     }
 }
 
@@ -216,7 +192,7 @@ impl FeedTask {
             coordinator.routing_table().filter(|routes| self.namespace.entry(routes).is_ok());
         let group =
             routes.and_then(|routes| routes.group(feed.slot)).ok_or(WatchEnd::NamespaceGone)?;
-        let context = Context::new(coordinator.env.clock.now() + ETCD_FEED_FAILING_MAX, "watch");
+        let context = Context::new(coordinator.env.clock.now() + FEED_FAILING_MAX, "watch");
         if coordinator.env.tasks.are_waits_ended() {
             return Err(WatchEnd::Stopping);
         }
@@ -227,7 +203,7 @@ impl FeedTask {
         // many clients do not go on after `no leader`.
         if due.is_none() && !self.is_followed {
             let clock = &coordinator.env.clock;
-            let until = clock.now() + ETCD_FEED_POLL_EVERY;
+            let until = clock.now() + FEED_POLL_EVERY;
             self.is_followed = self.wakeup.follow(group, until).await;
             if !self.is_followed {
                 tokio::time::sleep(until.since(clock.now())).await;
@@ -267,44 +243,73 @@ impl FeedTask {
         Ok(())
     }
 
-    /// Adds the next events to the feed. Returns whether there are more.
+    /// Adds the next events to the feed. Returns whether there may be more.
     async fn read(
         &self,
         feed: &Feed,
         freshness: Freshness,
         context: &Context,
     ) -> Result<bool, EtcdError> {
-        let (service, after) = (&self.namespace.service, feed.state.read().revision);
+        let has_more = match self.read_page(feed, freshness, context).await {
+            // Each watch learns that itself, when it reads the history.
+            Err(EtcdError::Refused(Refusal::Compacted(compacted))) => {
+                let state = &mut *feed.state.write();
+                state.watches.all().for_each(|watch| watch.mark(state.revision + 1));
+                state.skip_to(compacted - 1);
+                true
+            }
+            read => read?,
+        };
+        feed.advanced.send_replace(());
+        Ok(has_more)
+    }
+
+    async fn read_page(
+        &self,
+        feed: &Feed,
+        freshness: Freshness,
+        context: &Context,
+    ) -> Result<bool, EtcdError> {
+        let (namespace, after) = (&self.namespace, feed.state.read().revision);
         let from = EventPosition::first_of(after + 1);
         let query =
             EventsQuery { span: Span::default(), from, until: u64::MAX, has_previous: true };
-        let read = self.namespace.events(feed.slot, query, freshness, context).await;
+        let wanted = Wanted::Events(query.clone());
+        let (answer, is_fresh) =
+            namespace.read_or_stale(feed.slot, &wanted, freshness, context).await?;
+        let has_more = answer.next_event.is_some();
+        let EventsPage { events, revision, rest } = EventsPage::of(&query, answer);
+        if rest.is_some() {
+            drop(events);
+            let index = Box::pin(namespace.index_revision(feed.slot, revision, context)).await?;
+            let (keys, state) = (index.keys(), &mut *feed.state.write());
+            let concerned =
+                state.watches.all().filter(|it| keys.iter().any(|keys| overlaps(&it.span, keys)));
+            concerned.for_each(|watch| watch.mark(revision));
+            state.skip_to(revision);
+            state.long = Some(Arc::new(index));
+        } else {
+            self.buffer(feed, events, revision);
+        }
+        if !is_fresh && !has_more {
+            tokio::time::sleep(QUORUM_CHECK_EVERY).await;
+        }
+        Ok(has_more || !is_fresh)
+    }
+
+    /// Adds events that are complete up to a revision, and marks their watches.
+    fn buffer(&self, feed: &Feed, events: Vec<Event>, revision: u64) {
+        let service = &self.namespace.service;
         let feeds = service.coordinator.etcd.feeds.0.lock().len().max(1);
         let bytes_max =
             CHANGE_BUFFER_BYTES_MAX.min(service.watch_memory().limit(WatchShare::Buffers) / feeds);
         let state = &mut *feed.state.write();
-        let has_more = match read {
-            Ok((events, revision, has_more)) => {
-                let changes = events
-                    .iter()
-                    .map(|it| (self.namespace.id, &*it.current.key, it.current.revision));
-                state.watches.find(changes, |watch, revisions| watch.mark(revisions.first));
-                state.bytes += events.iter().map(Event::bytes).sum::<usize>();
-                state.events.extend(events);
-                state.revision = revision.max(after);
-                state.shrink(bytes_max, after);
-                has_more
-            }
-            // Each watch learns that itself, when it reads the history.
-            Err(EtcdError::Refused(Refusal::Compacted(compacted))) => {
-                state.watches.all().for_each(|watch| watch.mark(after + 1));
-                state.shrink(0, u64::MAX);
-                (state.revision, state.floor) = (compacted - 1, compacted - 1);
-                true
-            }
-            Err(error) => return Err(error),
-        };
-        feed.advanced.send_replace(());
-        Ok(has_more)
+        let changes =
+            events.iter().map(|it| (self.namespace.id, &*it.current.key, it.current.revision));
+        state.watches.find(changes, |watch, revisions| watch.mark(revisions.first));
+        state.bytes += events.iter().map(Event::bytes).sum::<usize>();
+        state.events.extend(events);
+        state.shrink(bytes_max, state.revision);
+        state.revision = state.revision.max(revision);
     }
 }

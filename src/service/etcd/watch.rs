@@ -1,8 +1,13 @@
 //! The watches of one stream of a client.
 //!
-//! Promises: a watch gets each event from its first revision on once, in order, and a revision in one piece. Nothing
+//! Promises: a watch gets each event from its first revision on once, in order, and a revision in one delivery. Nothing
 //! is buffered for a slow client. Progress is reported only behind all events up to its revision, and never below a
-//! watch's start or an event that it has got.
+//! watch's start or an event that it has got. A watch begins after all acknowledged writes, unless this node has no
+//! quorum: then it begins at the revision of any replica.
+
+pub(super) mod history;
+mod large;
+pub(super) mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,15 +15,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use tetrarch_model::etcd::{Event, EventPosition, EventsQuery, Refusal, Span, Wanted};
-use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
+use tetrarch_model::etcd::{Event, Refusal, Span};
 
 use super::feed::{Feed, ReadyWatches, Subscriber, WatchEnd};
-use super::replica::Freshness;
 use super::{EtcdError, EtcdNamespace};
-use crate::limits::WATCH_READ_BYTES;
 use crate::watch::WatchRegistration;
-use crate::{Context, KeyRange, WatchShare};
+use crate::{Context, KeyRange};
+use large::Source;
+use limits::SMALL_DELIVERY_BYTES;
+
+pub use large::{EventsPart, LargeDelivery};
 
 /// What a client wants to watch.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +46,8 @@ pub struct WatchSpec {
 pub enum Delivery {
     /// Events, which are complete up to the revision. There may be none.
     Events(u64, Vec<Event>),
+    /// Events that need a part of the memory budget. The watch goes on after them, whether they are read or not.
+    Large(Box<LargeDelivery>),
     /// The next events are compacted, and the history begins at this revision. The watch has ended.
     Compacted(u64),
     /// The stream must end.
@@ -51,14 +59,11 @@ pub type Progress = BTreeMap<i64, u64>;
 
 #[derive(Debug)]
 struct Watch {
-    spec: WatchSpec,
+    source: Arc<Source>,
     /// The first revision that is not delivered.
     next: u64,
     /// The lowest revision of a progress report.
     progress_min: u64,
-    /// The compacted revision when it was created.
-    compacted: u64,
-    feed: Arc<Feed>,
     subscriber: Arc<Subscriber>,
     /// Its place in the index of the feed.
     place: (tetrarch_model::NamespaceId, Bytes),
@@ -67,22 +72,11 @@ struct Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.feed.state.write().watches.remove(self.place.0, &self.place.1, self.registration.id);
-    }
-}
-
-impl WatchSpec {
-    /// Returns an event as the client wants it, if it does. One of the compacted revision has no version before it.
-    fn select(&self, event: &Event, compacted: u64) -> Option<Event> {
-        let is_skipped = if event.is_delete() { self.skips_deletes } else { self.skips_puts };
-        (!is_skipped && self.span.contains(&event.current.key)).then(|| Event {
-            current: event.current.clone(),
-            previous: event
-                .previous
-                .as_ref()
-                .filter(|_| self.has_previous && event.current.revision > compacted)
-                .cloned(),
-        })
+        self.source.feed.state.write().watches.remove(
+            self.place.0,
+            &self.place.1,
+            self.registration.id,
+        );
     }
 }
 
@@ -120,12 +114,12 @@ impl EtcdWatches {
         let partition = namespace.partition_prefix(&spec.span)?;
         let registration = namespace.service.query_context.hub.register(&context.access)?;
         let slot = namespace.slot_of(&partition);
-        let state =
-            namespace.read(slot, &Wanted::State, Freshness::Linearizable, context).await?.0.state;
-        let feed = namespace.feed(partition, state.revision, context)?;
+        let state = namespace.watched_state(slot, context).await?;
+        let feed = namespace.feed(partition, state.revision);
         let next = if spec.start == 0 { state.revision + 1 } else { spec.start };
         let subscriber = Arc::new(Subscriber {
             id,
+            span: spec.span.clone(),
             ready: Arc::clone(&self.ready),
             first: AtomicU64::new(u64::MAX),
         });
@@ -141,9 +135,12 @@ impl EtcdWatches {
         let watch = Watch {
             next,
             progress_min: if spec.start == 0 { state.revision } else { spec.start },
-            compacted: state.compacted,
-            spec,
-            feed,
+            source: Arc::new(Source {
+                namespace: namespace.clone(),
+                feed,
+                spec,
+                compacted: state.compacted,
+            }),
             subscriber,
             place: (namespace.id, prefix),
             registration,
@@ -152,10 +149,19 @@ impl EtcdWatches {
         Ok(state.revision)
     }
 
+    /// Returns the revision for a response that belongs to no watch.
+    ///
+    /// # Errors
+    ///
+    /// When the group does not respond in time.
+    pub async fn revision(&self, context: &Context) -> Result<u64, EtcdError> {
+        Ok(self.namespace.watched_state(self.namespace.home(), context).await?.revision)
+    }
+
     /// Ends a watch. Returns the revision of its partition, as far as this node knows it; `None` if no watch has the id.
     pub fn cancel(&mut self, id: i64) -> Option<u64> {
         let watch = self.watches.remove(&id)?;
-        let revision = watch.feed.state.read().revision;
+        let revision = watch.source.feed.state.read().revision;
         Some(revision)
     }
 
@@ -182,9 +188,9 @@ impl EtcdWatches {
         context: &Context,
     ) -> Result<Option<Delivery>, EtcdError> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(None) };
-        let delivery = match watch.next < watch.compacted {
-            true => Some(Delivery::Compacted(watch.compacted)),
-            false => watch.deliver(&self.namespace, until, context).await?,
+        let delivery = match watch.next < watch.source.compacted {
+            true => Some(Delivery::Compacted(watch.source.compacted)),
+            false => watch.deliver(until, context).await?,
         };
         if matches!(delivery, Some(Delivery::Compacted(_))) {
             self.watches.remove(&id);
@@ -194,6 +200,7 @@ impl EtcdWatches {
     }
 
     /// Waits until this node has every event that was acknowledged before the call, for the partitions of all watches.
+    /// Without a quorum it waits only for the events of some replica.
     ///
     /// # Errors
     ///
@@ -202,13 +209,11 @@ impl EtcdWatches {
         let feeds: BTreeMap<usize, &Feed> = self
             .watches
             .values()
-            .map(|watch| (Arc::as_ptr(&watch.feed).addr(), &*watch.feed))
+            .map(|watch| (Arc::as_ptr(&watch.source.feed).addr(), &*watch.source.feed))
             .collect();
         for feed in feeds.into_values() {
-            let read =
-                self.namespace.read(feed.slot, &Wanted::State, Freshness::Linearizable, context);
-            let (revision, mut advanced) =
-                (read.await?.0.state.revision, feed.advanced.subscribe());
+            let revision = self.namespace.watched_state(feed.slot, context).await?.revision;
+            let mut advanced = feed.advanced.subscribe();
             let is_behind = || {
                 let state = feed.state.read();
                 state.revision < revision && state.end.is_none()
@@ -229,8 +234,8 @@ impl EtcdWatches {
     pub fn progress(&self) -> Progress {
         let mut revisions = BTreeMap::new();
         let progress = self.watches.iter().filter_map(|(id, watch)| {
-            let of_feed = revisions.entry(Arc::as_ptr(&watch.feed).addr());
-            let revision = *of_feed.or_insert_with(|| watch.feed.state.read().revision);
+            let of_feed = revisions.entry(Arc::as_ptr(&watch.source.feed).addr());
+            let revision = *of_feed.or_insert_with(|| watch.source.feed.state.read().revision);
             (revision >= watch.progress_min).then_some((*id, revision))
         });
         progress.collect()
@@ -245,33 +250,30 @@ impl EtcdWatches {
 impl Watch {
     async fn deliver(
         &mut self,
-        namespace: &EtcdNamespace,
         until: u64,
         context: &Context,
     ) -> Result<Option<Delivery>, EtcdError> {
         let (newest, buffered) = {
-            let state = self.feed.state.read();
+            let state = self.source.feed.state.read();
             if let Some(end) = state.end {
                 return Ok(Some(Delivery::End(end)));
             }
             let first = self.subscriber.first.swap(u64::MAX, Ordering::SeqCst);
             self.next = self.next.max(first.min(state.revision + 1));
-            let start = state.events.partition_point(|event| event.current.revision < self.next);
             let last = state.revision.min(until);
-            (
-                state.revision,
-                (self.next > state.floor).then(|| self.take(state.events.range(start..), last)),
-            )
+            (state.revision, state.buffered(self.next, last).map(|events| self.take(events, last)))
         };
         let last = newest.min(until);
         let read = match buffered {
             _ if self.next > last => Ok(None),
             Some(found) => Ok(Some(found)),
-            None => Box::pin(self.read(namespace, last, context)).await.map(Some),
+            None => Box::pin(self.source.past(self.next, last, context)).await.map(Some),
         };
-        if let Ok(Some((revision, _))) = &read {
-            self.next = self.next.max(revision + 1);
-        }
+        self.next = self.next.max(match &read {
+            Ok(Some(Delivery::Events(revision, _))) => revision + 1,
+            Ok(Some(Delivery::Large(large))) => large.revision() + 1,
+            _ => 0,
+        });
         if self.next <= newest {
             self.subscriber.mark(self.next);
         }
@@ -279,49 +281,28 @@ impl Watch {
             Err(EtcdError::Refused(Refusal::Compacted(compacted))) => {
                 Ok(Some(Delivery::Compacted(compacted)))
             }
-            read => Ok(read?.map(|(revision, events)| Delivery::Events(revision, events))),
+            read => read,
         }
     }
 
-    /// Selects events of whole revisions up to `last`. Returns them, and the revision up to which they are complete.
-    fn take<'a>(&self, events: impl Iterator<Item = &'a Event>, last: u64) -> (u64, Vec<Event>) {
+    /// Selects from events that are complete up to `last`: small revisions, or one large one.
+    fn take<'a>(&self, events: impl Iterator<Item = &'a Event>, last: u64) -> Delivery {
         let (mut taken, mut bytes) = (Vec::<Event>::new(), 0);
-        for event in events.take_while(|event| event.current.revision <= last) {
-            let revision = event.current.revision;
-            if bytes >= WATCH_READ_BYTES
-                && taken.last().is_some_and(|it| it.current.revision < revision)
-            {
-                return (revision - 1, taken);
+        for event in events.filter_map(|event| self.source.select(event)) {
+            bytes += event.bytes();
+            if bytes > SMALL_DELIVERY_BYTES {
+                let revision = event.current.revision;
+                taken.retain(|it| it.current.revision < revision);
+                return match taken.is_empty() {
+                    true => self.source.unread(revision, None),
+                    false => Delivery::Events(revision - 1, taken),
+                };
             }
-            if let Some(event) = self.spec.select(event, self.compacted) {
-                bytes += event.bytes();
-                taken.push(event);
-            }
+            taken.push(event);
         }
-        (last, taken)
-    }
-
-    /// Reads the next events from the rows of the history.
-    async fn read(
-        &self,
-        namespace: &EtcdNamespace,
-        until: u64,
-        context: &Context,
-    ) -> Result<(u64, Vec<Event>), EtcdError> {
-        let (service, spec) = (&namespace.service, &self.spec);
-        let wait = context.deadline.since(service.env().clock.now()) / 2;
-        let bytes = ETCD_PAGE_BYTES + 2 * ETCD_REQUEST_BYTES_MAX;
-        let _memory = service.watch_memory().reserve(WatchShare::Reads, bytes, wait).await?;
-        let from = EventPosition::first_of(self.next);
-        let query =
-            EventsQuery { span: spec.span.clone(), from, until, has_previous: spec.has_previous };
-        // The feed may have read a replica that is ahead of the nearest one.
-        let mut read =
-            namespace.events(self.feed.slot, query.clone(), Freshness::Any, context).await?;
-        if read.1 < self.next {
-            read =
-                namespace.events(self.feed.slot, query, Freshness::Linearizable, context).await?;
-        }
-        Ok((read.1, read.0.iter().filter_map(|event| spec.select(event, self.compacted)).collect()))
+        Delivery::Events(last, taken)
     }
 }
+
+#[cfg(test)]
+mod tests;
