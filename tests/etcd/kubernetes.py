@@ -98,13 +98,11 @@ def version_of(item: Json) -> int:
 class ApiServer:
     """A kube-apiserver, and a client of it."""
 
-    def __init__(self, servers: Servers, port: int, endpoints: list[str], token: str) -> None:
+    def __init__(self, servers: Servers, port: int, endpoints: list[str], token: str, *more_flags: str) -> None:
         directory = servers.directory
         flags = {
             "etcd-servers": ",".join(endpoints),
             "etcd-compaction-interval": "45s",
-            # Without a cache, watches and lists of secrets go to the store, like those of events.
-            "watch-cache-sizes": "secrets#0",
             "bind-address": "127.0.0.1",
             "advertise-address": "127.0.0.1",
             "endpoint-reconciler-type": "none",
@@ -121,7 +119,8 @@ class ApiServer:
         self.port = port
         self.headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         self.tls = ssl.create_default_context(cafile=directory / "cert.pem")
-        self.process = servers.start(f"apiserver-{port}", ["kube-apiserver", *(f"--{k}={v}" for k, v in flags.items())])
+        command = ["kube-apiserver", *(f"--{k}={v}" for k, v in flags.items()), *more_flags]
+        self.process = servers.start(f"apiserver-{port}", command)
         wait_for(f"the API server at {port}", self.is_ready, 180)
 
     def is_ready(self) -> bool:
@@ -163,7 +162,8 @@ def create_credentials(servers: Servers) -> str:
 def start_api_servers(servers: Servers, cluster: Cluster) -> list[ApiServer]:
     token = create_credentials(servers)
     endpoints = [f"http://127.0.0.1:{cluster.etcd_port('kube', node)}" for node in NODES]
-    return [ApiServer(servers, OTHER_PORT + n, endpoints, token) for n in (0, 1)]
+    # Without a cache, watches and lists of secrets go to the store, like those of events.
+    return [ApiServer(servers, OTHER_PORT + n, endpoints, token, "--watch-cache-sizes=secrets#0") for n in (0, 1)]
 
 
 class Load:

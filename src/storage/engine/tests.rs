@@ -223,3 +223,14 @@ fn a_sled_that_cannot_open_is_an_error_not_a_panic() {
     std::fs::write(&path, b"a file where the directory should be").unwrap();
     assert!(SledEngine::open(&path, 16 << 20).is_err());
 }
+
+#[test]
+fn scan_of_sled_is_bounded_in_bytes() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = SledEngine::open(&dir.path().join("index"), 16 << 20).unwrap();
+    for key in 0..5 {
+        engine.insert(1, &[key], &vec![1; crate::limits::INDEX_SCAN_BYTES / 2]).unwrap();
+    }
+    assert_eq!(engine.scan(1, &[], 9).unwrap().len(), 2);
+    assert_eq!(engine.scan_back(1, None, 9).unwrap().len(), 2);
+}
