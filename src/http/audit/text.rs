@@ -23,6 +23,7 @@ pub(super) const BODY_FIELDS: &[&str] = &[
     "cluster",
     "copy_bytes_per_s",
     "drop_writes",
+    "etcd_revisions_above",
     "every_s",
     "from",
     "group",
