@@ -13,7 +13,7 @@
 #   planted     the planted bugs, which simulation, unit tests and harness must find
 #   processes   the long tests with real processes; kills and power cuts; the page during outages
 #   upgrades    rolling upgrades from each release; the workloads under the nemesis `upgrade`
-#   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and Patroni while nodes die
+#   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and other applications while nodes die
 #   scripts     anomalies, an import with a crash, and fuzzing of the API
 #   simulation  the long tests of the simulation and of the model, and sweeps over seeds
 #   unit        the long unit tests
@@ -100,7 +100,8 @@ check_prerequisites() {
   wants planted && programs+=(jq)
   wants processes && programs+=(promtool "${TETRARCH_CHROMIUM:-chromium}" "${TETRARCH_CHROMEDRIVER:-chromedriver}")
   wants processes && [ -n "$soak" ] && programs+=(nginx haproxy)
-  wants etcd && programs+=(etcd etcdctl kube-apiserver openssl patroni initdb pg_basebackup pg_ctl postgres psql)
+  wants etcd && programs+=(etcd etcd{c,u}tl kube-apiserver openssl patroni initdb pg_basebackup pg_ctl postgres psql)
+  wants etcd && programs+=(vault traefik protoc)
   wants scripts && programs+=(apt-cache)
   wants release && programs+=(dpkg adduser systemd-analyze kube-{apiserver,controller-manager} kubectl npm ip jq /usr/bin/time)
   for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
@@ -272,7 +273,9 @@ script_steps() {
   if wants etcd; then
     once "etcdctl" tests/etcd/etcdctl.sh "$SERVER"
     once "comparison with etcd, and a copy" tests/etcd/compare.py "$SERVER"
+    once "a move from etcd and back" tests/etcd/migration.py "$SERVER"
     once "Patroni with kills" tests/etcd/patroni.py "$SERVER"
+    once "Vault, Traefik and etcd-client with kills" tests/etcd/applications.py "$SERVER"
     once "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$SERVER" --rounds "$(size 3 10)"
   fi
   if wants scripts; then

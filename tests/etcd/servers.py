@@ -28,6 +28,12 @@ NODES = (1, 2, 3)
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 SOURCES = {
     "etcd": "unpack etcd 3.5 from Debian 13's etcd-server (`dpkg -x`), or from github.com/etcd-io/etcd/releases",
+    "etcdctl": "it comes with etcd, and with Debian 13's etcd-client",
+    "etcdutl": "it comes with etcd",
+    "cargo": "see rustup.rs",
+    "protoc": "`apt-get install protobuf-compiler`",
+    "traefik": "`micromamba create -p DIR -c conda-forge traefik=3.7.1` puts it into DIR/bin",
+    "vault": "`micromamba create -p DIR -c conda-forge vault=2.0.1` puts it into DIR/bin",
     "kube-apiserver": "`micromamba create -p DIR -c conda-forge kubernetes-server=1.34` puts it into DIR/bin",
     "kube-controller-manager": "it comes with kube-apiserver",
     "kubectl": "`micromamba create -p DIR -c conda-forge kubernetes-client=1.34` puts it into DIR/bin",
@@ -43,6 +49,11 @@ SOURCES = {
 
 class Failure(Exception):
     """A check has failed."""
+
+
+def expect(what: str, found: object, wanted: object) -> None:
+    if found != wanted:
+        raise Failure(f"{what}: {found}, not {wanted}")
 
 
 def require(*programs: str) -> None:
@@ -80,8 +91,9 @@ class Servers:
 
     def start(self, name: str, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
         """`options` are those of `subprocess.Popen`."""
+        options.setdefault("stdin", subprocess.DEVNULL)
         with (self.directory / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **options)
+            process = subprocess.Popen(command, stdout=log, stderr=log, **options)
         self.cleanup.callback(kill, process)
         return process
 
