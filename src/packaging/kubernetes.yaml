@@ -32,6 +32,15 @@ spec:
   selector: {app: tetrarch}
   ports: [{name: http, port: 7101}]
 ---
+apiVersion: v1
+kind: Service
+metadata:
+  name: tetrarch-etcd # for clients of etcd. Nothing listens until tetrarch-settings has TETRARCH_ETCD_LISTEN
+  labels: {app: tetrarch}
+spec:
+  selector: {app: tetrarch}
+  ports: [{name: etcd, port: 2379}]
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -73,16 +82,25 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector: {matchLabels: {app: tetrarch}}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: tetrarch}}
       containers:
         - name: tetrarch
           image: YOUR-REGISTRY/tetrarch:0.4.0 # upgrading from 0.2.0? See the top of this file
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
           envFrom:
             - configMapRef: {name: tetrarch-defaults}
+            - configMapRef: {name: tetrarch-settings, optional: true}
             - configMapRef: {name: tetrarch-ids, optional: true}
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # From 1.35 on, Kubernetes copies this label from the pod's machine. Without it the node has no zone.
+            - name: TETRARCH_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             # Node 1 is the pod tetrarch-0, and so on. A volume that belongs to a node keeps its id.
             - {name: TETRARCH_NODE, value: "from-hostname+$(NODE_ID_OFFSET)"}
             - {name: TETRARCH_DATA_DIR, value: /data}
@@ -95,7 +113,7 @@ spec:
               value: "1=tetrarch-0.tetrarch-nodes:7101,2=tetrarch-1.tetrarch-nodes:7101,3=tetrarch-2.tetrarch-nodes:7101"
             - name: TETRARCH_JOIN
               value: "http://tetrarch-0.tetrarch-nodes:7101,http://tetrarch-1.tetrarch-nodes:7101,http://tetrarch-2.tetrarch-nodes:7101"
-          ports: [{name: http, containerPort: 7101}]
+          ports: [{name: http, containerPort: 7101}, {name: etcd, containerPort: 2379}]
           # A node answers /livez from its start on, also while it reads its files and waits for others.
           startupProbe:
             httpGet: {path: /livez, port: http}
@@ -127,5 +145,5 @@ spec:
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:
-        accessModes: [ReadWriteOnce]
+        accessModes: [ReadWriteOnce] # a block device or a local disk, not NFS
         resources: {requests: {storage: 20Gi}}

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Runs the commands of docs/guides/kubernetes.md against a real API server and controller manager, with real nodes.
 
-The cluster is created, loses a disk, grows, is updated and shrinks. Meanwhile it keeps its size and its keys, and
-the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
+The cluster is created, loses a disk, grows, is updated, shrinks and enables etcd's API. Meanwhile it keeps its size and
+its keys, and the replacement of the disk stops no other pod. A StatefulSet of release 0.2.0 keeps its size too.
 
 A stand-in for scheduler and kubelet runs each pod as a process with its own host name. It exchanges the addresses of
 the pods for ports of 127.0.0.1, and their volumes for directories. Needs root, and `kube-apiserver` (1.34),
@@ -24,6 +24,7 @@ from pathlib import Path
 
 from kubernetes import ApiServer, create_credentials
 from servers import (
+    BASE_PORT,
     NETWORK_ERRORS,
     OTHER_PORT,
     Cluster,
@@ -31,6 +32,7 @@ from servers import (
     Json,
     Servers,
     argument_parser,
+    expect,
     kill,
     require,
     run_test,
@@ -42,6 +44,7 @@ MANIFEST = "src/packaging/kubernetes.yaml"
 RELEASE_0_2_0 = "c439987"
 OBJECTS = "/api/v1/namespaces/default"
 FIRST_POD_PORT = OTHER_PORT + 2
+FIRST_ETCD_PORT = BASE_PORT + 20
 KEYS = [f"key-{number}" for number in range(20)]
 COMMANDS_SECONDS = 400
 # `kubectl exec POD -- PROGRAM ...` needs a real kubelet.
@@ -60,15 +63,14 @@ def address(pod: str) -> str:
     return f"127.0.0.1:{FIRST_POD_PORT + int(pod.removeprefix('tetrarch-'))}"
 
 
+def etcd_address(pod: str) -> str:
+    return f"127.0.0.1:{FIRST_ETCD_PORT + int(pod.removeprefix('tetrarch-'))}"
+
+
 def printed(heading: str, guide: str = "kubernetes.md") -> str:
     """Returns the commands under a heading of a guide."""
     section = (ROOT / "docs/guides" / guide).read_text().split(f"# {heading}\n")[1]
     return section.split("```sh\n")[1].split("```")[0]
-
-
-def expect(what: str, found: object, wanted: object) -> None:
-    if found != wanted:
-        raise Failure(f"{what}: {found}, not {wanted}")
 
 
 @dataclass
@@ -98,8 +100,12 @@ class Kubelet:
             path = f"{OBJECTS}/configmaps/{source['name']}"
             if not source.get("optional") or self.api.send("GET", path)[0] != 404:
                 variables |= self.api.must("GET", path)["data"]
+        variables = {key: value.replace("[::]:2379", etcd_address(name)) for key, value in variables.items()}
+        # The machine has no zone.
+        fields = {"metadata.name": name, "metadata.labels['topology.kubernetes.io/zone']": ""}
         for entry in container["env"]:
-            value = re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), entry.get("value", name))
+            value = entry["value"] if "value" in entry else fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
+            value = re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), value)
             variables[entry["name"]] = re.sub(r"(tetrarch-\d+)\.tetrarch-nodes:7101", lambda f: address(f[1]), value)
         return variables | {"TETRARCH_LISTEN": address(name), "TETRARCH_DATA_DIR": str(volume)}
 
@@ -278,6 +284,13 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
 
     operator.follow("Scale down")
     operator.check(4, [1, 3, 102, 104])
+
+    operator.follow("Serve the etcd API")
+    operator.check(4, [1, 3, 102, 104])
+    for pod in kubelet.running():
+        with closing(http.client.HTTPConnection(etcd_address(pod), timeout=30)) as connection:
+            connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}')
+            expect(f"a put at {pod}", connection.getresponse().status, 200)
     upgrade_keeps_the_size(operator)
 
 

@@ -43,7 +43,10 @@ fn settings(pod: &str, offset: Option<&str>) -> Vec<RawSetting> {
         }
         let setting = SETTINGS.iter().find(|setting| variable(setting) == name);
         let setting = setting.unwrap_or_else(|| panic!("{name} is no setting"));
-        let text = entry["value"].as_str().unwrap().replace("$(POD_NAME)", pod);
+        let is_zone = entry["valueFrom"]["fieldRef"]["fieldPath"]
+            == "metadata.labels['topology.kubernetes.io/zone']";
+        let text = if is_zone { "eu-central-1a" } else { entry["value"].as_str().unwrap() };
+        let text = text.replace("$(POD_NAME)", pod);
         settings.push(RawSetting {
             setting: (*setting).to_owned(),
             text: text.replace("$(NODE_ID_OFFSET)", offset),
@@ -65,6 +68,11 @@ fn first_pods_found_the_cluster_and_others_join() {
         assert_eq!(config.node.0, ordinal + 1);
         assert_eq!(config.advertise, Some(format!("{pod}.{nodes}:7101")));
         assert_eq!(config.listen.to_string(), "[::]:7101");
+        assert_eq!(config.zone, "eu-central-1a");
+        assert!(
+            config.etcd.listeners.is_empty(),
+            "the operator decides whether etcd's API is served"
+        );
         match config.entry {
             ClusterEntry::Found(cluster) => {
                 assert!(ordinal < FOUNDERS);
@@ -89,6 +97,9 @@ fn objects_refer_to_each_other_correctly() {
         assert_eq!(&service["spec"]["selector"], labels);
         assert_eq!(service["spec"]["ports"][0]["port"], port["containerPort"]);
     }
+    let etcd = object("Service", "tetrarch-etcd")["spec"].clone();
+    assert_eq!((&etcd["selector"], etcd.get("type")), (labels, None));
+    assert_eq!(etcd["ports"][0]["port"], container()["ports"][1]["containerPort"]);
     let budget = object("PodDisruptionBudget", "tetrarch");
     assert_eq!(&budget["spec"]["selector"]["matchLabels"], labels);
     assert_eq!(&set["selector"]["matchLabels"], labels);
