@@ -17,6 +17,7 @@ use tetrarch::config::{
     BootstrapSettings, ClusterEntry, Config, EtcdSettings, LogFormat, LogSettings, SecuritySettings,
 };
 use tetrarch::model::NodeId;
+use tetrarch::model::limits::{ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_DEFAULT};
 use tetrarch::peer::MemoryPeerPool;
 use tetrarch::runtime::task::panic_text;
 use tetrarch::runtime::{Clock, Env, Moment, Rng, Tasks};
@@ -160,7 +161,13 @@ fn config(plan: &Plan, node: u64) -> Config {
             listeners: Vec::new(),
             compact_after: None,
             progress_every: Duration::from_secs(600),
+            advertised_urls: Vec::new(),
+            request_bytes_max: ETCD_REQUEST_BYTES_DEFAULT,
+            txn_ops_max: ETCD_TXN_OPS_DEFAULT,
+            requires_client_cert: false,
+            trusted_ca: None,
         },
+        watches_max: None,
         zone: plan.zone(node),
         is_reader: plan.is_reader(node),
         finalize_after: None,

@@ -7,9 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::http::{HeaderMap, Request};
 use bytes::Bytes;
+use futures_util::StreamExt;
+use tetrarch::model::limits::{ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_DEFAULT};
 use tetrarch::wire::{KV_GROUP, KV_INDEX, Outcome, Problem};
 use tetrarch_etcd::EtcdOptions;
 use tower::ServiceExt;
@@ -124,7 +126,17 @@ pub async fn send(world: &World, node: u64, request: Request<Body>) -> RequestOu
 pub async fn exchange(
     world: &World,
     node: u64,
+    request: Request<Body>,
+) -> Result<Response, RequestOutcome> {
+    exchange_while(world, node, request, |_| true).await
+}
+
+/// Like [`exchange`], but closes the connection after a chunk of the body for which `reads_on` returns false.
+pub async fn exchange_while(
+    world: &World,
+    node: u64,
     mut request: Request<Body>,
+    mut reads_on: impl FnMut(&[u8]) -> bool,
 ) -> Result<Response, RequestOutcome> {
     if world.plan.features.contains(&access::NAME) {
         let admin = format!("Bearer {}", access::token("admin"));
@@ -137,16 +149,28 @@ pub async fn exchange(
     let mut router = up.router().clone();
     if request.uri().path().starts_with("/v3/") {
         let (namespace, progress_every) = (ETCD_NAMESPACE.into(), Duration::from_secs(600));
-        let options = EtcdOptions { namespace, progress_every, is_https: false };
+        let options = EtcdOptions {
+            namespace,
+            progress_every,
+            is_https: false,
+            request_bytes_max: ETCD_REQUEST_BYTES_DEFAULT,
+            txn_ops_max: ETCD_TXN_OPS_DEFAULT,
+        };
         router = tetrarch_etcd::service(router.other_api().expect("the node is built"), options);
     }
     drop(up);
     let response = async {
         let Ok(response) = router.oneshot(request).await;
         let (parts, body) = response.into_parts();
-        let body = to_bytes(body, usize::MAX).await;
-        let body = body.map_err(|error| RequestOutcome::Unknown(error.to_string()))?;
-        Ok(Response { status: parts.status.as_u16(), headers: parts.headers, body })
+        let (mut chunks, mut body) = (body.into_data_stream(), Vec::new());
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|error| RequestOutcome::Unknown(error.to_string()))?;
+            body.extend_from_slice(&chunk);
+            if !reads_on(&chunk) {
+                break;
+            }
+        }
+        Ok(Response { status: parts.status.as_u16(), headers: parts.headers, body: body.into() })
     };
     tokio::select! {
         biased;

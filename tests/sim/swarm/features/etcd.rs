@@ -1,5 +1,8 @@
 //! Through etcd's API, a compare-and-swap takes effect once, revisions grow, and a revision can be
-//! read until it is compacted.
+//! read until it is compacted. The modules check watches, ranges, leases and locks beside those compactions.
+
+mod leases;
+mod mirror;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -22,6 +25,8 @@ const KEYS: [&str; 3] = ["/registry/pods/a", "/registry/leases/a", "home"];
 struct Etcd {
     /// The newest version of each key, as a Range returns it; null at first.
     newest: RefCell<[Value; KEYS.len()]>,
+    mirror: mirror::Mirror,
+    leases: leases::Leases,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
@@ -30,15 +35,28 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(Etcd::default()))
 }
 
+fn call(method: &str, body: &Value) -> Call {
+    Call::post(&format!("/v3/{method}"), body)
+}
+
+fn encode(text: &str) -> String {
+    BASE64_STANDARD.encode(text)
+}
+
+/// Returns a field of bytes as text; the gateway omits an empty one.
+fn text(field: &Value) -> String {
+    String::from_utf8(BASE64_STANDARD.decode(field.as_str().unwrap_or("")).unwrap()).unwrap()
+}
+
 /// Repeats a call of the service KV until it succeeds.
 async fn kv(user: &User, method: &str, body: Value) -> Verdict<Value> {
-    let call = Call::post(&format!("/v3/kv/{method}"), &body);
+    let call = call(&format!("kv/{method}"), &body);
     Ok(user.until_ok(async || user.try_at(user.node(), &call).await).await?.json())
 }
 
 /// Reads a key at a revision; 0 is the present one.
 async fn read(user: &User, key: &str, revision: u64) -> Verdict<Value> {
-    let range = json!({"key": BASE64_STANDARD.encode(key), "revision": revision.to_string()});
+    let range = json!({"key": encode(key), "revision": revision.to_string()});
     Ok(kv(user, "range", range).await?["kvs"][0].clone())
 }
 
@@ -46,12 +64,11 @@ fn number(version: &Value, field: &str) -> u64 {
     version[field].as_str().map_or(0, |text| text.parse().unwrap())
 }
 
-#[async_trait(?Send)]
-impl Feature for Etcd {
-    async fn step(&self, user: &User) -> Verdict<Step> {
+impl Etcd {
+    async fn swap(&self, user: &User) -> Verdict {
         let at = user.rng().usize(0..KEYS.len());
         let old = self.newest.borrow()[at].clone();
-        let [key, value] = [KEYS[at], &user.fresh("value")].map(|it| BASE64_STANDARD.encode(it));
+        let [key, value] = [KEYS[at], &user.fresh("value")].map(encode);
         let revision = number(&old, "mod_revision");
         let swap = json!({
             "compare": [{"key": key, "target": "MOD", "mod_revision": revision.to_string()}],
@@ -66,13 +83,26 @@ impl Feature for Etcd {
         let past = read(user, KEYS[at], before).await?;
         ensure!(past == old, "revision {before} has {past} instead of {old}");
         self.newest.borrow_mut()[at] = new;
-        let oldest =
-            self.newest.borrow().iter().map(|it| number(it, "mod_revision")).min().unwrap();
+        Ok(())
+    }
+}
+
+#[async_trait(?Send)]
+impl Feature for Etcd {
+    async fn step(&self, user: &User) -> Verdict<Step> {
+        let ((), mirrored, step) =
+            tokio::try_join!(self.swap(user), self.mirror.step(user), self.leases.step(user))?;
+        let oldest = self
+            .newest
+            .borrow()
+            .iter()
+            .map(|it| number(it, "mod_revision"))
+            .fold(mirrored, u64::min);
         if oldest > 0 && user.rng().u8(0..4) == 0 {
             let compaction = json!({"revision": oldest.to_string()});
-            user.send(user.node(), &Call::post("/v3/kv/compaction", &compaction)).await;
+            user.send(user.node(), &call("kv/compaction", &compaction)).await;
         }
-        Ok(Step::Done)
+        Ok(step)
     }
 
     async fn check(&self, user: &User) -> Verdict {
@@ -80,6 +110,6 @@ impl Feature for Etcd {
             let found = read(user, key, 0).await?;
             ensure!(found == expected, "{key} is {found} instead of {expected}");
         }
-        Ok(())
+        leases::check_expiry(user).await
     }
 }
