@@ -2,9 +2,15 @@
 //!
 //! The comparisons with etcd and with its clients need other programs, and are in `tests/etcd`.
 
+mod connections;
+mod large_writes;
+mod migration;
 mod operations;
+mod ranges;
 mod semantics;
+mod services;
 mod streams;
+mod watches;
 
 use std::time::Duration;
 
