@@ -21,6 +21,7 @@
 mod cluster;
 mod disks;
 mod divergence;
+mod etcd;
 mod failover;
 mod full_disks;
 mod increments;
