@@ -276,6 +276,7 @@ script_steps() {
     once "a move from etcd and back" tests/etcd/migration.py "$SERVER"
     once "Patroni with kills" tests/etcd/patroni.py "$SERVER"
     once "Vault, Traefik and etcd-client with kills" tests/etcd/applications.py "$SERVER"
+    once "Kubernetes lists 1 GB" tests/etcd/lists.py "$SERVER" secrets
     once "Kubernetes with kills and splits" tests/etcd/kubernetes.py "$SERVER" --rounds "$(size 3 10)"
   fi
   if wants scripts; then
