@@ -1,6 +1,7 @@
 //! The Raft groups of a node: log store, network, state machine and proposal queue for openraft.
 
 mod append_stream;
+mod batch_end;
 mod batch_pace;
 pub mod campaign_gate;
 mod catch_up;

@@ -176,7 +176,9 @@ pub fn apply_log_to(
     let from = state.applied(group.0).map_or(0, |applied| applied.index + 1);
     for_each_portion(log, group, from, |mut entries| {
         entries.retain(|entry| entry.log_id.index <= last);
-        let Some(rewrite) = &mut rewrite else { return apply(&entries) };
+        let Some(rewrite) = &mut rewrite else {
+            return entries.split_inclusive(super::batch_end::ends_batch).try_for_each(&mut apply);
+        };
         for mut entry in entries {
             if let EntryPayload::Normal(payload) = &mut entry.payload {
                 match rewrite(entry.log_id.index, payload.0.clone())? {

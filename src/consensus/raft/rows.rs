@@ -19,6 +19,16 @@ impl View for BatchRows<'_, '_> {
         self.0.scan(from, to, limit).map_err(|error| ViewError(error.to_string()))
     }
 
+    fn scan_within(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+        bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
+        self.0.scan_within(from..to, limit, bytes).map_err(|error| ViewError(error.to_string()))
+    }
+
     fn only_row(
         &self,
         from: &[u8],

@@ -415,7 +415,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             while let Some(item) = next {
                 let (entry, responder) = item?;
                 // All replicas end a batch at these indexes, so that their digests can be compared there.
-                let has_room = !entry.log_id.index.is_multiple_of(APPLY_BATCH_ENTRIES as u64);
+                let has_room = !entry.log_id.index.is_multiple_of(APPLY_BATCH_ENTRIES as u64)
+                    && !super::batch_end::ends_batch(&entry);
                 batch.push(entry);
                 responders.push(responder);
                 next = if has_room { entries.next().now_or_never().flatten() } else { None };

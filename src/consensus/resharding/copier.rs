@@ -275,7 +275,7 @@ impl Copier {
 
     async fn send(&mut self, mut rows: Rows) -> Result<(), String> {
         let newest = rows.iter().filter_map(|(key, _)| namespace_of(key)).max();
-        // The last row of an import may take more than two thirds of a command.
+        // A row may fill a command, so a long one goes alone.
         let bytes_max = command_bytes_max(self.groups.log()) / 4;
         while !rows.is_empty() {
             let mut children: Vec<(SlotRange, Vec<MovedRow>)> =
@@ -283,7 +283,10 @@ impl Copier {
             let export = self.export(newest, move |exporter| {
                 // A record may take a long reply along.
                 let mut bytes = 0;
-                while let Some((key, row)) = rows.pop_if(|_| bytes < bytes_max) {
+                let length = |row: &Option<Bytes>| row.as_ref().map_or(0, Bytes::len);
+                while let Some((key, row)) =
+                    rows.pop_if(|(_, row)| bytes == 0 || bytes + length(row) < bytes_max)
+                {
                     bytes += exporter.add(&key, row.as_ref(), &mut children)?;
                 }
                 Ok((children.into_iter().map(|(_, rows)| (rows, None)).collect(), rows))
