@@ -13,7 +13,7 @@
 //! write is that began after that moment. This follows from the two equal readings alone: all first readings end
 //! before the second ones begin, and what was not changed at both was not changed in between. No participant of a
 //! committed transaction still has its intent at that moment. Holding the writes only makes all that likely.
-//! No large deletion of etcd's API is half done then.
+//! No large deletion of etcd's API is half done in the cut for a backup.
 //! Relies on: linearizable read indexes (`replica_read`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +42,14 @@ pub struct Cut {
     pub groups: BTreeMap<GroupId, u64>,
 }
 
+/// What a cut is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CutUse {
+    Backup,
+    /// Each scan waits only for the large deletions of its own namespace.
+    Scans,
+}
+
 impl Service {
     /// Returns a cut. All writes of the cluster wait meanwhile, for some milliseconds as a rule.
     ///
@@ -49,17 +57,33 @@ impl Service {
     ///
     /// `Unavailable` when a group has no majority, or leaders change all the time.
     pub async fn cut(&self, context: &Context) -> Result<Cut, ServiceError> {
-        across_resharding!(self.coordinator, context, self.cut_of_present_groups(context).await)
+        // A deletion cannot end while the writes are held.
+        self.wait_for_all_deletions(&kind_rows(ETCD_PARTITION), context).await?;
+        self.cut_for(CutUse::Backup, context).await
     }
 
-    async fn cut_of_present_groups(&self, context: &Context) -> Result<Cut, ServiceError> {
+    pub(crate) async fn cut_for(
+        &self,
+        usage: CutUse,
+        context: &Context,
+    ) -> Result<Cut, ServiceError> {
+        across_resharding!(
+            self.coordinator,
+            context,
+            self.cut_of_present_groups(usage, context).await
+        )
+    }
+
+    async fn cut_of_present_groups(
+        &self,
+        usage: CutUse,
+        context: &Context,
+    ) -> Result<Cut, ServiceError> {
         let catalog = self.catalog().ok_or_else(no_catalog)?;
         let nodes: Vec<NodeId> = catalog.present_nodes().map(|(node, _)| node).collect();
         let ids: Vec<GroupId> =
             catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect();
-        // A deletion cannot end while the writes are held.
-        self.wait_for_all_deletions(&kind_rows(ETCD_PARTITION), context).await?;
-        let cut = self.stable_indexes(&nodes, &ids, context).await;
+        let cut = self.stable_indexes(usage, &nodes, &ids, context).await;
         // Nodes that do not get this release their writes themselves.
         self.hold(&nodes, false).await;
         cut
@@ -68,6 +92,7 @@ impl Service {
     /// Reads all indexes until two readings are equal.
     async fn stable_indexes(
         &self,
+        usage: CutUse,
         nodes: &[NodeId],
         ids: &[GroupId],
         context: &Context,
@@ -80,7 +105,9 @@ impl Service {
         for _ in 1..CUT_READINGS_MAX {
             let wall_ms = self.env().clock.wall_ms();
             let is_whole = self.has_only_whole_transactions(&before, context).await?;
-            self.refuse_deletions(&before, context).await?;
+            if usage == CutUse::Backup {
+                self.refuse_deletions(&before, context).await?;
+            }
             let groups = self.indexes(ids, context).await?;
             if groups == before && is_whole {
                 return Ok(Cut { wall_ms, groups });

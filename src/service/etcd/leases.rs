@@ -164,19 +164,19 @@ impl EtcdNamespace {
         let revoked = unless_ended(revoked).map_err(|error| renamed(error, native, id))?;
         let revoked = revoked.ok_or(Refusal::LeaseNotFound)?;
         self.acknowledge(revoked.group, revoked.index);
-        if self.is_partitioned() {
-            let coordinator = &self.service.coordinator;
-            let ended = across_resharding!(
-                coordinator,
-                context,
-                Box::pin(self.end_in_all(native, context)).await
-            );
-            ended.map_err(|error| ErrorKind::Unfinished {
-                reason: format!(
-                    "the lease is revoked, but some keys may be deleted later: {error}"
-                ),
-            })?;
-        }
+        let ended = Box::pin(async {
+            if self.is_partitioned() {
+                across_resharding!(
+                    self.service.coordinator,
+                    context,
+                    self.end_in_all(native, context).await
+                )?;
+            }
+            self.wait_for_deletions(context).await
+        });
+        ended.await.map_err(|error| ErrorKind::Unfinished {
+            reason: format!("the lease is revoked, but some keys may be deleted later: {error}"),
+        })?;
         self.revision(context).await.map_err(|error| {
             let reason = format!("the lease is revoked, but the revision cannot be read: {error}");
             ErrorKind::Unfinished { reason }.into()
@@ -287,8 +287,13 @@ impl EtcdNamespace {
 
     async fn keys_of(&self, lease: LeaseId, context: &Context) -> Result<Vec<Bytes>, ServiceError> {
         let routes = self.service.coordinator.wait_for_catalog(context).await?;
-        let holders = holders_of(&routes.catalog, self.entry(&routes)?).into_iter().collect();
-        let mut rows = self.service.dependents(lease, holders, context).try_concat().await?;
+        let holders = Vec::from_iter(holders_of(&routes.catalog, self.entry(&routes)?));
+        let mut rows = Vec::new();
+        let read = async {
+            rows = self.service.dependents(lease, holders.clone(), context).try_concat().await?;
+            self.service.indexes(&holders, context).await
+        };
+        Box::pin(self.service.between_deletions((self.id, &holders), read, context)).await?;
         rows.sort();
         let own = rows
             .iter()

@@ -8,6 +8,7 @@ mod limits;
 mod partitions;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
@@ -164,7 +165,7 @@ impl EtcdNamespace {
                     return Ok((revision, result));
                 }
                 (Ok((_, Done::Blocked)), _) => {
-                    Box::pin(self.wait_for_partition(slot, context)).await?
+                    Box::pin(self.wait_for_partition(slot, context)).await?;
                 }
                 (Ok(_), _) => {
                     return Err(internal(
@@ -177,7 +178,7 @@ impl EtcdNamespace {
                     Err(EtcdError::Refused(Refusal::TooManyChanges | Refusal::TooManyRows)),
                     EtcdOp::Txn(txn),
                 ) if deletes_range(txn) => {
-                    Box::pin(self.admit_deletion(context)).await?;
+                    Box::pin(self.admit_deletion(slot, context)).await?;
                     op = EtcdOp::LargeTxn(txn.clone());
                 }
                 (Err(error), _) => return Err(error),

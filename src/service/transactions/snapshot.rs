@@ -16,6 +16,7 @@ use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
 use crate::cursor::Vector;
+use crate::cut::CutUse;
 use crate::error::ServiceError;
 use crate::limits::{CUT_READS_MAX, SNAPSHOT_CUT_PAUSE_FACTOR, SNAPSHOT_CUT_PAUSE_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
@@ -48,6 +49,16 @@ impl Service {
             return Err(ErrorKind::Rejected { code: crate::ErrorCode::WatchOff, reason }.into());
         }
         self.wait_for_history_enabled(namespace, context).await?;
+        let choose = Box::pin(self.snapshot_of_rows(namespace, range, context));
+        Box::pin(self.between_deletions((namespace.id, &namespace.groups), choose, context)).await
+    }
+
+    async fn snapshot_of_rows(
+        &self,
+        namespace: &NamespaceGroups,
+        range: &(Bytes, Bytes),
+        context: &Context,
+    ) -> Result<Vector, ServiceError> {
         let arrived = self.env().clock.now();
         let first = self.indexes(&namespace.groups, context).await?;
         if first.len() == 1 || planted::active(Bug::SnapshotUnvalidated) {
@@ -118,7 +129,7 @@ impl Service {
             let began = clock.now();
             // This stays if the client disconnects.
             *last = Some(LastCut { began, next: began + SNAPSHOT_CUT_PAUSE_MAX, indexes: None });
-            let cut = self.cut(context).await.map(|cut| cut.groups);
+            let cut = self.cut_for(CutUse::Scans, context).await.map(|cut| cut.groups);
             let pause = clock.now().since(began) * SNAPSHOT_CUT_PAUSE_FACTOR;
             let next = clock.now() + pause.min(SNAPSHOT_CUT_PAUSE_MAX);
             *last = Some(LastCut { began, next, indexes: cut.clone().ok() });

@@ -46,8 +46,9 @@ async fn a_recovery_completes_the_deletion_of_a_killed_node() {
     for first in (0..200_000).step_by(2000) {
         etcd.call(puts(first..first + 2000)).await;
     }
-    let has_first =
-        async || tetrarch(&["get", "one", "--endpoint", &at, "k000000"]).await.success;
+    let has_first = async || {
+        tetrarch(&["kv", "get", "--ns", "one", "--endpoint", &at, "k000000"]).await.success
+    };
     assert!(has_first().await);
     let RangeRequest { key, range_end, .. } = prefix("k");
     // The native API shows that the deletion has begun.

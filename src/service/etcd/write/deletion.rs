@@ -1,4 +1,4 @@
-//! Drives the [deletions](tetrarch_model::etcd::Deletion) that take many log entries, and waits for them.
+//! Drives the [deletions](tetrarch_model::etcd::Deletion) that take many log entries.
 //!
 //! Promises: a deletion that has begun ends, also if its client or its node is gone: the leader then continues it.
 
@@ -7,24 +7,19 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use tetrarch_model::etcd::{
-    Done, EtcdOp, Partition, PartitionId, StepResult, TxnResult, deleting_partitions,
-};
-use tetrarch_model::{GroupId, Slot, View};
+use tetrarch_model::etcd::{Done, EtcdOp, PartitionId, StepResult, TxnResult, deleting_partitions};
+use tetrarch_model::{Slot, View};
 use tetrarch_placement::{Catalog, Feature};
 
-use super::limits::{DELETED_KEY_BYTES, DELETION_CHECK_EVERY, DELETION_POLL_EVERY};
+use super::limits::{DELETED_KEY_BYTES, DELETION_CHECK_EVERY};
 use crate::etcd::replica::ReplicaRows;
 use crate::etcd::{EtcdError, EtcdNamespace};
-use crate::limits::{ETCD_STEP_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
-use crate::replica_read::{PageQuery, ReplicaQuery, read_index, read_page, scan_error};
-use crate::resharding::across_resharding;
+use crate::limits::ETCD_STEP_MAX;
 use crate::routing::retry::wait_until;
-use crate::{
-    Context, ErrorCode, ErrorKind, RowFields, Service, ServiceError, internal, no_catalog,
-};
+use crate::rpc_channels::HEALTH_REPORT;
+use crate::{Context, ErrorCode, ErrorKind, Service, ServiceError};
 
-fn may_have_deletions(catalog: &Catalog) -> bool {
+pub(super) fn may_have_deletions(catalog: &Catalog) -> bool {
     catalog.allows(Feature::EtcdLargeWrites)
         && catalog.namespaces.values().any(|entry| entry.layout.is_etcd())
 }
@@ -43,13 +38,16 @@ fn set_counts(result: &mut TxnResult, counts: &mut impl Iterator<Item = u64>) {
 impl EtcdNamespace {
     /// Refuses a large deletion that might not end. It moves its keys into the history, and while it waits for room,
     /// no other deletion in its partition can make any.
-    pub(super) async fn admit_deletion(&self, context: &Context) -> Result<(), ServiceError> {
+    pub(super) async fn admit_deletion(
+        &self,
+        slot: Slot,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
         self.service.require_format(Feature::EtcdLargeWrites.min_format(), context).await?;
         self.service.wait_for_usage(&[self.id], context).await;
         let (bytes, keys) = self.service.usage().of(self.id).unwrap_or_default();
         let needed = bytes + keys * DELETED_KEY_BYTES;
-        let Some(free) = self.service.machine().disk_free_bytes.filter(|free| *free < needed)
-        else {
+        let Some(free) = self.least_free_bytes(slot).await.filter(|free| *free < needed) else {
             return Ok(());
         };
         let reason = format!(
@@ -57,6 +55,19 @@ impl EtcdNamespace {
              delete smaller ranges, and compact after each"
         );
         Err(ErrorKind::Rejected { code: ErrorCode::ResultTooLarge, reason }.into())
+    }
+
+    /// Returns the least free disk space of those replicas of a partition that respond.
+    async fn least_free_bytes(&self, slot: Slot) -> Option<u64> {
+        let (service, catalog) = (&self.service, self.service.catalog()?);
+        let ask = |node| async move {
+            if node == service.node() {
+                return service.machine().disk_free_bytes;
+            }
+            service.call_node(node, &HEALTH_REPORT).await?.decode().ok()?.machine.disk_free_bytes
+        };
+        let replicas = catalog.groups.get(&catalog.group_of(slot)?)?.replicas.clone();
+        join_all(replicas.into_iter().map(ask)).await.into_iter().flatten().min()
     }
 
     /// Completes the deletion that a transaction has begun, and with it the result.
@@ -91,102 +102,9 @@ impl EtcdNamespace {
     pub(super) fn own_context(&self) -> Context {
         Context::new(self.service.env().clock.now() + ETCD_STEP_MAX, "deletion")
     }
-
-    /// Waits until no deletion runs in a partition.
-    pub(super) async fn wait_for_partition(
-        &self,
-        slot: Slot,
-        context: &Context,
-    ) -> Result<(), ServiceError> {
-        let (service, from) = (&self.service, self.partition(slot).state_key());
-        let states = (from.clone(), crate::scan::range::after(&from));
-        let wait = || async {
-            let group =
-                service.catalog().and_then(|it| it.group_of(slot)).ok_or_else(no_catalog)?;
-            service.wait_for_deletions(group, &states, context).await
-        };
-        across_resharding!(service.coordinator, context, wait().await)
-    }
 }
 
 impl Service {
-    /// Returns the error of a request that cannot wait for a deletion any longer.
-    pub(crate) fn deletion_runs() -> ServiceError {
-        let reason = "a large range is being deleted through etcd's API: try again".to_owned();
-        ErrorKind::Unavailable { reason }.into()
-    }
-
-    /// Returns whether a deletion runs in a partition with its state among these rows, at an index or a later one.
-    pub(crate) async fn has_deletion(
-        &self,
-        (group, at_least): (GroupId, u64),
-        states: &(Bytes, Bytes),
-        context: &Context,
-    ) -> Result<bool, ServiceError> {
-        let mut next = self.catalog().filter(|it| may_have_deletions(it)).map(|_| states.0.clone());
-        while let Some(from) = next {
-            let query = ReplicaQuery::Page(PageQuery {
-                from,
-                to: states.1.clone(),
-                reverse: false,
-                at: None,
-                at_least,
-                limit: SCAN_LIMIT_MAX,
-                bytes_max: SCAN_PAGE_BYTES_MAX,
-                fields: RowFields::Rows,
-                grouping: None,
-            });
-            let page = read_page(&*self.query_context.reader, group, query, context.deadline).await;
-            let page = page.map_err(scan_error)?;
-            for item in &page.items {
-                let state = Partition::of_row(item.row.as_ref(), 0);
-                if state.map_err(|error| internal(group, &error.to_string()))?.is_deleting {
-                    return Ok(true);
-                }
-            }
-            next = page.next;
-        }
-        Ok(false)
-    }
-
-    /// Waits until no deletion runs in a partition with its state among these rows.
-    pub(crate) async fn wait_for_deletions(
-        &self,
-        group: GroupId,
-        states: &(Bytes, Bytes),
-        context: &Context,
-    ) -> Result<(), ServiceError> {
-        if self.with_catalog(may_have_deletions) != Some(true) {
-            return Ok(());
-        }
-        loop {
-            let index = read_index(&*self.query_context.reader, group, context.deadline).await;
-            if !self.has_deletion((group, index.map_err(scan_error)?), states, context).await? {
-                return Ok(());
-            }
-            if self.env().clock.now() + DELETION_POLL_EVERY >= context.deadline {
-                return Err(Self::deletion_runs());
-            }
-            tokio::time::sleep(DELETION_POLL_EVERY).await;
-        }
-    }
-
-    /// Does the same in all groups.
-    pub(crate) async fn wait_for_all_deletions(
-        &self,
-        states: &(Bytes, Bytes),
-        context: &Context,
-    ) -> Result<(), ServiceError> {
-        let wait = || async {
-            let catalog = self.catalog().ok_or_else(no_catalog)?;
-            let groups = catalog.groups.keys().filter(|group| **group != GroupId::SYSTEM);
-            let waits: Vec<_> =
-                groups.map(|group| self.wait_for_deletions(*group, states, context)).collect();
-            join_all(waits).await.into_iter().collect::<Result<(), ServiceError>>()
-        };
-        across_resharding!(self.coordinator, context, wait().await)
-    }
-
     /// Finishes the deletions that make no progress in the groups that this node leads, for ever.
     pub async fn finish_etcd_deletions(self) {
         let mut before = BTreeMap::new();

@@ -12,7 +12,6 @@ use tetrarch_model::etcd::{
     Delete, EtcdOp, KeyValue, Refusal, Span, Step, StepResult, Txn, TxnResult, kubernetes_partition,
 };
 use tetrarch_model::limits::{ETCD_ITEM_BYTES, RESULT_BYTES_MAX};
-use tetrarch_model::rows::{ETCD_PARTITION, namespace_rows};
 
 use super::Written;
 use super::limits::{PIECES_BYTES_MAX, PIECES_PAGE_KEYS};
@@ -123,10 +122,7 @@ impl EtcdNamespace {
                 return Err(ErrorKind::Rejected { code: ErrorCode::ResultTooLarge, reason }.into());
             }
         }
-        // The scan has missed the keys that a running deletion has removed, and these exist until it ends.
-        self.service
-            .wait_for_all_deletions(&namespace_rows(ETCD_PARTITION, self.id), context)
-            .await?;
+        self.wait_for_deletions(context).await?;
         Ok(pieces)
     }
 

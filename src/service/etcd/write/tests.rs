@@ -61,21 +61,33 @@ async fn large_writes_need_a_finalized_upgrade() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_and_backups_wait_until_the_leader_finishes_an_abandoned_deletion() {
+async fn others_wait_until_the_leader_finishes_an_abandoned_deletion() {
     let etcd = TestEtcd::new(Layout::Etcd).await;
     let TestEtcd { namespace, service, .. } = &etcd;
-    put_megabytes(&etcd, "a", 12).await;
+    put_megabytes(&etcd, "a", 11).await;
+    namespace.grant(7, 600, &etcd.context()).await.unwrap();
+    etcd.put_leased("a", "", 7).await;
     let op =
         EtcdOp::LargeTxn(Txn { then: vec![Step::Delete(of_prefix("a", false))], ..Txn::default() });
-    namespace.propose(namespace.home(), None, op, &etcd.context()).await.unwrap();
     let group = service.catalog().unwrap().group_of(namespace.home()).unwrap();
+    let begin = async {
+        namespace.propose(namespace.home(), None, op, &etcd.context()).await.unwrap();
+        service.indexes(&[group], &etcd.context()).await
+    };
     for error in [
+        service
+            .between_deletions((namespace.id, &[group]), begin, &etcd.context())
+            .await
+            .unwrap_err()
+            .into(),
+        namespace.revoke(7, &etcd.context()).await.unwrap_err(),
         service.cut(&etcd.context()).await.unwrap_err().into(),
         service.group_rows(group, &etcd.context()).await.unwrap_err().into(),
         delete(&etcd, of_prefix("a0", false)).await.unwrap_err(),
     ] {
         assert!(error.to_string().contains("is being deleted"), "{error}");
     }
+    service.cut_for(crate::cut::CutUse::Scans, &etcd.context()).await.unwrap();
     assert_eq!(namespace.revision(&etcd.context()).await, Ok(13));
     service.env().tasks.spawn("deletions", service.clone().finish_etcd_deletions());
     assert_eq!(etcd.node(2, false).await.put("a9", "").await, 15);
