@@ -270,9 +270,9 @@ class Comparison:
 
 
 def contents(port: int) -> list[Json]:
-    """Returns all keys with their values and leases, and then all leases with their keys."""
+    """Returns all keys with their values, revisions and leases, and then all leases with their keys."""
     rows = call(port, "kv/range", EVERYTHING).get("kvs", [])
-    items = [{field: row.get(field) for field in ("key", "value", "lease")} for row in rows]
+    items = [{field: row.get(field) for field in ("key", "lease", *SORT_FIELDS.values())} for row in rows]
     for lease in call(port, "lease/leases", {}).get("leases", []):
         state = call(port, "lease/timetolive", lease | {"keys": True})
         items.append({field: state.get(field) for field in ("ID", "TTL", "keys")})

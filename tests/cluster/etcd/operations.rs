@@ -206,6 +206,7 @@ async fn a_restore_has_no_lease_that_was_revoked_before_its_moment() {
     assert_eq!(copy.call(LeaseKeepAliveRequest { id: 5 }).await.ttl, 0);
     assert_eq!(copy.call(LeaseKeepAliveRequest { id: 6 }).await.ttl, 700);
     assert_eq!(copy.call(prefix("/")).await.count, 4);
+    assert!((etcd.put("after", "").await..10_i64.pow(14)).contains(&copy.revision("a").await));
 }
 
 /// Runs on one thread, so that no response arrives between a report of progress and the copy's next look at `stop`.
@@ -275,7 +276,9 @@ async fn a_recovery_without_a_block_of_the_history_keeps_keys_and_leases() {
         });
         recover(&[&second], &third, &[]).await;
         cluster.continue_with(1, &third);
-        check_moved(&Etcd::at(&cluster, 1, "one").await, seen).await;
+        let etcd = Etcd::at(&cluster, 1, "one").await;
+        check_moved(&etcd, seen).await;
+        assert_eq!(highest(&etcd).await < 10_i64.pow(14), layout == "etcd");
     }
 }
 

@@ -1,0 +1,122 @@
+//! Moves from and to etcd: the certificates of its clients, the checks of a copy, and the digits of revisions.
+
+use serde_json::Value;
+use tempfile::TempDir;
+use tetrarch::tls::{ClientFiles, ClientTls};
+use tetrarch_model::floor::SHORT_REVISION_MAX;
+
+use super::*;
+use crate::salvage::recover;
+use crate::support::command::tetrarch;
+use crate::support::node::Node;
+use crate::support::ports;
+use crate::tls::{self, DAY};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn certificates_of_etcd_open_only_its_listener() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let [own, theirs] = ["own", "theirs"].map(|name| tls::authority(&root.path().join(name)));
+    let (ports, mut flags) = (ports::free(2), tls::flags(&tls::certificate(&own, 1), "optional"));
+    flags.push(format!("--founders=1=127.0.0.1:{}", ports[0]));
+    flags.push(format!("--etcd-listen=one=127.0.0.1:{}", ports[1]));
+    flags.push(format!("--etcd-trusted-ca={}", theirs.authority().display()));
+    let mut node = Node::new(1, ports[0], &root.path().join("data"), root.path(), &flags);
+    node.start();
+    let (at, native) = (node.url(), tls::secure(&node.url()));
+    tls::wait_ready(&tls::client(&own, vec![native.clone()]), &mut node).await;
+    run(&["ns", "create", "one", "--layout=etcd", "--endpoint", &at]).await;
+
+    let anonymous = ClientFiles::default().authority(own.authority());
+    let [admin, stranger] = [(&theirs, "admin"), (&own, "stranger")].map(|(ca, name)| {
+        let files = ca.create_client(name, DAY).unwrap();
+        anonymous.clone().certificate(files.certificate, files.key)
+    });
+    let peer = tls::certificate(&theirs, 2);
+    let peer = anonymous.clone().certificate(peer.certificate, peer.key);
+    let connect = async |scheme: &str, files: &ClientFiles| {
+        let (url, tls) =
+            (format!("{scheme}://127.0.0.1:{}", ports[1]), ClientTls::load(files).unwrap());
+        let client = EtcdClient::connect(&url, Some(&tls), &Env::system()).await?;
+        client.call(&prefix("a")).await.map(|_| Etcd(client))
+    };
+    let first = connect("https", &admin).await.unwrap();
+    assert!(
+        connect("https", &anonymous).await.is_err() && connect("http", &anonymous).await.is_err()
+    );
+    let has_warned =
+        async || node.log().contains("anybody can read").then_some(()).ok_or_else(|| node.tail());
+    wait_until("the node reports its open native port", has_warned).await;
+
+    run(&["auth", "require", "--endpoint", &at]).await;
+    assert!(connect("https", &stranger).await.is_err());
+    let second = connect("https", &peer).await.unwrap();
+    let mut watch = second.watch("a", 0).await;
+    first.call(LeaseGrantRequest { id: 5, ttl: 600 }).await;
+    first.call(PutRequest { lease: 5, ..put("a", "1") }).await;
+    second.call(LeaseRevokeRequest { id: 5 }).await;
+    assert_eq!(pairs(&watch.versions(2).await), ["a=1", "a="]);
+    for (files, is_accepted) in [(&stranger, true), (&admin, false), (&peer, false)] {
+        assert_eq!(tls::client_with(files, vec![native.clone()]).ready(&native).await, is_accepted);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revisions_grow_within_14_digits() {
+    let mut cluster = start(Shape::one_node(), &["--layout", "etcd"]).await;
+    let (etcd, at, from) =
+        (Etcd::at(&cluster, 1, "one").await, cluster.url(1), cluster.etcd_url(1, "one"));
+    let mut seen = etcd.put("kept", "").await;
+    let kept = etcd.call(prefix("kept")).await.kvs;
+    let mut check = async |cluster: &Cluster| {
+        let copy = Etcd::at(cluster, 1, "copy").await;
+        assert_eq!(copy.call(prefix("kept")).await.kvs, kept);
+        assert!(copy.watch("k", seen + 1).await.next().await.compact_revision > seen);
+        seen = copy.put("later", "").await;
+        assert!(seen.unsigned_abs() <= SHORT_REVISION_MAX, "{seen}");
+        seen
+    };
+    run(&["etcd", "copy", "--from", &from, "--endpoint", &at, "copy"]).await;
+    check(&cluster).await;
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let place = dir.path().display().to_string();
+    run(&["backup", "create", "--endpoint", &at, &place]).await;
+    // The second restore stands for one whose clock was ahead.
+    for above in [0, 90_000_000_000_000, 0] {
+        run(&["ns", "delete", "--yes", "copy", "--endpoint", &at]).await;
+        let flag = format!("--etcd-revisions-above={above}");
+        run(&["backup", "restore", "--ns=copy", &flag, "--endpoint", &at, &place]).await;
+        assert!(check(&cluster).await > above);
+    }
+    cluster.kill_all();
+    let left = cluster.node(1).data_dir.clone();
+    recover(&[&left], &left.with_extension("new"), &[]).await;
+    cluster.continue_with(1, &left.with_extension("new"));
+    check(&cluster).await;
+    let at = cluster.url(1);
+    run(&["ns", "delete", "--yes", "one", "--endpoint", &at]).await;
+    run(&["ns", "create", "one", "--layout=etcd", "--endpoint", &at]).await;
+    let first = Etcd::at(&cluster, 1, "one").await.put("a", "").await.unsigned_abs();
+    assert!((1 << 40..SHORT_REVISION_MAX).contains(&first), "{first}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_lead_out_of_all_partitions_and_only_into_a_fit_target() {
+    let cluster = start(Shape::one_node(), &["--layout", "kubernetes"]).await;
+    let (etcd, at, url) =
+        (Etcd::at(&cluster, 1, "one").await, cluster.url(1), cluster.etcd_url(1, "copy"));
+    etcd.call(LeaseGrantRequest { id: -5, ttl: 600 }).await;
+    etcd.call(PutRequest { lease: -5, ..put("/registry/events/a", "1") }).await;
+    let seen = etcd.put("/registry/pods/a", "2").await;
+    run(&["ns", "create", "copy", "--layout=etcd", "--endpoint", &at]).await;
+    let back = ["etcd", "copy", "--json", "--to", &url, "--endpoint", &at, "one"];
+    let result: Value = serde_json::from_str(&run(&back).await).unwrap();
+    assert!(result["bump_revision"].as_i64().unwrap() > seen);
+    let keys = Etcd::at(&cluster, 1, "copy").await.call(prefix("/")).await.kvs;
+    assert_eq!(pairs(&keys), ["/registry/events/a=1", "/registry/pods/a=2"]);
+    assert_eq!(keys[0].lease, -5);
+    assert!(tetrarch(&back).await.stderr.contains("has 2 keys"));
+
+    run(&["ns", "create", "small", "--layout=etcd", "--quota=9", "--endpoint", &at]).await;
+    let refused = tetrarch(&["etcd", "copy", "--from", &url, "--endpoint", &at, "small"]).await;
+    assert!(!refused.success && refused.stderr.contains("the quota is 9"), "{refused:?}");
+}
