@@ -107,6 +107,7 @@ check_prerequisites() {
   for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
   wants harness planted processes release && [ "$EUID" != 0 ] && missing+=(root)
   wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
+  wants etcd && ! python3 -c 'import grpc' 2>/dev/null && missing+=(grpcio)
   [ "${#missing[@]}" -gt 0 ] || return 0
   echo "MISSING: ${missing[*]}"
   echo "docs/internals/testing.md says where to get them. With CI set to the empty text, the run begins without them."
