@@ -12,7 +12,7 @@ use super::plan::highest_floor;
 use super::salvage::{GroupRows, invalid};
 use tetrarch_model::apply::continue_deletion;
 use tetrarch_model::etcd::rows::partition_of_row;
-use tetrarch_model::etcd::{Partition, deleting_partitions};
+use tetrarch_model::etcd::{Partition, PartitionId, deleting_partitions};
 use tetrarch_model::floor::is_short_floor;
 use tetrarch_model::{Effect, NamespaceId, NamespaceUsage, rows};
 use tetrarch_placement::{Catalog, Feature, Layout};
@@ -20,7 +20,13 @@ use tetrarch_storage::StorageError;
 
 /// Completes the large deletions of a group. After a jump, the keys that they have removed could not be read.
 pub(super) fn finish_deletions(group: GroupRows<'_>) -> Result<(), StorageError> {
-    while let Some(id) = deleting_partitions(&group).map_err(invalid)?.pop() {
+    let running = deleting_partitions(&group).map_err(invalid)?;
+    running.into_iter().try_for_each(|id| finish_deletion(group, id))
+}
+
+/// Completes the large deletion of a partition, if one runs.
+pub(super) fn finish_deletion(group: GroupRows<'_>, id: PartitionId) -> Result<(), StorageError> {
+    while Partition::read(&group, id, 0).map_err(invalid)?.is_deleting {
         for Effect { key, value, .. } in continue_deletion(&group, id).map_err(invalid)? {
             group.put(&key, value)?;
         }
@@ -28,16 +34,14 @@ pub(super) fn finish_deletions(group: GroupRows<'_>) -> Result<(), StorageError>
     Ok(())
 }
 
-/// Returns the new floors of the namespaces that can have short ones. `is_whole` says whether the catalog of the lost
-/// cluster has all its changes.
+/// Returns the new floors of the namespaces that can have short ones.
 pub(super) fn short_floors(
     old: &Catalog,
-    is_whole: bool,
     counters: &BTreeMap<NamespaceId, u64>,
     wall_ms: u64,
 ) -> BTreeMap<NamespaceId, u64> {
-    // Otherwise a restore that the catalog lacks may have set a floor of the other kind.
-    let is_safe = is_whole || old.allows(Feature::ShortFloors);
+    // Otherwise release 0.3.0 may have restored or recovered them since, with a floor of the other kind.
+    let is_safe = old.allows(Feature::ShortFloors);
     let entries = old.entries().filter(|entry| is_safe && entry.layout == Layout::Etcd);
     let floors = entries.filter_map(|entry| {
         let known = old.floor_of(entry.id).max(counters.get(&entry.id).copied().unwrap_or(0));

@@ -129,7 +129,9 @@ pub(crate) fn prepare<'a>(
         remove_leases_without_user(group, &mut doubts)?;
     }
     let highest = recount(group, context, &mut doubts)?;
-    Ok(Replay::new(group, context, doubts, highest))
+    let mut replay = Replay::new(group, context, doubts, highest);
+    replay.find_deletions()?;
+    Ok(replay)
 }
 
 /// Takes those rows out of the lost ranges of which a readable count proves that none is missing.

@@ -12,7 +12,7 @@ use super::Context;
 use super::doubts::{Certainty, Doubts};
 use super::ranges::of_kind;
 use super::rows::{GroupRows, invalid};
-use tetrarch_model::etcd::rows::named_lease;
+use tetrarch_model::etcd::rows::{history_bytes, named_lease, partition_of_row};
 use tetrarch_model::etcd::{Partition, PartitionId};
 use tetrarch_model::lease_clock::{ClockReading, stated_start_ms};
 use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
@@ -50,7 +50,11 @@ pub(super) fn recount(
     // Lost leases would keep their places for ever.
     group.remove(&of_kind(rows::LEASE_RESERVE))?;
     // The history of etcd's API may have gaps, and the new cluster compacts it anyway.
-    group.remove(&(of_kind(rows::ETCD_EVENT).start..of_kind(rows::ETCD_PAST).end))?;
+    let history = of_kind(rows::ETCD_EVENT).start..of_kind(rows::ETCD_PAST).end;
+    group.for_each(&history, &mut |key, _row| {
+        let is_deletion = partition_of_row(&key).is_some_and(|id| id.deletion_key() == key);
+        if is_deletion { Ok(()) } else { group.put(&key, None) }
+    })?;
     let highest = count.keys(context, doubts)?;
     count.locks(doubts)?;
     count.lease_names()?;
@@ -111,6 +115,12 @@ impl Recount<'_> {
             }
             usage.keys += 1;
             usage.bytes += (key.len() + row.value.len()) as u64;
+            Ok(())
+        })?;
+        group.for_each(&of_kind(rows::ETCD_PAST), &mut |key, deletion| {
+            if let Some(id) = partition_of_row(&key) {
+                usage.entry(id.namespace).or_default().bytes += history_bytes(&key, &deletion);
+            }
             Ok(())
         })?;
         for (id, revision) in partitions {

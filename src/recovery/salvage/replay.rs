@@ -8,6 +8,7 @@
 //!
 //! Promises: a row that is called known is the one that the lost cluster had.
 
+mod deletions;
 mod intents;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +20,7 @@ use super::doubts::Certainty::{self, Known, Lost, Uncertain};
 use super::doubts::Doubts;
 use super::ranges::{after, of_kind};
 use super::rows::{GroupRows, invalid};
-use tetrarch_model::etcd::{EtcdOp, EtcdRequest, Step};
+use tetrarch_model::etcd::{EtcdOp, EtcdRequest, PartitionId, Step};
 use tetrarch_model::floor::{IndexOffset, etag_floor};
 use tetrarch_model::{
     Action, Command, Compare, KeyExpiry, KeyOp, KeyReply, LeaseId, LeaseOp, LeaseRow, LockOp,
@@ -40,6 +41,10 @@ pub(crate) struct Replay<'a> {
     /// The highest number in an ETag, until a lost offset of the group is replaced.
     highest: Option<u64>,
     intents: intents::Intents,
+    /// The partitions that have had a large deletion since the checkpoint.
+    deletions: BTreeSet<PartitionId>,
+    /// The namespaces in which such a deletion may have blocked any write.
+    maybe_blocked: BTreeSet<NamespaceId>,
 }
 
 /// The rows that a request may change, each with what is known of the outcome.
@@ -53,7 +58,8 @@ impl<'a> Replay<'a> {
         highest: u64,
     ) -> Self {
         let (unsettled, intents) = (BTreeSet::new(), intents::Intents::default());
-        Self { group, context, doubts, unsettled, highest: Some(highest), intents }
+        let (highest, deletions, maybe_blocked) = (Some(highest), BTreeSet::new(), BTreeSet::new());
+        Self { group, context, doubts, unsettled, highest, intents, deletions, maybe_blocked }
     }
 
     /// Returns the command to apply in place of the one at an index; `None` to apply nothing.
@@ -63,6 +69,7 @@ impl<'a> Replay<'a> {
         bytes: Bytes,
     ) -> Result<Option<Bytes>, StorageError> {
         let command = Command::decode(&bytes).map_err(invalid)?;
+        self.follow_deletions(&command)?;
         match command {
             Command::Maintenance(ref work) => self.note_expiry(work)?,
             Command::Settle(asked) => return self.settle(index, asked).map(Some),
@@ -199,10 +206,7 @@ impl<'a> Replay<'a> {
     /// Returns the keys that a request of etcd's API may change. They are known if all of its namespace and all
     /// leases are, and after a put that depends on nothing.
     fn etcd_targets(&self, asked: &EtcdRequest) -> Result<Targets, StorageError> {
-        let (namespace, leases) = (asked.partition.namespace, of_kind(rows::LEASE));
-        let is_known = !self.doubts.inexact.contains(&namespace)
-            && !self.doubts.touches(&leases)
-            && self.doubts.marks.range(leases).next().is_none();
+        let namespace = asked.partition.namespace;
         let (mut keys, row_key) = (Vec::new(), |key: &Bytes| rows::data_key(namespace, key));
         let mut is_plain = false;
         match &asked.op {
@@ -232,8 +236,16 @@ impl<'a> Replay<'a> {
             EtcdOp::Grant(_) | EtcdOp::Compact { .. } | EtcdOp::Trim | EtcdOp::ContinueDeletion => {
             }
         }
-        let certainty = if is_known || is_plain { Known } else { Uncertain };
+        is_plain &= !self.maybe_blocked.contains(&namespace);
+        let certainty = if is_plain || self.knows_etcd(namespace) { Known } else { Uncertain };
         Ok(keys.into_iter().map(|key| (key, certainty)).collect())
+    }
+
+    fn knows_etcd(&self, namespace: NamespaceId) -> bool {
+        let leases = of_kind(rows::LEASE);
+        !self.doubts.inexact.contains(&namespace)
+            && !self.doubts.touches(&leases)
+            && self.doubts.marks.range(leases).next().is_none()
     }
 
     fn lease(&self, id: LeaseId) -> Certainty {

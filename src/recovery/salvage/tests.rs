@@ -1,5 +1,6 @@
 //! Applies random logs to whole and to damaged rows, and compares the results.
 
+mod deletions;
 mod floors;
 mod intents;
 
