@@ -253,11 +253,10 @@ async fn begin(
     client: &Client,
 ) -> Result<(u64, u64), BackupError> {
     let revisions = parts.iter().map(|part| part.manifest.highest_revision());
-    let own = parts.iter().zip(&*targets).flat_map(|(part, targets)| {
-        targets.iter().filter_map(|it| {
-            Some((it.progress.name.clone(), part.manifest.etcd_floor(it.namespace)?))
-        })
-    });
+    let own = targets
+        .iter()
+        .flatten()
+        .filter_map(|it| Some((it.progress.name.clone(), it.namespace.revision_floor?)));
     let begin = RestoreRequest {
         etcd_revisions_above: own.collect(),
         namespaces: targets.iter().flatten().map(Target::request).collect(),

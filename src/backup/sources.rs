@@ -81,8 +81,22 @@ pub struct NamespaceSource {
 
 impl Choice {
     /// Lets the namespaces with the layout `etcd` continue above a revision that the backups do not know of.
-    pub fn raise_etcd_revisions(&mut self, revision: u64) {
-        self.manifests.iter_mut().for_each(|manifest| manifest.raise_etcd_floors(revision));
+    /// Without one, it warns of those that need it for short revisions.
+    pub fn raise_etcd_revisions(&mut self, revision: Option<u64>) {
+        if let Some(revision) = revision {
+            self.manifests.iter_mut().for_each(|manifest| manifest.raise_etcd_floors(revision));
+        }
+        for NamespaceSource { name, target, manifest, .. } in &self.namespaces {
+            let mut saved = self.manifests.get(*manifest).into_iter().flat_map(|it| &it.namespaces);
+            if saved
+                .any(|it| it.name == *name && it.layout == "etcd" && it.revision_floor.is_none())
+            {
+                self.warnings.push(format!(
+                    "the revisions of {target} get 16 digits, since release 0.3.0 may have restored this backup \
+                     before; Lua clients need 14: see --etcd-revisions-above in docs/reference/etcd.md"
+                ));
+            }
+        }
     }
 
     /// Returns the newest source, which says which namespaces exist.

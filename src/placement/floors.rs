@@ -3,7 +3,7 @@
 //! Promises: a namespace gets its floor in the change that assigns its id, so no node knows the one
 //! without the other. A mode switch passes the floor on to the new id. The floor goes with the namespace.
 //! In a recovered cluster every namespace has a floor, also one that is created later.
-//! The name of a deleted namespace with the layout `etcd` keeps its floor for a restore, until it is created anew.
+//! The name of a deleted namespace of etcd's API keeps its floor for a restore, until it is created anew.
 
 use std::collections::BTreeMap;
 
@@ -54,13 +54,17 @@ impl Catalog {
 
     /// Returns the number from which the revisions count that etcd's clients have seen under a name.
     pub fn etcd_floor_of_name(&self, name: &str) -> u64 {
-        let present = self.namespaces.get(name).map_or(0, |entry| match entry.layout {
+        let present = self.namespaces.get(name).map_or(0, |entry| self.etcd_floor(entry));
+        present.max(self.floor_of(id_of_deleted(name)))
+    }
+
+    fn etcd_floor(&self, entry: &NamespaceEntry) -> u64 {
+        match entry.layout {
             Layout::Etcd => self.floor_of(entry.id),
             // Its revisions follow the clock.
             Layout::Kubernetes => self.floor_of(entry.id).max(FLOOR_MIN),
             Layout::Spread | Layout::Ordered => 0,
-        });
-        present.max(self.floor_of(id_of_deleted(name)))
+        }
     }
 
     /// Does what [`Self::set_floor`] does, with a short floor. Needs catalog format 4.
@@ -101,10 +105,11 @@ impl Catalog {
 
     /// Keeps the floor of a namespace that is being deleted: that is the first step of most restores.
     pub(super) fn keep_floor_of_name(&mut self, name: &str, entry: &NamespaceEntry) {
-        if entry.layout != Layout::Etcd || !self.allows(Feature::ShortFloors) {
+        let number = self.etcd_floor(entry);
+        if number == 0 || !self.allows(Feature::ShortFloors) {
             return;
         }
-        self.inherit_floor(entry.id, id_of_deleted(name));
+        self.floors.insert(id_of_deleted(name), Floor { number, epoch: 0 });
         let kept = self.floors.range(DELETED_NAMES..NEW_NAMESPACES);
         // The clock is most likely to have passed the lowest one.
         if kept.clone().count() > DELETED_FLOORS_MAX

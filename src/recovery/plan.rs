@@ -107,7 +107,7 @@ impl RecoveryPlan {
             .recovered(cluster, origin.recoveries, only.clone(), &ids)
             .map_err(RecoveryError::Catalog)?;
         let wall_ms = env.clock.wall_ms();
-        let short = super::etcd::short_floors(&old, has_whole_catalog(&groups), &counters, wall_ms);
+        let short = super::etcd::short_floors(&old, &counters, wall_ms);
         catalog.raise_floors(number_above(highest, wall_ms), &short);
         let mut namespaces = Vec::new();
         for (name, entry) in catalog.namespaces.iter().filter(|(_, e)| e.mode == Mode::Eventual) {

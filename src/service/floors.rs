@@ -125,6 +125,16 @@ mod tests {
     }
 
     #[test]
+    fn a_deleted_namespace_of_the_layout_kubernetes_is_exceeded() {
+        let mut catalog = founded(4);
+        restore(&mut catalog, Layout::Kubernetes, None, NOW_MS);
+        // Its revisions follow the clock also if it was never restored.
+        catalog.floors.clear();
+        catalog.apply(&CatalogCommand::DeleteNamespace { name: "n".to_owned() });
+        assert!(restore(&mut catalog, Layout::Etcd, Some(9), NOW_MS + 1) > NOW_MS * 1_000);
+    }
+
+    #[test]
     fn a_replaced_or_deleted_namespace_is_exceeded_whatever_the_clock() {
         for (is_deleted, own) in [(false, Some(9)), (true, Some(9)), (false, None), (true, None)] {
             let mut catalog = founded(4);

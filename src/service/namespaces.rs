@@ -15,7 +15,9 @@ use tokio::sync::MutexGuard;
 use crate::limits::USAGE_FIRST_MAX;
 use tetrarch_model::NamespaceId;
 use tetrarch_placement::limits::{NAMESPACES_MAX, NAMESPACES_RESERVE};
-use tetrarch_placement::{CatalogCommand, Layout, Mode, NamespaceEntry, RejectionCode, Right};
+use tetrarch_placement::{
+    CatalogCommand, Feature, Layout, Mode, NamespaceEntry, RejectionCode, Right,
+};
 
 use super::catalog_change::CatalogChange;
 use super::error::{ErrorCode, ErrorKind, ServiceError};
@@ -297,8 +299,10 @@ impl Service {
             keys,
             bytes,
             history_bytes: self.coordinator.usage.history_bytes(entry.id),
-            revision_floor: (entry.layout == Layout::Etcd)
-                .then(|| routes.catalog.floor_of(entry.id)),
+            // Backups with this number get short floors. One that may have got a long floor before must not.
+            revision_floor: (entry.layout == Layout::Etcd
+                && routes.catalog.allows(Feature::ShortFloors))
+            .then(|| routes.catalog.floor_of(entry.id)),
             groups: u64::try_from(groups).unwrap_or(u64::MAX),
             data_type: entry.data_type,
             topology: (entry.mode == Mode::Eventual).then(|| entry.topology.clone()),

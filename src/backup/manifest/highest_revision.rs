@@ -8,7 +8,6 @@ use bytes::Bytes;
 use tetrarch_model::floor::{FLOOR_MIN, IndexOffset, time_of_floor};
 use tetrarch_model::rows::{DATA, FIGURES, OFFSET_KEY};
 use tetrarch_model::{CodecError, NamespaceUsage, Row};
-use tetrarch_wire::NamespaceView;
 
 use super::Manifest;
 use crate::id::{is_of_future, time_text};
@@ -55,18 +54,13 @@ impl Manifest {
         rows.chain(changes).flatten().max().unwrap_or(0)
     }
 
-    /// Returns that number for one namespace, if it has the layout `etcd`. Its revisions have grown more slowly
-    /// since than floors do. A backup of release 0.3.0 only has a number for all namespaces.
-    pub(crate) fn etcd_floor(&self, namespace: &NamespaceView) -> Option<u64> {
-        (namespace.layout == "etcd")
-            .then(|| namespace.revision_floor.unwrap_or_else(|| self.highest_revision()))
-    }
-
-    /// Raises that number for all namespaces with the layout `etcd`.
+    /// Lets the namespaces with the layout `etcd` have short floors above a revision. Without this, those in a backup
+    /// of release 0.3.0 get long ones, since that release may have restored it before.
     pub(crate) fn raise_etcd_floors(&mut self, revision: u64) {
-        let floors: Vec<_> = self.namespaces.iter().map(|it| self.etcd_floor(it)).collect();
-        for (namespace, floor) in self.namespaces.iter_mut().zip(floors) {
-            namespace.revision_floor = floor.map(|floor| floor.max(revision));
+        let of_all = self.highest_revision();
+        for namespace in self.namespaces.iter_mut().filter(|it| it.layout == "etcd") {
+            namespace.revision_floor =
+                Some(namespace.revision_floor.unwrap_or(of_all).max(revision));
         }
     }
 

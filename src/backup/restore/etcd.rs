@@ -33,19 +33,12 @@ pub(crate) fn long_revisions_warning(name: &str) -> String {
 
 /// Returns what an operator must know about the revisions of a restored namespace.
 pub(super) async fn revision_warning(target: &Target<'_>, client: &Client) -> Option<String> {
-    let (name, before) = (&target.progress.name, target.namespace.revision_floor);
-    if target.namespace.layout != "etcd" || before > Some(SHORT_REVISION_MAX) {
+    if target.namespace.revision_floor? > SHORT_REVISION_MAX {
         return None;
     }
-    match client.namespace(name).await.ok()?.revision_floor {
-        Some(floor @ ..=SHORT_REVISION_MAX) => before.is_none().then(|| {
-            format!(
-                "{name} continues at revision {floor}. If release 0.3.0 has restored or recovered it since this \
-                 backup, clients know higher revisions: restart them, or restore again with --etcd-revisions-above"
-            )
-        }),
-        _ => Some(long_revisions_warning(name)),
-    }
+    let name = &target.progress.name;
+    let floor = client.namespace(name).await.ok()?.revision_floor;
+    floor.is_none_or(|floor| floor > SHORT_REVISION_MAX).then(|| long_revisions_warning(name))
 }
 
 /// The keys of one namespace, and the times to live of their leases in milliseconds.

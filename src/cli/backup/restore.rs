@@ -37,8 +37,8 @@ pub(crate) struct RestoreArgs {
     /// Restores even if a node seems to lack disk space, or capacity for the keys with a TTL.
     #[arg(long)]
     skip_disk_check: bool,
-    /// Continues namespaces with the layout etcd above this revision. Only needed in a new cluster, if a clock was
-    /// wrong or release 0.3.0 has restored them since the backup.
+    /// Continues namespaces with the layout etcd above this revision. Only needed if a clock was wrong, or to get
+    /// revisions of 14 digits from a backup of release 0.3.0.
     #[arg(long, value_name = "REVISION")]
     etcd_revisions_above: Option<u64>,
     #[command(flatten)]
@@ -81,9 +81,7 @@ pub(super) async fn run(args: RestoreArgs, env: &Env) -> Result<(), CommandError
     let wanted = Wanted { id, cluster: source_cluster, until_ms: at, one_moment, now_ms };
     let begun = unfinished(&client).await.map_err(failed)?;
     let mut choice = repository.choose(&wanted, &selection, &begun).await.map_err(failed)?;
-    if let Some(revision) = etcd_revisions_above {
-        choice.raise_etcd_revisions(revision);
-    }
+    choice.raise_etcd_revisions(etcd_revisions_above);
     warn_about(&choice);
     let saved = choice.lead().access.as_ref();
     let mut users = AccessRestore::prepare(access, saved, &selection, &client).await?;
