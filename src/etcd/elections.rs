@@ -17,7 +17,7 @@ use tetrarch_model::etcd::{Put, Refusal, Span};
 use tetrarch_placement::Right;
 use tetrarch_service::etcd::{Candidacy, Election, ElectionError, EtcdError, EtcdNamespace};
 use tetrarch_service::request_counts::RequestKind;
-use tetrarch_service::{ErrorCode, ErrorKind};
+use tetrarch_service::{ErrorCode, ErrorKind, Outcome};
 
 use crate::call::{Call, header};
 use crate::failure::Failure;
@@ -108,11 +108,19 @@ async fn win(
     let lease = session(call, namespace, lease).await?;
     let mut candidate = election.enter(lease, value, &call.context()).await.map_err(failed)?;
     let waited = call.wait(candidate.wait()).await;
-    let won = waited.and_then(|won| Ok((won?, lease)));
-    if won.is_err() {
-        candidate.withdraw().await;
+    let failure = match waited.and_then(|won| Ok(won?)) {
+        Ok(won) => return Ok((won, lease)),
+        Err(failure) => failure,
+    };
+    if candidate.withdraw().await {
+        return Err(failure);
     }
-    won
+    // The key may still be in the queue, which the other texts of this code rule out.
+    if failure.status.code == Code::UNAVAILABLE {
+        let reason = format!("the key may still be in the queue, after {}", failure.status.message);
+        return Err(failed(ErrorKind::OutcomeUnknown { reason }));
+    }
+    Err(Failure { outcome: Outcome::Unknown, ..failure })
 }
 
 pub(crate) async fn lock(

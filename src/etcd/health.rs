@@ -10,7 +10,7 @@ use serde_json::json;
 use tetrarch_etcd_client::messages::{HealthCheckRequest, HealthCheckResponse, HealthWatchRequest};
 use tetrarch_etcd_client::{Code, Status};
 use tetrarch_service::etcd::WatchEnd;
-use tetrarch_service::{Context, Service};
+use tetrarch_service::{Access, Context, Service};
 
 use crate::Listener;
 use crate::call::Call;
@@ -138,9 +138,14 @@ pub(crate) async fn check(call: &mut Call<'_>) -> Result<HealthCheckResponse, Fa
 
 pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Response, Failure> {
     let request: HealthWatchRequest = call.message().await?;
+    // After any other code, gRPC libraries would take the node for unhealthy.
+    let full =
+        || Failure::new(Code::UNIMPLEMENTED, "this node serves no more health watches: use Check");
+    let place = call.listener.health_watches.take(&Access::Open).ok_or_else(full)?;
     let (status, tasks) =
         (status_of(call.service(), &request.service), call.service().env().tasks.clone());
     Ok(call.stream(async_stream::stream! {
+        let _place = place;
         yield Ok(vec![HealthCheckResponse { status }]);
         tasks.waits_ended().await;
         if status == SERVING {

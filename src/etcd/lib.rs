@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tetrarch_http::{HttpService, OtherApi};
+use tetrarch_service::SharedPlaces;
 
 /// The settings of a listener.
 #[derive(Clone, Debug)]
@@ -48,12 +49,14 @@ pub struct EtcdOptions {
 struct Listener {
     api: OtherApi,
     options: EtcdOptions,
+    health_watches: SharedPlaces,
 }
 
 /// Creates the HTTP service of a listener.
 pub fn service(api: OtherApi, options: EtcdOptions) -> HttpService {
     let rules = api.grpc_rules(call::kind_of);
-    let listener = Arc::new(Listener { api, options });
+    let health_watches = SharedPlaces::new(limits::HEALTH_WATCHES_MAX, 0);
+    let listener = Arc::new(Listener { api, options, health_watches });
     HttpService::of_handler(rules, move |request| {
         Box::pin(routes::handle(Arc::clone(&listener), request))
     })

@@ -60,3 +60,6 @@ pub const STREAM_UNRESERVED_BYTES: usize = 4 * WATCH_SEND_BYTES;
 
 /// How long a watcher that takes no bytes keeps a page for which others wait. Hundreds may pause at once.
 pub const WATCH_STALL_MAX: Duration = Duration::from_millis(200);
+
+/// Most streams of gRPC's health service at a listener. Anybody may open one, and it keeps its connection for ever.
+pub const HEALTH_WATCHES_MAX: usize = 512;

@@ -378,10 +378,10 @@ impl Candidate {
     }
 
     /// Leaves the queue, and waits a moment for that: a node that stops does not wait for its background work.
-    pub async fn withdraw(mut self) {
-        if let Some(done) = self.begin_withdrawal() {
-            let _goes_on_if_late = tokio::time::timeout(ETCD_WITHDRAW_WAIT_MAX, done).await;
-        }
+    /// Returns whether it has left.
+    pub async fn withdraw(mut self) -> bool {
+        let Some(done) = self.begin_withdrawal() else { return false };
+        matches!(tokio::time::timeout(ETCD_WITHDRAW_WAIT_MAX, done).await, Ok(Ok(())))
     }
 
     /// Deletes the key as the node, since the client may have lost its rights. These tasks cannot pile up: while they
@@ -396,10 +396,10 @@ impl Candidate {
             while let Err(error) = entry.delete(&entry.election.renewed(&own)).await {
                 if let Err(error) = entry.election.pause_after(error.into()).await {
                     tracing::info!(%error, "cannot delete the key of a waiter, which ends with its lease");
-                    break;
+                    return;
                 }
             }
-            drop(running);
+            let _nobody_may_wait = running.send(());
         });
         Some(done)
     }

@@ -23,6 +23,15 @@ async fn begin<Q: Request>(
     request: &Q,
     metadata: &[(&'static str, &str)],
 ) -> hyper::Response<h2::RecvStream> {
+    send(cluster, request, metadata).await.await.unwrap()
+}
+
+/// Does so without waiting for the head of the response.
+async fn send<Q: Request>(
+    cluster: &Cluster,
+    request: &Q,
+    metadata: &[(&'static str, &str)],
+) -> h2::client::ResponseFuture {
     let url: hyper::Uri = cluster.etcd_url(1, "one").parse().unwrap();
     let socket = tokio::net::TcpStream::connect(url.authority().unwrap().as_str()).await.unwrap();
     let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
@@ -35,7 +44,7 @@ async fn begin<Q: Request>(
         if head.headers().contains_key("grpc-encoding") { compressed(&frame) } else { frame };
     let (response, mut body) = sender.send_request(head, false).unwrap();
     body.send_data(frame, true).unwrap();
-    response.await.unwrap()
+    response
 }
 
 /// Waits for the end of a call, and returns its code and text.
@@ -98,7 +107,12 @@ async fn metadata_has_its_meaning_in_grpc_and_web_pages_stay_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hasleader_fails_only_without_a_quorum() {
     let mut cluster = start(Shape::default(), &["--layout", "etcd"]).await;
-    Etcd::at(&cluster, 1, "one").await;
+    let etcd = Etcd::at(&cluster, 1, "one").await;
+    let lock = LockRequest { name: bytes("job"), lease: 0 };
+    etcd.call(lock.clone()).await;
+    let mut queue = etcd.watch("job/", 0).await;
+    let waiter = send(&cluster, &lock, LEADER).await;
+    queue.versions(1).await;
     let stale = RangeRequest { serializable: true, ..prefix("k") };
     let watching = begin(&cluster, &watch(), LEADER).await;
     cluster.kill(2);
@@ -106,6 +120,8 @@ async fn hasleader_fails_only_without_a_quorum() {
     cluster.kill(3);
     let no_leader = (14, "etcdserver: no leader".to_owned());
     assert_eq!(end(watching).await, no_leader);
+    let left = end(waiter.await.unwrap()).await;
+    assert_eq!(left, (14, "etcdserver: request timed out".to_owned()), "its key is still there");
     let refusals = [
         begin(&cluster, &stale, LEADER).await,
         begin(&cluster, &put("k", "v"), LEADER).await,
@@ -116,4 +132,19 @@ async fn hasleader_fails_only_without_a_quorum() {
         assert_eq!(end(refusal).await, no_leader);
     }
     assert_eq!(code(&cluster, &stale, &[]).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_watches_are_limited() {
+    let cluster = start(Shape::one_node(), &["--layout", "etcd"]).await;
+    let (etcd, request) = (Etcd::at(&cluster, 1, "one").await, HealthWatchRequest::default());
+    let mut open = Vec::new();
+    for _ in 0..tetrarch_etcd::limits::HEALTH_WATCHES_MAX {
+        let (mut sender, mut receiver) = etcd.0.stream().await.unwrap();
+        sender.send(&request).unwrap();
+        assert_eq!(receiver.next().await.unwrap().unwrap().status, 1);
+        open.push((sender, receiver));
+    }
+    assert_eq!(code(&cluster, &request, &[]).await, 12);
+    assert_eq!(code(&cluster, &HealthCheckRequest::default(), &[]).await, 0);
 }

@@ -142,7 +142,7 @@ async fn waits_and_withdrawals_outlast_a_time_without_a_leader() {
     let queue = Queue::held(Layout::Etcd).await;
     let (leaving, mut waiter) = (queue.enter(2).await, queue.enter(3).await);
     queue.etcd.world.leader.send_replace(None);
-    drop(leaving);
+    assert!(!leaving.withdraw().await);
     let recovery = async {
         queue.etcd.world.leader.send_replace(Some(NodeId(1)));
         queue.unlock(1).await
@@ -173,11 +173,11 @@ async fn lost_rights_and_a_stop_end_the_wait_and_delete_the_key() {
     let mut waiter = queue.election.enter(5, None, &ann).await.unwrap();
     let error = after(&mut waiter, async { queue.etcd.user("ann", &[]) }).await.unwrap_err();
     assert!(error.to_string().contains("permissions"), "{error}");
-    waiter.withdraw().await;
+    assert!(waiter.withdraw().await);
     let mut waiter = queue.enter(2).await;
     let stopped = after(&mut waiter, async { queue.etcd.service.env().tasks.end_waits() }).await;
     assert_eq!(stopped, Err(ElectionError::Ended(WatchEnd::Stopping)));
-    waiter.withdraw().await;
+    assert!(waiter.withdraw().await);
     assert_eq!(queue.leases().await, [1]);
 }
 
