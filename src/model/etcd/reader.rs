@@ -113,17 +113,22 @@ impl PartitionReader<'_> {
         if span.is_single() || span.is_empty() || !self.state()?.has_changes_after(revision) {
             return Ok(None);
         }
-        let (from, to) = (self.id.past_key(&span.from, 0), self.past_end(span));
-        let last_of = |limit| -> Result<_, ApplyError> {
-            let (rows, has_more) = self.view.scan_keys(&from, &to, limit)?;
-            Ok(rows.last().filter(|_| has_more).and_then(|row| split_past_key(row)))
+        // Such a chunk begins at a deleted key or right after one. A search for a later one would pass the tombstones
+        // of all compacted versions instead.
+        let before = span.from.strip_suffix(&[0]).unwrap_or(&span.from);
+        let (from, to) = (self.id.past_key(before, 0), self.id.past_key(&span.from, u64::MAX));
+        let (rows, _) = self.view.scan_keys(&from, &to, 1)?;
+        let Some((first, _)) = rows.first().and_then(|row| split_past_key(row)) else {
+            return Ok(None);
         };
-        let Some((first, _)) = last_of(1)? else { return Ok(None) };
         let current = data_key(self.id.namespace, &first);
         if !self.view.scan_keys(&current, &after(&current), 1)?.0.is_empty() {
             return Ok(None);
         }
-        Ok(last_of(ETCD_CHUNK_ROWS)?.map(|(last, _)| after(&last)))
+        let (from, to) = (self.id.past_key(&span.from, 0), self.past_end(span));
+        let (rows, has_more) = self.view.scan_keys(&from, &to, ETCD_CHUNK_ROWS)?;
+        let last = rows.last().filter(|_| has_more).and_then(|row| split_past_key(row));
+        Ok(last.map(|(last, _)| after(&last)))
     }
 
     /// Returns the row key after the past versions of a span.

@@ -123,7 +123,7 @@ impl State {
         let mut steps = 0;
         loop {
             let step_limits = builder.step_limits(limits);
-            let step = match inner.step(&found, &window, at, step_limits, builder.page.keys_only)? {
+            let step = match inner.step(&found, &window, at, step_limits, &builder.page)? {
                 Ok(step) => step,
                 Err(trimmed) if builder.page.at.is_some() => return Ok(Err(trimmed)),
                 // The history was trimmed between two steps of a page at the current index: return
@@ -169,11 +169,7 @@ impl PageBuilder {
     /// `more`.
     fn step_limits(&self, limits: PageLimits) -> PageLimits {
         if self.page.bytes_max == Page::ONE_STEP {
-            return PageLimits {
-                keys: limits.keys.min(self.page.limit).max(1),
-                steps: 1,
-                ..limits
-            };
+            return PageLimits { steps: 1, ..limits };
         }
         let wanted = self.page.limit.saturating_sub(self.rows.len()).saturating_add(1);
         PageLimits { keys: limits.keys.min(wanted).max(1), ..limits }
@@ -247,8 +243,11 @@ impl Inner {
         window: &Window,
         at: Option<u64>,
         limits: PageLimits,
-        keys_only: bool,
+        page: &Page,
     ) -> Result<Result<Step, HistoryTrimmed>, StorageError> {
+        let keys_only = page.keys_only;
+        // Removed keys do not count for this limit: each step seeks in all files.
+        let rows_max = if page.bytes_max == Page::ONE_STEP { page.limit } else { usize::MAX };
         let mut seen = window.clone();
         let (found, at, changed) = {
             let layers = group.layers.read();
@@ -267,7 +266,8 @@ impl Inner {
             while let Some((key, value)) = merge.visit()? {
                 keys += 1;
                 bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-                let ends = keys >= limits.keys || bytes >= limits.bytes;
+                let is_full = value.is_some() && found.len() + 1 >= rows_max;
+                let ends = is_full || keys >= limits.keys || bytes >= limits.bytes;
                 if ends {
                     seen.end_with(&key);
                 }

@@ -1,6 +1,7 @@
 //! Compares a partition with a model that keeps a copy of all keys for each revision.
 
 mod deletion;
+mod tombstones;
 
 use std::collections::BTreeMap;
 

@@ -143,3 +143,15 @@ async fn steps_read_only_the_large_values_that_they_return() {
         assert_eq!(step(true, reverse), (20, false, 0));
     }
 }
+
+#[tokio::test]
+async fn removed_rows_do_not_count_for_the_limit_of_one_step() {
+    let state = filled(&SimDisk::new());
+    write(&state, 1..100, None);
+    let (from, bytes_max) = (name(0).into(), Page::ONE_STEP);
+    let page =
+        Page { from, to: None, reverse: false, at: None, limit: 2, bytes_max, keys_only: true };
+    let page = state.page(1, page).unwrap().unwrap();
+    assert!(page.more);
+    assert_eq!(Vec::from_iter(page.rows.into_iter().map(|it| it.0)), [name(0), name(100)]);
+}
