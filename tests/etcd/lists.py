@@ -2,7 +2,7 @@
 """Lists at real sizes, from one node with a memory budget of 256 MiB.
 
   secrets  Stores Secrets of 100 kB, starts kube-apiserver, and lists them through it. The node is killed if its
-           anonymous memory exceeds 1 GiB, as in a container. kube-apiserver needs several times the size of the Secrets.
+           anonymous memory exceeds 1 GiB, as in a container. kube-apiserver needs several times their size.
   cpu      Lists keys in pages of 500 at one revision, as kube-apiserver does, and compares the server's CPU time with
            that of etcd. Each list is of a new revision. Fails if Tetrarch needs more; use an optimized build.
 

@@ -133,6 +133,12 @@ impl View for ReplicaRows<'_> {
 impl LocalExecution<'_> {
     /// Executes a query on the local replica.
     pub(crate) async fn etcd_read(&self, read: &EtcdRead) -> Result<GroupResponse, ForwardError> {
+        // Another replica has served the earlier pages, and waiting here would delay each further one.
+        if matches!(&read.query.wanted, Wanted::Keys(keys) if keys.is_continued)
+            && self.check_ownership(read.query.partition.slot)? < read.min_index
+        {
+            return Err(ForwardError::NotCaughtUp);
+        }
         if read.min_index > 0 {
             self.wait_applied(read.min_index, SESSION_WAIT_MAX).await?;
         }

@@ -61,3 +61,6 @@ pub const ETCD_OWN_WRITES_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Bytes of the key counts that a node caches for paginated lists: enough for about a million keys.
 pub const ETCD_COUNT_CACHE_BYTES: usize = 6 * 1024 * 1024;
+
+/// How long the client of a long sorted result may read nothing while other requests wait for memory.
+pub const ETCD_ORDER_HOLD_MAX: Duration = Duration::from_secs(5);

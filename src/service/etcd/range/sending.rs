@@ -2,9 +2,11 @@
 //!
 //! Promises: a client that does not read delays others for at most [`ETCD_UNSENT_HOLD_MAX`]. Then its keys are dropped,
 //! and read again when it continues. A compaction ends a response only if it has removed a version that is yet to be
-//! sent.
+//! sent. A long order cannot be read again: its response ends after [`ETCD_ORDER_HOLD_MAX`] of such a delay.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -15,8 +17,11 @@ use tetrarch_model::etcd::{KeyValue, KeysQuery, Range, Refusal, Span, StepResult
 
 use super::pages::{Pages, Snapshot};
 use super::{Kept, Part, SizedRead, UNSENT, overtaken};
+use crate::ErrorKind;
 use crate::etcd::{EtcdError, Written};
-use crate::limits::{ETCD_PIECE_BYTES, ETCD_REREADS_PARALLEL_MAX, ETCD_UNSENT_HOLD_MAX};
+use crate::limits::{
+    ETCD_ORDER_HOLD_MAX, ETCD_PIECE_BYTES, ETCD_REREADS_PARALLEL_MAX, ETCD_UNSENT_HOLD_MAX,
+};
 use crate::memory::{MemoryBudget, Reservation};
 
 /// What a response holds while it waits for its client.
@@ -26,9 +31,32 @@ struct Unsent {
     encoded: Option<Bytes>,
     /// The keys of the later parts.
     kept: Option<Kept>,
+    /// The parts that are not sent whole, and their memory unless they are short.
+    parts: VecDeque<Arc<Part>>,
+    order: Option<Reservation>,
+    /// How long the last piece has been unread; `None` while the next one is being prepared.
+    unread: Option<Duration>,
 }
 
 impl Unsent {
+    /// Returns the part that is being sent, and its encoding if that is still held.
+    fn resume(&mut self) -> Result<(Arc<Part>, Option<Bytes>), ErrorKind> {
+        self.unread = None;
+        let part = self.parts.front().ok_or_else(|| ErrorKind::Overloaded {
+            reason: "the response was not read, and other requests need its memory: try again"
+                .to_owned(),
+        })?;
+        Ok((Arc::clone(part), self.encoded.clone()))
+    }
+
+    /// Waits for the client, with the encoding of the part unless that is sent whole.
+    fn pause(&mut self, encoded: Option<Bytes>) {
+        if encoded.is_none() {
+            self.parts.pop_front();
+        }
+        (self.encoded, self.unread) = (encoded, Some(Duration::ZERO));
+    }
+
     fn take_part(&mut self, part: &Part) -> Option<(Vec<KeyValue>, Option<Reservation>)> {
         let Kept { keys, memory, .. } = self.kept.as_mut()?;
         Some((keys.drain(..part.keys).collect(), memory.as_mut().map(|it| it.split(part.bytes))))
@@ -40,8 +68,13 @@ async fn evict(unsent: Weak<Mutex<Unsent>>, budget: MemoryBudget) {
     loop {
         tokio::time::sleep(ETCD_UNSENT_HOLD_MAX).await;
         let Some(unsent) = unsent.upgrade() else { return };
+        let mut unsent = unsent.lock();
+        unsent.unread = unsent.unread.map(|unread| unread + ETCD_UNSENT_HOLD_MAX);
         if budget.has_waiters() {
-            *unsent.lock() = Unsent::default();
+            (unsent.encoded, unsent.kept) = (None, None);
+            if unsent.order.is_some() && unsent.unread > Some(ETCD_ORDER_HOLD_MAX) {
+                *unsent = Unsent::default();
+            }
         }
     }
 }
@@ -98,18 +131,23 @@ impl SizedRead {
         encode: fn(Vec<KeyValue>, bool) -> Vec<u8>,
     ) -> impl Stream<Item = Result<(usize, Bytes), EtcdError>> + Send {
         let service = self.pages.namespace.service.clone();
-        let unsent = Arc::new(Mutex::new(Unsent { encoded: None, kept: self.plan.kept.take() }));
+        let (kept, order) = (self.plan.kept.take(), self.plan.memory.take());
+        let parts: VecDeque<_> =
+            std::mem::take(&mut self.plan.parts).into_iter().map(Arc::new).collect();
+        let ranges: Vec<_> = parts.iter().map(|part| part.range).collect();
+        let unsent = Arc::new(Mutex::new(Unsent { kept, parts, order, ..Unsent::default() }));
         service
             .env()
             .tasks
             .spawn("etcd unsent keys", evict(Arc::downgrade(&unsent), service.memory().clone()));
         async_stream::try_stream! {
             let mut last_range = None;
-            for part in std::mem::take(&mut self.plan.parts) {
-                let is_first = last_range.replace(part.range) != Some(part.range);
+            for range in ranges {
+                let is_first = last_range.replace(range) != Some(range);
                 let (mut sent, mut is_done) = (0, false);
                 while !is_done {
-                    let held = unsent.lock().encoded.clone();
+                    let resumed = unsent.lock().resume();
+                    let (part, held) = resumed?;
                     let encoded = match held {
                         Some(encoded) => encoded,
                         None => self.load(&part, &unsent, |keys| encode(keys, is_first)).await?,
@@ -118,8 +156,9 @@ impl SizedRead {
                     // A copy, since a slice would keep the whole part in the connection.
                     let piece = Bytes::copy_from_slice(&encoded.slice(sent..end));
                     (sent, is_done) = (end, end == encoded.len());
-                    unsent.lock().encoded = (!is_done).then_some(encoded);
-                    yield (part.range, piece);
+                    unsent.lock().pause((!is_done).then_some(encoded));
+                    drop(part);
+                    yield (range, piece);
                 }
             }
         }

@@ -316,3 +316,27 @@ async fn read_only_transaction_has_the_result_of_a_log_entry() {
         assert_eq!(node.world.proposals(), proposals);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn pages_do_not_wait_for_a_local_replica_that_lags() {
+    let (leader, all) = large().await;
+    let node = leader.node(2, true).await;
+    leader.world.hold(2);
+    leader.put("other", "").await;
+    let read = async { finish(begin(&node, &prefix("k")).await).await.unwrap() };
+    assert!(tokio::time::timeout(crate::limits::SESSION_WAIT_MAX, read).await.unwrap() == all);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_sorted_response_ends_when_others_need_its_memory() {
+    let node = TestEtcd::new(Layout::Etcd).await;
+    node.fill(&"k".repeat(1_000), 200, "").await;
+    let budget = node.service.memory();
+    budget.set_limit(16 * MIB);
+    let paused = begin(&node, &Range { is_descending: true, ..prefix("k") }).await;
+    drop(
+        budget.reserve_for(ORDER, 16 * MIB, crate::limits::ETCD_READ_QUEUE_WAIT_MAX).await.unwrap(),
+    );
+    assert_eq!(budget.reserved(), 0);
+    assert_eq!(finish(paused).await.err().map(code), Some(ErrorCode::Overloaded));
+}
