@@ -44,7 +44,6 @@ use bytes::Bytes;
 use self::write_batch::EntryWriteBatch;
 use super::codec::CodecError;
 use super::command::{Action, Command, Ownership, Request, RequestV2};
-use super::etcd::deleting_partitions;
 use super::id::Slot;
 use super::lease::LeaseEvent;
 use super::limits::ETCD_PAGE_BYTES;
@@ -326,7 +325,7 @@ fn refusal(
     }
     if let Action::Lease(LeaseOp::Revoke { id } | LeaseOp::RevokeCounted { id, .. }) =
         request.action
-        && etcd::delays_lease(view, &deleting_partitions(view)?, id)?
+        && etcd::delays_revocation(view, id)?
     {
         return Ok(Some(Reply::Locked));
     }

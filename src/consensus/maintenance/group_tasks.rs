@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::entry_age::EntryAges;
+use super::expiry_window::ExpiryWindow;
 use super::lease_deadlines::{LeaseDeadlines, SharedLeaseDeadlines};
 use super::lease_timer::LeaseTimer;
 use super::ttl_sweep::{StepResult, TtlPage, TtlSweep};
 use crate::maintenance::limits::{
-    IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, LEASE_RECORD_MIN, MAINTENANCE_EXPIRE_MAX,
-    MAINTENANCE_PURGE_ROWS_MAX, SAMPLE_TICK, TTL_INDEX_DUE, TTL_INDEX_MAX, TTL_INDEX_TICK,
-    TTL_LAG_MAX_MS, TTL_UNINDEXED_MAX,
+    IDEMPOTENCY_KEEP, IDEMPOTENCY_TRIM_TICK, LEASE_RECORD_MIN, MAINTENANCE_PURGE_ROWS_MAX,
+    SAMPLE_TICK, TTL_INDEX_DUE, TTL_INDEX_MAX, TTL_INDEX_TICK, TTL_LAG_MAX_MS, TTL_UNINDEXED_MAX,
 };
 use tetrarch_model::ttl_index::{IndexTtls, TtlEntry, TtlSummary};
 use tetrarch_model::{
@@ -86,6 +86,8 @@ pub struct GroupMaintenance {
     /// Whether the last record had keys to index and has failed, as on a full disk. The next one then has none.
     has_indexing_failed: bool,
     expired_remote: BTreeSet<LeaseId>,
+    own_window: ExpiryWindow<(LeaseId, u64)>,
+    remote_window: ExpiryWindow<LeaseId>,
     entry_ages: EntryAges,
     sampled: Option<Moment>,
     idempotency_trimmed: Option<Moment>,
@@ -107,6 +109,8 @@ impl GroupMaintenance {
             indexing: None,
             has_indexing_failed: false,
             expired_remote: BTreeSet::new(),
+            own_window: ExpiryWindow::new(),
+            remote_window: ExpiryWindow::new(),
             entry_ages: EntryAges::default(),
             sampled: None,
             idempotency_trimmed: None,
@@ -198,20 +202,11 @@ impl GroupMaintenance {
         let purge =
             catalog.deleted_namespaces.keys().find(|id| may_purge && !self.purged.contains(id));
         let purge = purge.filter(|_| !planted::active(Bug::DeletedNamespaceKept));
-        let expire = self
-            .deadlines
-            .lock()
-            .expired(self.timer.expiry_time())
-            .take(MAINTENANCE_EXPIRE_MAX)
-            .collect();
+        let expire =
+            self.own_window.choose(self.deadlines.lock().expired(self.timer.expiry_time()));
         let mut maintenance = Maintenance {
             expired_leases: expire,
-            remote_expired: self
-                .expired_remote
-                .iter()
-                .take(MAINTENANCE_EXPIRE_MAX)
-                .copied()
-                .collect(),
+            remote_expired: self.remote_window.choose(self.expired_remote.iter().copied()),
             idempotency_up_to: self.idempotency_trim_index(facts, now),
             purge: purge.map(|namespace| (*namespace, MAINTENANCE_PURGE_ROWS_MAX)),
         };

@@ -39,6 +39,7 @@
 
 pub mod driver;
 pub mod entry_age;
+mod expiry_window;
 pub(crate) mod group_stats;
 pub mod group_tasks;
 mod history_retention;

@@ -9,7 +9,7 @@ mod revision;
 mod txn;
 
 pub use deletion::continue_deletion;
-pub(super) use deletion::delays_lease;
+pub(super) use deletion::{delays_lease, delays_revocation};
 pub(super) use revision::Expiry;
 
 use super::write_batch::{EntryWriteBatch, cost};

@@ -1,6 +1,6 @@
 //! Transactions, their results, and the checks that need no rows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -221,7 +221,8 @@ impl Txn {
 #[derive(Default)]
 struct Changed<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Vec<&'a Span>,
+    /// The starts and ends of ranges that do not overlap.
+    deletes: BTreeMap<&'a [u8], Option<&'a [u8]>>,
 }
 
 impl<'a> Changed<'a> {
@@ -233,7 +234,7 @@ impl<'a> Changed<'a> {
             match step {
                 Step::Range(_) => {}
                 Step::Put(put) => drop(own.puts.insert(&put.key)),
-                Step::Delete(delete) => own.deletes.push(&delete.span),
+                Step::Delete(it) => own.add_delete(&it.span.from, it.span.to.as_deref()),
                 // Only one of its branches is done.
                 Step::Txn(nested) => {
                     own = Self::by(&nested.then)?;
@@ -250,14 +251,66 @@ impl<'a> Changed<'a> {
 
     fn add(&mut self, other: Self) {
         self.puts.extend(other.puts);
-        self.deletes.extend(other.deletes);
+        other.deletes.into_iter().for_each(|(from, to)| self.add_delete(from, to));
     }
 
-    /// Returns whether these changes delete a key that the other ones put.
+    /// Adds a range, joined with those that it overlaps.
+    fn add_delete(&mut self, from: &'a [u8], mut to: Option<&'a [u8]>) {
+        if !is_below(from, to) {
+            return;
+        }
+        let from = self.start_of_delete(from).unwrap_or(from);
+        while let Some((&start, &end)) = self.deletes.range(from..).next()
+            && is_below(start, to)
+        {
+            self.deletes.remove(start);
+            to = to.zip(end).map(|(to, end)| to.max(end));
+        }
+        self.deletes.insert(from, to);
+    }
+
+    /// Returns the start of the deleted range that has a key.
+    fn start_of_delete(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        let (from, to) = self.deletes.range(..=key).next_back()?;
+        is_below(key, *to).then_some(*from)
+    }
+
+    /// Returns whether these changes delete a key that the other ones put. It passes only the shorter list.
     fn deletes_of(&self, other: &Self) -> bool {
-        !other.puts.is_empty()
-            && self.deletes.iter().any(|span| {
-                other.puts.range(&span.from[..]..).next().is_some_and(|key| span.contains(key))
-            })
+        if other.puts.len() < self.deletes.len() {
+            return other.puts.iter().any(|key| self.start_of_delete(key).is_some());
+        }
+        self.deletes.iter().any(|(from, to)| {
+            other.puts.range(*from..).next().is_some_and(|key| is_below(key, *to))
+        })
+    }
+}
+
+fn is_below(key: &[u8], end: Option<&[u8]>) -> bool {
+    end.is_none_or(|end| key < end)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::{Config, RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(Config { cases: 2000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+
+        #[test]
+        fn a_put_is_a_duplicate_exactly_if_a_range_deletes_it(
+            bounds in prop::collection::vec((1..12_u8, 0..12_u8), 0..6),
+            key in 1..12_u8,
+            place in 0..8_usize,
+        ) {
+            let spans = bounds.iter().map(|(from, to)| Span::new(vec![*from].into(), vec![*to].into()));
+            let expected = spans.clone().any(|span| span.contains(&[key])).then_some(Refusal::DuplicateKey);
+            let mut then: Vec<_> = spans.map(|span| Step::Delete(Delete { span, has_previous: false })).collect();
+            then.insert(place.min(then.len()), Step::Put(Put { key: vec![key].into(), ..Put::default() }));
+            assert_eq!(Txn { then, ..Txn::default() }.check().err(), expected);
+        }
     }
 }

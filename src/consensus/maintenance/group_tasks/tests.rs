@@ -8,6 +8,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
+use crate::maintenance::limits::MAINTENANCE_EXPIRE_MAX;
 use crate::maintenance::limits::{MAINTENANCE_LATE, MAINTENANCE_TICK};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_placement::CatalogCommand;

@@ -13,7 +13,10 @@ use crate::etcd::{Deletion, Done, KeyValue, Partition, PartitionId, PartitionRea
 use crate::lease::LeaseId;
 use crate::limits::{ETCD_DELETION_STEP_BYTES, ETCD_DELETION_VALUE_PART, ETCD_ITEM_BYTES};
 use crate::reply::Reply;
-use crate::rows::{DATA, attached_key, data_key, namespace_rows};
+use crate::rows::{
+    DATA, ETCD_PARTITION, attached_key, data_key, kind_rows, namespace_rows, split_attached_key,
+    split_data_key,
+};
 use tetrarch_runtime::Effect;
 
 /// A number above all revisions and log indexes.
@@ -109,6 +112,28 @@ pub fn continue_deletion(view: &dyn View, id: PartitionId) -> Result<Vec<Effect>
     let mut effects = batch.finish(Reply::None).effects;
     effects.extend(metadata.flush());
     Ok(effects)
+}
+
+/// Does what [`delays_lease`] does for a single lease, and reads only the partitions of the namespaces of its keys.
+pub(in crate::apply) fn delays_revocation(
+    view: &dyn View,
+    lease: LeaseId,
+) -> Result<bool, ApplyError> {
+    let (mut from, to) = kind_rows(DATA);
+    while let Some((attached, _)) =
+        view.scan(&attached_key(lease, &from), &attached_key(lease, &to), 1)?.pop()
+        && let Some((namespace, _)) =
+            split_attached_key(&attached).and_then(|(_, key)| split_data_key(key))
+    {
+        let (first, end) = namespace_rows(ETCD_PARTITION, namespace);
+        for (_, row) in view.scan(&first, &end, usize::MAX)? {
+            if Partition::of_row(Some(&row), 0)?.is_deleting {
+                return Ok(true);
+            }
+        }
+        from = namespace_rows(DATA, namespace).1;
+    }
+    Ok(false)
 }
 
 /// Returns whether the end of a lease must wait, since it may change one of these partitions.
