@@ -38,7 +38,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     skip_disk_check: bool,
     /// Continues namespaces with the layout etcd above this revision. Only needed if a clock was wrong, or to get
-    /// revisions of 14 digits from a backup of release 0.3.0.
+    /// revisions of 14 digits from a backup of an older release.
     #[arg(long, value_name = "REVISION")]
     etcd_revisions_above: Option<u64>,
     #[command(flatten)]

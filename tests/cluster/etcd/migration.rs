@@ -6,6 +6,7 @@ use tetrarch::tls::{ClientFiles, ClientTls};
 use tetrarch_model::floor::SHORT_REVISION_MAX;
 
 use super::*;
+use crate::released_data::unpack;
 use crate::salvage::recover;
 use crate::support::command::tetrarch;
 use crate::support::node::Node;
@@ -119,4 +120,37 @@ async fn copies_lead_out_of_all_partitions_and_only_into_a_fit_target() {
     run(&["ns", "create", "small", "--layout=etcd", "--quota=9", "--endpoint", &at]).await;
     let refused = tetrarch(&["etcd", "copy", "--from", &url, "--endpoint", &at, "small"]).await;
     assert!(!refused.success && refused.stderr.contains("the quota is 9"), "{refused:?}");
+}
+
+/// Release 0.3.0 may have restored or recovered the same data before, with 16 digits.
+#[tokio::test(flavor = "multi_thread")]
+async fn data_from_before_the_upgrade_gets_long_revisions() {
+    let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
+    unpack(
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.3.0.tar.zst").as_ref(),
+        dir.path(),
+    );
+    let left = [1, 2, 3].map(|node| dir.path().join(format!("node-{node}")));
+    let data_dirs = (1..).zip(left.clone()).collect();
+    let mut old = Cluster::start(&Shape { groups: None, data_dirs, ..Shape::default() }).await;
+    let place = dir.path().join("backups").display().to_string();
+    run(&["backup", "create", "--endpoint", &old.url(1), &place]).await;
+    old.kill_all();
+    let check = async |cluster: &Cluster| {
+        let view = cluster.api.get_path(&cluster.url(1), "/v1/namespaces/etcd").await.unwrap();
+        let view: Value = serde_json::from_str(&view.text()).unwrap();
+        assert!(view["revision_floor"].as_u64() > Some(SHORT_REVISION_MAX), "{view}");
+    };
+
+    let new = Cluster::start(&Shape { groups: Some(1), ..Shape::one_node() }).await;
+    let restored =
+        tetrarch(&["backup", "restore", "--ns=etcd", "--endpoint", &new.url(1), &place]).await;
+    assert!(restored.success && restored.stderr.contains("16 digits"), "{restored:?}");
+    check(&new).await;
+
+    recover(&[&left[0], &left[1]], &dir.path().join("new"), &[]).await;
+    old.continue_with(1, &dir.path().join("new"));
+    old.wait_ready(1).await;
+    run(&["cluster", "finalize", "--endpoint", &old.url(1)]).await;
+    check(&old).await;
 }
