@@ -1,6 +1,5 @@
 //! A cluster makes backups by itself, also after the node that made them has died.
 
-use std::collections::BTreeSet;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -110,25 +109,15 @@ async fn old_backups_are_pruned_while_others_postpone_the_schedule() {
     let dir: &'static str = root.path().display().to_string().leak();
     let flags = vec!["--backup-to", dir, "--backup-every", "5s", "--backup-keep", "1"];
     let cluster = Cluster::start(&Shape { groups: Some(1), flags, ..Shape::one_node() }).await;
-    let node = cluster.node(1);
-    let pruned = || node.count_in_log("checked for old backups");
     wait_until("the node has pruned without a backup of its own", async || {
-        // Only a backup of a later second postpones the schedule.
-        let mut seconds = BTreeSet::new();
-        while seconds.len() < 3 {
-            let created =
-                tetrarch(&["backup", "create", "--json", "--endpoint", &cluster.url(1), dir]).await;
-            assert!(created.success, "{created:?}");
-            let created: Value = serde_json::from_str(&created.stdout).unwrap();
-            seconds
-                .insert(created["id"].as_str().unwrap().split_once('T').unwrap().1[..6].to_owned());
-        }
-        let before = pruned();
-        wait_until("the node prunes", async || {
-            (pruned() > before).then_some(()).ok_or_else(|| node.tail())
-        })
-        .await;
-        if pruned() > node.count_in_log(MADE) { Ok(()) } else { Err(node.log()) }
+        let began = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed();
+        let created = tetrarch(&["backup", "create", "--endpoint", &cluster.url(1), dir]).await;
+        assert!(created.success, "{created:?}");
+        // The node prunes after it has found a backup, and needs the lock of the directory for that.
+        wait_metric(&cluster, &[1], began).await;
+        let log = cluster.node(1).log();
+        let pruned = log.matches("checked for old backups").count();
+        if pruned > log.matches(MADE).count() { Ok(()) } else { Err(log) }
     })
     .await;
 }
