@@ -29,7 +29,9 @@ use crate::row::Row;
 
 pub use deletion::{Deletion, deleting_partitions};
 pub use partitions::{kubernetes_partition, partition_of_span, pinned_slot};
-pub use query::{Answer, CountCache, Counted, Event, EventPosition, EventsQuery, KeysQuery, Query, Wanted};
+pub use query::{
+    Answer, CountCache, Counted, Event, EventPosition, EventsQuery, KeysQuery, Query, Wanted,
+};
 pub use range::{Range, RangeCollector, RangeResult, SortTarget, Span};
 pub use reader::PartitionReader;
 pub use rows::Partition;

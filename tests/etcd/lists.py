@@ -61,7 +61,7 @@ def decode(message: bytes) -> Iterator[tuple[int, Any]]:
         tag, value = number(), number()
         length = value if tag & 7 else 0
         at += length
-        yield tag >> 3, message[at - length : at] if tag & 7 else value
+        yield tag >> 3, message[at - length: at] if tag & 7 else value
 
 
 class Store:
@@ -133,7 +133,7 @@ def list_secrets(servers: Servers, arguments: argparse.Namespace) -> None:
         return f"/registry/secrets/default/{name}".encode(), b"k8s\0" + encode(encode(b"v1", b"Secret"), secret)
 
     for first in range(0, len(names), 10):
-        store.put_all([stored(name) for name in names[first : first + 10]])
+        store.put_all([stored(name) for name in names[first: first + 10]])
     print(f"stored {len(names)} Secrets; the node's peak so far is {store.peak_mib} MiB", flush=True)
     started = time.monotonic()
     api = ApiServer(servers, OTHER_PORT, [store.url], create_credentials(servers))
@@ -158,7 +158,7 @@ def list_in_pages(store: Store, keys: list[bytes]) -> None:
     for first in range(0, len(keys), PAGE_KEYS):
         fields = list(decode(store.call("Range", start, b"/registry/pods0", PAGE_KEYS, revision)))
         found = [next(decode(value))[1] for number, value in fields if number == 2]
-        if found != keys[first : first + PAGE_KEYS] or dict(fields)[4] != len(keys) - first:
+        if found != keys[first: first + PAGE_KEYS] or dict(fields)[4] != len(keys) - first:
             raise Failure(f"the page from {start!r} has wrong keys, or a wrong count")
         start, revision = found[-1] + b"\0", revision or dict(decode(dict(fields)[1]))[3]
 
@@ -170,7 +170,7 @@ def compare_cpu(servers: Servers, arguments: argparse.Namespace) -> None:
     stores = {"Tetrarch": start_tetrarch(servers, arguments.binary), "etcd": start_etcd(servers)}
     for store in stores.values():
         for first in range(0, len(keys), 100):
-            store.put_all([(key, value) for key in keys[first : first + 100]])
+            store.put_all([(key, value) for key in keys[first: first + 100]])
         list_in_pages(store, keys)
     seconds = dict.fromkeys(stores, 0.0)
     for _ in range(arguments.rounds):
