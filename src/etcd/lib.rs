@@ -57,7 +57,7 @@ pub fn service(api: OtherApi, options: EtcdOptions) -> HttpService {
     let rules = api.grpc_rules(call::kind_of);
     let health_watches = SharedPlaces::new(limits::HEALTH_WATCHES_MAX, 0);
     let listener = Arc::new(Listener { api, options, health_watches });
-    HttpService::of_handler(rules, move |request| {
+    HttpService::of_handler(rules, Some(listener.api.clone()), move |request| {
         Box::pin(routes::handle(Arc::clone(&listener), request))
     })
 }

@@ -43,7 +43,7 @@ static WAIT_ROUTE: RouteEntry = RouteEntry { path: "etcd_wait", ..ROUTE };
 
 /// The parts of the native API that another one uses. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct OtherApi(ApiState, PausedBytes);
+pub struct OtherApi(pub(crate) ApiState, PausedBytes);
 
 /// Why a request was refused before it was executed.
 #[derive(Clone, Debug)]

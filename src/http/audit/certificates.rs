@@ -36,7 +36,7 @@ impl RefusedCertificates {
 impl HttpService {
     /// Reports that the TLS handshake with a client failed because of the client's certificate.
     pub(crate) fn refused_certificate(&self, from: SocketAddr, reason: &str) {
-        let Some(state) = self.state() else { return };
+        let Some(state) = self.reporting_state() else { return };
         let clock = &state.service.env().clock;
         let Some(unreported) = state.metrics.refused_certificates.count(clock.now()) else {
             return;

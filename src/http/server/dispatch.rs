@@ -26,12 +26,12 @@ use super::error::{HttpError, rendered, status};
 use super::grpc_rules::GrpcRules;
 use super::middleware::{self, RequestInProgress, has_spans};
 use super::response_head::{Proxy, adapt};
-use crate::ApiState;
 use crate::access::authorize;
 use crate::access::lasting::if_still_allowed;
 use crate::keys::{read, write};
 use crate::routes::{KEY_ROUTE, RouteEntry, TXN_ROUTE, entry};
 use crate::txn::txn;
+use crate::{ApiState, OtherApi};
 
 /// The HTTP service that answers the requests of a listener. Cheap to clone, since each request
 /// does.
@@ -50,7 +50,12 @@ struct Inner {
 }
 
 /// A function that answers all requests of a listener, with the rules of its connections.
-struct Handler(GrpcRules, Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>);
+struct Handler {
+    rules: GrpcRules,
+    /// The API that reports the listener's refused connections and certificates.
+    api: Option<OtherApi>,
+    answer: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
+}
 
 impl std::fmt::Debug for Handler {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -59,12 +64,13 @@ impl std::fmt::Debug for Handler {
 }
 
 impl HttpService {
-    /// Creates a service that gives every request to a function.
+    /// Creates a service that gives every request to a function. `api` reports the clients that it refuses.
     pub fn of_handler(
         rules: GrpcRules,
+        api: Option<OtherApi>,
         handler: impl Fn(Request) -> BoxFuture<'static, Response> + Send + Sync + 'static,
     ) -> Self {
-        let handler = Some(Handler(rules, Box::new(handler)));
+        let handler = Some(Handler { rules, api, answer: Box::new(handler) });
         Self(Arc::new(Inner { state: None, router: Router::new(), handler, built: None }))
     }
 
@@ -95,12 +101,17 @@ impl HttpService {
 
     /// Returns the rules of its connections, unless they are the native ones.
     pub(crate) fn grpc_rules(&self) -> Option<&GrpcRules> {
-        self.0.handler.as_ref().map(|Handler(rules, _)| rules)
+        self.0.handler.as_ref().map(|handler| &handler.rules)
+    }
+
+    /// Returns the state with the node's metrics and audit log, also at the listener of another API.
+    pub(crate) fn reporting_state(&self) -> Option<&ApiState> {
+        self.state().or_else(|| Some(&self.0.handler.as_ref()?.api.as_ref()?.0))
     }
 
     /// Counts a refused connection.
     pub(crate) fn refused_connection(&self) {
-        if let Some(state) = &self.current().0.state {
+        if let Some(state) = self.reporting_state() {
             state.metrics.refused_connection();
         }
     }
@@ -112,8 +123,8 @@ impl HttpService {
         let proxy = Proxy::of(&request);
         async move {
             let Some((state, entry)) = fast_path else {
-                if let Some(Handler(_, handler)) = &self.0.handler {
-                    return handler(request).await;
+                if let Some(Handler { answer, .. }) = &self.0.handler {
+                    return answer(request).await;
                 }
                 let Ok(mut response) = self.0.router.clone().oneshot(request).await;
                 adapt(response.headers_mut(), &proxy);

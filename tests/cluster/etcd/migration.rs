@@ -47,6 +47,13 @@ async fn certificates_of_etcd_open_only_its_listener() {
     let has_warned =
         async || node.log().contains("anybody can read").then_some(()).ok_or_else(|| node.tail());
     wait_until("the node reports its open native port", has_warned).await;
+    let key = theirs.authority().with_file_name("ca-key.pem");
+    assert!(
+        connect("https", &anonymous.clone().certificate(theirs.authority(), key)).await.is_err()
+    );
+    let has_cause =
+        async || node.log().contains("CA:TRUE").then_some(()).ok_or_else(|| node.tail());
+    wait_until("the node reports the refused certificate", has_cause).await;
 
     run(&["auth", "require", "--endpoint", &at]).await;
     assert!(connect("https", &stranger).await.is_err());

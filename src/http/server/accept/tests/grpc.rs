@@ -31,7 +31,7 @@ fn server() -> (MemoryServer, MemoryBudget, UnboundedReceiver<HeaderMap>) {
     };
     let rules = GrpcRules { kind_of, paused: PausedBytes::of_budget(budget.limit()) };
     let (memory, (seen, headers)) = (budget.clone(), unbounded_channel());
-    let service = HttpService::of_handler(rules, move |request: Request<Body>| {
+    let service = HttpService::of_handler(rules, None, move |request: Request<Body>| {
         drop(seen.send(request.headers().clone()));
         let held = memory.charge(DATA_BYTES);
         let answer = async move {
