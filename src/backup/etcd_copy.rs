@@ -102,8 +102,8 @@ impl EtcdCopied {
     pub fn warnings(&self, namespace: &NamespaceCreate) -> Vec<String> {
         let later = self.later_revisions.filter(|later| *later > 0).map(|later| {
             format!(
-                "etcd has written {later} more revisions meanwhile, which the copy lacks; to get them, stop its \
-                 clients, delete the namespace, and copy again"
+                "etcd has written {later} more revisions meanwhile, which the copy lacks; unless only leases have \
+                 expired, stop its clients, delete the namespace, and copy again"
             )
         });
         let is_longer = namespace.layout.as_deref() == Some("etcd")
