@@ -16,7 +16,7 @@ use crate::limits::ETCD_VERSION;
 /// `AlarmRequest::action` that raises an alarm.
 const ACTIVATE: i32 = 1;
 
-/// The alarm of a quota that is used up.
+/// The alarm of a full quota or full disks.
 const NO_SPACE: i32 = 1;
 
 pub(crate) async fn members(
@@ -68,7 +68,7 @@ pub(crate) async fn status(
     })
 }
 
-/// Lists the alarm of a quota that is used up. It ends by itself, so there is never one to deactivate.
+/// Lists the alarm of a full quota or full disks. It ends by itself, so there is never one to deactivate.
 pub(crate) async fn alarm(
     call: &mut Call<'_>,
     namespace: &EtcdNamespace,

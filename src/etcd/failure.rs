@@ -6,6 +6,7 @@
 use tetrarch_etcd_client::{Code, Status};
 use tetrarch_http::Refused;
 use tetrarch_model::etcd::Refusal;
+use tetrarch_placement::RejectionCode;
 use tetrarch_service::etcd::{EtcdError, WatchEnd};
 use tetrarch_service::{ErrorCode, ErrorKind, Outcome, ServiceError};
 
@@ -133,6 +134,13 @@ impl From<ServiceError> for Failure {
             ErrorKind::NamespaceNotFound { name } => {
                 format!("{error}: create it with `tetrarch ns create {name} --layout etcd`")
             }
+            ErrorKind::DiskFull { reason } => {
+                return Self { detail: Some(reason.clone()), ..Refusal::NoSpace.into() };
+            }
+            // Only an operator can change that, so clients must not retry.
+            ErrorKind::Refused { code: RejectionCode::NotFinalized, reason } => {
+                return Self::new(Code::FAILED_PRECONDITION, reason);
+            }
             _ => error.to_string(),
         };
         Self::of(error.error_code(), error.outcome(), detail)
@@ -165,5 +173,25 @@ impl From<WatchEnd> for Failure {
                 "the namespace was deleted or replaced: read the keys again",
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_is_reported_like_a_full_quota() {
+        let failure =
+            Failure::from(ServiceError::from(ErrorKind::DiskFull { reason: "disk".into() }));
+        assert_eq!(failure.status.code, Code::RESOURCE_EXHAUSTED);
+        assert_eq!(failure.status.message, "etcdserver: mvcc: database space exceeded");
+        assert_eq!(failure.detail.as_deref(), Some("disk"));
+    }
+
+    #[test]
+    fn unfinalized_upgrade_is_not_retryable() {
+        let kind = ErrorKind::Refused { code: RejectionCode::NotFinalized, reason: String::new() };
+        assert_eq!(Failure::from(ServiceError::from(kind)).status.code, Code::FAILED_PRECONDITION);
     }
 }

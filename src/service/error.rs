@@ -281,6 +281,12 @@ pub enum ErrorKind {
         /// The queue.
         reason: String,
     },
+    /// The disks of a group have no room for the write.
+    #[error("{reason}")]
+    DiskFull {
+        /// The group, and what to do.
+        reason: String,
+    },
     /// The request was proposed or forwarded, and no response came.
     #[error("{reason}")]
     OutcomeUnknown {
@@ -357,6 +363,7 @@ impl ServiceError {
             | ErrorKind::Unavailable { .. }
             | ErrorKind::Resharded
             | ErrorKind::Overloaded { .. }
+            | ErrorKind::DiskFull { .. }
             | ErrorKind::NamespaceExists { .. }
             | ErrorKind::Quota { .. }
             | ErrorKind::QuotaWithHistory { .. }
@@ -450,7 +457,7 @@ impl ServiceError {
             ErrorKind::TooManyWatches { .. } => ErrorCode::TooManyWatches,
             ErrorKind::Rejected { code, .. } => *code,
             ErrorKind::Unavailable { .. } | ErrorKind::Resharded => ErrorCode::Unavailable,
-            ErrorKind::Overloaded { .. } => ErrorCode::Overloaded,
+            ErrorKind::Overloaded { .. } | ErrorKind::DiskFull { .. } => ErrorCode::Overloaded,
             ErrorKind::OutcomeUnknown { .. } => ErrorCode::Undetermined,
             ErrorKind::Internal { .. } => ErrorCode::Internal,
         }
@@ -480,21 +487,4 @@ impl ServiceError {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn outcome_is_unknown_only_after_a_proposal() {
-        let reason = String::new();
-        for (kind, outcome) in [
-            (ErrorKind::Unavailable { reason: reason.clone() }, Outcome::NotApplied),
-            (ErrorKind::Overloaded { reason: reason.clone() }, Outcome::NotApplied),
-            (ErrorKind::OutcomeUnknown { reason: reason.clone() }, Outcome::Unknown),
-            (ErrorKind::Internal { reason }, Outcome::Unknown),
-            (ErrorKind::TooLarge { limit: 1 }, Outcome::NotApplied),
-            (ErrorKind::RequestTooLarge { limit: 1 }, Outcome::NotApplied),
-        ] {
-            assert_eq!(ServiceError::from(kind.clone()).outcome(), outcome, "{kind:?}");
-        }
-    }
-}
+mod tests;

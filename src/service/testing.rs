@@ -124,6 +124,8 @@ pub struct World {
     /// The newest index.
     newest: watch::Sender<u64>,
     suspects: watch::Sender<tetrarch_peer::Suspects>,
+    /// The nodes that report a full disk.
+    full_disks: Arc<Mutex<Vec<u64>>>,
 }
 
 impl World {
@@ -170,6 +172,7 @@ impl World {
             applied: watch::Sender::new(0),
             newest: watch::Sender::new(1),
             suspects: watch::Sender::default(),
+            full_disks: Arc::default(),
         });
         world.own(1, 0, Slot::COUNT - 1);
         world
@@ -179,6 +182,7 @@ impl World {
     pub fn service(self: &Arc<Self>, node: u64, hosts: bool) -> Service {
         let (env, node) = (test_env(), NodeId(node));
         let local_groups = FakeLocalGroups::new(self, node, hosts, &env);
+        let full_disks = Arc::clone(&self.full_disks);
         let service = Service::new(ServiceParts {
             env,
             node,
@@ -191,7 +195,10 @@ impl World {
             }),
             metrics: ServiceMetrics::new(&Metrics::default()),
             health: Box::new(|| None),
-            machine: Box::new(crate::health::MachineReport::default),
+            machine: Box::new(move || crate::health::MachineReport {
+                disk_usage: full_disks.lock().contains(&node.0).then(Default::default),
+                ..Default::default()
+            }),
         });
         self.state.lock().services.insert(node, service.clone());
         service
@@ -282,6 +289,10 @@ impl World {
 
     pub fn set_voter_sets(&self, sets: VoterSets) {
         self.state.lock().voter_sets = sets;
+    }
+
+    pub fn report_full_disks(&self, nodes: &[u64]) {
+        *self.full_disks.lock() = nodes.to_vec();
     }
 
     pub fn set_age(&self, age: Option<Duration>) {

@@ -163,7 +163,7 @@ impl EtcdNamespace {
             self.service.revoke(native, crate::KeyCount::OwnerGroup, context.clone()).await;
         let revoked = unless_ended(revoked).map_err(|error| renamed(error, native, id))?;
         let revoked = revoked.ok_or(Refusal::LeaseNotFound)?;
-        self.acknowledge(revoked.group, revoked.index);
+        self.record_seen(revoked.group, revoked.index);
         let ended = Box::pin(async {
             if self.is_partitioned() {
                 across_resharding!(
@@ -214,7 +214,7 @@ impl EtcdNamespace {
                 tokio::time::sleep(REPLICA_READ_RETRY).await;
             }
             let result = execute_with_retry(&service.coordinator, context, &router).await?;
-            self.acknowledge(group, result.proposal_result()?.index);
+            self.record_seen(group, result.proposal_result()?.index);
         }
         Ok(())
     }

@@ -59,12 +59,15 @@ impl EtcdNamespace {
         members.collect()
     }
 
-    /// Returns whether the namespace has used up its quota.
+    /// Returns whether the namespace has used up its quota or its disks.
     ///
     /// # Errors
     ///
     /// When it has a quota, and a group does not report its usage in time.
     pub async fn is_full(&self, context: &Context) -> Result<bool, EtcdError> {
+        if self.has_full_disks().await {
+            return Ok(true);
+        }
         let quota =
             self.service.with_catalog(|catalog| catalog.namespace(&self.name)?.quota).flatten();
         let Some(quota) = quota else { return Ok(false) };

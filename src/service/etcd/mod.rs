@@ -12,6 +12,7 @@
 
 mod compaction;
 mod count_cache;
+mod disks;
 mod election;
 mod feed;
 mod leases;
@@ -25,9 +26,10 @@ mod write;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
 use tetrarch_model::etcd::{PartitionId, Refusal, Span, kubernetes_partition, partition_of_span};
@@ -52,8 +54,8 @@ pub(crate) struct EtcdState {
     feeds: feed::Feeds,
     /// The places of the removals of compacted rows.
     trims: Arc<Semaphore>,
-    /// For each group, the index of the last write that this node has acknowledged.
-    acknowledged: Mutex<BTreeMap<GroupId, u64>>,
+    /// For each group, the highest index that a read, event or acknowledged write of this node has reflected.
+    seen: RwLock<BTreeMap<GroupId, AtomicU64>>,
     counts: Arc<Mutex<count_cache::Counts>>,
 }
 
@@ -62,7 +64,7 @@ impl Default for EtcdState {
         Self {
             feeds: feed::Feeds::default(),
             trims: Arc::new(Semaphore::new(ETCD_TRIMS_MAX)),
-            acknowledged: Mutex::default(),
+            seen: RwLock::default(),
             counts: Arc::default(),
         }
     }

@@ -37,7 +37,7 @@ pub type Measure = fn(&KeyValue) -> usize;
 /// How a read is executed.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadOptions {
-    /// Whether any replica may serve it that has the writes which this node has acknowledged.
+    /// Whether any replica may serve it that has all that this node has shown or acknowledged.
     pub is_serializable: bool,
     /// The length of a key.
     pub measure: Measure,

@@ -1,9 +1,10 @@
 //! Executes a query of a partition on some replica of its group.
 //!
 //! Promises: the answer is of a group that still owned the partition after the read, and knew no newer catalog than
-//! the one that routed it.
+//! the one that routed it. Serializable reads at one node never go back, whichever replicas serve them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -173,27 +174,29 @@ impl LocalExecution<'_> {
 }
 
 impl EtcdNamespace {
-    /// Records a write before it is acknowledged, so that serializable reads at this node see it.
-    pub(super) fn acknowledge(&self, group: GroupId, index: u64) {
-        let mut acknowledged = self.service.coordinator.etcd.acknowledged.lock();
-        if let Some(known) = acknowledged.get_mut(&group) {
-            *known = index.max(*known);
+    /// Records an index before a client learns of its state, so that later serializable reads at this node have it.
+    pub(super) fn record_seen(&self, group: GroupId, index: u64) {
+        let seen = &self.service.coordinator.etcd.seen;
+        if let Some(known) = seen.read().get(&group) {
+            known.fetch_max(index, Ordering::AcqRel);
             return;
         }
+        let mut seen = seen.write();
         if let Some(catalog) = self.service.catalog() {
-            acknowledged.retain(|group, _| catalog.groups.contains_key(group));
+            seen.retain(|group, _| catalog.groups.contains_key(group));
         }
-        acknowledged.insert(group, index);
+        seen.entry(group).or_default().fetch_max(index, Ordering::AcqRel);
     }
 
-    /// Returns the freshness of a serializable read: it has the writes that this node has acknowledged.
+    /// Returns the freshness of a serializable read: it has all that this node has shown or acknowledged.
     pub(super) fn serializable(&self, slot: Slot) -> Freshness {
         let coordinator = &self.service.coordinator;
-        let written = || {
+        let seen = || {
             let group = coordinator.routing_table()?.group(slot)?;
-            Some(Freshness::AtLeast(group, *coordinator.etcd.acknowledged.lock().get(&group)?))
+            let index = coordinator.etcd.seen.read().get(&group)?.load(Ordering::Acquire);
+            Some(Freshness::AtLeast(group, index))
         };
-        written().unwrap_or(Freshness::Any)
+        seen().unwrap_or(Freshness::Any)
     }
 
     fn query_by(
@@ -246,6 +249,7 @@ impl EtcdNamespace {
             }
         };
         self.service.check_admission(&context.admission)?;
+        self.record_seen(group, found.index);
         Ok((found.answer?, Freshness::AtLeast(group, found.index)))
     }
 

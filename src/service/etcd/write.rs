@@ -219,7 +219,7 @@ impl EtcdNamespace {
         let result = execute_with_retry(coordinator, context, &router).await;
         let result = result.map_err(|error| if only_reads { error.of_read() } else { error });
         let result = result?.proposal_result()?;
-        self.acknowledge(result.group, result.index);
+        self.record_seen(result.group, result.index);
         let Reply::Etcd(EtcdReply { revision, result: done }) = result.reply else {
             return Err(result.unexpected().into());
         };

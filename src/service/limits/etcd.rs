@@ -56,8 +56,8 @@ pub const ETCD_READ_QUEUE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Most keys of a sorted result that are read a second time concurrently.
 pub const ETCD_REREADS_PARALLEL_MAX: usize = 16;
 
-/// How long a serializable read looks for a replica with the writes that its node has acknowledged.
-pub const ETCD_OWN_WRITES_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long a serializable read looks for a replica with all that its node has shown or acknowledged.
+pub const ETCD_SERIALIZABLE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Bytes of the key counts that a node caches for paginated lists: enough for about a million keys.
 pub const ETCD_COUNT_CACHE_BYTES: usize = 6 * 1024 * 1024;

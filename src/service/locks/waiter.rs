@@ -309,7 +309,10 @@ fn queue_position(lock: &LockRow, token: u64, lease: LeaseId) -> QueuePosition {
 
 /// Returns whether the waiter may continue to follow the queue after this error.
 fn is_transient(error: &ServiceError) -> bool {
-    matches!(error.kind, ErrorKind::Unavailable { .. } | ErrorKind::Overloaded { .. })
+    matches!(
+        error.kind,
+        ErrorKind::Unavailable { .. } | ErrorKind::Overloaded { .. } | ErrorKind::DiskFull { .. }
+    )
 }
 
 /// Returns the result of an enqueue.

@@ -429,7 +429,7 @@ impl RetryLoop<'_> {
     fn deadline_error(&self, group: Option<GroupId>) -> ServiceError {
         let kind = match (self.last.as_deref(), group) {
             (last @ Some(ForwardError::DiskFull), Some(group)) => {
-                ErrorKind::Overloaded { reason: describe(group, last) }
+                ErrorKind::DiskFull { reason: describe(group, last) }
             }
             (Some(ForwardError::Overloaded), _) if self.coordinator.names_full_disks() => {
                 let reason = "the leader is overloaded: send less at a time; `tetrarch cluster \

@@ -11,7 +11,7 @@ use crate::Context;
 use crate::etcd::replica::Freshness;
 use crate::etcd::{EtcdError, EtcdNamespace};
 use crate::limits::ETCD_STEP_MAX;
-use crate::limits::{ETCD_OWN_WRITES_WAIT_MAX, ETCD_READ_QUEUE_WAIT_MAX};
+use crate::limits::{ETCD_READ_QUEUE_WAIT_MAX, ETCD_SERIALIZABLE_WAIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
 
 /// The bytes of the longest page.
@@ -89,7 +89,7 @@ impl Pages {
         if let Freshness::AtLeast(group, _) = freshness
             && namespace.service.coordinator.groups.watch_leader(group).is_some()
         {
-            let soon = namespace.service.env().clock.now() + ETCD_OWN_WRITES_WAIT_MAX;
+            let soon = namespace.service.env().clock.now() + ETCD_SERIALIZABLE_WAIT_MAX;
             context.deadline = context.deadline.min(soon);
         }
         let (answer, freshness) = namespace.read(slot, wanted, freshness, &context).await?;

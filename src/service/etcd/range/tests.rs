@@ -340,3 +340,28 @@ async fn unread_sorted_response_ends_when_others_need_its_memory() {
     assert_eq!(budget.reserved(), 0);
     assert_eq!(finish(paused).await.err().map(code), Some(ErrorCode::Overloaded));
 }
+
+#[tokio::test(start_paused = true)]
+async fn serializable_reads_never_go_behind_an_earlier_read() {
+    // The last read spans partitions, and does not visit the empty one.
+    for (layout, first) in
+        [(Layout::Etcd, "/r/"), (Layout::Kubernetes, "/r/pods/"), (Layout::Kubernetes, "/r/")]
+    {
+        let leader = TestEtcd::new(layout).await;
+        let node = leader.node(2, true).await;
+        let count = async |keys, is_serializable| {
+            let read = node.namespace.range(&prefix(keys), is_serializable, &node.context()).await;
+            read.unwrap().result.count
+        };
+        leader.put("/r/pods/a", "").await;
+        node.world.hold(2);
+        let deleted = leader.delete("/r/pods/").await;
+        assert_eq!(count("/r/pods/", true).await, 1, "the replica lags");
+        assert_eq!(count(first, false).await, 0);
+        assert_eq!(count("/r/pods/", true).await, 0, "{layout:?}, {first}");
+        let txn = Txn { then: vec![Step::Range(prefix("/r/pods/"))], ..Txn::default() };
+        let options = ReadOptions { is_serializable: true, ..OPTIONS };
+        let read = node.namespace.size_txn(&txn, options, &node.context()).await.unwrap();
+        assert_eq!(read.revision, deleted);
+    }
+}

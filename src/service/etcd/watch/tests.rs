@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tetrarch_model::NodeId;
-use tetrarch_model::etcd::{Put, Step};
+use tetrarch_model::etcd::{Put, Range, Step};
 use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_PAGE_EVENTS};
 use tetrarch_placement::{Layout, Right};
 
@@ -380,4 +380,25 @@ async fn end_of_a_lease_deletes_its_keys_in_one_revision() {
         got,
         [(revision, "k1".into(), None, Some(1)), (revision, "k2".into(), None, Some(2))]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_and_new_watches_never_go_behind_an_event() {
+    let etcd = TestEtcd::new(Layout::Etcd).await;
+    let (node, world) = (etcd.node(2, true).await, &etcd.world);
+    let mut watcher = Watcher::new(&node, spec("k", 0)).await;
+    world.hold(2);
+    let shown = etcd.put("k", "").await;
+    watcher.watches.catch_up(&node.context()).await.unwrap();
+    assert_eq!(watcher.revisions().await, [shown]);
+    let range = Range { span: TestEtcd::prefix("k"), ..Range::default() };
+    assert_eq!(node.namespace.range(&range, true, &node.context()).await.unwrap().revision, shown);
+
+    world.leader.send_replace(None);
+    world.set_age(None);
+    world.set_link(1, LinkState::Closed);
+    world.set_link(3, LinkState::Closed);
+    watcher.watches.create(1, spec("k", 0), &node.context()).await.unwrap_err();
+    world.release(2);
+    assert_eq!(Watcher::new(&node, spec("k", 0)).await.created, shown);
 }

@@ -16,7 +16,6 @@ use crate::etcd::replica::ReplicaRows;
 use crate::etcd::{EtcdError, EtcdNamespace};
 use crate::limits::ETCD_STEP_MAX;
 use crate::routing::retry::wait_until;
-use crate::rpc_channels::HEALTH_REPORT;
 use crate::{Context, ErrorCode, ErrorKind, Service, ServiceError};
 
 pub(super) fn may_have_deletions(catalog: &Catalog) -> bool {
@@ -59,15 +58,13 @@ impl EtcdNamespace {
 
     /// Returns the least free disk space of those replicas of a partition that respond.
     async fn least_free_bytes(&self, slot: Slot) -> Option<u64> {
-        let (service, catalog) = (&self.service, self.service.catalog()?);
-        let ask = |node| async move {
-            if node == service.node() {
-                return service.machine().disk_free_bytes;
-            }
-            service.call_node(node, &HEALTH_REPORT).await?.decode().ok()?.machine.disk_free_bytes
-        };
+        let catalog = self.service.catalog()?;
         let replicas = catalog.groups.get(&catalog.group_of(slot)?)?.replicas.clone();
-        join_all(replicas.into_iter().map(ask)).await.into_iter().flatten().min()
+        self.machines(replicas.into_iter().collect())
+            .await
+            .values()
+            .filter_map(|it| it.disk_free_bytes)
+            .min()
     }
 
     /// Completes the deletion that a transaction has begun, and with it the result.

@@ -123,6 +123,8 @@ impl EtcdNamespace {
             }
         }
         self.wait_for_deletions(context).await?;
+        // The client also learns that the other partitions are empty, which no later query visits.
+        self.record_all_seen(context).await?;
         Ok(pieces)
     }
 

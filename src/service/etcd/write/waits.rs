@@ -49,6 +49,21 @@ impl EtcdNamespace {
         }
         self.service.wait_for_all_deletions(&namespace_rows(ETCD_PARTITION, self.id), context).await
     }
+
+    /// Makes later serializable reads at this node wait for all that any group has committed by now.
+    pub(super) async fn record_all_seen(&self, context: &Context) -> Result<(), ServiceError> {
+        let service = &self.service;
+        let read = || async {
+            let catalog = service.catalog().ok_or_else(no_catalog)?;
+            let owners = catalog.groups.iter().filter(|(_, group)| !group.ranges.is_empty());
+            let groups: Vec<GroupId> = owners.map(|(id, _)| *id).collect();
+            service.indexes(&groups, context).await
+        };
+        for (group, index) in across_resharding!(service.coordinator, context, read().await)? {
+            self.record_seen(group, index);
+        }
+        Ok(())
+    }
 }
 
 impl Service {
