@@ -190,7 +190,7 @@ fn two_requests(authority: &str, mode: u8, form: [bool; 4], stream: u8) -> Vec<u
     let field = [name, string(authority, is_huffman)].concat();
     // The table has room for exactly these two entries, so a longer authority would be evicted.
     let size = 32 + ":authority".len() + authority.len() + 34 - 31;
-    let resize = [0x3f, 128 | size % 128, size / 128].map(|it| u8::try_from(it).unwrap());
+    let resize = [0x3f, 128 | (size % 128), size / 128].map(|it| u8::try_from(it).unwrap());
     let start = b"\x83\x86\x04\x01/";
     let first = [&resize[..], start, &field, b"\x40\x01x\x01y"].concat();
     let first = if has_extras {
