@@ -92,6 +92,8 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Response, Failure> {
     });
     Ok(call.stream_encoded(async_stream::stream! {
         while let Some(batch) = batches.recv().await {
+            // The tasks of the other streams run first, so that one write to the socket has all their events.
+            tokio::task::yield_now().await;
             for chunk in batch {
                 yield Ok(chunk);
             }
