@@ -6,8 +6,6 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use crate::divergence::digests::{Begin, Begun, Values};
 use crate::divergence::{NoDigest, Verdict};
@@ -22,9 +20,9 @@ use crate::quiesce::messages::QuiesceHeartbeat;
 use crate::raft::codec;
 use crate::raft::network::SnapshotHeader;
 use crate::raft::types::{
-    AppendRequest, AppendResponse, LeaderId, SnapshotResponse, TransferRequest, TransferResponse,
-    VoteRequest, VoteResponse,
+    AppendRequest, LeaderId, SnapshotResponse, TransferRequest, TransferResponse, VoteResponse,
 };
+use crate::raft::wire::{self, AppendReply, Candidacy, Wire};
 use crate::reads::commit_reports::CommitReport;
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
@@ -37,12 +35,12 @@ use tetrarch_placement::ReplicaChange;
 /// A stream of append requests for one group, and of their results as [`Flushed`].
 pub(crate) const RAFT_STREAM: StreamChannel<GroupId> = StreamChannel::new(1, Encoding::POSTCARD);
 /// A single append request, also as heartbeat.
-pub(crate) const RAFT_APPEND: RaftCall<AppendRequest, AppendResponse> =
+pub(crate) const RAFT_APPEND: RaftCall<AppendRequest, AppendReply> =
     raft_call_in(Encoding::new(encode_append, decode_append).starting_with(&[APPEND_TAG]));
 /// A request for a vote.
-pub(crate) const RAFT_VOTE: RaftCall<VoteRequest, VoteResponse> = raft_call::<2, _, _>();
+pub(crate) const RAFT_VOTE: RaftCall<Candidacy, VoteResponse> = raft_call::<2, _, _>();
 /// The question whether a vote would be granted.
-pub(crate) const RAFT_PRE_VOTE: RaftCall<VoteRequest, VoteResponse> = raft_call::<3, _, _>();
+pub(crate) const RAFT_PRE_VOTE: RaftCall<Candidacy, VoteResponse> = raft_call::<3, _, _>();
 /// A request to take over leadership.
 pub(crate) const RAFT_TRANSFER: RaftCall<TransferRequest, TransferResponse> =
     raft_call::<4, _, _>();
@@ -70,7 +68,7 @@ pub(crate) const NAMESPACE_USAGE: CallChannel<Vec<NamespaceId>, Vec<GroupUsage>>
     CallChannel::new(9, Data, Encoding::POSTCARD, usage_reports::ENCODING);
 /// Whether the newest vote of each of a node's replicas is for this leader.
 pub(crate) const CHECK_LEADER: CallChannel<Vec<(GroupId, LeaderId)>, Flushed<Vec<bool>>> =
-    CallChannel::new(10, Control, Encoding::POSTCARD, Flushed::ENCODING);
+    CallChannel::new(10, Control, Encoding::new(wire::encode, decode_wire), Flushed::ENCODING);
 /// A quiesce heartbeat. The reply has the groups on which the node does not agree.
 pub(crate) const QUIESCE: CallChannel<QuiesceHeartbeat, Vec<GroupId>> =
     CallChannel::postcard(11, Control);
@@ -140,18 +138,18 @@ pub(crate) struct Flushed<T> {
     pub(crate) reply: T,
 }
 
-impl<T: Serialize + DeserializeOwned> Flushed<T> {
+impl<T: Wire> Flushed<T> {
     const ENCODING: Encoding<Self> = Encoding::new(Self::encode, Self::decode);
 
     /// Encodes the LSN in eight bytes, and then the reply.
     pub(crate) fn encode(&self) -> Bytes {
-        [&self.lsn.to_be_bytes()[..], &codec::encode(&self.reply)].concat().into()
+        [&self.lsn.to_be_bytes()[..], &wire::encode(&self.reply)].concat().into()
     }
 
     /// Decodes what [`Self::encode`] wrote.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (lsn, reply) = split_number(bytes, 0)?;
-        Ok(Self { lsn, reply: open(RAFT_MESSAGE, &reply)?.0 })
+        Ok(Self { lsn, reply: decode_wire(&reply)? })
     }
 }
 
@@ -161,26 +159,23 @@ pub(crate) type RaftCall<Q, R> = CallChannel<(GroupId, Q), Flushed<R>>;
 const APPEND_TAG: u8 = 1;
 const RAFT_MESSAGE: &str = "raft message";
 
-const fn raft_call_in<Q, R>(request: Encoding<(GroupId, Q)>) -> RaftCall<Q, R>
-where
-    R: Serialize + DeserializeOwned,
-{
+const fn raft_call_in<Q, R: Wire>(request: Encoding<(GroupId, Q)>) -> RaftCall<Q, R> {
     CallChannel::new(2, Control, request, Flushed::ENCODING)
 }
 
-const fn raft_call<const TAG: u8, Q, R>() -> RaftCall<Q, R>
-where
-    Q: Serialize + DeserializeOwned,
-    R: Serialize + DeserializeOwned,
-{
+const fn raft_call<const TAG: u8, Q: Wire, R: Wire>() -> RaftCall<Q, R> {
     let encoding = Encoding::<(GroupId, Q)>::new(
-        |(group, request)| to_group(TAG, *group, &codec::encode(request)),
+        |(group, request)| to_group(TAG, *group, &wire::encode(request)),
         |bytes| {
             let (group, request) = split_number(bytes, 1)?;
-            Ok((GroupId(group), open(RAFT_MESSAGE, &request)?.0))
+            Ok((GroupId(group), decode_wire(&request)?))
         },
     );
     raft_call_in(encoding.starting_with(const { &[TAG] }))
+}
+
+fn decode_wire<T: Wire>(bytes: &Bytes) -> Result<T, CodecError> {
+    Ok(T::from_form(open(RAFT_MESSAGE, bytes)?.0))
 }
 
 fn encode_append((group, request): &(GroupId, AppendRequest)) -> Bytes {
@@ -212,7 +207,7 @@ fn split_number(bytes: &Bytes, offset: usize) -> Result<(u64, Bytes), CodecError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::Vote;
+    use crate::raft::types::{Vote, VoteRequest};
 
     fn request<Q, R>(call: &CallChannel<Q, R>, request: &Q) -> (u8, Vec<u8>) {
         let bytes = call.encode_request(request).into_bytes();
@@ -226,9 +221,9 @@ mod tests {
     fn requests_have_the_bytes_that_released_nodes_send() {
         let (group, vote) = (GroupId(7), Vote::new(3, 2));
         let to_7 = |tag: u8, rest: &[u8]| (2, [&[tag, 0, 0, 0, 0, 0, 0, 0, 7][..], rest].concat());
-        let candidate = (group, VoteRequest::new(vote, None));
-        assert_eq!(request(&RAFT_VOTE, &candidate), to_7(2, &codec::encode(&candidate.1)));
-        assert_eq!(request(&RAFT_PRE_VOTE, &candidate), to_7(3, &codec::encode(&candidate.1)));
+        let candidate = (group, VoteRequest::new(vote, None).into());
+        assert_eq!(request(&RAFT_VOTE, &candidate), to_7(2, &wire::encode(&candidate.1)));
+        assert_eq!(request(&RAFT_PRE_VOTE, &candidate), to_7(3, &wire::encode(&candidate.1)));
         let append =
             AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let expected = to_7(1, &codec::encode_append(&append));

@@ -209,15 +209,19 @@ impl PeerRequestHandler for ConsensusRpcServer {
                 let group = self.group(id)?;
                 log_check::check_append(groups()?, &group, &request)?;
                 disk_space::check_append(groups()?, id, disk_space::command_bytes(&request)).await?;
-                self.flushed(group.raft().append_entries(request).await)?
+                self.flushed(group.raft().append_entries(request).await.map(Into::into))?
             },
-            RAFT_VOTE((id, request)) => self.flushed(self.voter(id)?.raft().vote(request).await)?,
+            RAFT_VOTE((id, request)) => {
+                let group = self.voter(id)?;
+                let request = request.for_voter(group.vote_tracker().latest_vote());
+                self.flushed(group.raft().vote(request).await)?
+            },
             RAFT_PRE_VOTE((id, request)) => {
                 let group = self.voter(id)?;
                 if quiesce::driver::refuses_pre_vote(groups()?, id, from) {
                     return Err(Rejected::new("the leader of this quiesced group is well"));
                 }
-                self.flushed(group.raft().pre_vote(request).await)?
+                self.flushed(group.raft().pre_vote(request.for_voter(None)).await)?
             },
             RAFT_TRANSFER((id, request)) =>
                 self.flushed(self.voter(id)?.raft().handle_transfer_leader(request).await)?,

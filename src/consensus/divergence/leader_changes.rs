@@ -10,8 +10,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::limits::LEADER_CHANGES_MAX;
-use crate::raft::codec::{self, AppliedState};
+use crate::raft::codec::AppliedState;
 use crate::raft::types::{Entry, LogId};
+use crate::raft::wire;
 use tetrarch_placement::{Catalog, Feature};
 
 /// The changes that a state machine has applied.
@@ -27,7 +28,7 @@ pub(crate) struct LeaderChanges {
 pub(super) fn in_metadata(metadata: &[u8]) -> Vec<LogId> {
     let ids = || {
         let (_, rest) = postcard::take_from_bytes::<AppliedState>(metadata.get(1..)?).ok()?;
-        codec::decode("leader changes", rest).ok()
+        wire::decode("leader changes", rest).ok()
     };
     ids().unwrap_or_default()
 }
@@ -59,7 +60,7 @@ impl LeaderChanges {
     }
 
     fn encode(&mut self) {
-        self.encoded = if self.ids.is_empty() { Bytes::new() } else { codec::encode(&self.ids) };
+        self.encoded = if self.ids.is_empty() { Bytes::new() } else { wire::encode(&self.ids) };
     }
 
     fn is_allowed(&self) -> bool {

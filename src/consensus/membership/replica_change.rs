@@ -101,7 +101,7 @@ impl Members {
         let membership = metrics.membership_config.membership();
         Self {
             voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             is_joint: membership.get_joint_config().len() > 1,
             index: metrics.membership_config.log_id().map_or(0, |id| id.index),
         }

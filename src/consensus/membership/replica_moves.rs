@@ -116,7 +116,7 @@ fn facts(group: &Group, to: NodeId) -> MoveFacts {
     let membership = metrics.membership_config.membership();
     MoveFacts {
         voters: membership.voter_ids().map(NodeId).collect(),
-        learners: membership.learner_ids().map(NodeId).collect(),
+        learners: membership.non_write_voter_ids().map(NodeId).collect(),
         joint: membership.get_joint_config().len() > 1,
         target_caught_up,
     }

@@ -16,12 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use openraft::raft::StreamAppendError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::network::{Network, network};
-use super::types::{AppendRequest, LogId, RpcError, StreamAppendResult};
+use super::types::{AppendError, AppendRequest, AppendResponse, LogId, RpcError};
 use crate::limits::{
     APPEND_BACKLOG_BYTES, APPEND_RESULT_VALID, APPEND_WINDOW_BYTES, APPEND_WINDOW_REQUESTS,
     COMMIT_HOLD_MAX, COMMIT_HOLD_SKIPS_MAX, STREAM_ANSWER_MAX,
@@ -32,7 +31,7 @@ use tetrarch_runtime::planted::{self, Bug};
 
 const NEEDS_CHECKPOINT: &str = "the follower is too far behind and needs a checkpoint";
 
-type AppendResult = Result<StreamAppendResult, RpcError>;
+type AppendResult = Result<AppendResponse, RpcError>;
 
 /// A request that the follower has not answered.
 #[derive(Clone, Copy, Debug)]
@@ -124,7 +123,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
                             None
                         }
                         // openraft would notice that the follower lacks the entry.
-                        (Ok(Err(StreamAppendError::Conflict(_))), _) if has_reported => {
+                        (Ok(Err(AppendError::Conflict { .. })), _) if has_reported => {
                             return Some((Err(network("a planted bug hides a conflict")), None));
                         }
                         // The answer to a request without entries costs openraft a turn, too.

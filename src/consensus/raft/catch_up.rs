@@ -11,10 +11,10 @@ use std::io;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use openraft::raft::StreamAppendError;
 
 use super::network::{Network, NetworkFactory};
-use super::types::{AppendRequest, AppendResponse, Entry, EntryPayload, LogId, StreamAppendResult};
+use super::types::{AppendError, AppendRequest, AppendResponse, Entry, EntryPayload, LogId};
+use super::wire::conflict;
 use crate::limits::{APPEND_UNCHECKED_BYTES, STREAM_ANSWER_MAX};
 use tetrarch_model::{GroupId, NodeId};
 
@@ -99,10 +99,7 @@ pub(super) fn paced_chunks(
 ///
 /// openraft searches for the end of a follower's log with full requests, and after a broken stream it
 /// repeats all that was not acknowledged. Requests without entries find the same at the cost of round trips.
-pub(super) async fn trim(
-    network: &Network,
-    request: &mut AppendRequest,
-) -> Option<StreamAppendResult> {
+pub(super) async fn trim(network: &Network, request: &mut AppendRequest) -> Option<AppendResponse> {
     if command_bytes(&request.entries) <= APPEND_UNCHECKED_BYTES {
         return None;
     }
@@ -113,7 +110,7 @@ pub(super) async fn trim(
         return Some(Ok(last));
     }
     if !has_prev? {
-        return prev.map(|prev| Err(StreamAppendError::Conflict(prev)));
+        return prev.map(|prev| Err(conflict(prev)));
     }
     // The follower has the entries before `held`, and lacks the one at `lacked`.
     let (mut held, mut lacked) = (0, request.entries.len() - 1);
@@ -136,9 +133,9 @@ async fn has(network: &Network, request: &AppendRequest, entry: Option<LogId>) -
     let (vote, leader_commit) = (request.vote, request.leader_commit);
     let empty = AppendRequest { vote, prev_log_id: entry, entries: Vec::new(), leader_commit };
     match network.append_once(&empty, STREAM_ANSWER_MAX).await {
-        Ok(AppendResponse::Success) => Some(true),
-        Ok(AppendResponse::Conflict) => Some(false),
-        Ok(AppendResponse::PartialSuccess(_) | AppendResponse::HigherVote(_)) | Err(_) => None,
+        Ok(Ok(_)) => Some(true),
+        Ok(Err(AppendError::Conflict { .. })) => Some(false),
+        Ok(Err(AppendError::HigherVote(_))) | Err(_) => None,
     }
 }
 

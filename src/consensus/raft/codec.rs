@@ -3,7 +3,7 @@
 //! Everything stored or sent begins with a version byte. Small structures use postcard. A command's
 //! bytes, which may be a megabyte, follow their header unencoded, so that decoding needs no copy.
 //!
-//! Promises: decoding never panics, whatever the bytes. Relies on: `types`.
+//! Promises: decoding never panics, whatever the bytes. Relies on: `wire`.
 
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use super::types::{
     AppendRequest, CommandBytes, Entry, EntryPayload, LeaderId, LogId, Membership,
     StoredMembership, Vote,
 };
+use super::wire::{self, Wire};
 
 /// Version of all formats in this file.
 pub const VERSION: u8 = 1;
@@ -68,11 +69,12 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T
 enum EntryKind {
     Blank,
     Normal,
-    Membership(Membership),
+    Membership(#[serde(with = "wire")] Membership),
 }
 
 #[derive(Serialize, Deserialize)]
 struct EntryHeader {
+    #[serde(with = "wire")]
     log_id: LogId,
     kind: EntryKind,
 }
@@ -178,8 +180,10 @@ fn split_entry(bytes: &[u8]) -> Result<(EntryHeader, &[u8]), CodecError> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedState {
     /// The last applied entry.
+    #[serde(with = "wire")]
     pub log_id: Option<LogId>,
     /// The last applied membership.
+    #[serde(with = "wire")]
     pub membership: StoredMembership,
 }
 
@@ -193,7 +197,7 @@ pub struct EncodedMembership {
 impl EncodedMembership {
     /// Encodes a membership.
     pub fn new(membership: StoredMembership) -> Self {
-        let bytes = postcard::to_io(&membership, Vec::new())
+        let bytes = postcard::to_io(&membership.to_form(), Vec::new())
             .expect("a vector takes any length, and our types always serialize");
         Self { membership: Arc::new(membership), bytes: Bytes::from(bytes) }
     }
@@ -213,7 +217,7 @@ pub fn encode_applied_state(
     let mut bytes =
         Vec::with_capacity(ENTRY_HEADER_BYTES + membership.bytes.len() + leader_changes.len());
     bytes.push(VERSION);
-    let mut bytes = postcard::to_io(&log_id, bytes)
+    let mut bytes = postcard::to_io(&log_id.to_form(), bytes)
         .expect("a vector takes any length, and our types always serialize");
     bytes.extend_from_slice(&membership.bytes);
     bytes.extend_from_slice(leader_changes);
@@ -225,8 +229,11 @@ const APPEND_HEADER_BYTES: usize = 64;
 
 #[derive(Serialize, Deserialize)]
 struct AppendHeader {
+    #[serde(with = "wire")]
     vote: Vote,
+    #[serde(with = "wire")]
     prev_log_id: Option<LogId>,
+    #[serde(with = "wire")]
     leader_commit: Option<LogId>,
     entries: u32,
 }

@@ -26,7 +26,7 @@ use super::proposal_queue::ProposalQueue;
 use super::request_counters::RequestCounters;
 use super::state_machine::StateMachine;
 use super::status::{GroupStatus, Role, VoterSets};
-use super::types::{Fatal, LeaderId, LogId, Raft};
+use super::types::{LeaderId, LogId, Raft, StartError};
 use crate::limits;
 use crate::maintenance::lease_deadlines::SharedLeaseDeadlines;
 use crate::maintenance::log_gc::behind::Behind;
@@ -92,7 +92,7 @@ impl RaftTiming {
             max_append_entries: Some(4096),
             install_snapshot_timeout: 600_000,
             log_stage_capacity: Some(1),
-            backoff: "20ms 40ms 80ms ...1s".to_owned(),
+            backoff: Some("20ms 40ms 80ms ...1s".to_owned()),
             ..Config::default()
         };
         config.validate().map(Arc::new)
@@ -168,7 +168,7 @@ impl Group {
     /// # Errors
     ///
     /// When openraft cannot read its storage.
-    pub async fn start(parts: GroupParts, env: &Env) -> Result<Self, Fatal> {
+    pub async fn start(parts: GroupParts, env: &Env) -> Result<Self, StartError> {
         let GroupParts {
             id,
             node,
@@ -373,7 +373,7 @@ impl Group {
             replication,
             voters: membership.voter_ids().map(NodeId).collect(),
             voter_sets: VoterSets::of(membership.get_joint_config()),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             waiting: self.proposals.waiting(),
         }
     }

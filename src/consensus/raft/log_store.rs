@@ -18,8 +18,8 @@ use openraft::{LogState, OptionalSend};
 use tokio::sync::oneshot;
 
 use super::catch_up::command_bytes;
-use super::codec;
 use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::{codec, wire};
 use crate::limits;
 use crate::reads::vote_tracker::VoteTracker;
 use tetrarch_model::GroupId;
@@ -120,7 +120,7 @@ async fn durable(flushed: oneshot::Receiver<Durable>) -> Result<(), io::Error> {
 }
 
 fn decode_log_id(bytes: &[u8]) -> Result<LogId, io::Error> {
-    codec::decode("log id", bytes).map_err(invalid)
+    wire::decode("log id", bytes).map_err(invalid)
 }
 
 fn invalid(error: codec::CodecError) -> io::Error {
@@ -198,7 +198,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let vote = self.log.state(self.group.0).vote.filter(|_| !planted::active(Bug::ForgetVote));
         let vote: Option<Vote> =
-            vote.map(|bytes| codec::decode("vote", &bytes).map_err(invalid)).transpose()?;
+            vote.map(|bytes| wire::decode("vote", &bytes).map_err(invalid)).transpose()?;
         if let Some(vote) = &vote {
             self.vote_tracker.record_vote(vote.leader_id);
         }
@@ -230,13 +230,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // of the previous one.
         self.vote_tracker.record_vote(vote.leader_id);
         let (done, flushed) = completion();
-        self.log.save_vote(self.group.0, codec::encode(vote), done);
+        self.log.save_vote(self.group.0, wire::encode(vote), done);
         durable(flushed).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
-            self.log.save_committed(self.group.0, codec::encode(&committed));
+            self.log.save_committed(self.group.0, wire::encode(&committed));
         }
         Ok(())
     }
@@ -274,7 +274,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        let up_to = EncodedLogId { index: log_id.index, bytes: codec::encode(&log_id) };
+        let up_to = EncodedLogId { index: log_id.index, bytes: wire::encode(&log_id) };
         // Not awaited: if a crash undoes the purge, the entries that reappear are covered by a
         // durable checkpoint and are harmless.
         self.log.purge(self.group.0, up_to, Box::new(|_result| {}));

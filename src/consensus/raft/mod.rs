@@ -24,4 +24,5 @@ pub mod state_machine;
 pub mod status;
 pub(crate) mod stopped;
 pub mod types;
+pub mod wire;
 pub mod write_hold;

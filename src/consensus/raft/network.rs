@@ -26,9 +26,9 @@ use super::followers::{Followers, Progress};
 use super::groups::GroupsConfig;
 use super::types::{
     AppendRequest, AppendResponse, LogId, RpcError, Snapshot, SnapshotResponse, StoredMembership,
-    StreamAppendResult, TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest,
-    VoteResponse,
+    TransferRequest, TransferResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
 };
+use super::wire::{self, AppendReply};
 use super::{catch_up, codec};
 use crate::limits::{RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
 use crate::maintenance::log_gc::behind::Behind;
@@ -50,10 +50,13 @@ pub struct SnapshotHeader {
     /// The group.
     pub group: GroupId,
     /// The sending leader's vote.
+    #[serde(with = "wire")]
     pub vote: Vote,
     /// The last entry in the checkpoint.
+    #[serde(with = "wire")]
     pub last_log_id: Option<LogId>,
     /// The membership at that entry.
+    #[serde(with = "wire")]
     pub membership: StoredMembership,
 }
 
@@ -140,11 +143,13 @@ impl Network {
         timeout: Duration,
     ) -> Result<AppendResponse, RpcError> {
         self.factory.sent_commit.note(request.leader_commit);
-        match self.call(&RAFT_APPEND, request.clone(), timeout).await {
-            Ok(AppendResponse::Conflict) if planted::active(Bug::AckBeforeCommit) => {
+        match self.call(&RAFT_APPEND, request.clone(), timeout).await? {
+            AppendReply::Conflict if planted::active(Bug::AckBeforeCommit) => {
                 Err(network("a planted bug hides a conflict"))
             }
-            answer => answer,
+            reply => {
+                reply.response_to(request).ok_or_else(|| network("a conflict without an entry"))
+            }
         }
     }
 
@@ -160,7 +165,7 @@ impl Network {
     }
 
     /// Decodes a result on the stream of append requests.
-    pub(super) fn read_answer(&self, answer: &Bytes) -> Result<StreamAppendResult, RpcError> {
+    pub(super) fn read_answer(&self, answer: &Bytes) -> Result<AppendResponse, RpcError> {
         let answer = Flushed::decode(answer).map_err(|error| NetworkError::new(&error))?;
         Ok(self.record_flushed(answer))
     }
@@ -201,7 +206,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResponse, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
@@ -232,7 +237,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(&RAFT_VOTE, rpc, option.hard_ttl()).await
+        self.call(&RAFT_VOTE, rpc.into(), option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -240,7 +245,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(&RAFT_PRE_VOTE, rpc, option.hard_ttl()).await
+        self.call(&RAFT_PRE_VOTE, rpc.into(), option.hard_ttl()).await
     }
 
     async fn full_snapshot(

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::codec::{self, AppliedState, CodecError, EncodedMembership};
 use super::state_machine::StateMachine;
 use super::types::{Entry, EntryPayload, LeaderId, LogId, Membership, StoredMembership, Vote};
+use super::wire;
 use crate::limits::APPLY_READ_BYTES_MAX;
 use crate::maintenance::lease_table::LeaseTable;
 use tetrarch_model::{GroupId, NodeId};
@@ -117,9 +118,9 @@ impl OfflineReplica {
             Ok(())
         })?;
         let committed: Option<LogId> =
-            logged.committed.map(|bytes| codec::decode("log id", &bytes)).transpose()?;
+            logged.committed.map(|bytes| wire::decode("log id", &bytes)).transpose()?;
         let vote: Option<Vote> =
-            logged.vote.map(|bytes| codec::decode("vote", &bytes)).transpose()?;
+            logged.vote.map(|bytes| wire::decode("vote", &bytes)).transpose()?;
         let logged_to = logged.last_index.or(logged.purged.map(|purged| purged.index));
         let next = next_index(last);
         let voters = membership.get_joint_config().iter();
@@ -202,7 +203,7 @@ pub fn entry_at(log: &OfflineLog, group: GroupId, index: u64) -> Option<EntryId>
 /// leader that the log knows at that index or before it.
 pub fn metadata_at(log: &OfflineLog, group: GroupId, index: u64) -> Bytes {
     let purged = log.state(group.0).purged.filter(|purged| purged.index <= index);
-    let purged = purged.and_then(|purged| codec::decode::<LogId>("log id", &purged.bytes).ok());
+    let purged = purged.and_then(|purged| wire::decode::<LogId>("log id", &purged.bytes).ok());
     let known = entry_at(log, group, index).or(purged.map(EntryId::from));
     let (term, leader) = known.map_or((0, 0), |entry| (entry.term, entry.leader.0));
     let nobody = EncodedMembership::new(StoredMembership::default());
@@ -261,8 +262,8 @@ pub fn seed(
 pub fn begin_log(log: &Log, group: GroupId, first: EntryId) {
     let log_id = first.log_id();
     let vote = Vote { leader_id: log_id.leader_id, committed: true };
-    log.save_vote(group.0, codec::encode(&vote), Box::new(|_result| {}));
-    let up_to = EncodedLogId { index: first.index, bytes: codec::encode(&log_id) };
+    log.save_vote(group.0, wire::encode(&vote), Box::new(|_result| {}));
+    let up_to = EncodedLogId { index: first.index, bytes: wire::encode(&log_id) };
     log.purge(group.0, up_to, Box::new(|_result| {}));
 }
 

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::ClientWriteError;
+use openraft::raft::WriteOption;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::batch_pace::BatchPace;
@@ -329,7 +330,7 @@ impl ProposalBatcher {
         }
         #[allow(clippy::cast_precision_loss, reason = "a batch has at most a few hundred entries")]
         self.metrics.batch_entries.observe(commands.len() as f64);
-        let results = match self.raft.client_write_many(commands).await {
+        let results = match self.raft.client_write_many(commands, WriteOption::default()).await {
             Ok(results) => results,
             Err(fatal) => {
                 log_stopped(self.quiesce_state.group(), &fatal);

@@ -15,12 +15,12 @@ use futures_util::StreamExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-use super::codec;
 use super::groups::Groups;
 use super::log_store::LogStore;
 use super::network::{SnapshotHeader, chunks, verify_if_refused};
 use super::state_machine::{applied_log_id, snapshot_of};
 use super::types::Vote;
+use super::{codec, wire};
 use crate::limits::{REBUILD_RETRY, REBUILD_WAIT_MAX};
 use crate::rpc_channels::{REBUILD_CHECKPOINT, REBUILD_REQUEST};
 use tetrarch_model::{GroupId, NodeId};
@@ -170,7 +170,7 @@ pub(super) async fn align_log(groups: &Groups, id: GroupId) -> Result<(), io::Er
         return Ok(());
     }
     log.truncate_after(id.0, Some(index));
-    log.purge(id.0, EncodedLogId { index, bytes: codec::encode(&applied) }, Box::new(|_result| {}));
+    log.purge(id.0, EncodedLogId { index, bytes: wire::encode(&applied) }, Box::new(|_result| {}));
     groups.flush_log().await;
     Ok(())
 }

@@ -57,7 +57,7 @@ mod tests {
         let group = groups.group(id).unwrap();
         group.raft().initialize(BTreeSet::from([1])).await.unwrap();
         group.raft().wait(Some(WAIT_MAX)).current_leader(1, "it leads").await.unwrap();
-        let request = (id, VoteRequest::new(Vote::new(0, 2), None));
+        let request = (id, VoteRequest::new(Vote::new(0, 2), None).into());
         let request = RAFT_VOTE.encode_request(&request).into_bytes();
         let call = || rpc_server.call(NodeId(2), RAFT_VOTE.number(), request.clone());
         call().await.unwrap();

@@ -1,20 +1,19 @@
 //! The only file that names openraft's generic types.
 //!
-//! Why it exists: openraft 0.10 is an alpha whose generics change between releases; such a change
+//! Why it exists: openraft's generics change between releases; such a change
 //! should touch only this file. All other files of this package use these names.
 //!
-//! Relies on: `openraft = "=0.10.0-alpha.37"`, pinned.
+//! Relies on: `wire`, which alone gives these types bytes.
 
 use std::fmt;
 
 use bytes::Bytes;
 use openraft::impls::leader_id_adv;
-use serde::{Deserialize, Serialize};
 
 use tetrarch_storage::checkpoint::Checkpoint;
 
 /// A command as stored in the log: bytes that only `model` and `placement` can decode.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct CommandBytes(pub Bytes);
 
 impl fmt::Debug for CommandBytes {
@@ -30,7 +29,7 @@ impl fmt::Display for CommandBytes {
 }
 
 /// A reply of the state machine: bytes that only `model` and `placement` can decode.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct CommandReply(pub Bytes);
 
 impl fmt::Debug for CommandReply {
@@ -60,23 +59,23 @@ pub type LogId = openraft::LogId<LeaderId>;
 /// A vote, granted or committed.
 pub type Vote = openraft::Vote<LeaderId>;
 /// The payload of an entry.
-pub type EntryPayload = openraft::EntryPayload<CommandBytes, u64, openraft::EmptyNode>;
+pub type EntryPayload = openraft::EntryPayload<CommandBytes, Membership>;
 /// An entry of the log.
 pub type Entry = openraft::Entry<LeaderId, EntryPayload>;
 /// Voters and learners.
 pub type Membership = openraft::Membership<u64, openraft::EmptyNode>;
 /// Voters and learners with the entry that set them.
-pub type StoredMembership = openraft::StoredMembership<LeaderId, u64, openraft::EmptyNode>;
+pub type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
 /// A checkpoint as an openraft snapshot.
-pub type Snapshot = openraft::Snapshot<LeaderId, u64, openraft::EmptyNode, Checkpoint>;
+pub type Snapshot = openraft::Snapshot<LeaderId, Membership, Checkpoint>;
 /// The metadata of a checkpoint, without the rows.
-pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, openraft::EmptyNode>;
+pub type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
 /// A request to append entries.
 pub type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-/// The reply to a single append request.
-pub type AppendResponse = openraft::raft::AppendEntriesResponse<TypeConfig>;
-/// The reply to one request of an append stream.
-pub type StreamAppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
+/// The reply to an append request: its last entry, if the follower has flushed that.
+pub type AppendResponse = openraft::raft::AppendResult<TypeConfig>;
+/// Why a follower has refused an append request.
+pub type AppendError = openraft::raft::AppendError<TypeConfig>;
 /// A request for a vote.
 pub type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 /// The reply to a vote request.
@@ -85,12 +84,16 @@ pub type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 pub type TransferRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
 /// The reply to a transfer request.
 pub type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
+/// Why the successor has refused a transfer request.
+pub type TransferError = openraft::raft::TransferLeaderError<TypeConfig>;
 /// The reply to a snapshot.
 pub type SnapshotResponse = openraft::raft::SnapshotResponse<TypeConfig>;
 /// A failed call to another node.
 pub type RpcError = openraft::errors::RPCError<TypeConfig>;
 /// The group's task has stopped.
 pub type Fatal = openraft::errors::Fatal<TypeConfig>;
+/// A group cannot start.
+pub type StartError = openraft::errors::RaftError<TypeConfig, openraft::ConfigError>;
 /// An instant of tokio's clock, which openraft's timers use.
 pub type Instant = openraft::type_config::alias::InstantOf<TypeConfig>;
 /// Metrics of a group.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::raft::group::Group;
 use crate::raft::types::LeaderId;
+use crate::raft::wire;
 use tetrarch_model::NodeId;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -21,6 +22,7 @@ use tetrarch_runtime::planted::{self, Bug};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FollowerVote {
     follower: NodeId,
+    #[serde(with = "wire")]
     leader: LeaderId,
 }
 

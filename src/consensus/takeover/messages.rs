@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::raft::types::{LeaderId, LogId};
+use crate::raft::wire;
 use tetrarch_model::GroupId;
 
 /// A request to another node.
@@ -45,10 +46,12 @@ pub(super) enum Eligibility {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaState {
     /// The leader or candidate of its newest vote.
+    #[serde(with = "wire")]
     pub(super) vote: LeaderId,
     /// Whether its node suspects the node of that vote.
     pub(super) suspects: bool,
     /// The last entry of its log.
+    #[serde(with = "wire")]
     pub(super) last_log: Option<LogId>,
     pub(super) activity: Activity,
     pub(super) eligibility: Eligibility,

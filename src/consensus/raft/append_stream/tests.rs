@@ -90,7 +90,7 @@ impl Open {
     }
 
     fn answer(&self, last: u64) {
-        let result: StreamAppendResult = Ok(id(last));
+        let result: AppendResponse = Ok(id(last));
         self.answers.try_send(Flushed { lsn: 0, reply: result }.encode()).unwrap();
     }
 

@@ -13,7 +13,7 @@ use crate::raft::log_store::LogStore;
 use crate::raft::network::NetworkFactory;
 use crate::raft::rebuild;
 use crate::raft::state_machine::StateMachine;
-use crate::raft::types::Fatal;
+use crate::raft::types::StartError;
 use crate::reads::check_leader::LeadershipChecker;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::planted::{self, Bug};
@@ -37,7 +37,7 @@ pub enum OpenError {
         group: GroupId,
         /// The cause.
         #[source]
-        source: Box<Fatal>,
+        source: Box<StartError>,
     },
     /// The replica has contradicted its leader.
     #[error(
