@@ -243,6 +243,11 @@ impl Connection {
         self.round_trips.lock().median()
     }
 
+    /// Returns the shortest round-trip time of the latest pings.
+    pub(super) fn shortest_round_trip(&self) -> Option<Duration> {
+        self.round_trips.lock().shortest()
+    }
+
     /// Tells the peer that this node stops, from the end that accepted the connection.
     pub(super) fn announce_stop(&self) {
         self.queues.push_unbounded(Frame::bare(Kind::Pong, Priority::Control, STOPS));

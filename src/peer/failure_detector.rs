@@ -89,6 +89,10 @@ impl FailureDetector {
         self.nodes.lock().get(&node)?.observations.round_trip
     }
 
+    pub(super) fn shortest_round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.nodes.lock().get(&node)?.observations.shortest_round_trip
+    }
+
     /// Begins to observe a node.
     pub(super) fn observe(self: &Arc<Self>, node: NodeId, tasks: &Tasks) {
         self.change(node, |observed| observed.is_wanted = true);
@@ -193,6 +197,8 @@ impl ObservedNode {
         let connection = self.connection.upgrade();
         if let Some(round_trip) = connection.as_ref().and_then(|it| it.round_trip()) {
             self.observations.round_trip = Some(round_trip);
+            self.observations.shortest_round_trip =
+                connection.as_ref().and_then(|it| it.shortest_round_trip());
         }
         let (has_read, has_written) = (self.reads.have_grown(), self.writes.have_grown());
         if self.observations.tick(Traffic { has_read, has_written })

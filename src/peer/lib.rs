@@ -237,6 +237,16 @@ pub trait Transport: Send + Sync + Debug {
         None
     }
 
+    /// Returns the shortest round-trip time of the latest pings, which depends less on the load of the nodes.
+    fn shortest_round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.round_trip(to)
+    }
+
+    /// Returns that time if the node is distant; `None` if it is near, or was never reached.
+    fn distance(&self, to: NodeId) -> Option<Duration> {
+        self.shortest_round_trip(to).filter(|time| *time >= limits::PEER_DISTANCE_MIN)
+    }
+
     /// Returns the time limit of work that takes `base` between near nodes, and needs some round trips to
     /// the most distant of these nodes.
     fn time_limit(&self, nodes: &[NodeId], base: Duration, round_trips: u32) -> Duration {

@@ -57,6 +57,10 @@ pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Pings whose median is the round-trip time of a connection.
 pub const PEER_ROUND_TRIP_SAMPLES: usize = 5;
 
+/// The round-trip time from which a node counts as distant: further messages that save a round trip are
+/// then worth their CPU time.
+pub const PEER_DISTANCE_MIN: Duration = Duration::from_millis(5);
+
 /// Interval at which a node looks for bytes from each other one.
 pub const SUSPICION_TICK: Duration = Duration::from_millis(50);
 

@@ -406,6 +406,10 @@ impl Transport for TcpPeerPool {
     fn round_trip(&self, to: NodeId) -> Option<Duration> {
         self.inner.shared.detector.round_trip(to)
     }
+
+    fn shortest_round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.inner.shared.detector.shortest_round_trip(to)
+    }
 }
 
 impl PeerPool for TcpPeerPool {

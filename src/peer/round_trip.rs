@@ -44,6 +44,10 @@ impl RoundTrips {
         self.median = sorted.get((sorted.len() - 1) / 2).copied();
     }
 
+    pub(super) fn shortest(&self) -> Option<Duration> {
+        self.samples.iter().copied().min()
+    }
+
     pub(super) const fn median(&self) -> Option<Duration> {
         self.median
     }

@@ -82,6 +82,7 @@ pub(super) struct Observations {
     /// The longest silence without regard to the round trip.
     base_limit: Duration,
     pub(super) round_trip: Option<Duration>,
+    pub(super) shortest_round_trip: Option<Duration>,
     /// Whether there ever was a connection. Before that, only a failed attempt is a reason.
     was_connected: bool,
     /// The process that answered the last attempt to connect.
