@@ -82,6 +82,10 @@ pub enum Feature {
     ShortFloors,
     /// Values above etcd's default limit, and deletions of large ranges through etcd's API.
     EtcdLargeWrites,
+    /// Flush notices, with which a follower commits entries and answers the writes that it has forwarded.
+    FollowerCommit,
+    /// Write holds that belong to one cut, and may be limited to a namespace.
+    OwnedHolds,
 }
 
 impl Feature {
@@ -118,6 +122,8 @@ impl Feature {
             | Self::BuiltInRoles
             | Self::ShortFloors
             | Self::EtcdLargeWrites
+            | Self::FollowerCommit
+            | Self::OwnedHolds
             | Self::TrackedRemovals => 4,
         }
     }

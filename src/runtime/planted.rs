@@ -147,6 +147,14 @@ pub enum Bug {
     WatchSkipsParents,
     /// A batch keeps its division after the groups have changed.
     BatchNotRegrouped,
+    /// A leader sends a flush notice for entries that it has not flushed yet.
+    NoticeBeforeFlush,
+    /// The read index ignores the flush notices that the leader has sent.
+    NoticeNotRecorded,
+    /// A follower commits an entry of an older term once it and the leader have flushed it.
+    OlderTermCounted,
+    /// A follower commits an entry that it has not flushed yet.
+    CommitBeforeOwnFlush,
     /// A leader takes a request for a read index as a confirmation, also from a follower with which it is no quorum.
     ConfirmedByAnyFollower,
     /// A log that has lost its end is opened as after a power cut.
