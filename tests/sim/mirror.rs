@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch::consensus::raft::codec;
 use tetrarch::consensus::raft::types::{LogId, Vote};
+use tetrarch::consensus::raft::wire;
 use tetrarch::runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch::storage::log::{Entry, GroupState, Log};
 use xxhash_rust::xxh3::xxh3_64;
@@ -82,10 +83,9 @@ fn read_from(log: &Log, group: u64, from: u64) -> Vec<Entry> {
 impl DurableLog {
     /// Updates the record of one group, and that of its voters.
     fn refresh(&mut self, log: &Log, group: u64, state: GroupState, voters: &mut Voters) {
-        self.vote =
-            state.vote.map(|bytes| codec::decode("vote", &bytes).expect("a vote is a vote"));
+        self.vote = state.vote.map(|bytes| wire::decode("vote", &bytes).expect("a vote is a vote"));
         self.purged =
-            state.purged.map(|m| codec::decode("mark", &m.bytes).expect("a mark is a log id"));
+            state.purged.map(|m| wire::decode("mark", &m.bytes).expect("a mark is a log id"));
         let (Some(first), Some(last)) = (state.first_index, state.last_index) else {
             self.entries.clear();
             return;

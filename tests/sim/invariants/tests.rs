@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tetrarch::consensus::raft::codec::{encode, encode_entry, log_id};
+use tetrarch::consensus::raft::codec::{encode_entry, log_id};
 use tetrarch::consensus::raft::types::{Entry, EntryPayload, LeaderId, LogId, Vote};
+use tetrarch::consensus::raft::wire::encode;
 use tetrarch::consensus::{GroupStatus, Role};
 use tetrarch::model::{GroupId, NodeId, Ownership, Slot, SlotRange};
 use tetrarch::runtime::metrics::Metrics;
