@@ -5,7 +5,7 @@
 //! appends them through `raft::log_store` while `raft::network` sends them to the followers, and
 //! the shared log flushes once for all groups. A command is committed when a quorum has flushed it;
 //! `raft::state_machine` then applies it and returns the reply. A linearizable read passes a
-//! barrier in `reads` first.
+//! barrier in `reads` first. With `follower_commit`, a distant follower answers the writes that it has forwarded.
 //!
 //! The other modules: `membership::bootstrap` and `membership::peer_verifier` decide whether this
 //! node may take part in the cluster, `membership::local_replicas` which groups run here,
@@ -23,6 +23,7 @@
 mod disk_space;
 pub mod divergence;
 pub mod error;
+mod follower_commit;
 mod group_collector;
 pub mod limits;
 pub mod maintenance;
@@ -42,6 +43,8 @@ mod testing;
 pub mod wanted_commit;
 
 pub use error::{ProposeError, ReadError};
+pub use follower_commit::Ticket;
+pub use follower_commit::replies::LocalReply;
 pub use group_collector::GroupCollector;
 pub use maintenance::lease_table::{LeaseChanges, LeaseTable};
 pub use membership::finalization::PendingUpgrade;
@@ -50,5 +53,6 @@ pub use membership::placement_view::PlacementReport;
 pub use raft::groups::{Groups, GroupsConfig};
 pub use raft::proposal_queue::Proposed;
 pub use raft::status::{GroupStatus, Role, VoterSets};
+pub use raft::types::CommandBytes;
 pub use reads::follower_vote::FollowerVote;
 pub use reads::newest_commits::ConfirmedCommit;

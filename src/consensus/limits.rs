@@ -21,6 +21,9 @@ pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// batches.
 pub const APPEND_WINDOW_REQUESTS: usize = 4;
 
+/// The same for a distant follower: the entries and the commit index of each batch in flight.
+pub const APPEND_WINDOW_DISTANT_REQUESTS: usize = 2 * PROPOSAL_QUEUE_DISTANT_BATCHES_MAX;
+
 /// Bytes of append requests in flight to one follower of one group.
 pub const APPEND_WINDOW_BYTES: usize = 4 * 1024 * 1024;
 
@@ -81,6 +84,30 @@ pub const PROPOSAL_QUEUE_FULL_BYTES: usize = 256 * 1024;
 /// Batches in flight per group when each takes longer than [`PROPOSAL_QUEUE_LINGER_MAX`] or is
 /// full.
 pub const PROPOSAL_QUEUE_BATCHES_MAX: usize = 4;
+
+/// Batches that a group with distant followers begins in one round trip. A proposal waits for at most that part
+/// of a round trip.
+pub const PROPOSAL_QUEUE_BATCHES_PER_ROUND_TRIP: u32 = 16;
+
+/// The shortest time between two such batches, which bounds their CPU time.
+pub const PROPOSAL_QUEUE_DISTANT_GAP_MIN: Duration = Duration::from_millis(2);
+
+/// Such batches in flight. Full ones count towards [`PROPOSAL_QUEUE_BATCHES_MAX`] instead.
+pub const PROPOSAL_QUEUE_DISTANT_BATCHES_MAX: usize = 24;
+
+/// Flushed batches that wait for their flush notice; a further one gets none.
+pub const NOTICE_QUEUE_MAX: usize = 64;
+
+/// How long the entry of a flush notice may stay uncommitted before the leader withdraws its notices, besides
+/// [`NOTICE_PENDING_ROUND_TRIPS`]. Linearizable reads wait meanwhile.
+pub const NOTICE_PENDING_MAX: Duration = Duration::from_millis(100);
+
+/// See [`NOTICE_PENDING_MAX`].
+pub const NOTICE_PENDING_ROUND_TRIPS: u32 = 2;
+
+/// A node with at most so many replicas does not quiesce groups with distant followers, since the next write would
+/// take another round trip. With more, the heartbeats cost too much.
+pub const QUIESCE_DISTANT_REPLICAS_MAX: usize = 32;
 
 /// How long a proposal waits for the batch before it to finish, so that more proposals share the
 /// cost of a batch. It is about the duration of a batch on a busy machine, and short compared with

@@ -35,6 +35,8 @@ pub struct ConsensusMetrics {
     pub hand_overs: Counter,
     /// Elections that this node began because a quorum had lost the leader.
     pub takeovers: Counter,
+    /// Forwarded writes that the local replica answered before the leader.
+    pub follower_replies: Counter,
     /// 1 while this node leads no group because its disk is in trouble.
     pub disk_in_trouble: Gauge,
     /// Checkpoints sent to followers.
@@ -88,6 +90,7 @@ impl ConsensusMetrics {
             ),
             leader_changes: counter(r, "leader_changes", "Changes of leader seen by this node"),
             hand_overs: counter(r, "hand_overs", "Leaderships transferred to the preferred node"),
+            follower_replies: counter(r, "follower_replies", "Forwarded writes answered locally"),
             takeovers: counter(
                 r,
                 "takeovers",

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::divergence::digests::{Begin, Begun, Values};
 use crate::divergence::{NoDigest, Verdict};
+use crate::follower_commit::NoticeHeader;
 use crate::maintenance::namespace_purge::PurgedNamespaces;
 use crate::maintenance::usage_reports::{self, GroupUsage};
 use crate::membership::identity::BootstrapRecord;
@@ -109,6 +110,9 @@ pub(crate) const RESHARD_COPY: CallChannel<CopyOrder, CopyStatus> =
 /// What the driver of reshardings does; `None` from a node at which it does not run.
 pub(crate) const RESHARD_PROGRESS: CallChannel<(), Option<ReshardProgress>> =
     CallChannel::new(28, Data, Encoding::tagged::<2>(), Encoding::POSTCARD);
+/// The flush notices of one leader to a follower. At its end the follower sends the last index that it has committed.
+pub(crate) const FLUSH_NOTICES: StreamChannel<NoticeHeader> =
+    StreamChannel::new(29, Encoding::POSTCARD);
 /// The first request for a digest of a range of rows.
 pub(crate) const DIGEST_BEGIN: CallChannel<Begin, Result<Begun, NoDigest>> =
     CallChannel::new(31, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);

@@ -27,13 +27,13 @@ use super::raft::types::{AppendRequest, LeaderId, Snapshot, SnapshotMeta};
 use super::reads::commit_reports;
 use super::rpc_channels::{
     BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES,
-    DIGEST_VERDICT, FOUNDING_FORMAT, Flushed, MEMBER_LIST, NAMESPACE_USAGE, NODE_REPORT,
-    PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM,
-    RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE,
-    REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE, SNAPSHOT,
-    TAKEOVER, WRITE_HOLD,
+    DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, MEMBER_LIST, NAMESPACE_USAGE,
+    NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE,
+    RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST, REMOTE_LEASES,
+    REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE,
+    SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
-use super::{disk_space, quiesce, resharding, takeover};
+use super::{disk_space, follower_commit, quiesce, resharding, takeover};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
 use tetrarch_placement::ReplicaMove;
@@ -259,6 +259,12 @@ impl PeerRequestHandler for ConsensusRpcServer {
     }
 
     async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
+        if channel == FLUSH_NOTICES.number()
+            && let Ok(header) = FLUSH_NOTICES.decode_header(&header)
+        {
+            let groups = self.groups.get().map(Arc::as_ref);
+            return follower_commit::receive::serve(groups, header, stream).await;
+        }
         if channel != RAFT_STREAM.number() {
             tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
             return;

@@ -8,7 +8,7 @@
 //! follower has applied because of this leader is at or below `SentCommit::index`. Relies on: every
 //! message that carries a commit index is recorded, that is append requests and checkpoints
 //! (`raft::network`). Commit reports and quiesce heartbeats carry an index too, but no replica
-//! applies an entry because of them.
+//! applies an entry because of them. Flush notices are recorded in `follower_commit`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -15,7 +15,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use super::messages::{QuiesceHeartbeat, QuiescedGroup};
 use super::service::QuiesceService;
 use super::{QuiesceAction, QuiesceView, Replicas};
-use crate::limits::{QUIESCE_ANSWER_BEATS, QUIESCE_RENEWALS_MAX};
+use crate::limits::{QUIESCE_ANSWER_BEATS, QUIESCE_DISTANT_REPLICAS_MAX, QUIESCE_RENEWALS_MAX};
 use crate::raft::groups::Groups;
 use crate::rpc_channels::QUIESCE;
 use tetrarch_model::{GroupId, NodeId};
@@ -221,7 +221,14 @@ struct LocalReplicas<'a>(&'a Groups);
 
 impl Replicas for LocalReplicas<'_> {
     fn view(&self, group: GroupId) -> Option<QuiesceView> {
-        Some(self.0.group(group)?.quiesce_view())
+        let replica = self.0.group(group)?;
+        let mut view = replica.quiesce_view();
+        let stays_active = view.is_replicated
+            && group != GroupId::SYSTEM
+            && self.0.count() <= QUIESCE_DISTANT_REPLICAS_MAX
+            && replica.has_distant_quorum();
+        view.is_replicated &= !stays_active;
+        Some(view)
     }
 
     fn others(&self, group: GroupId) -> Option<Vec<NodeId>> {

@@ -22,8 +22,8 @@ use tokio::time::Instant;
 use super::network::{Network, network};
 use super::types::{AppendError, AppendRequest, AppendResponse, LogId, RpcError};
 use crate::limits::{
-    APPEND_BACKLOG_BYTES, APPEND_RESULT_VALID, APPEND_WINDOW_BYTES, APPEND_WINDOW_REQUESTS,
-    COMMIT_HOLD_MAX, COMMIT_HOLD_SKIPS_MAX, STREAM_ANSWER_MAX,
+    APPEND_BACKLOG_BYTES, APPEND_RESULT_VALID, APPEND_WINDOW_BYTES, APPEND_WINDOW_DISTANT_REQUESTS,
+    APPEND_WINDOW_REQUESTS, COMMIT_HOLD_MAX, COMMIT_HOLD_SKIPS_MAX, STREAM_ANSWER_MAX,
 };
 use crate::maintenance::log_gc::behind::Behind;
 use tetrarch_peer::PeerStream;
@@ -163,7 +163,9 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
     /// other groups stops no commit.
     fn is_open(&self) -> bool {
         let has_room = || {
-            self.in_flight.len() < APPEND_WINDOW_REQUESTS
+            let requests = self.in_flight.len();
+            (requests < APPEND_WINDOW_REQUESTS
+                || (requests < APPEND_WINDOW_DISTANT_REQUESTS && self.network.is_distant()))
                 && self.bytes < APPEND_WINDOW_BYTES
                 && self.stream.backlog.bytes() < APPEND_BACKLOG_BYTES
         };

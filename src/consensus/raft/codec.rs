@@ -148,7 +148,7 @@ fn decode_entry_in(whole: &Bytes, entry: &[u8]) -> Result<Entry, CodecError> {
     let what = "log entry";
     let (header, rest) = split_entry(entry)?;
     let payload = match header.kind {
-        EntryKind::Normal => EntryPayload::Normal(CommandBytes(whole.slice_ref(rest))),
+        EntryKind::Normal => EntryPayload::Normal(CommandBytes(whole.slice_ref(rest), None)),
         EntryKind::Blank if rest.is_empty() => EntryPayload::Blank,
         EntryKind::Membership(membership) if rest.is_empty() => {
             EntryPayload::Membership(membership)
@@ -321,8 +321,8 @@ mod tests {
         );
         for payload in [
             EntryPayload::Blank,
-            EntryPayload::Normal(CommandBytes(Bytes::from_static(b"put"))),
-            EntryPayload::Normal(CommandBytes(Bytes::new())),
+            EntryPayload::Normal(CommandBytes(Bytes::from_static(b"put"), None)),
+            EntryPayload::Normal(CommandBytes(Bytes::new(), None)),
             EntryPayload::Membership(membership.clone()),
         ] {
             let before = entry(9, payload);
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn batch_encoding_equals_single_encoding() {
         for length in [0, 200, SHARED_BUFFER_BYTES_MAX] {
-            let command = CommandBytes(vec![7; length].into());
+            let command = CommandBytes(vec![7; length].into(), None);
             let payloads = [EntryPayload::Blank, EntryPayload::Normal(command)];
             let entries: Vec<Entry> =
                 (1..).zip(payloads).map(|(index, payload)| entry(index, payload)).collect();
@@ -372,7 +372,7 @@ mod tests {
                 prev_log_id: Some(log_id(4, 1, 10)),
                 leader_commit: commit.map(|c| log_id(4, 1, c)),
                 entries: (11u64..).zip(values)
-                    .map(|(i, v)| entry(i, EntryPayload::Normal(CommandBytes(v.into()))))
+                    .map(|(i, v)| entry(i, EntryPayload::Normal(CommandBytes(v.into(), None))))
                     .collect(),
             };
             let decoded = decode_append(&encode_append(&request)).unwrap();

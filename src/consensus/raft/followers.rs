@@ -10,13 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::types::{Raft, TypeConfig};
+use super::types::{LeaderId, Raft, StoredMembership, TypeConfig};
 use crate::limits::{CATCH_UP_CHECKPOINTS_MAX, FOLLOWER_DELAY_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_peer::Transport;
@@ -92,6 +93,24 @@ impl Followers {
     fn voter_sets(&self) -> Vec<BTreeSet<u64>> {
         let Some((metrics, _)) = self.0.replica.get() else { return Vec::new() };
         metrics.borrow_watched().membership_config.membership().get_joint_config().clone()
+    }
+
+    /// Returns the members, if this replica leads in that term. A change may be in the log already.
+    pub(crate) fn membership_led_by(&self, leader: LeaderId) -> Option<Arc<StoredMembership>> {
+        let metrics = self.0.replica.get()?.0.borrow_watched();
+        let leads = metrics.state == ServerState::Leader && metrics.vote.leader_id == leader;
+        leads.then(|| Arc::clone(&metrics.membership_config))
+    }
+
+    /// Returns the round trip to the nearest quorum that seems to work, if that needs a distant voter.
+    pub(crate) fn distance(&self) -> Option<Duration> {
+        let members = Arc::clone(&self.0.replica.get()?.0.borrow_watched().membership_config);
+        let voters = members.membership().get_joint_config().first()?;
+        let others = voters.iter().copied().map(NodeId).filter(|voter| *voter != self.0.node);
+        let working = others.filter(|voter| !self.is_suspected(*voter));
+        let mut distances: Vec<_> = working.map(|voter| self.0.transport.distance(voter)).collect();
+        distances.sort_unstable();
+        *distances.get((voters.len() / 2).checked_sub(1)?)?
     }
 
     pub(super) fn is_voter(&self, follower: NodeId) -> bool {

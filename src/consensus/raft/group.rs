@@ -5,6 +5,7 @@
 //! `read_barrier`, openraft.
 
 mod leader_transfer;
+mod leader_watch;
 mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
+use self::leader_watch::{known_leader, watch_leader};
 use super::campaign_gate::CampaignGate;
 use super::followers::Followers;
 use super::log_store::LogStore;
@@ -27,6 +29,8 @@ use super::request_counters::RequestCounters;
 use super::state_machine::StateMachine;
 use super::status::{GroupStatus, Role, VoterSets};
 use super::types::{LeaderId, LogId, Raft, StartError};
+use crate::follower_commit::leader::FlushNotices;
+use crate::follower_commit::replies::LocalReplies;
 use crate::limits;
 use crate::maintenance::lease_deadlines::SharedLeaseDeadlines;
 use crate::maintenance::log_gc::behind::Behind;
@@ -131,6 +135,8 @@ pub struct Group {
     quiesce_state: Arc<QuiesceState>,
     behind: Behind,
     followers: Followers,
+    flush_notices: FlushNotices,
+    local_replies: LocalReplies,
     proposals: ProposalQueue,
     barrier: Barrier,
     leadership_checker: Arc<LeadershipChecker>,
@@ -172,7 +178,7 @@ impl Group {
         let GroupParts {
             id,
             node,
-            log,
+            mut log,
             machine,
             network,
             config,
@@ -180,37 +186,40 @@ impl Group {
             leadership_checker,
             metrics,
         } = parts;
-        let (consensus_metrics, vote_tracker) = (metrics, log.vote_tracker());
+        let (vote_tracker, appended) = (log.vote_tracker(), Arc::clone(&log.appended));
         let lease = Duration::from_millis(config.election_timeout_max);
-        let sent_commit = network.sent_commit.clone();
-        let wanted_commit = network.wanted_commit.clone();
-        let behind = network.behind.clone();
-        let (followers, appended) = (network.followers.clone(), Arc::clone(&log.appended));
+        let NetworkFactory { sent_commit, wanted_commit, behind, followers, flush_notices, .. } =
+            network.clone();
+        log.flush_notices = Some(flush_notices.clone());
+        let local_replies = machine.local_replies.clone();
         let (state_users, requests) = (machine.users(), machine.requests());
         let (has_transactions, changed_rows) = (machine.has_transactions(), machine.changed_rows());
         let raft = Raft::new(node.0, config, network, log, machine).await?;
         followers.attach(&raft, appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
         let closing = Arc::new(AtomicBool::new(false));
-        let leader = watch_leader(id, node, &raft, env, &closing, &consensus_metrics);
+        let leader = watch_leader(id, node, &raft, env, &closing, &metrics);
         Ok(Self {
             id,
             node,
             behind,
-            followers,
+            followers: followers.clone(),
+            flush_notices,
+            local_replies,
             proposals: ProposalQueue::start(
                 raft.clone(),
                 Arc::clone(&quiesce_state),
                 leader.clone(),
+                followers,
                 env,
-                consensus_metrics.clone(),
+                metrics.clone(),
             ),
             barrier: Barrier::start(
                 raft.clone(),
                 Arc::clone(&quiesce_state),
                 env,
                 sent_commit.clone(),
-                consensus_metrics,
+                metrics,
             ),
             quiesce_state,
             leadership_checker,
@@ -253,6 +262,21 @@ impl Group {
     /// Tracks followers that lag behind.
     pub(crate) fn behind(&self) -> &Behind {
         &self.behind
+    }
+
+    /// Returns whether a commit of this leader needs a distant follower.
+    pub(crate) fn has_distant_quorum(&self) -> bool {
+        self.followers.distance().is_some()
+    }
+
+    /// The flush notices that this replica sends while it leads.
+    pub(crate) fn flush_notices(&self) -> &FlushNotices {
+        &self.flush_notices
+    }
+
+    /// The forwarded writes that wait for this replica.
+    pub(crate) fn local_replies(&self) -> &LocalReplies {
+        &self.local_replies
     }
 
     /// Decides whether this replica may campaign.
@@ -438,49 +462,6 @@ impl Group {
         self.state_users.close();
         self.state_users.wait().await;
     }
-}
-
-/// Starts the task that records who leads a group, until the group's task ends.
-fn watch_leader(
-    id: GroupId,
-    node: NodeId,
-    raft: &Raft,
-    env: &Env,
-    closing: &Arc<AtomicBool>,
-    metrics: &ConsensusMetrics,
-) -> KnownLeader {
-    let leader = KnownLeader::new(node);
-    let changes = metrics.leader_changes.clone();
-    let (closed, tasks, known) = (Arc::clone(closing), env.tasks.clone(), leader.clone());
-    let mut metrics = raft.server_metrics();
-    env.tasks.spawn("leader watch", async move {
-        loop {
-            let (vote, now) = {
-                let metrics = metrics.borrow_watched();
-                (metrics.vote.leader_id, known_leader(node, metrics.state, metrics.current_leader))
-            };
-            if known.record_leader(vote, now) && now.is_some() {
-                changes.inc();
-            }
-            if metrics.changed().await.is_err() {
-                // The group's task has ended. Tasks that wait for a leader must try another
-                // node. If this node did not stop the group, an invariant was violated and the
-                // node must stop.
-                known.clear();
-                if !closed.load(Ordering::Acquire) && !tasks.is_stopping() {
-                    tasks.fail(format!("group {id} stopped by itself"));
-                }
-                return;
-            }
-        }
-    });
-    leader
-}
-
-/// Returns the leader that a replica knows. A replica that led before it was deleted here, and is being
-/// made again, keeps its vote for itself; openraft reports it as the leader because of that vote.
-fn known_leader(node: NodeId, state: ServerState, reported: Option<u64>) -> Option<NodeId> {
-    reported.map(NodeId).filter(|leader| *leader != node || state == ServerState::Leader)
 }
 
 const fn role(state: ServerState) -> Role {

@@ -21,6 +21,7 @@ use super::group::{Group, RaftTiming};
 use super::proposal_queue::{self, Proposed};
 use super::state_machine::CatalogSender;
 use super::status::GroupStatus;
+use super::types::CommandBytes;
 use crate::disk_space::FullDisks;
 use crate::divergence::Findings;
 use crate::divergence::digests::OpenDigests;
@@ -282,6 +283,11 @@ impl Groups {
         &self.lease_notify
     }
 
+    /// Returns the number of open groups.
+    pub(crate) fn count(&self) -> usize {
+        self.open.read().len()
+    }
+
     /// Returns all open groups, in the order of their ids.
     pub fn all(&self) -> Vec<Arc<Group>> {
         self.open.read().values().cloned().collect()
@@ -295,9 +301,10 @@ impl Groups {
     pub async fn propose(
         &self,
         group: GroupId,
-        command: Bytes,
+        command: impl Into<CommandBytes>,
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
+        let CommandBytes(command, ticket) = command.into();
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
         let mut format = format_gate::format(self.config.catalog.borrow().as_deref());
         if format < CATALOG_FORMAT {
@@ -314,7 +321,7 @@ impl Groups {
         if self.lease_table(group.id()).is_some_and(|leases| !leases.throttle.admit(&command)) {
             return Err(ProposeError::Overloaded);
         }
-        group.proposals().propose(&self.config.env, command, deadline).await
+        group.proposals().propose(&self.config.env, CommandBytes(command, ticket), deadline).await
     }
 
     /// Passes the read barrier of a group led here; see `reads::read_barrier`.

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use super::catch_up::command_bytes;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::{codec, wire};
+use crate::follower_commit::leader::FlushNotices;
 use crate::limits;
 use crate::reads::vote_tracker::VoteTracker;
 use tetrarch_model::GroupId;
@@ -35,6 +36,8 @@ pub struct LogStore {
     vote_tracker: VoteTracker,
     /// The bytes of the commands that were appended since the start.
     pub(super) appended: Arc<AtomicU64>,
+    /// Set when the replica starts.
+    pub(super) flush_notices: Option<FlushNotices>,
 }
 
 impl LogStore {
@@ -46,7 +49,13 @@ impl LogStore {
         {
             log.truncate_after(group.0, Some(last.saturating_sub(4)));
         }
-        Self { log, group, vote_tracker: VoteTracker::default(), appended: Arc::default() }
+        Self {
+            log,
+            group,
+            vote_tracker: VoteTracker::default(),
+            appended: Arc::default(),
+            flush_notices: None,
+        }
     }
 
     /// The newest vote of the replica.
@@ -259,7 +268,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let encoded = entries.iter().zip(codec::encode_entries(&entries));
         let records =
             encoded.map(|(entry, bytes)| Record { index: entry.log_id.index, bytes }).collect();
+        let vote = self.vote_tracker.latest_vote();
+        let notify = self.flush_notices.as_ref().and_then(|it| it.on_append(vote, &entries));
         let done = Box::new(move |result: Result<(), Arc<StorageError>>| {
+            if let (Ok(()), Some(notify)) = (&result, notify) {
+                notify();
+            }
             callback.io_completed(result.map_err(|error| from_shared(&error)));
         });
         self.log.append(self.group.0, records, done);

@@ -6,6 +6,7 @@ mod batch_pace;
 pub mod campaign_gate;
 mod catch_up;
 pub mod check_quorum;
+mod checkpoint_builder;
 pub mod codec;
 pub mod copy_pace;
 mod deletion;

@@ -30,6 +30,7 @@ use super::types::{
 };
 use super::wire::{self, AppendReply};
 use super::{catch_up, codec};
+use crate::follower_commit::leader::FlushNotices;
 use crate::limits::{RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
 use crate::maintenance::log_gc::behind::Behind;
 use crate::membership::rollback_detector::RollbackDetector;
@@ -79,6 +80,8 @@ pub struct NetworkFactory {
     pub wanted_commit: WantedCommit,
     /// The distance and the progress of the followers.
     pub followers: Followers,
+    /// Tells distant followers how far this leader has flushed.
+    pub(crate) flush_notices: FlushNotices,
     /// Limits how fast copies are sent.
     pub pace: CopyPace,
 }
@@ -86,15 +89,18 @@ pub struct NetworkFactory {
 impl NetworkFactory {
     /// Creates the clients' factory for a group of the node that `node` describes.
     pub fn new(group: GroupId, node: &GroupsConfig, pace: CopyPace) -> Self {
+        let followers = Followers::new(node.node, Arc::clone(&node.transport));
+        let sent_commit = SentCommit::default();
         Self {
+            flush_notices: FlushNotices::start(group, node, followers.clone(), sent_commit.clone()),
             group,
             transport: Arc::clone(&node.transport),
             behind: Behind::counting(node.metrics.checkpoints_sent.clone()),
             rollback_detector: Arc::clone(&node.rollback_detector),
             tasks: node.env.tasks.clone(),
-            sent_commit: SentCommit::default(),
+            sent_commit,
             wanted_commit: WantedCommit::default(),
-            followers: Followers::new(node.node, Arc::clone(&node.transport)),
+            followers,
             pace,
         }
     }
@@ -134,6 +140,10 @@ impl Network {
     pub(super) fn new(factory: NetworkFactory, target: NodeId, is_heartbeat: bool) -> Self {
         let progress = factory.followers.progress(target);
         Self { factory, target, is_heartbeat, progress, has_reported: false }
+    }
+
+    pub(super) fn is_distant(&self) -> bool {
+        self.factory.transport.distance(self.target).is_some()
     }
 
     /// Sends an append request as a single call, before all queued data.

@@ -3,8 +3,8 @@
 //! Why it exists: the cost of consensus is per message, so waiting proposals are submitted
 //! together. A proposal to an idle group is submitted at once. A proposal that arrives while a
 //! batch is in flight waits for that batch, together with those that arrive after it: the busier
-//! the machine, the larger the batches. Where a batch takes long because the nodes are far apart,
-//! the next batch is submitted after a bounded wait.
+//! the machine, the larger the batches. That wait is bounded. If the followers are distant,
+//! batches follow each other at a small part of the round trip.
 //!
 //! Promises: a proposal that was rejected here, or whose deadline passed while it waited here, was
 //! certainly not applied. After a proposal was submitted to openraft, only its reply tells whether
@@ -20,6 +20,7 @@ use openraft::raft::WriteOption;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::batch_pace::BatchPace;
+use super::followers::Followers;
 use super::stopped::log_stopped;
 use super::types::{CommandBytes, Raft};
 use crate::error::ProposeError;
@@ -57,7 +58,7 @@ const SUBMITTED: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
 struct QueuedProposal {
-    command: Bytes,
+    command: CommandBytes,
     deadline: Moment,
     stage: Arc<AtomicU8>,
     reply_to: ProposalReply,
@@ -121,6 +122,7 @@ impl ProposalQueue {
         raft: Raft,
         quiesce_state: Arc<QuiesceState>,
         leader: KnownLeader,
+        followers: Followers,
         env: &Env,
         metrics: ConsensusMetrics,
     ) -> Self {
@@ -130,6 +132,7 @@ impl ProposalQueue {
             raft,
             quiesce_state,
             leader,
+            followers,
             env: env.clone(),
             metrics: metrics.clone(),
             pace: Arc::default(),
@@ -153,10 +156,10 @@ impl ProposalQueue {
     pub async fn propose(
         &self,
         env: &Env,
-        command: Bytes,
+        command: impl Into<CommandBytes>,
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
-        let result = self.enqueue(env, command, deadline).await;
+        let result = self.enqueue(env, command.into(), deadline).await;
         self.metrics.proposal(match &result {
             Ok(_) => "applied",
             Err(error) if error.is_unknown() => "unknown",
@@ -168,18 +171,18 @@ impl ProposalQueue {
     async fn enqueue(
         &self,
         env: &Env,
-        command: Bytes,
+        command: CommandBytes,
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
         if self.closed.load(Ordering::Acquire) {
             return Err(ProposeError::NotHere);
         }
-        let size = u32::try_from(command.len()).unwrap_or(u32::MAX).max(1);
+        let size = u32::try_from(command.0.len()).unwrap_or(u32::MAX).max(1);
         let Ok(permit) = self.bytes.clone().try_acquire_many_owned(size) else {
             return Err(ProposeError::Overloaded);
         };
         if self.held_until.borrow().is_some() {
-            Box::pin(self.wait_while_held(env, &command, deadline)).await?;
+            Box::pin(self.wait_while_held(env, &command.0, deadline)).await?;
         }
         let (reply_to, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(WAITING));
@@ -259,6 +262,7 @@ struct ProposalBatcher {
     raft: Raft,
     quiesce_state: Arc<QuiesceState>,
     leader: KnownLeader,
+    followers: Followers,
     env: Env,
     metrics: ConsensusMetrics,
     pace: Arc<BatchPace>,
@@ -271,6 +275,8 @@ impl ProposalBatcher {
         mut is_paused: watch::Receiver<bool>,
     ) {
         let slots = Arc::new(Semaphore::new(PROPOSAL_QUEUE_BATCHES_MAX));
+        let distant_slots = Arc::new(Semaphore::new(limits::PROPOSAL_QUEUE_DISTANT_BATCHES_MAX));
+        let mut submitted_at = Moment::default();
         let mut batch = Vec::with_capacity(PROPOSAL_QUEUE_BATCH_ENTRIES_MAX);
         loop {
             if is_paused.wait_for(|paused| !paused).await.is_err() {
@@ -279,8 +285,19 @@ impl ProposalBatcher {
             if waiting.recv_many(&mut batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX).await == 0 {
                 return;
             }
-            let Some(permit) = acquire_batch_slot(&slots, is_full(&batch)).await else { return };
-            let pause = self.pace.pause(self.env.clock.now());
+            let distance = self.followers.distance().filter(|_| !is_full(&batch));
+            let permit = match distance {
+                Some(_) => Arc::clone(&distant_slots).acquire_owned().await.ok(),
+                None => acquire_batch_slot(&slots, is_full(&batch)).await,
+            };
+            let Some(permit) = permit else { return };
+            let now = self.env.clock.now();
+            let mut pause = self.pace.pause(now);
+            if let Some(distance) = distance {
+                let gap = (distance / limits::PROPOSAL_QUEUE_BATCHES_PER_ROUND_TRIP)
+                    .clamp(limits::PROPOSAL_QUEUE_DISTANT_GAP_MIN, PROPOSAL_QUEUE_LINGER_MAX);
+                pause = gap.max(pause).saturating_sub(now.since(submitted_at));
+            }
             take_waiting(&mut waiting, &mut batch);
             if !pause.is_zero() && !is_full(&batch) {
                 tokio::time::sleep(pause).await;
@@ -305,6 +322,7 @@ impl ProposalBatcher {
             // batch.
             self.quiesce_state.ensure_awake().await;
             self.submit(&mut batch, permit).await;
+            submitted_at = self.env.clock.now();
         }
     }
 
@@ -321,7 +339,7 @@ impl ProposalBatcher {
             let submitted =
                 stage.compare_exchange(WAITING, SUBMITTED, Ordering::AcqRel, Ordering::Acquire);
             if submitted.is_ok() {
-                commands.push(CommandBytes(command));
+                commands.push(command);
                 answers.push(reply_to);
             }
         }
@@ -364,7 +382,7 @@ fn take_waiting(waiting: &mut mpsc::Receiver<QueuedProposal>, batch: &mut Vec<Qu
 
 /// Returns whether a batch gains nothing by waiting for more proposals.
 fn is_full(batch: &[QueuedProposal]) -> bool {
-    let bytes: usize = batch.iter().map(|proposal| proposal.command.len()).sum();
+    let bytes: usize = batch.iter().map(|proposal| proposal.command.0.len()).sum();
     batch.len() >= PROPOSAL_QUEUE_BATCH_ENTRIES_MAX || bytes >= PROPOSAL_QUEUE_FULL_BYTES
 }
 

@@ -14,11 +14,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
-use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::checkpoint_builder::CheckpointBuilder;
 use super::codec::{self, AppliedState, EncodedMembership};
 use super::request_counters::{RequestCounters, writes_of};
 use super::rows::BatchRows;
@@ -27,6 +28,7 @@ use super::types::{
     CommandReply, Entry, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
 use crate::divergence::leader_changes::LeaderChanges;
+use crate::follower_commit::replies::LocalReplies;
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::maintenance::lease_table::LeaseTable;
 use crate::resharding::changed_rows::ChangedRows;
@@ -61,6 +63,7 @@ pub struct StateMachine {
     has_transactions: Arc<AtomicBool>,
     changed_rows: Arc<ChangedRows>,
     pub(super) leader_changes: LeaderChanges,
+    pub(super) local_replies: LocalReplies,
     /// For a planted bug.
     pub(super) stores_wrong_row: bool,
     /// While it holds `true` nothing is applied.
@@ -95,6 +98,7 @@ impl StateMachine {
             has_transactions: Arc::default(),
             changed_rows: Arc::default(),
             leader_changes: LeaderChanges::default(),
+            local_replies: LocalReplies::default(),
             stores_wrong_row: false,
             #[cfg(test)]
             held: None,
@@ -426,10 +430,19 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 let state = self.state.clone();
                 self.tasks.blocking(move || state.wait_for_room()).await?;
             }
-            let is_awaited = |at: usize| responders.get(at).is_some_and(Option::is_some);
+            let forwarded = self.local_replies.awaited(&batch);
+            let is_forwarded = |at: usize| forwarded.binary_search(&at).is_ok();
+            let is_awaited =
+                |at| responders.get(at).is_some_and(Option::is_some) || is_forwarded(at);
             let replies = self.apply_batch(&batch, is_awaited)?;
-            for (responder, reply) in responders.into_iter().flatten().zip(replies) {
-                responder.send(CommandReply(reply));
+            let all = batch.iter().zip(responders).enumerate();
+            let awaited =
+                all.filter(|(at, (_, responder))| responder.is_some() || is_forwarded(*at));
+            for ((_, (entry, responder)), reply) in awaited.zip(replies) {
+                match responder {
+                    Some(responder) => responder.send(CommandReply(reply)),
+                    None => self.local_replies.send(entry.log_id, reply),
+                }
             }
         }
         Ok(())
@@ -468,26 +481,5 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         self.state.current_checkpoint(self.group.0).map(snapshot_of).transpose()
-    }
-}
-
-/// Gives Raft the current checkpoint of a group; `maintenance::log_gc` and the state decide when to write one.
-#[derive(Debug)]
-pub struct CheckpointBuilder {
-    group: GroupId,
-    state: State,
-    tasks: Tasks,
-    _in_use: TaskTrackerToken,
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
-    type SnapshotData = Checkpoint;
-
-    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let (state, group) = (self.state.clone(), self.group);
-        snapshot_of(match state.current_checkpoint(group.0) {
-            Some(current) => current,
-            None => self.tasks.blocking(move || state.checkpoint(group.0)).await?,
-        })
     }
 }

@@ -10,11 +10,19 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::impls::leader_id_adv;
 
+use crate::follower_commit::Ticket;
 use tetrarch_storage::checkpoint::Checkpoint;
 
-/// A command as stored in the log: bytes that only `model` and `placement` can decode.
+/// A command as stored in the log: bytes that only `model` and `placement` can decode. The ticket of a forwarded
+/// one goes only as far as the leader's log store.
 #[derive(Clone, PartialEq, Eq)]
-pub struct CommandBytes(pub Bytes);
+pub struct CommandBytes(pub Bytes, pub Option<Ticket>);
+
+impl From<Bytes> for CommandBytes {
+    fn from(command: Bytes) -> Self {
+        Self(command, None)
+    }
+}
 
 impl fmt::Debug for CommandBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

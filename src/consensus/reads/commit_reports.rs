@@ -52,8 +52,10 @@ fn report(groups: &Groups, group: &Group, asked: Moment) -> Option<CommitReport>
     if planted::active(Bug::AgeTrustsLeaderLease) && !has_lost_quorum(group, groups.heartbeat()) {
         confirmed = asked;
     }
+    let notices = group.flush_notices().pending().borrow();
     // Read after the confirmation: everything acknowledged or shown until then is at or below it.
     let committed = group.unconfirmed_index().ok()?.index;
+    let confirmed = notices.covered_at(claim.leader, committed, confirmed)?;
     Some(CommitReport { group: group.id(), committed, age_us: micros(asked.since(confirmed)) })
 }
 

@@ -32,17 +32,19 @@ impl Group {
         Some(FollowerVote { follower: self.node(), leader: self.vote_tracker().latest_vote()? })
     }
 
-    /// Returns the read index for a follower, if its vote confirms that this replica leads.
+    /// Returns the read index for a follower, if its vote confirms that this replica leads. The entry may
+    /// never be committed, so the follower must limit its wait, and must not keep the index.
     pub fn read_index_by_vote(&self, vote: FollowerVote) -> Option<u64> {
         let claim = self.claim()?;
         let halves = claim.membership.membership().get_joint_config();
         if !confirms(vote, claim.leader, halves) && !planted::active(Bug::ConfirmedByAnyFollower) {
             return None;
         }
+        let noticed = self.noticed_index(claim.leader)?;
         let index = self.unconfirmed_index().ok()?.index;
         self.count_read();
         self.want_commit(index);
-        Some(index)
+        Some(index.max(noticed))
     }
 }
 

@@ -3,7 +3,8 @@
 //! Promises: a read that passed the barrier is at least as new as every write that was
 //! acknowledged, and every result that any replica returned to a reader, before the read began. For
 //! that, the index covers what this leader has applied and every commit index that it has sent to
-//! other replicas (`SentCommit`). Entries that earlier leaders committed precede the first entry of
+//! other replicas (`SentCommit`), and what followers may have committed by themselves (`follower_commit`).
+//! The index is committed when it is returned. Entries that earlier leaders committed precede the first entry of
 //! this leader, which it must have applied. Relies on: `reads::check_leader` for the confirmation
 //! by a quorum, `reads::read_barrier` for openraft's own.
 
@@ -15,6 +16,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::Group;
 use crate::error::ReadError;
+use crate::raft::types::LeaderId;
 use crate::reads::check_leader::{LeadershipCheck, LeadershipClaim};
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
@@ -89,6 +91,8 @@ impl Group {
         deadline: Moment,
     ) -> Result<Option<ReadIndex>, ReadError> {
         // The index is read before the peers are asked.
+        let leader = claim.leader;
+        let Some(noticed) = self.noticed_index(leader) else { return Ok(None) };
         let index = self.unconfirmed_index()?;
         let trusts_lease = planted::active(Bug::LeaseReadUngated) && self.had_quorum();
         if trusts_lease || planted::active(Bug::ReadIndexWithoutQuorum) {
@@ -98,7 +102,49 @@ impl Group {
         let check = tokio::time::timeout(remaining, self.leadership_checker.check(claim)).await;
         let check = check.map_err(|_elapsed| ReadError::TimedOut)??;
         let leads = check == LeadershipCheck::Confirmed || planted::active(Bug::NoStepDown);
-        Ok(leads.then_some(index))
+        if !leads || noticed <= index.index {
+            return Ok(leads.then_some(index));
+        }
+        // Boxed, because every read would be larger by this future.
+        let settled = Box::pin(self.settle_notices(leader, noticed));
+        let remaining = deadline.since(self.env.clock.now());
+        tokio::time::timeout(remaining, settled).await.map_err(|_elapsed| ReadError::TimedOut)?
+    }
+
+    /// Returns the highest index that a follower may have committed by itself; `None` if the term is over. Call it
+    /// before [`Self::unconfirmed_index`], since notices up to that index are forgotten.
+    pub(crate) fn noticed_index(&self, leader: LeaderId) -> Option<u64> {
+        self.flush_notices.pending().borrow().bound(leader)
+    }
+
+    /// Waits until the flush notices up to an index are committed or withdrawn, and returns the read index that
+    /// covers them; `None` if the term ends first.
+    async fn settle_notices(
+        &self,
+        leader: LeaderId,
+        noticed: u64,
+    ) -> Result<Option<ReadIndex>, ReadError> {
+        let mut pending = self.flush_notices.pending().subscribe();
+        let mut applied = self.state.applied_watch(self.id.0);
+        let mut role = self.raft.server_metrics();
+        while self.leader_term() == Some(leader.term)
+            && let Some(bound) = self.noticed_index(leader)
+        {
+            let committed = self.unconfirmed_index()?;
+            if noticed.min(bound) <= committed.index {
+                return Ok(Some(ReadIndex { index: committed.index.min(noticed), ..committed }));
+            }
+            let is_open = tokio::select! {
+                biased;
+                changed = applied.changed() => changed.is_ok(),
+                changed = pending.changed() => changed.is_ok(),
+                changed = role.changed() => changed.is_ok(),
+            };
+            if !is_open {
+                return Err(ReadError::NotHere);
+            }
+        }
+        Ok(None)
     }
 
     /// Returns whether a quorum has answered this leader at any time. Used by a planted bug.
@@ -108,7 +154,7 @@ impl Group {
 
     /// Returns the index that a read must reflect if this replica leads: every write that it has
     /// acknowledged is applied, and a follower can have shown only entries whose commit index it has
-    /// sent.
+    /// sent, or those up to [`Self::noticed_index`].
     pub(crate) fn unconfirmed_index(&self) -> Result<ReadIndex, ReadError> {
         let applied = self.state.applied_index(self.id.0);
         let ignores_sent = planted::active(Bug::BarrierIgnoresTold);

@@ -151,7 +151,7 @@ fn batch_is_full_by_its_entries_or_its_bytes() {
             let (send, _permit) = (oneshot::channel().0, slots().try_acquire_owned().unwrap());
             let reply_to = ProposalReply { send, _permit };
             QueuedProposal {
-                command: vec![0; bytes].into(),
+                command: Bytes::from(vec![0; bytes]).into(),
                 deadline: Moment::default(),
                 stage: Arc::default(),
                 reply_to,
