@@ -152,6 +152,9 @@ pub const READ_INDEX_QUEUE_MAX: usize = 16_384;
 /// meanwhile share the next one.
 pub const READ_INDEX_ROUNDS_MAX: usize = 2;
 
+/// A voter relays the writes of a node if the leader is at least so many times as far away.
+pub const RELAY_DISTANCE_DIVISOR: u32 = 4;
+
 /// The timeout of a read index request; after it the reads are forwarded to the leader.
 pub const READ_INDEX_WAIT_MAX: Duration = Duration::from_millis(500);
 

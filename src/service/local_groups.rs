@@ -16,7 +16,8 @@ use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::membership::{finalization, placement_view};
 use tetrarch_consensus::resharding::{self, ReshardProgress};
 use tetrarch_consensus::{
-    FollowerVote, GroupStatus, Groups, PendingUpgrade, PlacementReport, ProposeError, ReadError,
+    CommandBytes, FollowerVote, GroupStatus, Groups, LocalReply, PendingUpgrade, PlacementReport,
+    ProposeError, ReadError,
 };
 use tetrarch_model::{GroupId, LeaseId, NodeId};
 use tetrarch_placement::Catalog;
@@ -42,9 +43,14 @@ pub trait LocalGroups: LocalReader {
     async fn propose(
         &self,
         group: GroupId,
-        command: Bytes,
+        command: CommandBytes,
         deadline: Moment,
     ) -> Result<(Bytes, u64), ProposeError>;
+
+    /// Prepares for the local replica's reply to a write that is about to be forwarded, if it can have one.
+    fn expect_reply(&self, _group: GroupId) -> Option<LocalReply> {
+        None
+    }
 
     /// Waits until a local read reflects everything that was acknowledged before the call.
     /// Cancel-safe.
@@ -148,11 +154,15 @@ impl LocalGroups for Groups {
     async fn propose(
         &self,
         group: GroupId,
-        command: Bytes,
+        command: CommandBytes,
         deadline: Moment,
     ) -> Result<(Bytes, u64), ProposeError> {
         let proposed = Self::propose(self, group, command, deadline).await?;
         Ok((proposed.reply, proposed.index))
+    }
+
+    fn expect_reply(&self, group: GroupId) -> Option<LocalReply> {
+        Self::expect_reply(self, group)
     }
 
     async fn barrier(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {

@@ -265,7 +265,7 @@ impl EtcdNamespace {
         let (group, epoch) = (routes.group(slot)?, routes.catalog.epoch);
         let deadline = catch_up_as_follower(coordinator, group, 0, context.deadline).await?;
         let query = self.query_by(&routes, slot, wanted).ok()?;
-        let execution = LocalExecution { coordinator, group, epoch, deadline };
+        let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
         Some((group, execution.etcd_answer(&query).await.ok()?))
     }
 

@@ -67,7 +67,7 @@ impl Attempt {
                 true => context.deadline.min(coordinator.env.clock.now() + timeout),
                 false => context.deadline,
             };
-            let execution = LocalExecution { coordinator, group, epoch, deadline };
+            let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
             return classify(routed, execute_local(execution, &routed.request, None).await);
         }
         let mut expires = None;
@@ -80,19 +80,24 @@ impl Attempt {
             timeout = timeout.min(context.deadline.since(coordinator.env.clock.now()));
         }
         let margin = coordinator.transport.time_limit(&[node], FORWARD_MARGIN, 1);
-        let forwarded = Forwarded {
+        let forwarded = || Forwarded {
             group,
             epoch,
             remaining: timeout.saturating_sub(margin.min(timeout / 4)),
             expires,
+            shortcut: None,
             hops: 1,
             request_id: context.request_id.to_string(),
             request: routed.request.clone(),
-        }
-        .encoded();
+        };
         let is_repeatable = routed.repeatable || !routed.request.is_write();
         let attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
-        classify(routed, coordinator.forward(attempt, forwarded).await)
+        let result =
+            match routed.request.is_write() && coordinator.transport.distance(node).is_some() {
+                true => Box::pin(coordinator.forward_distant(attempt, forwarded())).await,
+                false => coordinator.forward(attempt, forwarded().encoded()).await,
+            };
+        classify(routed, result)
     }
 
     /// Returns a time of the other node's clock that is not after the deadline; `None` while that node may

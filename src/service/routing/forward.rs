@@ -17,6 +17,7 @@ use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
 use tetrarch_peer::{Encoded, PeerError};
 
 use super::leaders::RemoteAttempt;
+use super::shortcut::Shortcut;
 use crate::Coordinator;
 use crate::etcd::replica::{EtcdAnswer, EtcdRead};
 use crate::limits::{FORWARD_MARGIN, READ_INDEX_WAIT_MAX};
@@ -119,8 +120,10 @@ pub(crate) struct Forwarded {
     pub(crate) remaining: Duration,
     /// When a proposal with a strict deadline expires, by the clock of the receiver. Needs catalog format 4.
     pub(crate) expires: Option<ProcessTime>,
-    /// The number of times that the request was forwarded, this one included. More than one is
-    /// rejected.
+    /// Set for a proposal to a distant leader.
+    pub(crate) shortcut: Option<Shortcut>,
+    /// The number of times that the request was forwarded, this one included and a relay not. More
+    /// than one is rejected.
     pub(crate) hops: u8,
     pub(crate) request_id: String,
     pub(crate) request: GroupRequest,
@@ -231,6 +234,7 @@ enum GroupRequestHeader {
     Etcd(Box<EtcdRead>),
     Clock,
     ProposeBefore(ProcessTime),
+    ProposeDistant(Option<ProcessTime>, Shortcut),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -264,6 +268,7 @@ impl Forwarded {
             epoch: 0,
             remaining: READ_INDEX_WAIT_MAX.saturating_sub(FORWARD_MARGIN),
             expires: None,
+            shortcut: None,
             hops: 1,
             request_id: String::new(),
             request: GroupRequest::ReadIndex,
@@ -276,7 +281,7 @@ impl Forwarded {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let (request, tail) = self.request.split(self.expires);
+        let (request, tail) = self.request.split(self.expires, self.shortcut);
         let header = RequestHeader {
             group: self.group,
             epoch: self.epoch,
@@ -291,12 +296,14 @@ impl Forwarded {
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (header, tail) = codec::open::<RequestHeader>(WHAT_REQUEST, bytes)?;
-        let expires = match header.request {
-            GroupRequestHeader::ProposeBefore(time) => Some(time),
-            _ => None,
+        let (expires, shortcut) = match header.request {
+            GroupRequestHeader::ProposeBefore(time) => (Some(time), None),
+            GroupRequestHeader::ProposeDistant(time, shortcut) => (time, Some(shortcut)),
+            _ => (None, None),
         };
         Ok(Self {
             expires,
+            shortcut,
             group: header.group,
             epoch: header.epoch,
             remaining: Duration::from_millis(header.remaining_ms),
@@ -309,12 +316,17 @@ impl Forwarded {
 
 impl GroupRequest {
     /// Returns the header that postcard encodes, and the raw bytes that follow it.
-    fn split(&self, expires: Option<ProcessTime>) -> (GroupRequestHeader, &[u8]) {
+    fn split(
+        &self,
+        expires: Option<ProcessTime>,
+        shortcut: Option<Shortcut>,
+    ) -> (GroupRequestHeader, &[u8]) {
         match self {
-            Self::Propose(command) => (
-                expires.map_or(GroupRequestHeader::Propose, GroupRequestHeader::ProposeBefore),
-                command,
-            ),
+            Self::Propose(command) => match (expires, shortcut) {
+                (None, None) => (GroupRequestHeader::Propose, command),
+                (Some(time), None) => (GroupRequestHeader::ProposeBefore(time), command),
+                (time, Some(way)) => (GroupRequestHeader::ProposeDistant(time, way), command),
+            },
             Self::Clock => (GroupRequestHeader::Clock, &[]),
             Self::Read(RowRead { slot, key, staleness, min_index: at_least }) => {
                 let (slot, staleness, at_least) = (*slot, *staleness, *at_least);
@@ -333,7 +345,9 @@ impl GroupRequest {
 
     fn join(header: GroupRequestHeader, tail: Bytes) -> Result<Self, CodecError> {
         let request = match header {
-            GroupRequestHeader::Propose | GroupRequestHeader::ProposeBefore(_) => {
+            GroupRequestHeader::Propose
+            | GroupRequestHeader::ProposeBefore(_)
+            | GroupRequestHeader::ProposeDistant(..) => {
                 return Ok(Self::Propose(tail));
             }
             GroupRequestHeader::Read { slot, staleness, at_least } => {

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 
 use crate::limits::{LOCK_WAIT_STEP, SESSION_WAIT_MAX, TTL_LOOKUPS_MAX};
-use tetrarch_consensus::{ProposeError, ReadError};
+use tetrarch_consensus::{CommandBytes, ProposeError, ReadError, Ticket};
 use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Row, Slot, lease_key, split_data_key};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
@@ -32,6 +33,8 @@ pub(crate) struct LocalExecution<'a> {
     pub(crate) group: GroupId,
     pub(crate) epoch: u64,
     pub(crate) deadline: Moment,
+    /// The ticket of the follower that has forwarded a proposal.
+    pub(crate) ticket: Option<&'a Ticket>,
 }
 
 /// Executes the request on this node; `memory` is that of a forwarded one. Cancel-safe: a dropped proposal continues by itself.
@@ -77,6 +80,15 @@ impl LocalExecution<'_> {
         // When the client disconnects, this future is dropped and a submitted write is still executed.
         let (reply, index) = self.propose_behind_locks(command, memory).await?;
         Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
+    }
+
+    /// Proposes the request's command once. The follower that has forwarded it may answer with any reply but `Locked`.
+    pub(crate) fn submit(
+        &self,
+        command: &Bytes,
+    ) -> BoxFuture<'_, Result<(Bytes, u64), ProposeError>> {
+        let command = CommandBytes(command.clone(), self.ticket.copied());
+        self.coordinator.groups.propose(self.group, command, self.deadline)
     }
 
     pub(crate) async fn barrier(&self) -> Result<u64, ForwardError> {

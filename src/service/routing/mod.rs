@@ -14,3 +14,4 @@ pub(crate) mod read_index;
 pub(crate) mod retry;
 pub(crate) mod route;
 pub(crate) mod rpc_server;
+pub(crate) mod shortcut;

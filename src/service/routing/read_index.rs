@@ -79,7 +79,8 @@ pub(crate) async fn read_as_follower(
     row_read: &RowRead,
     context: &Context,
 ) -> Option<GroupResponse> {
-    let execution = LocalExecution { coordinator, group, epoch, deadline: context.deadline };
+    let execution =
+        LocalExecution { coordinator, group, epoch, deadline: context.deadline, ticket: None };
     if planted::active(Bug::StaleRead) {
         return execution.row(row_read, None).ok();
     }

@@ -12,7 +12,7 @@
 //! request again; only the newest catalog decides that a namespace does not exist. A waiting
 //! request continues on a change of the leader, the suspected nodes or the catalog, and on a timer for
 //! changes that this node cannot see. Relies on `attempt`, and on `rpc_server` on the other node, which
-//! never forwards a request.
+//! never routes a request.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Serves the requests of other nodes: forwarded requests, replica reads, mode switches and status.
 //!
-//! Promises: executes a request on this node or rejects it; never forwards it, so a request makes
-//! one hop at most, whatever each node knows of the others.
+//! Promises: executes a request on this node or rejects it; forwards it only as a relay
+//! (`shortcut`), so a request makes two hops at most, whatever each node knows of the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse, Stale
 use super::local::{LocalExecution, execute_local};
 use super::peer_memory::{PeerMemory, query_bytes, write_bytes};
 use super::read_index::read_as_follower;
+use super::shortcut::Shortcut;
 use crate::backup::limits::RELAYED_ROW_STREAMS_MAX;
 use crate::mode_switch::{RecordPage, handle_freeze};
 use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
@@ -100,7 +101,9 @@ impl ServiceRpcServer {
             group = %forwarded.group,
             request_id = forwarded.request_id.as_str(),
         );
-        if let GroupRequest::Propose(command) = &forwarded.request {
+        if let GroupRequest::Propose(command) = &forwarded.request
+            && !matches!(forwarded.shortcut, Some(Shortcut::Relay(_)))
+        {
             self.service.coordinator.groups.count_forwarded(forwarded.group, from, command);
         }
         let mut memory = PeerMemory::new(self.service.memory());
@@ -142,6 +145,13 @@ impl ServiceRpcServer {
             return Err(ForwardError::Malformed { reason });
         }
         let coordinator = &self.service.coordinator;
+        let ticket = match forwarded.shortcut {
+            Some(Shortcut::Relay(relay)) => {
+                return Box::pin(coordinator.relay(relay, forwarded)).await;
+            }
+            Some(Shortcut::Ticket(ref ticket)) => Some(ticket),
+            None => None,
+        };
         let now = coordinator.env.clock.now();
         let mut deadline = now + forwarded.remaining;
         if let Some(expires) = forwarded.expires {
@@ -154,6 +164,7 @@ impl ServiceRpcServer {
             group: forwarded.group,
             epoch: forwarded.epoch,
             deadline,
+            ticket,
         };
         if let GroupRequest::Read(row_read) = &forwarded.request
             && row_read.staleness == StalenessBound::Linearizable

@@ -10,7 +10,8 @@ use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::{
-    FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError, ReadError, Role,
+    CommandBytes, FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError,
+    ReadError, Role,
 };
 use tetrarch_model::{GroupId, LeaseId, NodeId};
 use tetrarch_placement::Catalog;
@@ -62,7 +63,7 @@ impl LocalGroups for FakeLocalGroups {
     async fn propose(
         &self,
         group: GroupId,
-        command: Bytes,
+        CommandBytes(command, _): CommandBytes,
         _: Moment,
     ) -> Result<(Bytes, u64), ProposeError> {
         let disturbance = self.world.state.lock().disturbance.clone();

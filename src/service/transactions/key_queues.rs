@@ -121,13 +121,13 @@ impl LocalExecution<'_> {
         command: &Bytes,
         memory: Option<&mut PeerMemory<'_>>,
     ) -> Result<Applied, ForwardError> {
-        let Self { coordinator, group, deadline, .. } = *self;
+        let Self { coordinator, group, .. } = *self;
         let queues = &coordinator.transactions.queues;
         let is_contended = queues.count.load(Ordering::Relaxed) > 0
             && queues.state.lock().groups.contains_key(&group)
             && self.keys_of(command).is_some_and(|(_, keys)| queues.has_waiter_for(group, &keys));
         if !is_contended {
-            let proposed = coordinator.groups.propose(group, command.clone(), deadline).await;
+            let proposed = self.submit(command).await;
             let applied = match proposed {
                 Ok(applied) => applied,
                 Err(error) => Box::pin(self.answer_refused(command, error)).await?,
@@ -182,7 +182,7 @@ impl LocalExecution<'_> {
                     .await
                     .map_err(|_exhausted| ForwardError::Overloaded)?;
             }
-            let mut proposal = coordinator.groups.propose(group, encoded.clone(), deadline);
+            let mut proposal = self.submit(encoded);
             // The next command follows this one in the log. It must see the locks of a `Prepare`.
             let first = futures_util::poll!(&mut proposal);
             let place = prepare.map(|_| place);

@@ -116,7 +116,7 @@ async fn expiry_frees_the_id_unless_a_renewal_overtakes_it() {
                 namespace.renew(5, context).await.unwrap();
             }
             let groups = &etcd.service.coordinator.groups;
-            groups.propose(group, expiry.encode(), context.deadline).await.unwrap();
+            groups.propose(group, expiry.encode().into(), context.deadline).await.unwrap();
             assert_eq!([exists(&etcd, "k").await, keys(&etcd, 5).await.is_some()], [is_renewed; 2]);
         }
         namespace.grant(5, 60, context).await.unwrap();

@@ -26,6 +26,7 @@ fn requests_read_back_as_written() {
     ] {
         let forwarded = Forwarded {
             expires: None,
+            shortcut: None,
             group: GroupId(7),
             epoch: 3,
             remaining: Duration::from_millis(1_234),

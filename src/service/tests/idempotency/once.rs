@@ -60,7 +60,7 @@ async fn expire(service: &Service) {
     let work = Maintenance { idempotency_up_to: u64::MAX, ..Maintenance::default() };
     let (command, deadline) =
         (Command::Maintenance(work).encode(), within(service, 1_000).deadline);
-    service.coordinator.groups.propose(group, command, deadline).await.unwrap();
+    service.coordinator.groups.propose(group, command.into(), deadline).await.unwrap();
 }
 
 /// Writes `k` at node 2, whose response is lost, and does `meanwhile` before node 2 can act again.

@@ -1,0 +1,116 @@
+//! Saves a round trip of a write that is forwarded to a distant leader.
+//!
+//! A voter takes the reply from its own replica, if that comes before the leader's. Any other node lets a near
+//! voter relay the write.
+//!
+//! Promises: the result means the same as that of a direct call to the leader. A relay makes one call, to the
+//! node that the sender has named. Relies on `consensus::follower_commit`.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use tetrarch_consensus::Ticket;
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::Feature;
+
+use super::forward::{ForwardError, Forwarded, GroupResponse};
+use super::leaders::RemoteAttempt;
+use crate::Coordinator;
+use crate::keys::idempotency::large_replies;
+use crate::limits::RELAY_DISTANCE_DIVISOR;
+use crate::metrics::ForwardOutcome;
+
+/// What a forwarded write asks of its receiver. Needs catalog format 4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Shortcut {
+    /// Name the write's entry in a flush notice.
+    Ticket(Ticket),
+    /// Forward the write to the leader.
+    Relay(Relay),
+}
+
+/// The call that a relay makes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Relay {
+    to: NodeId,
+    is_repeatable: bool,
+    /// How much longer than the leader the sender waits.
+    margin: Duration,
+}
+
+impl Coordinator {
+    /// Forwards a write to a distant node.
+    pub(super) async fn forward_distant(
+        &self,
+        mut attempt: RemoteAttempt,
+        mut write: Forwarded,
+    ) -> Result<GroupResponse, ForwardError> {
+        if let Some(voter) = self.near_voter(attempt) {
+            let RemoteAttempt { node: to, is_repeatable, timeout, .. } = attempt;
+            let relay =
+                Relay { to, is_repeatable, margin: timeout.saturating_sub(write.remaining) };
+            let relayed = Forwarded { shortcut: Some(Shortcut::Relay(relay)), ..write.clone() };
+            let began = self.env.clock.now();
+            match self.forward(RemoteAttempt { node: voter, ..attempt }, relayed.encoded()).await {
+                // The write had no effect, and the cause may be at the voter.
+                Err(ForwardError::Stopped { .. } | ForwardError::Overloaded) => {}
+                result => return result,
+            }
+            let spent = self.env.clock.now().since(began);
+            write.remaining = write.remaining.checked_sub(spent).ok_or(ForwardError::TimedOut)?;
+            attempt.timeout = timeout.saturating_sub(spent);
+        }
+        self.forward_with_ticket(attempt, write).await
+    }
+
+    /// Forwards the write of a near node.
+    pub(super) async fn relay(
+        &self,
+        Relay { to, is_repeatable, margin }: Relay,
+        write: &Forwarded,
+    ) -> Result<GroupResponse, ForwardError> {
+        let (group, timeout) = (write.group, write.remaining.saturating_add(margin));
+        let leader = self.leaders.known(group);
+        // The sender calls that node itself, and so learns who leads.
+        if leader.is_some_and(|leader| leader != to) {
+            return Err(ForwardError::Stopped { reason: format!("node {to} may not lead") });
+        }
+        let attempt = RemoteAttempt { node: to, group, leader, is_repeatable, timeout };
+        self.forward_with_ticket(attempt, Forwarded { shortcut: None, ..write.clone() }).await
+    }
+
+    async fn forward_with_ticket(
+        &self,
+        attempt: RemoteAttempt,
+        write: Forwarded,
+    ) -> Result<GroupResponse, ForwardError> {
+        let Some(local) = self.groups.expect_reply(attempt.group) else {
+            return self.forward(attempt, write.encoded()).await;
+        };
+        let write = Forwarded { shortcut: Some(Shortcut::Ticket(local.ticket())), ..write };
+        tokio::select! {
+            biased;
+            Some((reply, index)) = local.wait() => {
+                self.metrics.count_forward(ForwardOutcome::Answered);
+                Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
+            }
+            result = self.forward(attempt, write.encoded()) => result,
+        }
+    }
+
+    /// Returns a voter that is much nearer than the leader and a quorum with it, unless this node is a voter.
+    fn near_voter(&self, attempt: RemoteAttempt) -> Option<NodeId> {
+        let routes =
+            self.routing_table().filter(|it| it.catalog.allows(Feature::FollowerCommit))?;
+        let voters = &routes.catalog.groups.get(&attempt.group)?.replicas;
+        if attempt.group == GroupId::SYSTEM || voters.len() > 3 || voters.contains(&self.node) {
+            return None;
+        }
+        let limit = self.transport.distance(attempt.node)? / RELAY_DISTANCE_DIVISOR;
+        voters.iter().copied().find(|voter| {
+            self.transport.shortest_round_trip(*voter).is_some_and(|time| time <= limit)
+                && !self.leaders.is_suspected(*voter)
+        })
+    }
+}
