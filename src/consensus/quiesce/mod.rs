@@ -1,9 +1,7 @@
 //! Quiesces idle groups: no Raft heartbeats, no tickers, one small message per pair of nodes.
 //!
-//! Why it exists: the ticker of every openraft replica runs sixteen times a second, and every
-//! leader sends a heartbeat to each follower, whether the group is in use or not; a thousand idle
-//! groups would keep a core busy. CockroachDB calls the same technique quiescence, TiKV
-//! hibernation.
+//! Why it exists: every leader sends heartbeats to each follower, whether the group is in use or not.
+//! CockroachDB calls the same technique quiescence, TiKV hibernation.
 //!
 //! ```text
 //!   leader's node                                     follower's node

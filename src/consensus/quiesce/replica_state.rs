@@ -14,6 +14,7 @@ use std::time::Duration;
 use openraft::LinearizerOption;
 
 use crate::limits::QUIESCE_RENEW_MAX;
+use crate::raft::campaign_gate::CampaignGate;
 use crate::raft::types::Raft;
 use crate::takeover::first_quorum::FirstQuorum;
 use tetrarch_model::GroupId;
@@ -31,6 +32,7 @@ pub struct QuiesceState {
     activity_count: AtomicU64,
     renewing: tokio::sync::Mutex<()>,
     first_quorum: FirstQuorum,
+    pub(crate) campaign_gate: CampaignGate,
 }
 
 impl QuiesceState {
@@ -46,6 +48,7 @@ impl QuiesceState {
             activity_count: AtomicU64::new(0),
             renewing: tokio::sync::Mutex::default(),
             first_quorum: FirstQuorum::default(),
+            campaign_gate: CampaignGate::default(),
         }
     }
 
@@ -64,10 +67,11 @@ impl QuiesceState {
         self.is_ticking.load(Ordering::SeqCst)
     }
 
-    /// Starts or stops the ticker.
+    /// Starts or stops the ticker: the timers of heartbeats and of elections.
     pub fn set_ticker(&self, on: bool) {
         self.is_ticking.store(on, Ordering::SeqCst);
         self.raft.runtime_config().tick(on);
+        self.campaign_gate.set_ticking(&self.raft, on);
     }
 
     /// Stops the ticker of a follower. It also clears the quiesced state that the replica may have

@@ -6,8 +6,8 @@
 //!
 //! Promises: the results arrive in the order of the requests (openraft regresses silently
 //! otherwise). Only a commit index that covers everything sent is held back. A result is left out
-//! only if one for a request of about the same time said the same: openraft also learns from a
-//! result when the follower last accepted this leader. Time in the backlog of a slow connection
+//! only if it repeats the one before, from which openraft would learn nothing.
+//! Time in the backlog of a slow connection
 //! does not count against the follower. Relies on: `peer::PeerStream`, which keeps messages in order.
 
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::network::{Network, network};
 use super::types::{AppendError, AppendRequest, AppendResponse, LogId, RpcError};
 use crate::limits::{
-    APPEND_BACKLOG_BYTES, APPEND_RESULT_VALID, APPEND_WINDOW_BYTES, APPEND_WINDOW_DISTANT_REQUESTS,
+    APPEND_BACKLOG_BYTES, APPEND_WINDOW_BYTES, APPEND_WINDOW_DISTANT_REQUESTS,
     APPEND_WINDOW_REQUESTS, COMMIT_HOLD_MAX, COMMIT_HOLD_SKIPS_MAX, STREAM_ANSWER_MAX,
 };
 use crate::maintenance::log_gc::behind::Behind;
@@ -57,8 +57,8 @@ pub(super) struct AppendStream<'s, S> {
     /// The commit index that was sent last.
     announced: Option<LogId>,
     wanted: watch::Receiver<u64>,
-    /// The last returned result, and when its request was sent.
-    returned: Option<(Option<LogId>, Instant)>,
+    /// The last returned result.
+    returned: Option<AppendResponse>,
     /// A request with nothing but a commit index, and until when it waits for entries.
     held: Option<(AppendRequest, Instant)>,
     hold: CommitHold,
@@ -111,7 +111,6 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
             let request = tokio::select! {
                 biased;
                 answer = next_answer(&mut flow.stream, oldest, behind) => {
-                    let sent_at = oldest.map_or_else(Instant::now, |sent| sent.sent_at);
                     let has_reported = flow.network.has_reported;
                     match flow.finish(answer) {
                         // This result was reported when the request was sent.
@@ -127,12 +126,12 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
                             return Some((Err(network("a planted bug hides a conflict")), None));
                         }
                         // The answer to a request without entries costs openraft a turn, too.
-                        (Ok(Ok(matched)), Some(same)) if same.is_repeated(matched, sent_at) => {
+                        (Ok(Ok(matched)), Some(same)) if same.returned == Some(Ok(matched)) => {
                             flow = same;
                             None
                         }
                         (Ok(Ok(matched)), Some(mut same)) => {
-                            same.returned = Some((matched, sent_at));
+                            same.returned = Some(Ok(matched));
                             return Some((Ok(Ok(matched)), Some(same)));
                         }
                         finished => return Some(finished),
@@ -221,13 +220,6 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
             return Some(Ok(Ok(last)));
         }
         None
-    }
-
-    /// Returns whether the last returned result says the same as this one.
-    fn is_repeated(&self, matched: Option<LogId>, sent_at: Instant) -> bool {
-        self.returned.is_some_and(|(before, before_at)| {
-            before == matched && sent_at.duration_since(before_at) < APPEND_RESULT_VALID
-        })
     }
 
     fn finish(mut self, answer: Result<Bytes, RpcError>) -> (AppendResult, Option<Self>) {

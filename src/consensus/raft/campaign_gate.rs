@@ -1,9 +1,12 @@
 //! Decides whether this replica may campaign: its disk must be well, and it must count.
 //!
 //! A replica that was deleted here and is being made again does not count before it has the entry that
-//! has added it again; see `placement::Catalog::counts_from`.
+//! has added it again; see `placement::Catalog::counts_from`. The gate also stops the election timer of a
+//! quiesced replica, since openraft has one switch for all of this.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 use super::types::Raft;
 
@@ -12,11 +15,17 @@ use super::types::Raft;
 pub struct CampaignGate {
     counts: AtomicBool,
     is_disk_well: AtomicBool,
+    /// Locked while the switch is set, so that the last change decides.
+    is_ticking: Mutex<bool>,
 }
 
 impl Default for CampaignGate {
     fn default() -> Self {
-        Self { counts: AtomicBool::new(true), is_disk_well: AtomicBool::new(true) }
+        Self {
+            counts: AtomicBool::new(true),
+            is_disk_well: AtomicBool::new(true),
+            is_ticking: Mutex::new(true),
+        }
     }
 }
 
@@ -38,12 +47,19 @@ impl CampaignGate {
         self.apply(raft);
     }
 
+    /// Sets whether the election timer may run. A takeover does not need it.
+    pub(crate) fn set_ticking(&self, raft: &Raft, is_ticking: bool) {
+        *self.is_ticking.lock() = is_ticking;
+        self.apply(raft);
+    }
+
     /// Returns whether both conditions are met.
     pub(crate) fn may_campaign(&self) -> bool {
         self.counts() && self.is_disk_well.load(Ordering::Acquire)
     }
 
     fn apply(&self, raft: &Raft) {
-        raft.runtime_config().elect(self.may_campaign());
+        let is_ticking = self.is_ticking.lock();
+        raft.runtime_config().elect(*is_ticking && self.may_campaign());
     }
 }

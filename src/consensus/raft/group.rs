@@ -88,9 +88,7 @@ impl RaftTiming {
             // `check_quorum` does this instead, because it knows about quiesced groups.
             quorum_loss_probe_interval: None,
             snapshot_policy: SnapshotPolicy::Never,
-            // Only `maintenance::log_gc` purges the log. openraft's own purge uses another bound,
-            // and two alternating bounds would move the purged log id backwards, which openraft
-            // forbids.
+            // Only `maintenance::log_gc` purges the log.
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: limits::APPEND_ENTRIES_MAX,
             max_append_entries: Some(4096),
@@ -157,7 +155,6 @@ pub struct Group {
     env: Env,
     /// Set before the group's task is stopped, so that the end of the task is expected.
     closing: Arc<AtomicBool>,
-    campaign_gate: CampaignGate,
     /// Linearizable reads since the start.
     reads: AtomicU64,
     requests: Arc<RequestCounters>,
@@ -179,7 +176,7 @@ impl Group {
             id,
             node,
             mut log,
-            machine,
+            mut machine,
             network,
             config,
             state,
@@ -194,6 +191,7 @@ impl Group {
         let local_replies = machine.local_replies.clone();
         let (state_users, requests) = (machine.users(), machine.requests());
         let (has_transactions, changed_rows) = (machine.has_transactions(), machine.changed_rows());
+        machine.log = Some(log.clone());
         let raft = Raft::new(node.0, config, network, log, machine).await?;
         followers.attach(&raft, appended);
         let quiesce_state = Arc::new(QuiesceState::new(id, raft.clone(), lease));
@@ -235,7 +233,6 @@ impl Group {
             purged_namespaces: Mutex::default(),
             env: env.clone(),
             closing,
-            campaign_gate: CampaignGate::default(),
             reads: AtomicU64::new(0),
             requests,
             has_transactions,
@@ -281,7 +278,7 @@ impl Group {
 
     /// Decides whether this replica may campaign.
     pub(crate) fn campaign_gate(&self) -> &CampaignGate {
-        &self.campaign_gate
+        &self.quiesce_state.campaign_gate
     }
 
     /// The queue for proposals.

@@ -6,6 +6,8 @@
 //! why a restarted leader must be elected again (`enable_leader_restore` is off).
 //! Relies on: `storage::log`, whose writer completes in queue order and poisons itself on failure.
 
+pub(super) mod read_ahead;
+
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -157,14 +159,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         let (from, to) = self.bounds(&range);
         let store = self.clone();
-        // Read in parts: after a restart the range may be the whole log, which can exceed the
-        // memory.
+        // Only the state machine reads this way. In parts, since the range can exceed the memory.
         let chunks = stream::unfold(Some(from), move |next| {
             let chunk = next.filter(|from| *from < to).map(|from| {
                 match store.read(from, to, limits::APPLY_READ_BYTES_MAX) {
                     Ok(entries) if entries.is_empty() => (vec![Err(store.cannot_read(from))], None),
                     Ok(entries) => {
                         let next = from + entries.len() as u64;
+                        let entries = read_ahead::without_long_commands(entries);
                         (entries.into_iter().map(Ok).collect(), Some(next))
                     }
                     Err(error) => (vec![Err(error)], None),

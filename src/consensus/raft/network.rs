@@ -224,8 +224,6 @@ impl RaftNetworkV2<TypeConfig> for Network {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft pauses after an error before it sends the next request. A client that
-            // connected before it had a request would reconnect to a dead node without a pause.
             let Some(mut first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let known = catch_up::trim(self, &mut first).await;
             if let Some(Err(conflict)) = known {

@@ -21,6 +21,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::checkpoint_builder::CheckpointBuilder;
 use super::codec::{self, AppliedState, EncodedMembership};
+use super::log_store::{LogStore, read_ahead};
 use super::request_counters::{RequestCounters, writes_of};
 use super::rows::BatchRows;
 pub(crate) use super::rows::StoredRows;
@@ -63,6 +64,7 @@ pub struct StateMachine {
     has_transactions: Arc<AtomicBool>,
     changed_rows: Arc<ChangedRows>,
     pub(super) leader_changes: LeaderChanges,
+    pub(super) log: Option<LogStore>,
     pub(super) local_replies: LocalReplies,
     /// For a planted bug.
     pub(super) stores_wrong_row: bool,
@@ -98,6 +100,7 @@ impl StateMachine {
             has_transactions: Arc::default(),
             changed_rows: Arc::default(),
             leader_changes: LeaderChanges::default(),
+            log: None,
             local_replies: LocalReplies::default(),
             stores_wrong_row: false,
             #[cfg(test)]
@@ -418,6 +421,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let mut next = Some(first);
             while let Some(item) = next {
                 let (entry, responder) = item?;
+                let entry = read_ahead::with_command(self.log.as_ref(), entry)?;
                 // All replicas end a batch at these indexes, so that their digests can be compared there.
                 let has_room = !entry.log_id.index.is_multiple_of(APPLY_BATCH_ENTRIES as u64)
                     && !super::batch_end::ends_batch(&entry);

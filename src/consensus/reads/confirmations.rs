@@ -2,8 +2,8 @@
 //!
 //! Promises: no later leader was elected before the moment of a confirmation. It is the moment at
 //! which a question was sent, however late the answers came, and each answer belongs to that
-//! question alone. openraft's time of the last acknowledgement promises neither: it counts a late
-//! answer for newer requests. Relies on: `check_leader`, and the quiesce heartbeat for a quiesced
+//! question alone. openraft's time of the last acknowledgement is of another clock, and stands still
+//! in a quiesced group. Relies on: `check_leader`, and the quiesce heartbeat for a quiesced
 //! group, to which a replica agrees only if it has not begun to store a later vote.
 
 use std::collections::BTreeMap;

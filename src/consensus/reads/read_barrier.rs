@@ -5,10 +5,9 @@
 //! Reads take it while the peers do not confirm the leader in the quicker way of `check_leader`.
 //!
 //! Promises: this leader has applied an entry of its own term when a read passes the barrier.
-//! Does not promise: that it still leads. openraft takes a late answer for the answer to newer
-//! requests, so `raft::group::reads` asks the peers once more.
+//! `raft::group::reads` then asks the peers once more, so that all reads rest on one argument.
 //! Costs: one quorum round trip, shared by all reads that wait together. It uses no leases:
-//! openraft's are unsafe after a follower restarts (docs/internals/decisions).
+//! they need clocks, and takeovers override them (docs/internals/decisions).
 
 use std::sync::Arc;
 use std::time::Duration;

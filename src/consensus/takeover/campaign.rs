@@ -1,8 +1,9 @@
 //! Begins the election of a replica that a poll has chosen.
 //!
 //! The replica tells its own openraft that the leader has transferred the leadership to it. Its vote
-//! requests then override the leases of the voters. openraft makes no pre-vote for that and ignores
-//! that elections are disabled, so the poll and the `CampaignGate` are the only guards.
+//! requests then override the leases of the voters, whichever leader they are for (`raft::wire::Candidacy`).
+//! openraft makes no pre-vote for that and ignores that elections are disabled, so the poll and the
+//! `CampaignGate` are the only guards.
 //!
 //! Promises: a replica whose vote has changed since the poll does not campaign. At most
 //! `CAMPAIGNS_MAX` elections of a node run at a time.

@@ -91,7 +91,6 @@ async fn time_until(condition: impl Fn() -> bool) -> Duration {
 async fn openraft_elects_at_once_after_a_transfer_to_itself() {
     let cluster = Cluster::of(3).await;
     let (old, replica) = (cluster.vote(2), cluster.replica(2));
-    replica.raft().runtime_config().elect(false);
     replica.quiesce_state().set_ticker(false);
     // The leader is well and all leases are valid, so a pre-vote would fail.
     cluster.transfer_to_itself(2, old).await;
@@ -137,6 +136,39 @@ async fn two_dead_nodes_of_five_are_replaced() {
     let cluster = Cluster::of(5).await;
     cluster.kill(1);
     cluster.kill(3);
+    assert!(cluster.time_until_replaced().await < SOON);
+}
+
+#[tokio::test(start_paused = true)]
+async fn voter_with_the_lease_of_an_earlier_leader_votes() {
+    let cluster = Cluster::of(5).await;
+    let old = cluster.vote(5);
+    cluster.cut(2, 5);
+    cluster.transfer_to_itself(2, old).await;
+    time_until(|| [3, 4].iter().all(|node| cluster.replica(*node).leader() == Some(NodeId(2))))
+        .await;
+    assert_eq!(cluster.vote(5), old);
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.network.heal_all();
+    let leads = |node| cluster.replica(node).claim().is_some();
+    assert!(time_until(|| leads(3) || leads(4)).await < SOON);
+}
+
+#[tokio::test(start_paused = true)]
+async fn election_timer_needs_the_ticker_and_an_open_gate() {
+    let cluster = Cluster::of(3).await;
+    let (old, replica) = (cluster.vote(2), cluster.replica(2));
+    for node in 1..=3 {
+        cluster.replica(node).quiesce_state().set_ticker(false);
+    }
+    for is_ticking in [false, true] {
+        replica.campaign_gate().set_disk_well(replica.raft(), !is_ticking);
+        replica.quiesce_state().set_ticker(is_ticking);
+        sleep(HEARTBEAT * 20).await;
+        assert_eq!(cluster.vote(2), old);
+    }
+    replica.campaign_gate().set_disk_well(replica.raft(), true);
     assert!(cluster.time_until_replaced().await < SOON);
 }
 

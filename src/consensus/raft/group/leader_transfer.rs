@@ -59,7 +59,7 @@ impl Group {
     pub async fn transfer_leader(&self, target: NodeId) -> bool {
         let Ok(_one_at_a_time) = self.transfer_lock.try_lock() else { return false };
         // openraft does not check this. A leader that waits for a node without a vote accepts nothing
-        // more, and where it is the only voter, nobody ever ends its term.
+        // more until it is elected again.
         if target == self.node || !self.status().voters.contains(&target) {
             return false;
         }

@@ -24,15 +24,20 @@ pub(super) fn watch_leader(
     let leader = KnownLeader::new(node);
     let changes = metrics.leader_changes.clone();
     let (closed, tasks, known) = (Arc::clone(closing), env.tasks.clone(), leader.clone());
-    let mut metrics = raft.server_metrics();
+    let (mut metrics, mut stored_vote) = (raft.server_metrics(), raft.watch_vote_progress());
     env.tasks.spawn("leader watch", async move {
         loop {
             let (vote, now) = {
                 let metrics = metrics.borrow_watched();
-                (metrics.vote.leader_id, known_leader(node, metrics.state, metrics.current_leader))
+                (metrics.vote, known_leader(node, metrics.state, metrics.current_leader))
             };
-            if known.record_leader(vote, now) && now.is_some() {
+            if known.record_leader(vote.leader_id, now) && now.is_some() {
                 changes.inc();
+            }
+            // The metrics of a follower change with each append, but its leader only with its vote.
+            let followed = now.filter(|leader| *leader != node);
+            if vote.committed && followed == Some(NodeId(vote.leader_id.node_id)) {
+                stored_vote.wait_until(|stored| *stored != Some(vote)).await.ok();
             }
             if metrics.changed().await.is_err() {
                 // The group's task has ended. Tasks that wait for a leader must try another

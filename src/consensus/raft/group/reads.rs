@@ -50,10 +50,6 @@ impl Group {
     /// leader that has applied an entry of its own term asks its peers to confirm its leadership. If
     /// they do not, it waits for openraft's barrier and asks again.
     ///
-    /// openraft's barrier alone does not prove that this replica leads: openraft counts a late answer
-    /// for every request up to the same entry, also for one that was sent after the follower had
-    /// voted for another leader.
-    ///
     /// # Errors
     ///
     /// See [`ReadError`].

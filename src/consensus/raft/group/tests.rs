@@ -145,7 +145,7 @@ async fn read_fails_after_follower_votes_for_another() {
     pair.leader.barrier(pair.deadline()).await.unwrap();
     let vote = pair.leader.raft().server_metrics().borrow_watched().vote.leader_id;
     let later = LeaderId { term: vote.term + 1, node_id: 2 };
-    // openraft's barrier still succeeds here, as it may when a late answer looks new to it.
+    // openraft's barrier still succeeds here, since only the tracker has the vote.
     pair.follower.group(ID).unwrap().vote_tracker().record_vote(later);
     let env = &pair.leader.env;
     pair.leader.barrier.wait(env, pair.deadline()).await.unwrap();

@@ -49,7 +49,7 @@ async fn only_voter_is_confirmed_at_any_moment() {
 #[tokio::test(start_paused = true)]
 async fn age_grows_once_a_quorum_has_voted_for_another_leader() {
     let (groups, follower) = pair(&MemoryNetwork::new(1), test_env()).await;
-    // openraft goes on to count acknowledgements, as it does when late answers look new to it.
+    // openraft goes on to count acknowledgements.
     follower.vote_tracker().record_vote(LeaderId { term: 9, node_id: 2 });
     let deposed = Duration::from_secs(2);
     tokio::time::sleep(deposed).await;
