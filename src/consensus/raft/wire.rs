@@ -384,3 +384,6 @@ macro_rules! own_form {
 }
 
 own_form!((), bool, u64, GroupId, Candidacy, AppendReply);
+
+#[cfg(test)]
+mod tests;
