@@ -27,7 +27,12 @@ if [ ! -x "$binary" ]; then
   { sections 0 "$source/Cargo.toml" && sections 1 "$root/Cargo.toml"; } >"$source/Cargo.new"
   mv "$source/Cargo.new" "$source/Cargo.toml"
   # Cargo keeps the present version of each dependency that the commit's manifests allow.
+  raft=$(awk -F'"' 'is_next { print $2 } { is_next = $0 == "name = \"openraft\"" }' "$source/Cargo.lock")
   cp "$root/Cargo.lock" "$source"
+  # openraft allows newer versions of its own parts than it was released with.
+  for part in openraft-rt openraft-macros; do
+    (cd "$source" && cargo update "$part" --precise "$raft" >&2)
+  done
   # The build uses the dependencies that `cargo test --workspace` has built here: it has their directory, profiles
   # and configuration, and `--test` selects their features. The wrapper changes only the file names of the commit's
   # own packages, so that they replace nothing.
