@@ -1,6 +1,7 @@
 //! Changes the frames of a client that the HTTP/2 library would refuse.
 //!
-//! Why it exists: the library closes a connection after 100 empty DATA frames in its whole life.
+//! Why it exists: the library closes a connection after 100 empty DATA frames in its whole life, not
+//! counting one that follows data.
 //! Some clients send one whenever their program writes an empty string into a body. Such frames get a type that
 //! HTTP/2 does not define, which the library ignores (RFC 9113 §4.1). For gRPC see also `authority`.
 //!

@@ -52,6 +52,8 @@ async fn short_and_empty_frames_keep_the_connection() {
     for number in 0..20_000 {
         body.send_data(Bytes::from_static(b"x"), false).unwrap();
         if number % 100 == 0 {
+            // h2 itself tolerates the first.
+            body.send_data(Bytes::new(), false).unwrap();
             body.send_data(Bytes::new(), false).unwrap();
         }
     }
