@@ -46,9 +46,9 @@ def compare(servers: Servers, arguments: argparse.Namespace) -> None:
     # Both servers get the same load generator.
     clusters[1].binary = arguments.binary
     rounds = ["--connections=" + ",".join(["256"] * arguments.pairs), f"--duration={arguments.duration}"]
-    for load, flags in LOADS.items():
+    for load in arguments.load or LOADS:
         with ThreadPoolExecutor() as pool:
-            first, second = pool.map(measure, clusters, [flags + rounds] * 2)
+            first, second = pool.map(measure, clusters, [LOADS[load] + rounds] * 2)
         ratios = [one / two for one, two in zip(first, second)]
         print(
             f"{load}: {statistics.median(first):.1f} µs to {statistics.median(second):.1f} µs, "
@@ -59,6 +59,7 @@ def compare(servers: Servers, arguments: argparse.Namespace) -> None:
 if __name__ == "__main__":
     parser = argument_parser(__doc__)
     parser.add_argument("--other", help="another build of the program")
+    parser.add_argument("--load", action="append", choices=LOADS, help="only this load; may be repeated")
     parser.add_argument("--pairs", type=int, default=5, help="the number of runs of each load")
     parser.add_argument("--duration", default="2s", help="the duration of each load")
     run_test(compare, parser.parse_args())

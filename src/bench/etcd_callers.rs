@@ -100,17 +100,16 @@ impl EtcdCaller {
         mod_revision: i64,
     ) -> Result<u64, OperationError> {
         let put = put_request(key, value);
-        let unchanged = Compare {
-            target: TARGET_MOD,
-            key: put.key.clone(),
-            mod_revision,
-            ..Compare::default()
-        };
-        let txn =
-            TxnRequest { compare: vec![unchanged], success: vec![put.into()], failure: Vec::new() };
-        let response: TxnResponse = self.call(&txn).await?;
+        let compare = vec![unchanged(put.key.clone(), mod_revision)];
+        let txn = TxnRequest { compare, success: vec![put.into()], failure: Vec::new() };
+        let response = self.txn(&txn).await?;
         let revision = required(response.header)?.revision.unsigned_abs();
         response.succeeded.then_some(revision).ok_or(OperationError::ConditionFailed)
+    }
+
+    /// Sends a transaction.
+    pub(crate) async fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, OperationError> {
+        self.call(txn).await
     }
 
     /// Sends a write without a condition; returns its revision. The results of its operations are
@@ -154,6 +153,11 @@ impl EtcdCaller {
 pub(crate) fn put_request(key: &[u8], value: &[u8]) -> PutRequest {
     let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
     PutRequest { key, value, ..PutRequest::default() }
+}
+
+/// Returns the condition that the last change of a key has this revision, which is 0 for a missing key.
+pub(crate) fn unchanged(key: Bytes, mod_revision: i64) -> Compare {
+    Compare { target: TARGET_MOD, key, mod_revision, ..Compare::default() }
 }
 
 /// Returns the header, which every response must have.

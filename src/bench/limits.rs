@@ -115,3 +115,13 @@ pub const BENCH_KEYS_MAX: u64 = 10_000_000;
 
 /// The same for the measurement of storage, which has one node: they take about 20 GB of its disk.
 pub const BENCH_STORAGE_KEYS_MAX: u64 = 100_000_000;
+
+/// How often accounts are read until their sum is right: a transfer with an unknown outcome may take effect between
+/// two of the reads.
+pub const BENCH_AUDITS_MAX: u32 = 3;
+
+/// The maximum number of tags that are tried to find one for the group of each site.
+pub const BENCH_TAGS_MAX: u32 = 1_000;
+
+/// How long nodes take to measure a new round-trip time, by which they choose how writes are committed.
+pub const BENCH_DISTANCE_SETTLE: Duration = Duration::from_secs(3);

@@ -1,5 +1,5 @@
-//! A local cluster for measurements: nodes of this same binary, with a simulated distance between
-//! them.
+//! A local cluster for measurements: nodes of this binary or another one, with a simulated distance
+//! between them.
 //!
 //! Why it exists: measurements must use what users run: real processes, disks and sockets. Each
 //! node is a site; clients of a site use only its node.
@@ -19,6 +19,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::sync::Mutex;
 
 use super::fault::{CLOCK_AHEAD_MS, Fault, FaultInjector};
+use super::limits::BENCH_DISTANCE_SETTLE;
 use super::targets::tetrarch;
 use tetrarch_client::Client;
 use tetrarch_local_cluster::{
@@ -30,6 +31,8 @@ use tetrarch_wire::LabOrder;
 /// The options of a cluster.
 #[derive(Clone, Debug)]
 pub struct TestClusterOptions {
+    /// The server's binary; `None` for this executable.
+    pub program: Option<PathBuf>,
     /// The number of nodes.
     pub nodes: u64,
     /// The number of groups of the linearizable namespaces; the server's default if not given.
@@ -105,6 +108,9 @@ impl TestCluster {
             // The delay is set only now, because it would slow down the bootstrap without being
             // measured.
             cluster.set_round_trip(cluster.options.rtt).await?;
+        }
+        if !cluster.options.rtt.is_zero() {
+            tokio::time::sleep(BENCH_DISTANCE_SETTLE).await;
         }
         Ok(cluster)
     }
@@ -250,7 +256,8 @@ fn node_command(
     let unset =
         vec!["JOIN", "ADVERTISE", "CONFIG", "REPLICAS", "GROUPS", "HEARTBEAT_MS", "WORKER_THREADS"];
     let nodes = u64::try_from(addresses.len()).unwrap_or(1);
-    NodeCommand { node, nodes, args, unset, log: log_file(&options.root, node), dir }
+    let program = options.program.clone();
+    NodeCommand { program, node, nodes, args, unset, log: log_file(&options.root, node), dir }
 }
 
 /// Removes the data of nodes that were killed together with their parent process: new nodes would
@@ -323,7 +330,16 @@ mod tests {
         let rtt = Duration::from_millis(rtt_ms);
         let root = PathBuf::from("x");
         let protection = Protection::default();
-        TestClusterOptions { nodes: 3, groups: Some(6), rtt, faults, protection, root, seed: 1 }
+        TestClusterOptions {
+            program: None,
+            nodes: 3,
+            groups: Some(6),
+            rtt,
+            faults,
+            protection,
+            root,
+            seed: 1,
+        }
     }
 
     #[test]

@@ -222,6 +222,8 @@ tetrarch bench compare --quick --out results
 tetrarch bench peer etcd --quick --etcd /usr/bin/etcd
 # Compare with etcd through the etcd API
 tetrarch bench peer etcd-api --etcd /usr/bin/etcd
+# Measure three sites that are 40 ms apart
+tetrarch bench sites --rtt-ms 40
 # Count leader elections under load
 tetrarch bench elections --duration 30s
 # Measure a cluster as it grows

@@ -105,6 +105,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("bench kv", Purpose::Read),
     ("bench load", Purpose::Read),
     ("bench compare", Purpose::Read),
+    ("bench sites", Purpose::Read),
     ("bench peer etcd", Purpose::Read),
     ("bench peer etcd-api", Purpose::Read),
     ("bench elections", Purpose::Read),

@@ -73,6 +73,8 @@ fn send_signal(pid: u32, signal: rustix::process::Signal) -> std::io::Result<()>
 /// How to start a child.
 #[derive(Clone, Debug)]
 pub struct NodeCommand {
+    /// The server's binary; `None` for this executable.
+    pub program: Option<PathBuf>,
     /// The node's id.
     pub node: u64,
     /// The number of nodes that share this machine.
@@ -116,8 +118,11 @@ impl NodeProcess {
     ///
     /// When the log cannot be written or the process cannot be started.
     pub fn start(node_command: &NodeCommand) -> Result<Self, LocalClusterError> {
-        let NodeCommand { node, nodes, args, unset, log, dir } = node_command;
-        let exe = std::env::current_exe().map_err(LocalClusterError::Executable)?;
+        let NodeCommand { program, node, nodes, args, unset, log, dir } = node_command;
+        let exe = program
+            .clone()
+            .map_or_else(std::env::current_exe, Ok)
+            .map_err(LocalClusterError::Executable)?;
         let unwritten = |source| LocalClusterError::File { path: log.clone(), source };
         let file = OpenOptions::new().create(true).append(true).open(log).map_err(unwritten)?;
         let log_start = file.metadata().map_or(0, |m| m.len());

@@ -100,3 +100,36 @@ fn conditions_of_bench_elections_take_effect() {
     // A busy machine can cause an election.
     assert!(rows.iter().all(|row| row["elections"].is_u64() && row["wrong"] == 0), "{report}");
 }
+
+/// Runs `bench sites`, and returns its rows.
+fn sites(flags: &[&str]) -> Vec<serde_json::Value> {
+    let (dir, mut command) = (tempfile::tempdir().unwrap(), binary());
+    command.args(["bench", "sites", "--rtt-ms=20", "--json"]).args(flags);
+    let done = command.arg("--data").arg(dir.path()).output().unwrap();
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    let report: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
+    report["rows"].as_array().unwrap().clone()
+}
+
+#[test]
+fn bench_sites_has_the_distance_at_each_site() {
+    let rows = sites(&["--phases=write", "--duration=300ms"]);
+    assert_eq!(rows.len(), 6);
+    for row in rows {
+        assert!(
+            row["unit"] == "round trips" && row["ours"]["median"].as_f64() >= Some(1.0),
+            "{row}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "long: ten clusters under load"]
+fn bench_sites_measures_both_binaries() {
+    let other = binary().get_program().to_str().unwrap().to_owned();
+    let rows = sites(&["--duration=3s", "--idle=1s", "--other", &other]);
+    let compared = rows
+        .iter()
+        .filter(|row| row["unit"] != "requests" && row["ratio"]["median"].as_f64() > Some(0.0));
+    assert_eq!(compared.count(), 16, "{rows:?}");
+}

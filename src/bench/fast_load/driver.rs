@@ -21,7 +21,7 @@ use crate::arrivals::{self, ArrivalQueue, start_before, start_pacing};
 use crate::limits::{BENCH_DRAWS_MAX, BENCH_FAILURE_PAUSE, BENCH_FILL_TRIES_MAX, BENCH_OP_MAX};
 use crate::resource_usage::cpu_us;
 use crate::targets::{OperationError, ReadView, Target};
-use tetrarch_runtime::{Env, Moment, Rng};
+use tetrarch_runtime::{Env, Moment};
 use tetrarch_wire::Outcome;
 
 /// The step from one key to the next, so that neighbouring keys are not used together: the first of
@@ -53,15 +53,6 @@ pub enum Load {
         /// The duration.
         duration: Duration,
     },
-    /// The same with transfers between random accounts.
-    Transfers {
-        /// The number of callers.
-        callers: u64,
-        /// The number of accounts, at least two.
-        accounts: u64,
-        /// The duration.
-        duration: Duration,
-    },
     /// PUTs begin at a rate.
     Open {
         /// The number of callers.
@@ -86,7 +77,6 @@ impl Load {
         match self {
             Self::Closed { callers, .. }
             | Self::Batches { callers, .. }
-            | Self::Transfers { callers, .. }
             | Self::Open { callers, .. }
             | Self::Fill { callers, .. } => callers,
         }
@@ -145,7 +135,6 @@ impl LoadDriver {
         match self.load {
             Load::Closed { callers, puts, .. } => self.closed(&mut caller, callers, puts).await,
             Load::Batches { size, .. } => self.batches(&mut caller, size).await,
-            Load::Transfers { accounts, .. } => self.transfers(&mut caller, accounts).await,
             Load::Open { .. } => self.open(&mut caller).await,
             Load::Fill { size, .. } => self.fill(&mut caller, size).await,
         }
@@ -163,17 +152,6 @@ impl LoadDriver {
             } else {
                 self.get(caller, now).await;
             }
-        }
-    }
-
-    async fn transfers(&self, caller: &mut CallerState, accounts: u64) {
-        let rng = Rng::seeded(caller.number);
-        while let Some(now) = start_before(&self.env, self.until) {
-            let from = rng.below(accounts);
-            let [from, to] = [from, (from + 1 + rng.below(accounts - 1)) % accounts]
-                .map(|n| format!("accounts/{n}"));
-            let result = caller.connection.transfer(&from, &to).await;
-            self.record(caller.number, now, result.map(|()| true)).await;
         }
     }
 
@@ -374,9 +352,7 @@ pub async fn phase_after(
     let sequences = if connections.routed() { connections.sites() } else { 1 };
     let began = env.clock.now() + warmup;
     let until = match load {
-        Load::Closed { duration, .. }
-        | Load::Batches { duration, .. }
-        | Load::Transfers { duration, .. } => began + duration,
+        Load::Closed { duration, .. } | Load::Batches { duration, .. } => began + duration,
         Load::Open { duration, .. } => began + duration + BENCH_OP_MAX,
         Load::Fill { .. } => began,
     };

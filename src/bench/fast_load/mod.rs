@@ -23,6 +23,7 @@ mod node_connection;
 mod phase_result;
 pub mod target_adapter;
 pub mod tetrarch;
+pub(crate) mod transfers;
 
 use std::fmt::Debug;
 use std::future::{Future, poll_fn};
@@ -58,9 +59,14 @@ pub trait LoadConnection: Send {
     /// Reads a key, linearizably.
     async fn get(&mut self, key: &str) -> Result<Option<&[u8]>, OperationError>;
 
-    /// Changes two keys in one transaction, as a transfer between them does.
+    /// Subtracts one from a key and adds it to another, atomically. A missing key counts as 0.
     async fn transfer(&mut self, _from: &str, _to: &str) -> Result<(), OperationError> {
         Err(OperationError::NotApplied("this store has no transactions".to_owned()))
+    }
+
+    /// Returns how often its transfers were tried again because an account had changed.
+    fn retries(&self) -> u64 {
+        0
     }
 
     /// Adds a write to the next batch.
@@ -87,6 +93,11 @@ pub trait LoadConnections: Send + Sync + Debug {
     /// no batches.
     fn batch_max(&self, _value_bytes: usize) -> u64 {
         0
+    }
+
+    /// Returns whether the store adds to numbers itself, so that a transfer needs no read.
+    fn can_add(&self) -> bool {
+        true
     }
 
     /// Returns the connection with this number, from 0; the numbers are distributed over the sites.

@@ -152,6 +152,7 @@ pub async fn compare(
             let (groups, seed) = (settings.groups, settings.seed);
             let protection = Protection::default();
             let options = test_cluster::TestClusterOptions {
+                program: None,
                 nodes,
                 groups,
                 rtt,

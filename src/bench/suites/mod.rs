@@ -10,6 +10,7 @@ pub mod replay;
 pub mod run_lists;
 pub mod scale;
 pub mod security;
+pub mod sites;
 pub mod storage;
 pub mod trace_file;
 pub mod ttl;

@@ -17,6 +17,7 @@ pub(super) mod replay;
 pub(super) mod report;
 pub(super) mod scale;
 pub(super) mod security;
+mod sites;
 mod table;
 mod ttl;
 
@@ -40,6 +41,8 @@ pub(super) enum BenchCommand {
     Load(load::LoadArgs),
     /// Compares the latency and lost writes of the consistency modes, on a temporary local cluster.
     Compare(compare::CompareArgs),
+    /// Measures latency at each of three sites and throughput on hot keys, on a temporary local cluster.
+    Sites(sites::SitesArgs),
     /// Compares Tetrarch with another store, measured in turn on this machine.
     #[command(subcommand)]
     Peer(peer::PeerCommand),
@@ -67,6 +70,7 @@ pub(super) async fn run(command: BenchCommand, env: &Env) -> Result<(), CommandE
         BenchCommand::Kv(args) => kv::run(args, env).await,
         BenchCommand::Load(args) => load::run(args, env).await,
         BenchCommand::Compare(args) => compare::run(args, env).await,
+        BenchCommand::Sites(args) => sites::run(args, env).await,
         BenchCommand::Peer(command) => peer::run(command, env).await,
         BenchCommand::Elections(args) => elections::run(args, env).await,
         BenchCommand::Growth(args) => growth::run(args, env).await,

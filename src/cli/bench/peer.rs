@@ -265,7 +265,7 @@ fn cells(row: &Row) -> [String; 4] {
 }
 
 /// Formats the median with its range, if there is one.
-fn spread(spread: &Spread, unit: &str) -> String {
+pub(super) fn spread(spread: &Spread, unit: &str) -> String {
     let Some(median) = spread.median else { return "-".to_owned() };
     let range = match (spread.least, spread.most) {
         (Some(least), Some(max)) if spread.values.len() > 1 => {

@@ -130,6 +130,7 @@ impl DevSettings {
         }
         let args = [self.serve_args(node, &dir), files.serve_args(node)].concat();
         NodeCommand {
+            program: None,
             node,
             nodes: self.nodes,
             args,

@@ -38,7 +38,7 @@ pub(crate) const PLAIN: ClientBehaviour =
     ClientBehaviour { pinned: true, idempotency_keys: false, http2: false };
 
 /// The namespace of a Tetrarch cluster that gets the load: the one that every cluster has.
-const NAMESPACE: &str = "default";
+pub(crate) const NAMESPACE: &str = "default";
 
 /// The pause between two looks at a cluster that is not at rest yet.
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -97,6 +97,7 @@ pub(crate) struct TetrarchCluster {
 /// Returns the options of three plain nodes.
 pub(crate) fn options(root: PathBuf, groups: u64) -> test_cluster::TestClusterOptions {
     test_cluster::TestClusterOptions {
+        program: None,
         nodes: NODES,
         groups: Some(groups),
         rtt: Duration::ZERO,

@@ -10,15 +10,15 @@ use super::{BATCH, BATCHES, Bench, CONNECTIONS};
 use crate::fast_load::LoadConnections;
 use crate::fast_load::driver::{Load, PhaseResult, phase};
 use crate::fast_load::expected_values::ExpectedValues;
+use crate::fast_load::transfers::{
+    Accounts, HOT_ACCOUNTS, HOT_CALLERS, TransferLoad, TransferResult,
+};
 use crate::progress::ProgressEvent;
 use crate::resource_usage::ResourceCounters;
 use crate::stats::ratio;
 
-/// The callers and the accounts of transfers that seldom meet.
-const MANY_ACCOUNTS: (u64, u64) = (CONNECTIONS, 10_000);
-
-/// Those of transfers that always do.
-const HOT_ACCOUNTS: (u64, u64) = (64, 10);
+/// The accounts of transfers that seldom meet.
+const MANY_ACCOUNTS: u64 = 10_000;
 
 /// Measures the phases of one cluster that are loads.
 pub(super) struct LoadPhases<'a> {
@@ -50,6 +50,11 @@ impl LoadPhases<'_> {
         report: &mut PeerReport,
     ) -> PhaseResult {
         let result = phase(self.bench.env, connections, self.expected, self.pids, load).await;
+        self.note_failures(&result, report);
+        result
+    }
+
+    fn note_failures(&self, result: &PhaseResult, report: &mut PeerReport) {
         report.wrong += result.wrong;
         if result.failed() > 0 {
             let why = result.first_error.as_deref().unwrap_or("no reason given");
@@ -58,7 +63,6 @@ impl LoadPhases<'_> {
             self.bench.progress.on_event(ProgressEvent::Remark(text.clone()));
             report.remarks.push(text);
         }
-        result
     }
 
     pub(super) async fn run(
@@ -124,7 +128,7 @@ impl LoadPhases<'_> {
             }
         }
         if includes(ComparisonPhase::Transfer) {
-            measured.transfers = self.transfers(report).await?;
+            self.compare_transfers(measured, report).await?;
         }
         if includes(ComparisonPhase::Fill) {
             report_step("filling".to_owned());
@@ -137,27 +141,62 @@ impl LoadPhases<'_> {
         Ok(())
     }
 
-    async fn transfers(&self, report: &mut PeerReport) -> Result<Transfers, String> {
+    async fn compare_transfers(
+        &self,
+        measured: &mut Measured,
+        report: &mut PeerReport,
+    ) -> Result<(), String> {
+        let connections = self.cluster.connections(1).await?;
         // The JSON gateway of etcd is used without transactions.
-        if self.cluster.connections(1).await?.batch_max(1) == 0 {
-            return Ok(Transfers::default());
+        if connections.batch_max(1) == 0 {
+            return Ok(());
         }
         self.bench.report_step(format!("{}: transfers", self.name));
+        measured.checked_transfers = self.transfers(false, report).await?;
+        measured.transfers = match connections.can_add() {
+            true => measured.checked_transfers,
+            false => self.transfers(true, report).await?,
+        };
+        Ok(())
+    }
+
+    async fn transfers(
+        &self,
+        is_blind: bool,
+        report: &mut PeerReport,
+    ) -> Result<Transfers, String> {
         let duration = self.bench.settings.conditions.duration;
         let short = duration / 3;
-        let load = |(callers, accounts), duration| Load::Transfers { callers, accounts, duration };
-        self.phase(load(MANY_ACCOUNTS, short), report).await?;
-        let many = self.phase(load(MANY_ACCOUNTS, duration), report).await?;
+        let load = |callers, prefix, count, duration| {
+            let accounts = Accounts::Random { prefix, count };
+            TransferLoad { callers, accounts, warmup: duration / 3, duration, is_blind }
+        };
+        let many =
+            self.transfer(load(CONNECTIONS, "accounts/", MANY_ACCOUNTS, duration), report).await?;
         let put =
             self.phase(Load::Closed { callers: 1, puts: 100, duration: short }, report).await?;
-        let alone = self.phase(load((1, MANY_ACCOUNTS.1), short), report).await?;
-        let hot = self.phase(load(HOT_ACCOUNTS, short), report).await?;
+        let alone = self.transfer(load(1, "alone/", MANY_ACCOUNTS, short), report).await?;
+        let hot = self.transfer(load(HOT_CALLERS, "hot/", HOT_ACCOUNTS, duration), report).await?;
         Ok(Transfers {
-            per_s: Some(many.per_second()),
-            alone_to_put: Some(alone.quantile_ms(0.5) / put.quantile_ms(0.5)),
-            hot_per_s: Some(hot.per_second()),
-            hot_longest_ms: Some(hot.quantile_ms(1.0)),
-            hot_failed: Some(ratio(hot.failed(), 1)),
+            per_s: Some(many.phase.per_second()),
+            tries: many.tries_per_transfer(),
+            alone_to_put: Some(alone.phase.quantile_ms(0.5) / put.quantile_ms(0.5)),
+            hot_per_s: Some(hot.phase.per_second()),
+            hot_tries: hot.tries_per_transfer(),
+            hot_longest_ms: Some(hot.phase.quantile_ms(1.0)),
+            hot_failed: Some(ratio(hot.phase.failed(), 1)),
         })
+    }
+
+    async fn transfer(
+        &self,
+        load: TransferLoad,
+        report: &mut PeerReport,
+    ) -> Result<TransferResult, String> {
+        let connections = self.cluster.connections(load.callers).await?;
+        let result = load.run(connections, self.bench.env).await?;
+        report.checked += result.checked;
+        self.note_failures(&result.phase, report);
+        Ok(result)
     }
 }

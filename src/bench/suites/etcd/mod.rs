@@ -179,7 +179,8 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
                 .to_owned(),
             fault_phases::remark(),
             "No PUT carries an idempotency key: etcd has none.".to_owned(),
-            "A transfer adds to two numbers; for etcd, which cannot add, it is a transaction of two puts.".to_owned(),
+            "A transfer adds to two numbers, which etcd cannot do. In the rows of real transfers its clients read, compare \
+             and retry, and all balances are checked; in the other rows they send two blind puts.".to_owned(),
             format!(
                 "A batch is one request with {BATCH} PUTs; for etcd, a transaction, which accepts at most \
                  {BENCH_PEER_TXN_OPS_MAX} by default."

@@ -72,6 +72,15 @@ impl Spread {
         let (least, most) = (known().min_by(f64::total_cmp), known().max_by(f64::total_cmp));
         Self { median: median(known().collect()), least, most, values }
     }
+
+    /// Returns the ratios to other values, pair by pair.
+    pub(crate) fn divided_by(&self, other: &Self) -> Self {
+        let ratios = self.values.iter().zip(&other.values).map(|(one, two)| {
+            let (one, two) = one.zip(*two)?;
+            (two > 0.0).then(|| one / two)
+        });
+        Self::of(ratios.collect())
+    }
 }
 
 /// A compared figure.
@@ -149,8 +158,10 @@ pub struct Measured {
     pub plain_put_per_s: Option<f64>,
     /// GETs per second of the same clients.
     pub plain_get_per_s: Option<f64>,
-    /// The figures of transactions that change two keys.
+    /// The figures of transactions that change two keys; for etcd, by blind puts.
     pub transfers: Transfers,
+    /// The same with checked balances; for etcd, by read, compare and retry.
+    pub checked_transfers: Transfers,
 }
 
 /// The figures of transactions that change two keys.
@@ -159,6 +170,8 @@ pub struct Measured {
 pub struct Transfers {
     /// Transfers per second with many callers and many accounts.
     pub per_s: Option<f64>,
+    /// The tries for one of these.
+    pub tries: Option<f64>,
     /// The median latency of a single caller's transfers, divided by that of its PUTs.
     pub alone_to_put: Option<f64>,
     /// Transfers per second between few accounts.
@@ -167,6 +180,8 @@ pub struct Transfers {
     pub hot_longest_ms: Option<f64>,
     /// Those of them that failed.
     pub hot_failed: Option<f64>,
+    /// The tries for one that succeeded.
+    pub hot_tries: Option<f64>,
 }
 
 /// The longest gap of waiting clients after each fault, in milliseconds.
@@ -293,7 +308,24 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
         same_metric("hot keys: failed", "transfers", |m| m.transfers.hot_failed, Unjudged),
     ]);
     rows.extend(plain_rows(pairs));
+    rows.extend(checked_transfer_rows(pairs));
     rows
+}
+
+/// Returns the rows of the transfers whose balances were checked.
+fn checked_transfer_rows(pairs: &[Pair]) -> [Row; 7] {
+    let rows: [(&str, &str, MetricReader); 7] = [
+        ("256 callers", "/s", |m| m.checked_transfers.per_s),
+        ("256 callers: tries", "each", |m| m.checked_transfers.tries),
+        ("1 client: p50 to PUT p50", "x", |m| m.checked_transfers.alone_to_put),
+        ("hot keys", "/s", |m| m.checked_transfers.hot_per_s),
+        ("hot keys: tries", "each", |m| m.checked_transfers.hot_tries),
+        ("hot keys: longest", "ms", |m| m.checked_transfers.hot_longest_ms),
+        ("hot keys: failed", "transfers", |m| m.checked_transfers.hot_failed),
+    ];
+    rows.map(|(what, unit, metric)| {
+        row(pairs, &format!("real transfers, {what}"), unit, metric, metric, Threshold::Unjudged)
+    })
 }
 
 /// Returns the rows of plain clients, beside the only clients of etcd.
@@ -313,16 +345,11 @@ fn row(
     peer: MetricReader,
     threshold: Threshold,
 ) -> Row {
-    let our_values: Vec<_> = pairs.iter().map(|pair| ours(&pair.ours)).collect();
-    let peer_values: Vec<_> = pairs.iter().map(|pair| peer(&pair.peer)).collect();
-    let ratios = our_values.iter().zip(&peer_values).map(|(one, two)| {
-        let (one, two) = one.zip(*two)?;
-        (two > 0.0).then(|| one / two)
-    });
+    let our_values = Spread::of(pairs.iter().map(|pair| ours(&pair.ours)).collect());
+    let peer_values = Spread::of(pairs.iter().map(|pair| peer(&pair.peer)).collect());
     let judges_ratio = matches!(threshold, Threshold::MinRatio(..) | Threshold::MaxRatio(..));
-    let ratio =
-        Some(Spread::of(ratios.collect())).filter(|ratio| judges_ratio || ratio.median.is_some());
-    let our_values = Spread::of(our_values);
+    let ratio = Some(our_values.divided_by(&peer_values))
+        .filter(|ratio| judges_ratio || ratio.median.is_some());
     let reached =
         threshold.reached(ratio.as_ref().and_then(|ratio| ratio.median), our_values.median);
     let [least, aim] = threshold.format();
@@ -330,7 +357,7 @@ fn row(
         what: what.to_owned(),
         unit: unit.to_owned(),
         ours: our_values,
-        peer: Spread::of(peer_values),
+        peer: peer_values,
         ratio,
         least,
         aim,

@@ -1,0 +1,103 @@
+//! `tetrarch bench sites`: measures latency at each of three sites, and throughput on hot keys.
+//!
+//! Promises: the table goes to standard output. The exit code is 1 when a read returned a wrong value, or a request
+//! without contention failed; it does not depend on the figures.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use comfy_table::{CellAlignment, Table, presets};
+use serde_json::json;
+
+use super::super::{CommandError, print};
+use super::flags::ReportFormat;
+use super::peer::spread;
+use super::progress::RunProgressBar;
+use super::{command_line, duration, finish, note_debug_build};
+use tetrarch_bench::suites::sites::{Settings, SitesPhase, SitesReport, measure};
+use tetrarch_runtime::Env;
+
+#[derive(Debug, Args)]
+pub(crate) struct SitesArgs {
+    /// The simulated round-trip time between sites, in milliseconds.
+    #[arg(long, default_value_t = 80, value_parser = clap::value_parser!(u64).range(..=500))]
+    rtt_ms: u64,
+    /// Only these phases: write, idle, transaction, orders, transfer [default: all].
+    #[arg(long, value_delimiter = ',', value_parser = phase)]
+    phases: Vec<SitesPhase>,
+    /// Another Tetrarch binary, which is measured in turn with this one.
+    #[arg(long, value_name = "PATH")]
+    other: Option<PathBuf>,
+    /// How many times each phase is measured.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// The duration of each load.
+    #[arg(long, default_value = "10s", value_parser = duration)]
+    duration: Duration,
+    /// The time without requests before each write of the phase `idle`.
+    #[arg(long, default_value = "10s", value_parser = duration)]
+    idle: Duration,
+    /// The data directory of the nodes: use the disk to be measured.
+    #[arg(long, default_value = "./bench-sites", value_name = "DIR")]
+    data: PathBuf,
+    #[command(flatten)]
+    format: ReportFormat,
+}
+
+fn phase(name: &str) -> Result<SitesPhase, String> {
+    let phase = SitesPhase::ALL.into_iter().find(|phase| phase.name() == name);
+    phase
+        .ok_or_else(|| format!("choose among {}", SitesPhase::ALL.map(SitesPhase::name).join(", ")))
+}
+
+pub(crate) async fn run(args: SitesArgs, env: &Env) -> Result<(), CommandError> {
+    // A bare file name would be looked up in PATH.
+    let other = args.other.map(|path| {
+        path.canonicalize()
+            .map_err(|error| CommandError::usage(format!("--other {}: {error}", path.display())))
+    });
+    let chosen = |phase: &SitesPhase| args.phases.is_empty() || args.phases.contains(phase);
+    let settings = Settings {
+        other: other.transpose()?,
+        rtt: Duration::from_millis(args.rtt_ms),
+        phases: SitesPhase::ALL.into_iter().filter(chosen).collect(),
+        rounds: args.rounds.into(),
+        duration: args.duration,
+        idle: args.idle,
+        root: args.data,
+        command: command_line(),
+    };
+    note_debug_build();
+    let progress_bar = RunProgressBar::new();
+    let report = finish(measure(&settings, env, &progress_bar), &progress_bar).await?;
+    if args.format.json {
+        print::json(&json!(report));
+    } else {
+        show(&report, &settings);
+    }
+    Ok(())
+}
+
+fn show(report: &SitesReport, settings: &Settings) {
+    let columns = if settings.other.is_some() { 4 } else { 2 };
+    let mut table = Table::new();
+    let headers = ["", "this binary", "other binary", "ratio"];
+    table.load_preset(presets::NOTHING).set_header(headers.into_iter().take(columns));
+    for row in &report.rows {
+        let [ours, other] = [&row.ours, &row.other].map(|values| spread(values, row.unit));
+        table.add_row(
+            [row.what.clone(), ours, other, spread(&row.ratio, "x")].into_iter().take(columns),
+        );
+    }
+    for column in table.column_iter_mut().skip(1) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    print::lines(table);
+    print::note(format!(
+        "Round-trip time {} ms; a site's latency is the median for its slowest groups; {} on {} cores.",
+        settings.rtt.as_millis(),
+        report.build,
+        report.machine.cores
+    ));
+}
