@@ -79,7 +79,12 @@ class Store:
     def without(self, node: int) -> Iterator[None]:
         """Kills a node, waits for the failover, and starts the node again after the block."""
         kill(self.cluster.processes.pop(node))
-        wait_for("new leaders", lambda: all(g["leader"] not in (None, node) for g in self.cluster.status()["groups"]))
+
+        def has_failed_over() -> bool:
+            leaders = {group["leader"] for group in self.cluster.status().get("groups", [])}
+            return bool(leaders) and leaders.isdisjoint({None, node})
+
+        wait_for("new leaders", has_failed_over)
         yield
         self.cluster.start(node)
         wait_for("the cluster", self.cluster.is_whole)
@@ -101,7 +106,7 @@ class Vault:
         }
         path = servers.directory / f"vault-{port}.json"
         path.write_text(json.dumps(settings))
-        # Without the last one, a library of Vault starts a D-Bus daemon that outlives it.
+        # Without a bus address, a library of Vault starts a D-Bus daemon that outlives it.
         env = {"PATH": os.environ["PATH"], "HOME": str(servers.directory), "DBUS_SESSION_BUS_ADDRESS": "/dev/null"}
         self.process = servers.start(path.stem, ["vault", "server", f"-config={path}"], env=env)
         self.wait_until("uninitialized", 501)
@@ -195,7 +200,7 @@ class Client:
         if result != wanted and f'"{wanted}"' not in result:
             raise Failure(f"etcd-client, {line}: {result}, not {wanted}")
 
-    def is_waiting(self, start: str) -> None:
+    def expect_waiting(self, start: str) -> None:
         """Fails if the client has printed such a line although it is second in the queue."""
         wait_for("a holder and a waiter", lambda: self.store.count(f"{LOCK}/") == 2)
         expect(f"the output of the waiter in {self.log}", self.printed(start), [])
@@ -204,13 +209,13 @@ class Client:
 def locks(store: Store, client: Client, leader: int) -> None:
     client.call("lock first")
     other = Client(store, "etcdctl-lock", store.etcdctl("lock", "--ttl=60", LOCK))
-    other.is_waiting(LOCK)
+    other.expect_waiting(LOCK)
     client.call("unlock first")
     other.wait_for(LOCK)
     client.send("lock second")
-    client.is_waiting("lock second")
+    client.expect_waiting("lock second")
     with store.without(leader):
-        client.is_waiting("lock second")
+        client.expect_waiting("lock second")
         other.process.terminate()
         expect("the lock after the failover", client.wait_for("lock second: "), "ok")
         client.call("unlock second")
@@ -223,15 +228,15 @@ def elections(store: Store, client: Client, leader: int) -> None:
     client.wait_for("observed a")
     other = Client(store, "etcdctl-elect", store.etcdctl("elect", LOCK, "c"))
     client.call("proclaim b")
-    other.is_waiting(LOCK)
+    other.expect_waiting(LOCK)
     client.call("resign")
     other.wait_for(LOCK)
     client.call("leader other", "c")
     client.call("proclaim late", "election: not leader")
     client.send("campaign d")
-    client.is_waiting("campaign d")
+    client.expect_waiting("campaign d")
     with store.without(leader):
-        client.is_waiting("campaign d")
+        client.expect_waiting("campaign d")
         other.process.terminate()
         expect("the campaign after the failover", client.wait_for("campaign d: "), "ok")
         client.wait_for("observed d")

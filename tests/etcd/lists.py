@@ -71,7 +71,8 @@ class Store:
         self.process = process
         self.url = f"http://127.0.0.1:{port}"
         self.peak_mib = 0
-        wait_for("the store", lambda: urllib.request.urlopen(f"{self.url}/health", timeout=10).read())
+        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        wait_for("the store", lambda: direct.open(f"{self.url}/health", timeout=10).read())
         options = [("grpc.max_receive_message_length", -1), ("grpc.enable_http_proxy", 0)]
         self.channel = grpc.insecure_channel(f"127.0.0.1:{port}", options)
 
@@ -122,7 +123,8 @@ def start_etcd(servers: Servers) -> Store:
 def list_secrets(servers: Servers, arguments: argparse.Namespace) -> None:
     require("kube-apiserver", "openssl")
     store = start_tetrarch(servers, arguments.binary)
-    threading.Thread(target=store.cap_memory, daemon=True).start()
+    cap = threading.Thread(target=store.cap_memory, daemon=True)
+    cap.start()
     names = [f"s{number:06}" for number in range(arguments.megabytes * 10**6 // SECRET_BYTES)]
 
     def data(name: str) -> bytes:
@@ -151,6 +153,8 @@ def list_secrets(servers: Servers, arguments: argparse.Namespace) -> None:
     print(f"listed {len(listed)} Secrets, {arguments.megabytes} MB; the node's peak is {store.peak_mib} MiB")
     if listed != names or store.process.poll() is not None:
         raise Failure("the list is wrong, or the node has ended")
+    if not cap.is_alive():
+        raise Failure("the memory was not capped: that needs RssAnon in /proc/PID/status")
 
 
 def list_in_pages(store: Store, keys: list[bytes]) -> None:
@@ -181,6 +185,8 @@ def compare_cpu(servers: Servers, arguments: argparse.Namespace) -> None:
             seconds[name] += (store.cpu_seconds() - before) / arguments.rounds
     for name, mean in seconds.items():
         print(f"{name}: {mean:.3f} CPU seconds for a list of {len(keys)} keys of {len(value)} bytes")
+    if not all(seconds.values()):
+        raise Failure("the lists are too short to measure: raise --keys or --rounds")
     print(f"Tetrarch / etcd: {seconds['Tetrarch'] / seconds['etcd']:.2f}")
 
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from compare import EVERYTHING, encode, expect_equal
-from servers import BASE_PORT, NETWORK_ERRORS, OTHER_PORT, Failure, Json, Servers
+from servers import BASE_PORT, OTHER_PORT, Failure, Json, Servers
 from servers import argument_parser, kill, require, run_test, wait_for
 
 LAYOUTS = {"etcd": BASE_PORT + 11, "kubernetes": BASE_PORT + 21}
@@ -52,7 +52,9 @@ def call(port: int, path: str, request: Json, has_certificate: bool = True) -> J
 def refuses_connection(port: int, has_certificate: bool) -> bool:
     try:
         call(port, "kv/range", EVERYTHING, has_certificate)
-    except NETWORK_ERRORS:
+    except ssl.SSLCertVerificationError:
+        return False  # The client has refused the server.
+    except (ssl.SSLError, ConnectionResetError, BrokenPipeError):
         return True
     return False
 
@@ -166,7 +168,7 @@ def fill(numbers: random.Random) -> None:
 
 def test(servers: Servers, arguments: argparse.Namespace) -> None:
     require("etcd", "etcdctl", "etcdutl", "openssl")
-    migration = Migration(servers, str(Path(arguments.binary).resolve()))
+    migration = Migration(servers, arguments.binary)
     os.chdir(servers.directory)
     create_certificates(migration.binary)
     migration.start_etcd("source", SOURCE)

@@ -164,10 +164,12 @@ def run_test(test: Callable[[Servers, argparse.Namespace], None], arguments: arg
     print(f"seed {arguments.seed}", flush=True)
     directory = Path(tempfile.mkdtemp(prefix="tetrarch-etcd-"))
     try:
-        if not shutil.which(arguments.binary):
+        binary = shutil.which(arguments.binary)
+        if not binary:
             raise Failure(
                 f"{arguments.binary} is not a program: `cargo build --release` builds target/release/tetrarch"
             )
+        arguments.binary = os.path.abspath(binary)
         with ExitStack() as cleanup:
             test(Servers(directory, cleanup), arguments)
     except (Failure, *NETWORK_ERRORS) as failure:
