@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use super::limits::{CALL_MAX, DRIVER_REST};
+use super::limits::{ACTIVATION_ROUND_TRIPS, CALL_MAX, RETRY_MAX};
 use super::messages;
 use crate::raft::groups::Groups;
 use tetrarch_model::{Command, GroupId, OWNED_KEY};
@@ -30,7 +30,7 @@ pub(super) async fn help_leaders(groups: &Arc<Groups>) {
     loop {
         changes.mark_unchanged();
         if !waiting(groups).is_empty() {
-            tokio::time::sleep(DRIVER_REST).await;
+            tokio::time::sleep(groups.time_limit(RETRY_MAX, ACTIVATION_ROUND_TRIPS)).await;
             activate(groups, waiting(groups).into_iter()).await;
         } else if changes.changed().await.is_err() {
             return;

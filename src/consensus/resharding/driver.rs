@@ -1,7 +1,8 @@
 //! Plans reshardings and takes their steps, at the leader of the system group.
 //!
 //! Promises: everything that a later driver needs is in the catalog, and each step may be repeated. Parents are
-//! unsealed only after the catalog has the abort. An operation whose parents stay sealed for long is aborted.
+//! unsealed only after the catalog has the abort. An operation whose parents stay sealed for long is aborted,
+//! and at once if a copier is suspected while they may be sealed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +11,8 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::copier::{CopyOrder, CopyReport};
 use super::limits::{
-    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, DRAIN_MAX, DRIVER_REST, DRIVER_TICK, IMPORT_MAX,
-    RETRY_FIRST, SEALED_MAX, STEP_ROUND_TRIPS, SUGGESTION_STABLE,
+    ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX, CALL_MAX, COPIER_SILENCE_MAX, DRAIN_MAX, DRIVER_REST,
+    DRIVER_TICK, IMPORT_MAX, RETRY_FIRST, SEALED_MAX, STEP_ROUND_TRIPS, SUGGESTION_STABLE,
 };
 use super::messages::{self, ReshardProgress, ReshardStage, step};
 use super::{activation, retired};
@@ -50,6 +51,7 @@ async fn drive(groups: &Arc<Groups>) {
         if let Some(catalog) = &catalog {
             retired::observe(groups, catalog);
         }
+        let has_operation = catalog.as_ref().is_some_and(|it| it.resharding.operation.is_some());
         let is_leading = groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
         let progress = match catalog.filter(|_| is_leading) {
             Some(catalog) => {
@@ -61,7 +63,7 @@ async fn drive(groups: &Arc<Groups>) {
             matches!(it.stage, ReshardStage::Copying | ReshardStage::Undoing)
         };
         // A new leader must soon unseal what the last one has left.
-        let pause = if running.is_some() || progress.as_ref().is_some_and(is_busy) {
+        let pause = if has_operation || progress.as_ref().is_some_and(is_busy) {
             DRIVER_TICK
         } else {
             DRIVER_REST
@@ -78,6 +80,8 @@ struct Driver {
     groups: Arc<Groups>,
     /// When the copiers last answered all.
     heard: Moment,
+    /// Whether this driver or an earlier one may have drained or sealed parents, so that requests wait.
+    may_be_sealed: bool,
     /// The pause after the next abort, and the end of the one after the last.
     backoff: Backoff,
     paused_until: Moment,
@@ -90,7 +94,14 @@ impl Driver {
         let (now, backoff) =
             (groups.env().clock.now(), Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX));
         let groups = Arc::clone(groups);
-        Self { groups, heard: now, backoff, paused_until: now, suggested: None }
+        Self {
+            groups,
+            heard: now,
+            may_be_sealed: true,
+            backoff,
+            paused_until: now,
+            suggested: None,
+        }
     }
 
     fn now(&self) -> Moment {
@@ -110,7 +121,7 @@ impl Driver {
             Some(operation) if operation.is_aborted => self.undo(operation).await,
             Some(operation) => return self.advance(catalog, operation).await,
             None => {
-                self.heard = self.now();
+                (self.heard, self.may_be_sealed) = (self.now(), false);
                 self.drop_old_parents(catalog).await;
                 self.plan(catalog).await
             }
@@ -194,8 +205,11 @@ impl Driver {
             (Ok(_), None) if self.now().since(self.heard) > IMPORT_MAX => {
                 Err("a copier does not begin".to_owned())
             }
-            // The last driver may have sealed the parents.
-            (Err(reason), None) if self.now().since(self.heard) > SEALED_MAX => Err(reason),
+            (Err(reason), None)
+                if self.may_be_sealed || self.now().since(self.heard) > COPIER_SILENCE_MAX =>
+            {
+                Err(reason)
+            }
             _ => Ok(()),
         };
         if let Err(reason) = result {
@@ -222,8 +236,31 @@ impl Driver {
         catalog: &Catalog,
         operation: &Operation,
     ) -> Result<(), String> {
-        let nodes: Vec<NodeId> = catalog.present_nodes().map(|(node, _)| node).collect();
-        let limit = |least| self.groups.transport().time_limit(&nodes, least, STEP_ROUND_TRIPS);
+        self.may_be_sealed = true;
+        let copying: Vec<NodeId> = operation.parents.values().copied().collect();
+        let (began, copies) = tokio::select! {
+            biased;
+            sealed = self.seal_parents(operation) => sealed?,
+            reason = messages::suspicion(&self.groups, &copying) => return Err(reason),
+        };
+        let newest = self.groups.catalog().borrow().clone();
+        let indexes = verified(newest.as_deref().unwrap_or(catalog), operation, &copies)?;
+        if !self.change(ReshardCommand::Commit { operation: operation.id, indexes }).await {
+            return Err("the catalog did not take the commit".to_owned());
+        }
+        activation::activate(&self.groups, operation.children.keys().copied()).await;
+        let paused_ms = self.now().since(began).as_millis();
+        tracing::info!(children = ?operation.children.keys(), paused_ms, "resharding is committed");
+        self.backoff = Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX);
+        Ok(())
+    }
+
+    /// Returns when the seals began, and for each parent the index of its seal with the report of its copier.
+    async fn seal_parents(
+        &self,
+        operation: &Operation,
+    ) -> Result<(Moment, Vec<(u64, CopyReport)>), String> {
+        let limit = |least| self.groups.time_limit(least, STEP_ROUND_TRIPS);
         // This finds a child without a leader before requests wait for it, and wakes the quiesced ones.
         let deadline = self.now() + IMPORT_MAX;
         let probed = operation
@@ -243,16 +280,7 @@ impl Driver {
             .map(|(parent, node)| self.seal(operation, *parent, *node, began + limit));
         let copies = tokio::time::timeout(limit, try_join_all(copies)).await;
         let copies = copies.map_err(|_elapsed| "the last rows were not copied in time")??;
-        let newest = self.groups.catalog().borrow().clone();
-        let indexes = verified(newest.as_deref().unwrap_or(catalog), operation, &copies)?;
-        if !self.change(ReshardCommand::Commit { operation: operation.id, indexes }).await {
-            return Err("the catalog did not take the commit".to_owned());
-        }
-        activation::activate(&self.groups, operation.children.keys().copied()).await;
-        let paused_ms = self.now().since(began).as_millis();
-        tracing::info!(children = ?operation.children.keys(), paused_ms, "resharding is committed");
-        self.backoff = Backoff::new(ABORT_PAUSE_FIRST, ABORT_PAUSE_MAX);
-        Ok(())
+        Ok((began, copies))
     }
 
     async fn drain(

@@ -17,8 +17,14 @@ pub(super) const CHANGED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The pause of a copier that has caught up.
 pub(super) const COPIER_TICK: Duration = Duration::from_millis(20);
 
-/// How long a copier tries one import, and the driver waits for a copier that does not answer.
+/// How long a copier tries one import, and the driver waits for a copier that does not begin.
 pub(super) const IMPORT_MAX: Duration = Duration::from_secs(15);
+
+/// How long the driver waits for a copier that does not answer, while the parents surely serve.
+pub(super) const COPIER_SILENCE_MAX: Duration = Duration::from_secs(4);
+
+/// The round trips that the driver gets for the activation of the children, before their replicas do it.
+pub(super) const ACTIVATION_ROUND_TRIPS: u32 = 3;
 
 /// Longest wait for one answer of another node, apart from its round trips.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(2);

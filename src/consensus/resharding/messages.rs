@@ -1,7 +1,8 @@
 //! The requests of a resharding between nodes, and the proposal of a command to a group that is led anywhere.
 //!
-//! Promises: every request may be repeated.
+//! Promises: every request may be repeated. None waits for a node that is suspected.
 
+use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -45,6 +46,23 @@ pub enum ReshardStage {
 /// The index and the reply of a proposal, or the leader that is known and why it has failed.
 pub(crate) type ProposalResult = Result<(u64, Bytes), (Option<NodeId>, String)>;
 
+/// Waits until one of some nodes is suspected, and returns that as the reason of a failure.
+pub(super) async fn suspicion(groups: &Groups, nodes: &[NodeId]) -> String {
+    let mut suspects = groups.transport().suspects();
+    loop {
+        if let Some(node) = nodes.iter().find(|node| is_suspected(groups, **node)) {
+            return format!("node {node} does not answer");
+        }
+        if suspects.changed().await.is_err() {
+            return pending().await;
+        }
+    }
+}
+
+fn is_suspected(groups: &Groups, node: NodeId) -> bool {
+    groups.transport().suspicion(node).is_some()
+}
+
 /// Calls another node.
 async fn ask<Q, R>(
     groups: &Groups,
@@ -54,9 +72,13 @@ async fn ask<Q, R>(
 ) -> Result<R, String> {
     let transport = groups.transport().as_ref();
     let timeout = transport.time_limit(&[node], CALL_MAX * 2, 4);
-    call.call(transport, node, request, timeout)
-        .await
-        .map_err(|error| format!("node {node}: {error}"))
+    tokio::select! {
+        biased;
+        reply = call.call(transport, node, request, timeout) => {
+            reply.map_err(|error| format!("node {node}: {error}"))
+        }
+        reason = suspicion(groups, std::slice::from_ref(&node)) => Err(reason),
+    }
 }
 
 async fn propose_at(groups: &Groups, node: NodeId, id: GroupId, command: Bytes) -> ProposalResult {
@@ -91,6 +113,8 @@ pub(super) async fn propose(
     let attempts = async {
         let (mut backoff, mut hint) = (Backoff::new(RETRY_FIRST, RETRY_MAX), groups.leader(group));
         for turn in 0.. {
+            let known = groups.leader(group);
+            hint = hint.filter(|node| !is_suspected(groups, *node));
             if let Some(node) = hint.or_else(|| replica_in_turn(groups, group, turn)) {
                 (hint, last) =
                     match Box::pin(propose_at(groups, node, group, command.clone())).await {
@@ -98,7 +122,8 @@ pub(super) async fn propose(
                         Err(failure) => failure,
                     };
             }
-            tokio::time::sleep(backoff.pause()).await;
+            let elected = tokio::time::timeout(backoff.pause(), other_leader(groups, group, known));
+            hint = elected.await.ok().or(hint);
             backoff.grow();
         }
         None
@@ -108,13 +133,27 @@ pub(super) async fn propose(
     Ok((index, Reply::decode(&reply).map_err(|error| error.to_string())?))
 }
 
+/// Waits until a replica here knows another leader.
+async fn other_leader(groups: &Groups, group: GroupId, known: Option<NodeId>) -> NodeId {
+    let other = async {
+        let mut leader = groups.watch_leader(group)?;
+        *leader.wait_for(|now| now.is_some() && *now != known).await.ok()?
+    };
+    match other.await {
+        Some(leader) => leader,
+        None => pending().await,
+    }
+}
+
 /// Returns the preferred leader of a group, and in later turns its other replicas that are connected.
 fn replica_in_turn(groups: &Groups, group: GroupId, turn: usize) -> Option<NodeId> {
     let catalog = groups.catalog().borrow().clone()?;
     let entry = catalog.hosted_group(group)?;
     let nodes = std::iter::once(&entry.preferred).chain(&entry.replicas).copied();
-    let is_reachable =
-        |node: &NodeId| *node == groups.node() || groups.transport().is_connected(*node);
+    let is_reachable = |node: &NodeId| {
+        *node == groups.node()
+            || (groups.transport().is_connected(*node) && !is_suspected(groups, *node))
+    };
     let nodes: Vec<NodeId> = nodes.filter(is_reachable).collect();
     nodes.get(turn.checked_rem(nodes.len())?).copied()
 }
