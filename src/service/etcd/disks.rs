@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tetrarch_model::NodeId;
 
 use super::EtcdNamespace;
-use crate::health::MachineReport;
+use crate::health::{MachineReport, lack_room};
 use crate::rpc_channels::HEALTH_REPORT;
 
 impl EtcdNamespace {
@@ -44,12 +44,8 @@ impl EtcdNamespace {
         let is_asked = |node: &NodeId| *node == self.service.node() || !leaders.is_suspected(*node);
         let nodes = groups.iter().copied().flatten().copied().filter(is_asked).collect();
         let machines = self.machines(nodes).await;
-        let is_full = |it: &&MachineReport| it.disk_usage.is_some_and(|usage| usage.available == 0);
-        groups.iter().any(|replicas| {
-            let reports = replicas.iter().filter_map(|node| machines.get(node));
-            let full = reports.clone().filter(is_full).count();
-            full > 0 && reports.count() - full <= replicas.len() / 2
-        })
+        let is_full = |node: &NodeId| machines.get(node).map(MachineReport::is_disk_full);
+        groups.iter().any(|replicas| lack_room(replicas.iter().map(is_full)))
     }
 }
 

@@ -131,19 +131,31 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
     })
 }
 
+/// Returns whether full disks leave voters without a majority that has room. Each item says whether a voter is full,
+/// and is `None` for a silent one.
+pub(crate) fn lack_room(voters: impl Iterator<Item = Option<bool>> + Clone) -> bool {
+    let count = |full| voters.clone().filter(|is_full| *is_full == Some(full)).count();
+    count(true) > 0 && count(false) <= voters.count() / 2
+}
+
+impl MachineReport {
+    /// Returns whether the disk has no room for writes.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.disk_usage.is_some_and(|usage| usage.available == 0)
+    }
+}
+
 /// Returns the problem that groups take no writes, since each of their majorities has a full disk.
 fn full_disks(facts: &Facts) -> Option<Problem> {
-    let is_full = |node: &NodeId| {
-        let usage = facts.reports.get(node).and_then(|report| report.machine.disk_usage);
-        usage.is_some_and(|usage| usage.available == 0)
-    };
     let is_silent =
         |node: &NodeId| facts.view.nodes.iter().any(|it| it.id == *node && it.answered.is_none());
+    let is_full = |node: &NodeId| {
+        let is_full = facts.reports.get(node).is_some_and(|report| report.machine.is_disk_full());
+        (is_full || !is_silent(node)).then_some(is_full)
+    };
     let groups = facts.view.groups.iter().filter(|group| !group.slots.is_empty());
-    let is_blocked = groups.flat_map(|group| &group.voter_sets).any(|voters| {
-        let with_room = voters.iter().filter(|node| !is_full(node) && !is_silent(node));
-        voters.iter().any(is_full) && with_room.count() <= voters.len() / 2
-    });
+    let is_blocked =
+        groups.flat_map(|group| &group.voter_sets).any(|it| lack_room(it.iter().map(is_full)));
     is_blocked.then(|| Problem {
         code: "disks_full",
         severity: Severity::Critical,

@@ -36,7 +36,7 @@ use crate::cluster::NodeInfo;
 pub use backup_place::BackupPlace;
 pub use backup_record::BackupTimes;
 pub use machines::BACKUP_LATE;
-pub(crate) use machines::schedule;
+pub(crate) use machines::{lack_room, schedule};
 pub(crate) use namespaces::{eventual, listed_links};
 pub use report::{BackupReport, DescribeMachine, EventualHealth, HealthReport, MachineReport};
 pub use shared_limits::LimitUsage;
