@@ -109,6 +109,18 @@ impl Response {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
+    /// Returns the value of a metric in a response of `/metrics`.
+    pub fn metric(&self, name: &str) -> Option<u64> {
+        let text = self.text();
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+        Some(value.parse().expect("the metric is a whole number"))
+    }
+
+    /// Returns the age that a stale read states, if it knows one.
+    pub fn age(&self) -> Option<Duration> {
+        self.header("kv-read")?.split_once("age-ms=")?.1.parse().ok().map(Duration::from_millis)
+    }
+
     /// Returns the error code in the body; it is empty for a success.
     pub fn code(&self) -> String {
         self.problem().map(|problem| problem.code.to_string()).unwrap_or_default()
@@ -123,4 +135,35 @@ pub fn duration_text(duration: Duration) -> String {
 /// Returns the path of a key in the namespace `default`.
 pub fn key_path(key: &str) -> String {
     format!("/v1/ns/default/keys/{key}")
+}
+
+/// A kind of linearizable read of one key that takes no log entry.
+#[derive(Clone, Copy, Debug)]
+pub enum Read {
+    Get,
+    Scan,
+    Snapshot,
+}
+
+impl Read {
+    /// All kinds.
+    pub const ALL: [Self; 3] = [Self::Get, Self::Scan, Self::Snapshot];
+
+    /// Returns the request.
+    pub fn call(self, namespace: &str, key: &str) -> Call {
+        let base = format!("/v1/ns/{namespace}");
+        match self {
+            Self::Get => Call::get(&format!("{base}/keys/{key}")),
+            Self::Scan => Call::get(&format!("{base}/keys?prefix={key}")),
+            Self::Snapshot => Call::get(&format!("{base}/keys?prefix={key}&snapshot=1")),
+        }
+    }
+
+    /// Returns the value in a response, or else its whole body.
+    pub fn value(self, response: &Response) -> String {
+        if matches!(self, Self::Get) {
+            return response.text();
+        }
+        response.json()["items"][0]["value"].as_str().map_or_else(|| response.text(), str::to_owned)
+    }
 }

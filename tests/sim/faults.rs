@@ -52,7 +52,7 @@ pub fn end_faults(world: &Arc<World>) {
     world.trace.log("all faults have ended");
     world.activity.lock().has_faults = false;
     world.network.heal_all();
-    world.limit_bandwidth();
+    world.reset_links();
     for id in world.used() {
         world.set_slow(id, None);
         world.disk(id).set_budget(None);
@@ -96,7 +96,7 @@ async fn inject(world: &Arc<World>, fault: &Fault) -> Option<()> {
             let (from, to) = (NodeId(*from), NodeId(*to));
             world.network.set_slow(from, to, Some((*time / 2, *time)));
             sleep(lasts).await;
-            world.network.set_slow(from, to, None);
+            world.reset_delay(from.0, to.0);
         }
         FaultKind::Loss(per_million) => {
             world.network.set_loss(*per_million);

@@ -94,7 +94,8 @@ fn one_seed_with_a_join_keeps_all_guarantees() {
 fn one_seed_with_all_features_keeps_all_guarantees() {
     let is_small_and_complete = |seed: &u64| {
         let plan = swarm::draw::plan(*seed);
-        plan.features.len() == swarm::features::ALL.len()
+        let mut all = swarm::features::ALL.iter().map(|(name, _)| *name);
+        all.all(|name| name == swarm::features::ETCD_LARGE || plan.features.contains(&name))
             && plan.ids().len() == 3
             && plan.lasts.as_secs() < 10
     };

@@ -12,6 +12,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::draw::{draw_faults, draw_membership_faults};
+use super::sites::Sites;
 
 /// The kind of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,8 @@ pub struct Plan {
     pub memtable_bytes: usize,
     /// The range of the delay of a message.
     pub delay: (Duration, Duration),
+    /// What distant sites add to the delays and the syncs.
+    pub sites: Sites,
     /// The bytes that each link carries in a second; `None` for no limit.
     pub bandwidth: Option<u64>,
     /// Whether a client writes to an eventual namespace.
@@ -249,6 +252,7 @@ impl Plan {
             keep_entries: *pick(&mut rng, &[0, 4, 20, 200]),
             memtable_bytes: *pick(&mut rng, &[4 << 10, 32 << 10, 1 << 20]),
             delay: (ms(0), ms(slowest)),
+            sites: Sites::default(),
             bandwidth: None,
             has_eventual_namespace: false,
             sync: (ms(0), ms(sync_slowest)),
@@ -336,6 +340,7 @@ impl fmt::Display for Plan {
             self.has_eventual_namespace,
             self.lasts,
         )?;
+        writeln!(f, "  {:?}", self.sites)?;
         if self.mix == Mix::Swarm {
             writeln!(f, "  features: {}", self.features.join(","))?;
         }

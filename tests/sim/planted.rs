@@ -7,6 +7,7 @@
 use crate::scenarios::run_in_child;
 use crate::simulation::child::RunSpec;
 use crate::simulation::plan::{FaultKind, Mix};
+use crate::simulation::swarm::features::{ETCD_LARGE, HOT_KEYS};
 use crate::simulation::sweep::Sweep;
 
 /// The number of seeds that may detect a bug.
@@ -145,6 +146,26 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         scenario: "reads::a_follower_in_a_minority_serves_no_stale_read",
         message: "a stale read",
     },
+    Detection {
+        bug: "notice-before-flush",
+        scenario: "follower_commit::no_write_is_lost_with_the_power_of_the_leader",
+        message: "committed on a quorum",
+    },
+    Detection {
+        bug: "commit-before-own-flush",
+        scenario: "follower_commit::no_write_is_lost_with_the_power_of_the_follower",
+        message: "committed on a quorum",
+    },
+    Detection {
+        bug: "notice-not-recorded",
+        scenario: "follower_commit::no_read_misses_a_commit_that_only_a_follower_knows",
+        message: "a stale read",
+    },
+    Detection {
+        bug: "older-term-counted",
+        scenario: "follower_commit::entries_of_an_older_term_stay_uncommitted_on_two_disks",
+        message: "committed stays",
+    },
 ];
 
 #[test]
@@ -183,6 +204,7 @@ fn feature_finds(
         // A run that fills its disks takes several times as long.
         let is_slow = feature != "full_disks" && plan.features.contains(&"full_disks");
         !is_slow
+            && !plan.features.contains(&ETCD_LARGE)
             && plan.features.contains(&feature)
             && plan.faults.iter().any(|it| is_needed(&it.kind))
     });
@@ -231,6 +253,13 @@ fn swarm_finds_a_wrong_row_that_health_reports() {
 #[test]
 fn swarm_finds_a_lease_that_ends_on_a_full_disk() {
     feature_finds("full_disks", "renewal-needs-room", |_| true, "a renewed lease has ended");
+}
+
+#[test]
+fn swarm_finds_wrong_conditions_in_a_batch() {
+    for bug in ["batch-ignores-earlier", "batch-trusts-votes"] {
+        feature_finds(HOT_KEYS, bug, |_| true, "hot_keys: ");
+    }
 }
 
 #[test]

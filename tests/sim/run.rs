@@ -20,6 +20,7 @@ use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{Client, Oracle};
+use super::counters::{self, Counters};
 use super::dead_nodes::{self, Rest, data};
 use super::faults;
 use super::members::Changes;
@@ -69,6 +70,8 @@ pub struct Outcome {
     pub lasted: Duration,
     /// The faults that each feature has met.
     pub pairs: BTreeSet<Pair>,
+    /// What the nodes have counted during the faults.
+    pub counters: Counters,
 }
 
 /// Runs a plan on this thread.
@@ -87,7 +90,7 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
     let world = World::new(plan, Trace::begin(trace));
     let oracle = Arc::new(Mutex::new(Oracle::default()));
     world.trace.log(&world.plan.to_string());
-    world.limit_bandwidth();
+    world.reset_links();
     for id in 1..=world.plan.nodes {
         world.start_node(id);
     }
@@ -110,7 +113,7 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
         text.push_str(if is_reported { "; health reports it" } else { "; health is silent" });
     }
     let (hash, lines) = world.trace.number();
-    let oracle = oracle.lock();
+    let (oracle, activity) = (oracle.lock(), world.activity.lock());
     Outcome {
         violation,
         hash,
@@ -119,7 +122,8 @@ async fn simulate(plan: Plan, trace: Option<&str>) -> Outcome {
         sent: oracle.sent,
         changes: world.member_history().changes(),
         lasted: world.trace.now(),
-        pairs: world.activity.lock().pairs(),
+        pairs: activity.pairs(),
+        counters: activity.counters.clone(),
     }
 }
 
@@ -143,7 +147,11 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
     let clients: Vec<_> =
         (1..=world.plan.clients).map(|id| tokio::spawn(client(id).run())).collect();
     let faults = async {
-        faults::run(world).await;
+        tokio::select! {
+            biased;
+            () = faults::run(world) => {}
+            () = counters::follow(world) => {}
+        }
         sleep(CALM).await;
         stopping.store(world.plan.mix != Mix::Faults, Ordering::Relaxed);
     };

@@ -20,6 +20,7 @@
 pub mod call;
 pub mod child;
 pub mod clients;
+pub mod counters;
 pub mod dead_nodes;
 pub mod draw;
 pub mod entropy;
@@ -37,6 +38,7 @@ pub mod request;
 pub mod rest;
 pub mod run;
 pub mod shrink;
+pub mod sites;
 pub mod swarm;
 pub mod sweep;
 pub mod timeline;

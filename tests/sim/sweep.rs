@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::child::{self, RunSpec};
+use super::counters::Counters;
 use super::members::Changes;
 use super::plan::Mix;
 use super::run::Outcome;
@@ -43,6 +44,8 @@ pub struct Total {
     pub lasted: Duration,
     /// The faults that each feature has met.
     pub coverage: Coverage,
+    /// What the nodes have counted during the faults.
+    pub counters: Counters,
     /// Seeds that violated a guarantee.
     pub failed: Vec<(u64, Outcome)>,
 }
@@ -84,6 +87,9 @@ impl Sweep {
             total.lasted += outcome.lasted;
             for pair in &outcome.pairs {
                 *total.coverage.0.entry(pair.clone()).or_default() += 1;
+            }
+            for (name, count) in &outcome.counters {
+                *total.counters.entry(name.clone()).or_default() += count;
             }
             if outcome.violation.is_some() {
                 total.failed.push((seed, outcome));

@@ -9,14 +9,20 @@ use std::time::{Duration, Instant};
 use tetrarch_testkit::{number, seed};
 
 use crate::simulation::child::RunSpec;
+use crate::simulation::counters::{self, FOLLOWER_REPLIES};
 use crate::simulation::plan::Mix;
 use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
+use crate::simulation::swarm::features::{HOT_KEYS, SITES};
 use crate::simulation::sweep::{Sweep, Total, processors};
 use crate::{command, seeds};
 
 /// The default number of seeds of a sweep without a time budget.
 const SEEDS: u64 = 20;
+
+/// The numbers of random runs and of swarm runs from which a sweep must have covered what only some seeds have.
+const COVERING_SEEDS: u64 = 12;
+const COVERING_SWARM_SEEDS: u64 = 40;
 
 /// The default limit of the runs that look for the faults that a failure needs.
 const SHRINK_RUNS: usize = 20;
@@ -65,6 +71,7 @@ pub fn check_seeds(mix: Mix, seeds: impl Iterator<Item = u64> + Send) -> Total {
         total.lasted,
         total.failed.len()
     );
+    println!("during the faults: {:?}", total.counters);
     if mix == Mix::Swarm {
         println!("{}", total.coverage);
     }
@@ -85,17 +92,36 @@ fn chosen_seeds() -> impl Iterator<Item = u64> + Send {
         .take_while(move |_| started.elapsed() < Duration::from_secs(seconds))
 }
 
+fn check_counted(total: &Total, names: &[&str]) {
+    for name in names {
+        assert!(total.counters.get(*name) > Some(&0), "{name} never rose during the faults");
+    }
+}
+
 #[test]
 #[ignore = "long: runs random faults with `TETRARCH_SIM_SEEDS` seeds"]
 fn random_runs() {
-    assert!(check_seeds(Mix::Faults, chosen_seeds()).seeds > 0, "no seed has run");
+    let total = check_seeds(Mix::Faults, chosen_seeds());
+    assert!(total.seeds > 0, "no seed has run");
+    if total.seeds >= COVERING_SEEDS {
+        check_counted(&total, &[FOLLOWER_REPLIES]);
+    }
 }
 
 #[test]
 #[ignore = "long: runs random features under random faults with `TETRARCH_SIM_SEEDS` seeds"]
 fn swarm_runs() {
-    let coverage = check_seeds(Mix::Swarm, chosen_seeds()).coverage;
-    assert!(!coverage.0.is_empty(), "no feature has met a fault");
+    let total = check_seeds(Mix::Swarm, chosen_seeds());
+    assert!(!total.coverage.0.is_empty(), "no feature has met a fault");
+    if total.seeds >= COVERING_SWARM_SEEDS {
+        check_counted(&total, counters::NAMES);
+        for feature in [SITES, HOT_KEYS] {
+            assert!(
+                total.coverage.0.keys().any(|pair| pair.1 == feature),
+                "{feature} has met no fault"
+            );
+        }
+    }
 }
 
 #[test]

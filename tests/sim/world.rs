@@ -108,15 +108,6 @@ impl World {
         })
     }
 
-    /// Gives every link the bandwidth of the plan.
-    pub fn limit_bandwidth(&self) {
-        for from in self.machines.keys() {
-            for to in self.machines.keys().filter(|to| *to != from) {
-                self.network.set_bandwidth(NodeId(*from), NodeId(*to), self.plan.bandwidth);
-            }
-        }
-    }
-
     /// Returns a node's disk.
     pub fn disk(&self, id: u64) -> &SimDisk {
         &self.machines[&id].disk
@@ -163,7 +154,7 @@ impl World {
             return slow / 2 + slow.mul_f64(self.rng.lock().f64() / 2.0);
         }
         let spread = (longest - shortest).mul_f64(self.rng.lock().f64());
-        (shortest + spread).max(Duration::from_millis(1))
+        (shortest + spread + self.plan.sites.sync(id)).max(Duration::from_millis(1))
     }
 
     /// Returns the present runs, by node.

@@ -62,6 +62,7 @@ pub struct Cluster {
 impl Cluster {
     /// Starts all nodes, and waits until the cluster is founded.
     pub async fn start(world: Arc<World>) -> Self {
+        world.reset_links();
         let cluster =
             Self { world, paused: watch::Sender::default(), idempotency_keys: Cell::new(0) };
         for node in cluster.nodes() {
@@ -238,8 +239,6 @@ impl Cluster {
 
     /// Returns the value of a metric without labels at a node, if the node has it.
     pub async fn metric(&self, node: u64, name: &str) -> Option<u64> {
-        let text = self.decide_at(node, &Call::get("/metrics")).await.text();
-        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
-        Some(value.parse().expect("the metric is a whole number"))
+        self.decide_at(node, &Call::get("/metrics")).await.metric(name)
     }
 }

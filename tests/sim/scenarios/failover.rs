@@ -222,8 +222,7 @@ fn deposed_leader_states_the_true_age_of_a_read() {
             sleep(ms(50)).await;
             let outdated_for = replaced.elapsed().as_millis();
             let read = cluster.decide_at(leader, &call).await;
-            let header = read.headers["kv-read"].to_str().unwrap();
-            let age: u128 = header.split("age-ms=").nth(1).unwrap().parse().unwrap();
+            let age = read.age().unwrap().as_millis();
             assert_eq!(read.text(), "old");
             assert!(age >= outdated_for, "the age is too small: {age} for {outdated_for} ms");
         }

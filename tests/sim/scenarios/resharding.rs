@@ -2,6 +2,7 @@
 
 mod clients;
 mod disk_space;
+mod outages;
 mod retired;
 
 use std::time::Duration;

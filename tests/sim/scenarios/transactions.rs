@@ -27,7 +27,7 @@ enum Step {
     Finish,
 }
 
-fn transfer(from: &str, to: &str) -> Call {
+pub(super) fn transfer(from: &str, to: &str) -> Call {
     Call::post(TXN, &json!({"then": [{"patch": from, "add": -1}, {"patch": to, "add": 1}]}))
 }
 
@@ -35,13 +35,13 @@ fn amount(row: &Value) -> i64 {
     row["value"].as_str().map_or(0, |text| text.parse().unwrap())
 }
 
-async fn balances(cluster: &Cluster, node: u64, keys: &[String]) -> Vec<i64> {
+pub(super) async fn balances(cluster: &Cluster, node: u64, keys: &[String]) -> Vec<i64> {
     let gets: Vec<Value> = keys.iter().map(|key| json!({"get": key})).collect();
     let read = cluster.decide_at(node, &Call::post(TXN, &json!({"then": gets}))).await.json();
     read["results"].as_array().unwrap().iter().map(|result| amount(&result["row"])).collect()
 }
 
-fn has_row(cluster: &Cluster, group: u64, key: &[u8]) -> bool {
+pub(super) fn has_row(cluster: &Cluster, group: u64, key: &[u8]) -> bool {
     let node = cluster.world.leader(group).and_then(|node| cluster.world.node_run(node)?.up());
     node.is_some_and(|node| {
         node.groups().get(GroupId(group), key).is_ok_and(|row| row.value.is_some())

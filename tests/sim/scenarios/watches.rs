@@ -180,7 +180,7 @@ async fn catch_up(cluster: &Cluster, watchers: &[Watcher]) -> BTreeMap<u64, u64>
 }
 
 /// Opens a watch of all keys at a node; `Err` has the status of a refusal.
-async fn open(cluster: &Cluster, node: u64, since: &str) -> Result<BodyDataStream, u16> {
+pub(super) async fn open(cluster: &Cluster, node: u64, since: &str) -> Result<BodyDataStream, u16> {
     let call = Call::get(&format!("/v1/ns/default/watch?since={since}"));
     let router = cluster.world.node_run(node).unwrap().up().unwrap().router().clone();
     let Ok(response) =
@@ -192,7 +192,7 @@ async fn open(cluster: &Cluster, node: u64, since: &str) -> Result<BodyDataStrea
 }
 
 /// Returns the next event that is not a bookmark, if there is one within this time.
-async fn event_within(time: Duration, body: &mut BodyDataStream) -> Option<Value> {
+pub(super) async fn event_within(time: Duration, body: &mut BodyDataStream) -> Option<Value> {
     let next = async {
         loop {
             let event: Value =

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::features;
+use crate::simulation::counters::Counters;
 use crate::simulation::plan::FaultKind;
 
 /// The number of plans that together have every kind of fault.
@@ -24,6 +25,8 @@ pub type Pair = (String, String);
 pub struct Activity {
     /// Whether the faults have begun and not all ended.
     pub has_faults: bool,
+    /// What the nodes have counted during the faults.
+    pub counters: Counters,
     steps: Vec<(&'static str, Period)>,
     faults: Vec<(String, Period)>,
 }

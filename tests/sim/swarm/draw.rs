@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::features::{self, access};
+use super::features::{self, ETCD_LARGE, HOT_KEYS, SITES, access};
 use crate::simulation::plan::{Fault, FaultKind, FileKind, Mix, Plan, Target, pick};
+use crate::simulation::sites::Sites;
 
 const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
 
@@ -29,7 +30,10 @@ pub fn plan(seed: u64) -> Plan {
         features: features::ALL
             .iter()
             .map(|it| it.0)
-            .filter(|it| ![FULL_DISKS, access::NAME].contains(it) && rng.f64() < share)
+            .filter(|it| {
+                ![FULL_DISKS, access::NAME, SITES, HOT_KEYS, ETCD_LARGE].contains(it)
+                    && rng.f64() < share
+            })
             .collect(),
         heartbeat: ms(*pick(&mut rng, &[150, 300])),
         quiesce: pick(&mut rng, &[Some(100), Some(400), Some(2_000), None]).map(ms),
@@ -60,6 +64,18 @@ pub fn plan(seed: u64) -> Plan {
     }
     if rng.u8(0..3) == 0 {
         plan.features.push(access::NAME);
+    }
+    if rng.f64() < share {
+        plan.features.push(HOT_KEYS);
+    }
+    if rng.u8(0..3) == 0 {
+        plan.features.push(SITES);
+        plan = plan.at(Sites::draw(&mut rng));
+    }
+    if rng.u8(0..20) == 0 {
+        plan.features.retain(|it| ![FULL_DISKS, "etcd"].contains(it));
+        plan.features.push(ETCD_LARGE);
+        (plan.checkpoint_after_bytes, plan.memtable_bytes) = (1 << 20, 1 << 20);
     }
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan

@@ -1,5 +1,5 @@
 //! Through etcd's API, a compare-and-swap takes effect once, revisions grow, and a revision can be
-//! read until it is compacted. The modules check watches, ranges, leases and locks beside those compactions.
+//! read until it is compacted. The modules check watches, ranges, leases, locks and elections beside those compactions.
 
 mod leases;
 mod mirror;
@@ -30,26 +30,30 @@ struct Etcd {
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
-    let layout = *pick(&mut user.rng(), &["etcd", "kubernetes"]);
-    user.create(&json!({"name": ETCD_NAMESPACE, "layout": layout})).await?;
+    create_namespace(user).await?;
     Ok(Rc::new(Etcd::default()))
+}
+
+pub(super) async fn create_namespace(user: &User) -> Verdict {
+    let layout = *pick(&mut user.rng(), &["etcd", "kubernetes"]);
+    user.create(&json!({"name": ETCD_NAMESPACE, "layout": layout})).await
 }
 
 fn call(method: &str, body: &Value) -> Call {
     Call::post(&format!("/v3/{method}"), body)
 }
 
-fn encode(text: &str) -> String {
+pub(super) fn encode(text: &str) -> String {
     BASE64_STANDARD.encode(text)
 }
 
 /// Returns a field of bytes as text; the gateway omits an empty one.
-fn text(field: &Value) -> String {
+pub(super) fn text(field: &Value) -> String {
     String::from_utf8(BASE64_STANDARD.decode(field.as_str().unwrap_or("")).unwrap()).unwrap()
 }
 
 /// Repeats a call of the service KV until it succeeds.
-async fn kv(user: &User, method: &str, body: Value) -> Verdict<Value> {
+pub(super) async fn kv(user: &User, method: &str, body: Value) -> Verdict<Value> {
     let call = call(&format!("kv/{method}"), &body);
     Ok(user.until_ok(async || user.try_at(user.node(), &call).await).await?.json())
 }
@@ -60,7 +64,7 @@ async fn read(user: &User, key: &str, revision: u64) -> Verdict<Value> {
     Ok(kv(user, "range", range).await?["kvs"][0].clone())
 }
 
-fn number(version: &Value, field: &str) -> u64 {
+pub(super) fn number(version: &Value, field: &str) -> u64 {
     version[field].as_str().map_or(0, |text| text.parse().unwrap())
 }
 

@@ -3,12 +3,15 @@
 pub mod access;
 mod backups;
 mod etcd;
+mod etcd_large;
 mod eventual;
 mod exports;
 mod full_disks;
+mod hot_keys;
 mod locks;
 mod resharding;
 mod scans;
+mod sites;
 mod switches;
 mod transactions;
 mod ttls;
@@ -22,6 +25,13 @@ use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
 
 use super::user::{User, Verdict};
+
+/// The feature whose runs have distant sites.
+pub const SITES: &str = "sites";
+/// The feature with contended transactions.
+pub const HOT_KEYS: &str = "hot_keys";
+/// The feature with the most data, which is rare and excludes some others.
+pub const ETCD_LARGE: &str = "etcd_large";
 
 type SetUp = fn(&User) -> LocalBoxFuture<'_, Verdict<Rc<dyn Feature>>>;
 
@@ -46,7 +56,10 @@ pub const ALL: &[(&str, SetUp)] = features![
     exports,
     backups,
     verify,
-    full_disks
+    full_disks,
+    sites,
+    hot_keys,
+    etcd_large
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

@@ -1,5 +1,5 @@
-//! The keys of a lease last for its TTL from the last renewal, and end with it. A lock of the service Lock has one
-//! holder, and an abandoned one becomes free.
+//! The keys of a lease last for its TTL from the last renewal, and end with it. The services Lock and Election share a
+//! lock, which has one holder and becomes free if it is abandoned. Only an elected leader can proclaim a value.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -93,10 +93,12 @@ impl Leases {
     }
 
     async fn contend(&self, user: &User) -> Verdict<Step> {
+        let campaigns = user.rng().bool();
+        let method = if campaigns { "election/campaign" } else { "lock/lock" };
         let locked = user.until_ok(async || {
             let lease = grant(user).await?;
             let lock = json!({"name": encode(LOCK), "lease": lease.id.to_string()});
-            Ok((lease, attempt(user, "lock/lock", lock).await?))
+            Ok((lease, attempt(user, method, lock).await?))
         });
         let (lease, locked) = locked.await?;
         // A late response may be that of an earlier holder.
@@ -111,12 +113,40 @@ impl Leases {
             "lease {other} has the lock until {held_until:?}, and so has {}",
             lease.id
         );
+        if releases && campaigns {
+            return lead(user, &lease, &locked["leader"]).await;
+        }
         if releases {
             sleep(WORK).await;
             return Ok(attempt(user, "lock/unlock", json!({"key": locked["key"]})).await.into());
         }
         Ok(Step::Done)
     }
+}
+
+/// Proclaims a value, reads it at any node, and resigns.
+async fn lead(user: &User, lease: &Lease, leader: &Value) -> Verdict<Step> {
+    let value = encode(&user.fresh("value"));
+    let proclaim = || attempt(user, "election/proclaim", json!({"leader": leader, "value": value}));
+    let (proclaimed, ()) = tokio::join!(proclaim(), sleep(WORK));
+    let found = match proclaimed {
+        Ok(_) => attempt(user, "election/leader", json!({"name": encode(LOCK)})).await,
+        failed => failed,
+    };
+    let is_deposed = match &found {
+        Ok(found) => found["kv"]["key"] != leader["key"] || found["kv"]["value"] != value,
+        Err(why) => why.contains("election: no"),
+    };
+    ensure!(
+        !is_deposed || user.now() >= lease.until,
+        "{leader} proclaims {value}, and finds {found:?}"
+    );
+    let resigned = attempt(user, "election/resign", json!({"leader": leader})).await;
+    ensure!(
+        resigned.is_err() || proclaim().await.is_err(),
+        "{leader} proclaims after it has resigned"
+    );
+    Ok(found.and(resigned).into())
 }
 
 /// Waits until the keys of all leases have expired.

@@ -1,0 +1,44 @@
+//! Reads counters of the nodes while faults are in force, which show that a run has taken their code paths.
+//!
+//! Promises: a sum is never too high. It lacks what a node counted just before it stopped.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::request::{exchange, get};
+use super::world::World;
+
+/// The writes that a follower has answered without the leader's reply.
+pub const FOLLOWER_REPLIES: &str = "tetrarch_follower_replies_total";
+
+/// The transactions that were committed together with other contenders.
+const BATCHED: &str = "tetrarch_txn_batched_total";
+
+/// The counters that are read.
+pub const NAMES: &[&str] = &[FOLLOWER_REPLIES, BATCHED];
+
+const READ_EVERY: Duration = Duration::from_secs(3);
+
+/// Sums by name.
+pub type Counters = BTreeMap<String, u64>;
+
+/// Adds what the nodes count to the activity of the run, for ever.
+pub async fn follow(world: &World) {
+    let mut known = BTreeMap::new();
+    loop {
+        for run in world.node_runs() {
+            let response = exchange(world, run.id, get("/metrics")).await;
+            for name in NAMES {
+                let Some(now) = response.as_ref().ok().and_then(|it| it.metric(name)) else {
+                    continue;
+                };
+                let before = known.insert((run.number, name), now).unwrap_or(now);
+                *world.activity.lock().counters.entry((*name).to_owned()).or_default() +=
+                    now.saturating_sub(before);
+            }
+        }
+        sleep(READ_EVERY).await;
+    }
+}
