@@ -21,13 +21,13 @@ use crate::simulation::world::World;
 
 /// The hot key. Orders sort before and after it.
 const SOLD: &str = "sold";
-const SOLD_PATH: &str = "/v1/ns/shop/keys/sold";
+const SOLD_PATH: &str = "/v1/ns/orders/keys/sold";
 const CLIENTS: u64 = 14;
 /// The items that are for sale in a step.
 const STOCK: u64 = 7;
 
 #[derive(Default)]
-struct Shop {
+struct Orders {
     /// The acknowledged orders with their times, by the number of their item.
     sales: RefCell<BTreeMap<u64, (String, Duration)>>,
     /// The orders that certainly had no effect.
@@ -35,14 +35,14 @@ struct Shop {
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
-    user.create(&json!({"name": "shop"})).await?;
+    user.create(&json!({"name": "orders"})).await?;
     user.decide(&Call::put(SOLD_PATH, "0")).await?;
-    let shop = Rc::new(Shop::default());
-    user.datasets.borrow_mut().push(Rc::clone(&shop) as _);
-    Ok(shop)
+    let orders = Rc::new(Orders::default());
+    user.datasets.borrow_mut().push(Rc::clone(&orders) as _);
+    Ok(orders)
 }
 
-impl Shop {
+impl Orders {
     /// Returns whether it has bought an item. Some clients retry, and others try once, perhaps with too little time.
     async fn order(&self, user: &User, node: u64, limit: u64) -> Verdict<bool> {
         let mut rng = user.rng();
@@ -54,7 +54,7 @@ impl Shop {
             "then": [{"patch": SOLD, "add": 1}, {"put": order, "value": "1"}],
             "else": [{"get": SOLD}],
         });
-        let (mut call, retries) = (Call::post("/v1/ns/shop/txn", &body), rng.bool());
+        let (mut call, retries) = (Call::post("/v1/ns/orders/txn", &body), rng.bool());
         if retries {
             call = call.header("idempotency-key", &order);
         }
@@ -96,14 +96,14 @@ impl Shop {
 
     async fn check_snapshot(&self, user: &User) -> Verdict {
         let (began, read) = (user.now(), async |call: &Call| user.decide(call).await);
-        let items = scan("/v1/ns/shop/keys?snapshot=1&limit=1000", read).await?;
+        let items = scan("/v1/ns/orders/keys?snapshot=1&limit=1000", read).await?;
         Dataset::check(self, &user.world, &items, began..=user.now())
     }
 }
 
-impl Dataset for Shop {
+impl Dataset for Orders {
     fn namespace(&self) -> &'static str {
-        "shop"
+        "orders"
     }
 
     fn check(&self, _: &World, items: &Items, period: RangeInclusive<Duration>) -> Verdict {
@@ -120,7 +120,7 @@ impl Dataset for Shop {
 }
 
 #[async_trait(?Send)]
-impl Feature for Shop {
+impl Feature for Orders {
     fn pause(&self, _: &User) -> Duration {
         Duration::from_secs(2)
     }
