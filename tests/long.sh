@@ -10,6 +10,7 @@
 #
 #   build       only the builds; each other part begins with those that it needs
 #   harness     each workload of tetrarch-jepsen under each fault; the tests of the harness
+#   sites       workloads under each fault with a delay between the nodes, also beside the last release
 #   planted     the planted bugs, which simulation, unit tests and harness must find
 #   processes   the long tests with real processes; kills and power cuts; the page during outages
 #   upgrades    rolling upgrades from each release; the workloads under the nemesis `upgrade`
@@ -22,7 +23,7 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
-readonly DEFAULT_PARTS=(harness planted processes upgrades etcd scripts simulation unit)
+readonly DEFAULT_PARTS=(harness sites planted processes upgrades etcd scripts simulation unit)
 # The last one is the older release of the nemesis `upgrade`.
 readonly RELEASES=(0.1.0:f397150 0.2.0:c439987 0.3.0:393ef2cd)
 readonly OPTIMIZED=$PWD/target/long
@@ -95,7 +96,7 @@ wants() {
 # Names everything that the parts need and the machine lacks.
 check_prerequisites() {
   local programs=(git gcc curl python3) missing=() program
-  wants harness planted processes && programs+=(mkfs.ext4 losetup)
+  wants harness sites planted processes && programs+=(mkfs.ext4 losetup)
   wants harness && programs+=(ip nsenter)
   wants planted && programs+=(jq)
   wants processes && programs+=(promtool "${TETRARCH_CHROMIUM:-chromium}" "${TETRARCH_CHROMEDRIVER:-chromedriver}")
@@ -105,7 +106,7 @@ check_prerequisites() {
   wants scripts && programs+=(apt-cache)
   wants release && programs+=(dpkg adduser systemd-analyze kube-{apiserver,controller-manager} kubectl npm ip jq /usr/bin/time)
   for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
-  wants harness planted processes release && [ "$EUID" != 0 ] && missing+=(root)
+  wants harness sites planted processes release && [ "$EUID" != 0 ] && missing+=(root)
   wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
   wants etcd && ! python3 -c 'import grpc' 2>/dev/null && missing+=(grpcio)
   [ "${#missing[@]}" -gt 0 ] || return 0
@@ -139,7 +140,8 @@ build() {
   wants build planted && step "build of unit tests with planted bugs" build_tests planted --lib \
     --package=tetrarch-{consensus,model,service,storage} --features tetrarch-storage/planted-bugs
   for release in "${RELEASES[@]}"; do
-    wants build upgrades && step "build of release ${release%:*}" tests/older_binary.sh "${release#*:}"
+    wants build upgrades || { wants sites && [ "$release" = "${RELEASES[-1]}" ]; } || continue
+    step "build of release ${release%:*}" tests/older_binary.sh "${release#*:}"
   done
   wants release && step "build for users" cargo build --release --locked
   [ "$failures" = 0 ]
@@ -154,7 +156,7 @@ cluster_tests() {
 
 # matrix NAME ARGUMENT...: runs each workload until it has covered its faults, which a fixed time does not ensure.
 matrix() {
-  "$HARNESS" test-all --store "$state/$1" --resume --seed "$seed" --rate 200 --concurrency 5n \
+  "$HARNESS" test-all --store "$state/$1" --resume --seed "$seed" --rate 200 --concurrency "${clients:-5n}" \
     --until-ok "$(size 200 400)" --interval "$(size 4s 5s)" --time-limit 15m "${@:2}"
 }
 
@@ -236,6 +238,7 @@ cluster_steps() {
   wants harness && once "matrix" matrix matrix "${plans[@]}" --http2 --nodes 4 --jobs "$jobs"
   # Other faults in the same run would excuse an eventual node that does not answer during a partition.
   wants harness && once "availability during partitions" matrix partitions -w converge,loss -n partition --jobs 2
+  wants sites && site_steps
   wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
     --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m
   if wants processes; then
@@ -253,6 +256,17 @@ cluster_steps() {
       --older-binary "$(tests/older_binary.sh "${RELEASES[-1]#*:}")"
   fi
   wants unit && [ -n "$soak" ] && once "short unit tests" run_tests plain "kind(lib) - ($HARNESS_TESTS)"
+}
+
+# Followers answer writes only if the nodes are far apart. A run in which none does is not valid.
+site_steps() {
+  local clients=10n delay=(--link-delay 10ms --jobs "$jobs") few=(-w "register,append-hot") many=()
+  [ -n "$soak" ] || many=(-w "register,append-hot,bank-hot,idempotency,watch,lock,stale,etcd-register")
+  [ -z "$soak" ] || few=()
+  once "three sites" matrix sites "${delay[@]}" "${many[@]}" --nodes 3 -n partition,power,slow -n kill,pause,packet
+  once "four sites under each fault" matrix sites-covering "${delay[@]}" "${few[@]}" --nodes 4 --covering
+  once "three sites during upgrades" matrix sites-upgrade "${delay[@]}" -w register,append-spread --nodes 3 \
+    -n upgrade,partition,kill -n all --older-binary "$(tests/older_binary.sh "${RELEASES[-1]#*:}")"
 }
 
 # These steps and `script_steps` have few clusters at a time, and so run beside each other.

@@ -10,6 +10,7 @@
 //! violation in the fixed schedules or the logs, also if the run cannot be completed after it.
 
 mod after_faults;
+mod counters;
 mod observer;
 mod options;
 pub mod output_dir;
@@ -17,6 +18,7 @@ mod start;
 mod verdicts;
 mod workload_user;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +49,7 @@ use crate::report::{self, LogFinding, RunSummary};
 use crate::run::output_dir::RunDirectory;
 use crate::workload::{self, Workload};
 use after_faults::{final_state, recovery};
+use counters::Counters;
 use start::{run_name, start};
 use verdicts::{after_error, finding, judge};
 
@@ -69,6 +72,8 @@ struct RunObservations {
     history: History,
     final_reads: FinalReads,
     moves: Moves,
+    /// The increases of the nodes' required counters.
+    counted: BTreeMap<String, u64>,
     variations: VariationsCount,
     /// The number of responses over HTTP/2, if the clients had to use it.
     http2_responses: Option<u64>,
@@ -201,6 +206,7 @@ async fn check(
     verdicts.extend(known);
     verdicts.extend(seen.access.map(|access| access.verdict(&history)));
     let mut cases = workload.cases(&history);
+    cases.extend(seen.counted);
     cases.extend(seen.isolation.counts().clone());
     let evidence = Evidence {
         cases,
@@ -306,6 +312,7 @@ async fn perform(
 ) -> Result<RunObservations, RunError> {
     let mut rng = fastrand::Rng::with_seed(options.seed);
     workload.prepare(&api).await?;
+    let counters = Counters::required(&options.target, workload.as_ref(), cluster).await;
 
     progress.set_phase("testing");
     record_link_delay(&options.target, &recorder);
@@ -323,11 +330,12 @@ async fn perform(
         clients = clients.with_pacing(Arc::clone(&pacing));
     }
     progress.watch(Arc::clone(&recorder));
-    let observer = observer::observe(Arc::clone(cluster))?;
+    let observer = observer::observe(Arc::clone(cluster), counters)?;
     let (own_seed, mut own) = (rng.u64(..), rng.fork());
     let is_covered = |history: &History| {
         let evidence = evidence(options, &plan, workload.as_ref(), cluster, &observer.moves());
-        let evidence = Evidence { cases: workload.cases(history), ..evidence };
+        let cases = workload.cases(history).into_iter().chain(observer.cases()).collect();
+        let evidence = Evidence { cases, ..evidence };
         coverage(history, &evidence).validity == Validity::Valid && workload.may_end(history)
     };
     let repeating = repeat(&clients_api, &pacing, options.rate, own_seed);
@@ -335,6 +343,7 @@ async fn perform(
     // They change only while no client runs: a request and its retry in a batch are two requests.
     clients_api.variations().into_iter().for_each(Variations::begin);
     let healed = work_under_faults(options, &mut clients, repeating, inject, &is_covered).await?;
+    let counted = observer.cases();
     progress.set_phase("healing");
     let healed = if healed.is_ok() { cluster.heal().await } else { healed };
     clients.drain(DRAIN).await?;
@@ -353,6 +362,7 @@ async fn perform(
         history: recorder.take(),
         final_reads,
         moves,
+        counted,
         variations,
         http2_responses: options.http2.then(|| clients_api.http2_responses()),
         recovery,

@@ -186,6 +186,12 @@ fn optional_tls_is_invalid() {
 }
 
 #[test]
+#[ignore = "long: hot keys in a secure cluster of distant nodes, whose followers must answer writes"]
+fn distant_hot_keys_are_valid_under_partitions() {
+    run("append-hot", "partition", SHORT, &["--secure", "--link-delay=10ms"], Expected::Valid);
+}
+
+#[test]
 #[ignore = "long: the workload api under partition,pause,kill in a secure cluster"]
 fn whole_api_is_valid_under_partition_pause_and_kill() {
     run("api", "partition,pause,kill", LONG, &["--secure"], Expected::Valid);

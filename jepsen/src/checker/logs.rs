@@ -70,6 +70,10 @@ const ALLOWED: &[(&[&str], &str)] = &[
          whole, and the next start applies it from the log",
     ),
     (
+        &["openraft::core::raft_core", "the state machine worker stopped"],
+        "Raft's message after a failure of the state machine, whose own line is judged",
+    ),
+    (
         &["did not stop in time"],
         "a node that should stop while its disk or its peers hang is ended after its time limit",
     ),

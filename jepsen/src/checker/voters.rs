@@ -30,7 +30,7 @@ const GONE: &[&str] = &["replaced", "removed"];
 /// The states of nodes at rest.
 const AT_REST: &[&str] = &["active", "removed"];
 /// The system group, and the maximum number of its voters.
-const SYSTEM_GROUP: u64 = 0;
+pub(crate) const SYSTEM_GROUP: u64 = 0;
 const SYSTEM_VOTERS_MAX: usize = 5;
 
 /// The voters of every group.

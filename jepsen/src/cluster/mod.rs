@@ -311,6 +311,16 @@ impl Cluster {
             || was_ready && self.status_client.serves_eventual(url).await
     }
 
+    /// Returns the metrics of each node that answers.
+    pub async fn metrics(&self) -> Vec<(u32, String)> {
+        let urls = self.urls.all().into_iter();
+        let asked =
+            urls.map(
+                |(node, url)| async move { Some((node, self.status_client.metrics(&url).await?)) },
+            );
+        futures_util::future::join_all(asked).await.into_iter().flatten().collect()
+    }
+
     /// Returns the view of each node that answers.
     async fn views(&self) -> Vec<View> {
         let urls = self.urls.all();

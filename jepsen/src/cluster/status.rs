@@ -1,7 +1,7 @@
 //! Requests the state of nodes and cluster, outside of the history.
 //!
 //! Why it exists: faults are aimed at leaders, and the cluster has recovered only when all nodes
-//! are ready. Of the checkers only `moves` uses these requests. Relies on: `/readyz` and `/v1/cluster`.
+//! are ready. Of the checkers only `moves` uses these requests. Relies on: `/readyz`, `/metrics` and `/v1/cluster`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -172,6 +172,12 @@ impl StatusClient {
         let asked = self.http.send(asked.timeout(ANSWER_WITHIN)).await;
         let answer = asked.map_err(|error| words(&error))?;
         answer.json().await.map_err(|error| words(&error))
+    }
+
+    /// Returns the metrics of a node, if it answers.
+    pub(super) async fn metrics(&self, url: &str) -> Option<String> {
+        let asked = self.http.request(Method::GET, format!("{url}/metrics"));
+        self.http.send(asked.timeout(ANSWER_WITHIN)).await.ok()?.text().await.ok()
     }
 
     /// Requests a change of the cluster: `replace`, `remove` or `move`.

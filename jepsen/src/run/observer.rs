@@ -5,6 +5,7 @@
 //! Why it exists: a run that kills nodes but causes no leader change has tested nothing, and neither
 //! has one that changes the nodes but moves no replica.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::RunError;
+use super::counters::Counters;
 use crate::checker::access::{AccessFindings, AccessProbes};
 use crate::checker::moves::Moves;
 use crate::cluster::Cluster;
@@ -25,22 +27,26 @@ pub(super) struct Observer {
     stop: oneshot::Sender<()>,
     observing: JoinHandle<()>,
     moves: Arc<Mutex<Moves>>,
+    counters: Arc<Mutex<Counters>>,
     /// `None` if the cluster is not secure.
     access: Option<AccessProbes>,
 }
 
 /// Starts to observe.
-pub(super) fn observe(cluster: Arc<Cluster>) -> Result<Observer, RunError> {
+pub(super) fn observe(cluster: Arc<Cluster>, counters: Counters) -> Result<Observer, RunError> {
     let access = cluster.credentials().map(|own| AccessProbes::start(cluster.urls(), own));
     let failed = |error| RunError::Cluster(format!("the HTTP client cannot be created: {error}"));
     let access = access.transpose().map_err(failed)?;
     let (stop, mut stopped) = oneshot::channel();
     let moves = Arc::new(Mutex::new(Moves::default()));
-    let shared = Arc::clone(&moves);
+    let (has_counters, counters) = (!counters.is_empty(), Arc::new(Mutex::new(counters)));
+    let (shared, counted) = (Arc::clone(&moves), Arc::clone(&counters));
     let observing = tokio::spawn(async move {
         loop {
             cluster.follow_changes().await;
-            let groups = cluster.groups().await;
+            let metrics = async { if has_counters { cluster.metrics().await } else { Vec::new() } };
+            let (groups, metrics) = tokio::join!(cluster.groups(), metrics);
+            metrics.iter().for_each(|(node, text)| counted.lock().observe(*node, text));
             shared.lock().observe(groups);
             let ended = tokio::time::timeout(EVERY, &mut stopped).await;
             if ended.is_ok() {
@@ -48,13 +54,18 @@ pub(super) fn observe(cluster: Arc<Cluster>) -> Result<Observer, RunError> {
             }
         }
     });
-    Ok(Observer { stop, observing, moves, access })
+    Ok(Observer { stop, observing, moves, counters, access })
 }
 
 impl Observer {
     /// Returns what was seen so far.
     pub(super) fn moves(&self) -> parking_lot::MutexGuard<'_, Moves> {
         self.moves.lock()
+    }
+
+    /// Returns how much each required counter has increased so far.
+    pub(super) fn cases(&self) -> BTreeMap<String, u64> {
+        self.counters.lock().cases()
     }
 
     /// Stops, and returns what was seen, also of the access to a secure cluster. It is empty when

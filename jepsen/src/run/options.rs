@@ -10,6 +10,9 @@ use crate::cluster::{Backend, ClusterError};
 use crate::generator::Crashed;
 use crate::jobs::JobError;
 
+/// From this round-trip time on, followers answer writes and groups stay awake.
+const DISTANT: Duration = Duration::from_millis(5);
+
 /// The cluster under test.
 #[derive(Clone, Debug)]
 pub enum Target {
@@ -37,13 +40,18 @@ pub enum Target {
 }
 
 impl Target {
-    /// Returns whether the idle groups of every node quiesce; an older release may not.
+    /// Returns whether the nodes treat each other as distant.
+    pub(super) fn is_distant(&self) -> bool {
+        matches!(self, Self::Start { link_delay, .. } if link_delay.saturating_mul(2) >= DISTANT)
+    }
+
+    /// Returns whether the idle groups of every node quiesce; those of an older release or of distant nodes may not.
     pub(super) fn groups_quiesce(&self) -> bool {
         let Self::Start { older_binary: None, flags, environment, .. } = self else { return false };
         let variables = environment.iter().map(|(name, text)| format!("{name}={text}"));
         let is_off =
             |setting: String| setting.to_lowercase().replace('=', " ").contains("quiesce off");
-        !variables.chain([flags.join(" ")]).any(is_off)
+        !self.is_distant() && !variables.chain([flags.join(" ")]).any(is_off)
     }
 
     /// Returns whether the run can make every node serve etcd's API.

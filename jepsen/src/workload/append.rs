@@ -12,6 +12,7 @@
 //!
 //! In `append-spread` the keys have no tags, so that transactions span groups. A single operation is a plain
 //! GET or PATCH there, and some transactions of reads are scans with `snapshot=1`.
+//! `append-hot` is the same with one key that every transaction uses, beside others that few share.
 
 mod etcd;
 
@@ -37,6 +38,8 @@ const TAGS: i64 = 32;
 const SPREAD_TAGS: i64 = 3;
 /// The number of keys in use for each tag.
 const KEYS: usize = 3;
+/// Those of `append-hot`, of which the first is the hot one.
+const HOT_KEYS: usize = 16;
 /// The number of appends after which a key is replaced by a new one.
 const APPENDS: i64 = 64;
 /// The maximum number of operations of a transaction.
@@ -60,6 +63,7 @@ struct State {
 pub struct Append {
     state: Mutex<State>,
     is_spread: bool,
+    is_hot: bool,
     /// `None` for the native API.
     etcd: Option<EtcdLayout>,
 }
@@ -115,20 +119,27 @@ impl Append {
     pub fn spread() -> Self {
         Self { is_spread: true, ..Self::default() }
     }
+
+    /// Creates `append-hot`.
+    pub fn hot() -> Self {
+        Self { is_hot: true, ..Self::spread() }
+    }
 }
 
 impl State {
-    fn draw(&mut self, tags: i64, rng: &mut fastrand::Rng) -> Vec<Op> {
-        let tag = rng.i64(0..tags);
+    fn draw(&mut self, tags: i64, is_hot: bool, rng: &mut fastrand::Rng) -> Vec<Op> {
+        let (tag, count) = if is_hot { (0, HOT_KEYS) } else { (rng.i64(0..tags), KEYS) };
         let made = &mut self.made;
         let mut make = || {
             *made += 1;
             Key { key: *made * TAGS + tag, appended: 0 }
         };
-        let keys = self.tags.entry(tag).or_insert_with(|| (0..KEYS).map(|_| make()).collect());
+        let keys = self.tags.entry(tag).or_insert_with(|| (0..count).map(|_| make()).collect());
         let mut ops: Vec<Op> = Vec::new();
-        for _ in 0..rng.usize(1..=OPS) {
-            let index = rng.usize(..keys.len());
+        let length = rng.usize(1..=OPS);
+        let hot_place = is_hot.then(|| rng.usize(..length));
+        for place in 0..length {
+            let index = if hot_place == Some(place) { 0 } else { rng.usize(..keys.len()) };
             let key = keys.get_mut(index).expect("the index is below the length");
             let again = ops.iter().any(|op| op.key == key.key && op.append.is_some());
             if rng.bool() || again {
@@ -149,6 +160,7 @@ impl State {
 impl Workload for Append {
     fn name(&self) -> &'static str {
         match self.etcd {
+            None if self.is_hot => "append-hot",
             None if self.is_spread => "append-spread",
             None => "append",
             Some(EtcdLayout::Etcd) => "etcd-append",
@@ -164,6 +176,10 @@ impl Workload for Append {
         compaction_flags(self.etcd)
     }
 
+    fn has_hot_key(&self) -> bool {
+        self.is_hot
+    }
+
     fn crosses_groups(&self) -> bool {
         self.is_spread
     }
@@ -176,7 +192,8 @@ impl Workload for Append {
     }
 
     fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
-        let ops = self.state.lock().draw(if self.is_spread { SPREAD_TAGS } else { TAGS }, rng);
+        let tags = if self.is_spread { SPREAD_TAGS } else { TAGS };
+        let ops = self.state.lock().draw(tags, self.is_hot, rng);
         Some(Task {
             f: "txn".into(),
             value: Value::list(ops.iter().map(|op| op.value(Value::Nil))),

@@ -73,6 +73,16 @@ pub trait Workload: Send + Sync {
         None
     }
 
+    /// Returns whether its namespaces are eventual.
+    fn is_eventual(&self) -> bool {
+        false
+    }
+
+    /// Returns whether its transactions across groups all contend for one key.
+    fn has_hot_key(&self) -> bool {
+        false
+    }
+
     /// Returns whether it proves nothing under faults unless a node misses writes for a while.
     fn needs_absent_node(&self) -> bool {
         false
@@ -164,9 +174,11 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(set::Set::default()),
         Box::new(append::Append::default()),
         Box::new(append::Append::spread()),
+        Box::new(append::Append::hot()),
         Box::new(counter::Counter::default()),
         Box::new(bank::Bank::default()),
         Box::new(bank::Bank::spread()),
+        Box::new(bank::Bank::hot()),
         Box::new(idempotency::Idempotency::default()),
         Box::new(watch::Watch::default()),
         Box::new(lease::Lease::default()),

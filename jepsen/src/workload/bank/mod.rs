@@ -12,6 +12,8 @@
 //! In `bank-spread` the keys have no tags. Half of its transfers have a numeric condition instead, some reads
 //! are scans with `snapshot=1`, and single requests read an account and add nothing to it. Its reads have no
 //! position in one log, so only their totals are checked.
+//!
+//! `bank-hot` is the same with one bank and fewer reads, and every transfer is from or to one hot account.
 
 pub mod check;
 
@@ -36,12 +38,15 @@ pub(crate) const ACCOUNTS: i64 = 8;
 pub(crate) const START: i64 = 100;
 /// The maximum amount of a transfer.
 const MOST: i64 = 30;
+/// The transfers after which the next account is the hot one: the server treats a key by the place of its group.
+const HOT_TRANSFERS: i64 = 50;
 
 /// The workload.
 #[derive(Debug, Default)]
 pub struct Bank {
     transfers: Mutex<i64>,
     is_spread: bool,
+    is_hot: bool,
 }
 
 /// The accounts and the amount of a transfer.
@@ -72,6 +77,15 @@ impl Bank {
         Self { is_spread: true, ..Self::default() }
     }
 
+    /// Creates `bank-hot`.
+    pub fn hot() -> Self {
+        Self { is_hot: true, ..Self::spread() }
+    }
+
+    fn banks(&self) -> i64 {
+        if self.is_hot { 1 } else { BANKS }
+    }
+
     fn keys(&self, api: &Api, bank: i64) -> Keys {
         let prefix = if self.is_spread { format!("b{bank}/") } else { format!("{{b{bank}}}") };
         Keys { space: api.unique_name("bank"), prefix, is_spread: self.is_spread }
@@ -85,7 +99,15 @@ fn word(name: &str) -> Value {
 #[async_trait]
 impl Workload for Bank {
     fn name(&self) -> &'static str {
-        if self.is_spread { "bank-spread" } else { "bank" }
+        match (self.is_hot, self.is_spread) {
+            (true, _) => "bank-hot",
+            (false, true) => "bank-spread",
+            (false, false) => "bank",
+        }
+    }
+
+    fn has_hot_key(&self) -> bool {
+        self.is_hot
     }
 
     fn crosses_groups(&self) -> bool {
@@ -95,7 +117,7 @@ impl Workload for Bank {
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         let space = api.unique_name("bank");
         requests::namespace(api, &space, json!({})).await?;
-        for bank in 0..BANKS {
+        for bank in 0..self.banks() {
             for number in 0..ACCOUNTS {
                 let path = requests::key(&space, &self.keys(api, bank).account(number));
                 requests::value(api, &path, &START.to_string()).await?;
@@ -105,19 +127,20 @@ impl Workload for Bank {
     }
 
     fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
-        let bank = rng.i64(0..BANKS);
+        let bank = rng.i64(0..self.banks());
         if self.is_spread && rng.u8(..5) == 0 {
             return Some(Task {
                 f: "touch".into(),
                 value: Value::keyed(bank, rng.i64(0..ACCOUNTS)),
             });
-        } else if rng.bool() {
+        } else if rng.bool() && (!self.is_hot || rng.bool()) {
             return Some(Task { f: "read".into(), value: Value::keyed(bank, Value::Nil) });
         }
-        let from = rng.i64(0..ACCOUNTS);
-        let to = (from + rng.i64(1..ACCOUNTS)) % ACCOUNTS;
         let mut id = self.transfers.lock();
         *id += 1;
+        let from = if self.is_hot { *id / HOT_TRANSFERS % ACCOUNTS } else { rng.i64(0..ACCOUNTS) };
+        let to = (from + rng.i64(1..ACCOUNTS)) % ACCOUNTS;
+        let (from, to) = if self.is_hot && rng.bool() { (to, from) } else { (from, to) };
         let transfer = Value::Map(vec![
             (word("from"), from.into()),
             (word("to"), to.into()),
@@ -154,7 +177,7 @@ impl Workload for Bank {
 
     fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let task = |f: &str, bank: i64| Task { f: f.into(), value: Value::keyed(bank, Value::Nil) };
-        let each = (0..BANKS).map(|bank| {
+        let each = (0..self.banks()).map(|bank| {
             let thread = u64::try_from(bank).unwrap_or_default() % threads.max(1);
             [(thread, task("read", bank)), (thread, task("audit", bank))]
         });

@@ -49,6 +49,10 @@ impl Workload for Converge {
         "converge"
     }
 
+    fn is_eventual(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         self.spaces.make(api).await
     }

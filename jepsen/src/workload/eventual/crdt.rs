@@ -59,6 +59,10 @@ impl Workload for Crdt {
         "crdt"
     }
 
+    fn is_eventual(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         self.spaces.make(api).await
     }

@@ -108,6 +108,10 @@ impl Workload for Loss {
         if self.blind { "loss-blind" } else { "loss" }
     }
 
+    fn is_eventual(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         self.spaces.make(api).await
     }

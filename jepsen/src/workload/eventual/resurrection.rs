@@ -83,6 +83,10 @@ impl Workload for Resurrection {
         true
     }
 
+    fn is_eventual(&self) -> bool {
+        true
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         self.spaces.make(api).await
     }
