@@ -251,8 +251,13 @@ fn apply_request(
     command: &Command,
     request: &Request,
 ) -> Result<Outcome, ApplyError> {
-    if let Action::Commit(_, asked) = &request.action {
-        transaction::forget(metadata, view, &asked.forget)?;
+    let forget = match &request.action {
+        Action::Commit(_, asked) => Some(&asked.forget),
+        Action::Batch(_, asked) => asked.decide.as_ref().map(|decide| &decide.forget),
+        _ => None,
+    };
+    if let Some(ids) = forget {
+        transaction::forget(metadata, view, ids)?;
     }
     if let Some(reply) = refusal(metadata, view, command, request)? {
         return Ok(Outcome::unchanged(reply));
@@ -286,6 +291,9 @@ fn apply_request(
         Action::Lock(space, op) => Reply::Lock(lock::run(&mut batch, space, op)?),
         Action::Prepare(space, asked) => transaction::prepare(&mut batch, command, (space, asked))?,
         Action::Commit(space, asked) => transaction::commit(&mut batch, space, asked)?,
+        Action::Batch(space, asked) => {
+            Reply::TxnStatus(transaction::batch::run(&mut batch, command, space, asked)?)
+        }
         Action::Etcd(asked) => Reply::Etcd(etcd::run(&mut batch, asked)?),
         Action::Note(_, bytes) => Reply::Note(bytes.clone()),
         Action::Catalog(_) => return Err(ApplyError::NotHere),
@@ -329,7 +337,7 @@ fn refusal(
     {
         return Ok(Some(Reply::Locked));
     }
-    Ok(transaction::is_blocked(metadata, view, request)?.then_some(Reply::Locked))
+    Ok(transaction::is_blocked(metadata, view, command)?.then_some(Reply::Locked))
 }
 
 /// Returns whether an action adds to a number. Used by a planted bug.
@@ -344,8 +352,8 @@ fn owns_all(owned: &Ownership, action: &Action) -> bool {
     match action {
         Action::Key(_, op) => owns(op.slot),
         Action::Many(_, ops) => ops.iter().all(|op| owns(op.slot)),
-        Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => {
-            action.txn().is_some_and(|(_, txn)| {
+        Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => {
+            action.txns().all(|(_, txn)| {
                 txn.compare.iter().all(|compare| owns(compare.slot))
                     && txn.then.iter().chain(&txn.or_else).all(|op| owns(op.slot()))
             })

@@ -22,6 +22,7 @@ use super::lease_clock::ClockRecord;
 use super::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Txn, TxnOp, WriteOp};
 use super::reshard::Reshard;
+use super::transaction::batch::Batch;
 use super::transaction::{Commit, Prepare, Settle};
 use super::ttl_index::IndexTtls;
 use tetrarch_runtime::planted::{self, Bug};
@@ -140,6 +141,8 @@ pub enum Action<B = Bytes> {
     /// Changes nothing, and returns its bytes. With an idempotency key every repetition so gets the bytes of the
     /// first one, by which a request of many entries remembers a decision. Needs catalog format 4.
     Note(Slot, B),
+    /// Prepares or decides several transactions across groups. Only in version 2, and needs catalog format 4.
+    Batch(NamespaceSpec, Box<Batch>),
 }
 
 impl Action {
@@ -150,7 +153,16 @@ impl Action {
             Self::Many(_, ops) => ops,
             _ => &[],
         };
-        ops.iter().chain(self.txn().into_iter().flat_map(|(_, txn)| txn.writes()))
+        ops.iter().chain(self.txns().flat_map(|(_, txn)| txn.writes()))
+    }
+
+    /// Returns what [`Self::txn`] does, or that of each member of a batch.
+    pub fn txns(&self) -> impl Iterator<Item = (&NamespaceSpec, &Txn)> {
+        let batch = if let Self::Batch(space, asked) = self { Some((space, asked)) } else { None };
+        let members = batch.into_iter().flat_map(|(space, asked)| {
+            asked.members.iter().map(move |member| (space, &member.part.txn))
+        });
+        self.txn().into_iter().chain(members)
     }
 
     /// Returns the tests and steps of a transaction, or of the part that belongs to this group.
@@ -165,6 +177,7 @@ impl Action {
             | Self::Lease(_)
             | Self::Lock(..)
             | Self::Etcd(_)
+            | Self::Batch(..)
             | Self::Note(..) => None,
         }
     }
@@ -183,6 +196,9 @@ pub struct Maintenance {
     /// A deleted namespace, and the most rows of it to remove.
     pub purge: Option<(NamespaceId, u32)>,
 }
+
+/// The byte after the version in the encoding of [`Command::Request`].
+const REQUEST_TAG: u8 = 2;
 
 const WHAT: &str = "command";
 const WHAT_OWNERSHIP: &str = "ownership";
@@ -249,6 +265,22 @@ impl Command {
         }
     }
 
+    /// Returns whether keys of a transaction across groups may stay locked until an encoded command is applied.
+    /// Plain writes are not decoded for that.
+    pub fn holds_locks(encoded: &Bytes) -> bool {
+        if encoded.get(1) == Some(&REQUEST_TAG) {
+            return false;
+        }
+        match codec::open_whole::<Command<&[u8]>>(WHAT, encoded) {
+            Ok(Command::Settle(asked)) => !matches!(asked, Settle::Forget(_)),
+            Ok(Command::RequestV2(asked)) => matches!(
+                asked.request.action,
+                Action::Prepare(..) | Action::Commit(..) | Action::Batch(..)
+            ),
+            _ => false,
+        }
+    }
+
     /// Estimates the encoded length, so that the buffer is allocated once.
     fn bytes(&self) -> usize {
         match self {
@@ -304,8 +336,8 @@ impl Request {
         let action = match &self.action {
             Action::Key(_, op) => op_bytes(op),
             Action::Many(_, ops) => ops.iter().map(op_bytes).sum(),
-            Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => {
-                self.action.txn().map_or(0, |(_, txn)| txn_bytes(txn))
+            Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => {
+                self.action.txns().map(|(_, txn)| txn_bytes(txn)).sum()
             }
             Action::Catalog(bytes) | Action::Note(_, bytes) => bytes.len(),
             Action::Etcd(asked) => asked.bytes(),
@@ -340,6 +372,7 @@ impl IntoShared for Request<&[u8]> {
             Action::Catalog(bytes) => Action::Catalog(bytes.share(whole)),
             Action::Lease(op) => Action::Lease(op),
             Action::Etcd(asked) => Action::Etcd(asked),
+            Action::Batch(space, asked) => Action::Batch(space, asked),
             Action::Note(slot, bytes) => Action::Note(slot, bytes.share(whole)),
             Action::Lock(space, op) => Action::Lock(space, op.share(whole)),
             Action::Prepare(space, asked) => Action::Prepare(space, asked.share(whole)),

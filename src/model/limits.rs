@@ -79,6 +79,12 @@ pub const LOCKED_KEYS_MAX: usize = 16 * 1024;
 /// Most decisions of a group that are not forgotten. They are one row.
 pub const DECISIONS_MAX: usize = 4096;
 
+/// Most transactions in a batch: a set of them is one `u64`.
+pub const TXN_BATCH_MEMBERS_MAX: usize = 64;
+
+/// Most bytes of values in the results of a batch of several transactions: they are one message.
+pub const TXN_BATCH_RESULT_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// Aborted transactions that a group knows by their ids. It refuses all transactions that began before an
 /// older abort, and their coordinators try again.
 pub const ABORTS_KEPT: usize = 256;

@@ -49,7 +49,7 @@ impl Action {
             Self::Etcd(asked) => asked.op.min_format(),
             Self::Prepare(_, asked) => asked.part.txn.min_format().max(3),
             Self::Commit(_, asked) => asked.part.txn.min_format().max(3),
-            Self::Note(..) | Self::Lease(LeaseOp::RevokeCounted { .. }) => 4,
+            Self::Note(..) | Self::Batch(..) | Self::Lease(LeaseOp::RevokeCounted { .. }) => 4,
         }
     }
 }

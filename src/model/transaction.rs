@@ -13,6 +13,8 @@
 //! Only the log of the home decides. Relies on: coordinators that propose one `Commit` for an id, and
 //! `Forget` only after every participant has confirmed its `Finish`. All other commands may come late, or twice.
 
+pub mod batch;
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -21,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::codec::{self, CodecError, IntoShared};
-use crate::command::{Action, Command, Request};
+use crate::command::{Action, Command, Request, RequestV2, ScopedIdempotencyKey};
 use crate::id::{NamespaceId, NodeId, Slot};
 use crate::lease::LeaseId;
 use crate::op::{KeyExpiry, KeyOp, LeaseOp, NamespaceSpec, Txn, TxnOp};
@@ -161,6 +163,10 @@ pub enum TxnStatus {
     Absent,
     /// The group has too many open transactions. Nothing was changed.
     Full,
+    /// What has become of a batch: of each member at a participant, and of each candidate at the home.
+    Batch(Vec<batch::Verdict>),
+    /// An earlier member of its batch must be finished first. Nothing was changed.
+    OutOfTurn,
 }
 
 /// The record of a committed transaction at its home.
@@ -195,6 +201,11 @@ impl KeyHash {
         Self(xxh3_64_with_seed(key, namespace.0))
     }
 
+    /// Returns the hash of an idempotency key.
+    pub(crate) fn of_record(key: &ScopedIdempotencyKey) -> Self {
+        Self::of(NamespaceId(0), &key.key)
+    }
+
     /// Returns the hash of a lease. No namespace has the id 0.
     pub fn of_lease(id: LeaseId) -> Self {
         Self::of(NamespaceId(0), &id.0.to_be_bytes())
@@ -202,14 +213,37 @@ impl KeyHash {
 }
 
 impl Footprint {
+    /// Returns the keys for whose locks a command waits.
+    pub fn awaited_by(command: &Command) -> Self {
+        let mut keys = match command.request() {
+            // It only asks for a record.
+            Some(Request { action: Action::Commit(_, asked), .. }) if asked.vote.is_none() => {
+                Self::default()
+            }
+            request => request.map(Self::of).unwrap_or_default(),
+        };
+        // From catalog format 4 on there are batches, whose members get all their records only when they finish.
+        if let Command::RequestV2(RequestV2 { request, rules, .. }) = command
+            && let Some(key) = request.idempotency_key.as_ref().filter(|_| rules.has_lease_reserve)
+        {
+            keys.reads.push(KeyHash::of_record(key));
+            keys.sort();
+        }
+        keys
+    }
+
     /// Returns what a request uses.
     pub fn of(request: &Request) -> Self {
         let (mut all, action) = (Self::default(), &request.action);
         match action {
             // A repetition of the request waits for the record of this execution.
-            Action::Prepare(..) => all.writes.extend(
-                request.idempotency_key.iter().map(|key| KeyHash::of(NamespaceId(0), &key.key)),
-            ),
+            Action::Prepare(..) => {
+                all.writes.extend(request.idempotency_key.iter().map(KeyHash::of_record));
+            }
+            Action::Batch(_, asked) => {
+                let keys = asked.members.iter().flat_map(|member| &member.idempotency_key);
+                all.writes.extend(keys.map(KeyHash::of_record));
+            }
             Action::Key(space, op) => all.add_write(space.id, op),
             Action::Many(space, ops) => ops.iter().for_each(|op| all.add_write(space.id, op)),
             Action::Lease(LeaseOp::Revoke { id } | LeaseOp::RevokeCounted { id, .. }) => {
@@ -217,7 +251,7 @@ impl Footprint {
             }
             _ => {}
         }
-        if let Some((space, txn)) = action.txn() {
+        for (space, txn) in action.txns() {
             if !planted::active(Bug::ComparedKeysUnlocked) {
                 all.reads.extend(txn.compare.iter().map(|test| KeyHash::of(space.id, &test.key)));
             }
@@ -245,7 +279,8 @@ impl Footprint {
         self.sort();
     }
 
-    fn sort(&mut self) {
+    /// Puts the keys in ascending order, each once.
+    pub fn sort(&mut self) {
         for keys in [&mut self.writes, &mut self.reads] {
             keys.sort_unstable();
             keys.dedup();
@@ -301,6 +336,14 @@ impl LockTable {
     /// Returns whether an intent keeps a command from using these keys.
     pub fn blocks(&self, keys: &Footprint) -> bool {
         self.locks.iter().any(|locks| keys.conflicts_with(&locks.keys))
+    }
+
+    /// Returns whether an earlier member of a transaction's batch still has one of its keys.
+    pub(crate) fn is_out_of_turn(&self, id: TxnId, intent: u64) -> bool {
+        let batch = || self.locks.iter().filter(|locks| locks.intent == intent);
+        batch().find(|locks| locks.id == id).is_some_and(|own| {
+            batch().take_while(|it| it.id != id).any(|it| it.keys.conflicts_with(&own.keys))
+        })
     }
 
     /// Returns whether an intent was routed by a catalog before this epoch.

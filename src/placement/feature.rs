@@ -84,8 +84,8 @@ pub enum Feature {
     EtcdLargeWrites,
     /// Flush notices, with which a follower commits entries and answers the writes that it has forwarded.
     FollowerCommit,
-    /// Write holds that belong to one cut, and may be limited to a namespace.
-    OwnedHolds,
+    /// Transactions across groups that share their locks and their decision.
+    TxnBatches,
 }
 
 impl Feature {
@@ -123,7 +123,7 @@ impl Feature {
             | Self::ShortFloors
             | Self::EtcdLargeWrites
             | Self::FollowerCommit
-            | Self::OwnedHolds
+            | Self::TxnBatches
             | Self::TrackedRemovals => 4,
         }
     }

@@ -171,6 +171,10 @@ pub enum Bug {
     EtcdCompareIgnored,
     /// The keys of a transaction stay locked after its coordinator has died.
     AbandonedTxnStays,
+    /// A batch commits a transaction whose vote has assumed another outcome of an earlier one.
+    BatchTrustsVotes,
+    /// A batch tries each transaction without the writes of the earlier ones.
+    BatchIgnoresEarlier,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -55,7 +55,7 @@ pub(super) fn write(
         return Ok(KeyReply::Rejected(rejection));
     }
     let row_key = data_key(space.id, &key_op.key);
-    if batch.is_changed(&row_key) {
+    if batch.is_changed(&row_key) && !batch.allows_rewrites {
         return Ok(KeyReply::Rejected(WriteRejection::DuplicateKey));
     }
     let before = read(batch, &row_key)?;

@@ -27,10 +27,10 @@ fn data_rows(action: &Action) -> Vec<Bytes> {
     match action {
         Action::Key(space, op) => vec![data_key(space.id, &op.key)],
         Action::Many(space, ops) => ops.iter().map(|op| data_key(space.id, &op.key)).collect(),
-        Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => action
-            .txn()
-            .map(|(space, txn)| txn.keys().map(|key| data_key(space.id, key)).collect())
-            .unwrap_or_default(),
+        Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => action
+            .txns()
+            .flat_map(|(space, txn)| txn.keys().map(|key| data_key(space.id, key)))
+            .collect(),
         Action::Etcd(asked) => {
             let row = |key: &Bytes| data_key(asked.partition.namespace, key);
             match &asked.op {

@@ -1,5 +1,6 @@
 //! Tests of `apply`: a group in memory, the effect of each command, and invariants.
 
+mod batches;
 mod bounds;
 mod floors;
 mod lease_reserve;

@@ -4,10 +4,12 @@
 //! intent may write. So `Finish` does what `Prepare` has tried, and cannot fail: it ignores the quota and the
 //! limits of leases, which can be exceeded by what is prepared at one time.
 
+pub(super) mod batch;
+
 use bytes::Bytes;
 
 use super::txn::{self, Branch};
-use super::write_batch::EntryWriteBatch;
+use super::write_batch::{Changes, EntryWriteBatch};
 use super::{ApplyError, MetadataCache, View, key, records};
 use crate::codec;
 use crate::command::{Action, Command, Request, RequestV2};
@@ -30,16 +32,17 @@ use tetrarch_runtime::planted::{self, Bug};
 pub(super) fn is_blocked(
     metadata: &mut MetadataCache,
     view: &dyn View,
-    request: &Request,
+    command: &Command,
 ) -> Result<bool, ApplyError> {
     let table = metadata.locks.get(view)?;
-    let is_exempt = match &request.action {
+    let is_exempt = match command.request().map(|request| &request.action) {
         _ if table.locks.is_empty() => true,
-        Action::Prepare(_, asked) => table.locks.iter().any(|locks| locks.id == asked.part.id),
-        Action::Commit(_, asked) => asked.vote.is_none(),
+        Some(Action::Prepare(_, asked)) => {
+            table.locks.iter().any(|locks| locks.id == asked.part.id)
+        }
         _ => false,
     };
-    Ok(!is_exempt && table.blocks(&Footprint::of(request)))
+    Ok(!is_exempt && table.blocks(&Footprint::awaited_by(command)))
 }
 
 /// Returns whether an expired lease must wait for intents. It then gets no new ones.
@@ -65,22 +68,38 @@ pub(super) fn prepare(
     (space, asked): (&NamespaceSpec, &Prepare),
 ) -> Result<Reply, ApplyError> {
     let Some(request) = command.request() else { return Err(ApplyError::NotHere) };
-    let TxnPart { id, coordinator, ref txn, .. } = asked.part;
-    if let Some(row) = batch.get(&intent_key(id))? {
+    if let Some(row) = batch.get(&intent_key(asked.part.id))? {
         // `Finish` runs the stored command, whose limits may differ from those of the repetition.
         let stored = Intent::decode(&row)?;
         let (space, asked) = stored.prepared().ok_or(ApplyError::NotHere)?;
-        let vote = vote(batch, space, &asked.part)?;
+        let (vote, _) = vote(batch, space, &asked.part)?;
         return Ok(Reply::TxnStatus(TxnStatus::Prepared { intent: stored.index, vote }));
     }
-    let vote = vote(batch, space, &asked.part)?;
+    let (vote, _) = vote(batch, space, &asked.part)?;
+    if !has_room(batch, 1)? {
+        return Ok(Reply::TxnStatus(TxnStatus::Full));
+    }
+    let Some(locks) = locks_of(batch, request)? else { return Ok(Reply::Locked) };
+    store_intent(batch, locks, command)?;
+    Ok(Reply::TxnStatus(TxnStatus::Prepared { intent: batch.index, vote }))
+}
+
+/// Returns whether the group takes so many more intents.
+fn has_room(batch: &mut EntryWriteBatch<'_>, intents: usize) -> Result<bool, ApplyError> {
     let table = batch.metadata.locks.get(batch.view)?;
     let count = |keys: &Footprint| keys.writes.len() + keys.reads.len();
     let locked: usize = table.locks.iter().map(|locks| count(&locks.keys)).sum();
-    let is_full = table.locks.len() >= INTENTS_MAX || locked >= LOCKED_KEYS_MAX;
-    if is_full || batch.metadata.seal.get(batch.view)?.stage != SealStage::Open {
-        return Ok(Reply::TxnStatus(TxnStatus::Full));
-    }
+    let is_full = table.locks.len() + intents > INTENTS_MAX || locked >= LOCKED_KEYS_MAX;
+    Ok(!is_full && batch.metadata.seal.get(batch.view)?.stage == SealStage::Open)
+}
+
+/// Returns the locks that a `Prepare` needs; `None` if it must wait for the end of a lease.
+fn locks_of(
+    batch: &mut EntryWriteBatch<'_>,
+    request: &Request,
+) -> Result<Option<Locks>, ApplyError> {
+    let Action::Prepare(space, asked) = &request.action else { return Err(ApplyError::NotHere) };
+    let TxnPart { id, coordinator, ref txn, .. } = asked.part;
     let mut keys = Footprint::of(request);
     // The end of a lease deletes its keys.
     let mut leases = Vec::new();
@@ -90,30 +109,38 @@ pub(super) fn prepare(
     }
     keys.add_leases(leases);
     if uses_ending_lease(batch, &keys)? {
-        return Ok(Reply::Locked);
+        return Ok(None);
     }
     let (home, namespace, epoch, intent) = (asked.home, space.id, request.epoch, batch.index);
-    let locks = Locks { id, coordinator, home, namespace, epoch, intent, keys };
-    batch.metadata.locks.get_mut(batch.view)?.locks.push(locks);
-    batch.put(intent_key(id), Some(codec::seal(&intent, &[&command.encode()])));
-    Ok(Reply::TxnStatus(TxnStatus::Prepared { intent, vote }))
+    Ok(Some(Locks { id, coordinator, home, namespace, epoch, intent, keys }))
 }
 
-/// Tests a part and tries its branches.
+fn store_intent(
+    batch: &mut EntryWriteBatch<'_>,
+    locks: Locks,
+    command: &Command,
+) -> Result<(), ApplyError> {
+    batch.put(intent_key(locks.id), Some(codec::seal(&locks.intent, &[&command.encode()])));
+    batch.metadata.locks.get_mut(batch.view)?.locks.push(locks);
+    Ok(())
+}
+
+/// Tests a part and tries its branches. Also returns the changes of the entry after each branch that was tried.
 fn vote(
     batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     part: &TxnPart,
-) -> Result<Vote, ApplyError> {
+) -> Result<(Vote, [Option<Changes>; 2]), ApplyError> {
     let is_unmet = !txn::all_hold(batch, space, &part.txn)?;
-    let mut vote = Vote { is_unmet, ..Vote::default() };
-    for (trial, succeeded) in vote.trials.iter_mut().zip([true, false]) {
+    let (mut vote, mut changes) = (Vote { is_unmet, ..Vote::default() }, [None, None]);
+    for ((trial, after), succeeded) in vote.trials.iter_mut().zip(&mut changes).zip([true, false]) {
         if !(part.txn.steps(succeeded).is_empty() || (succeeded && is_unmet)) {
+            let before = batch.changes.clone();
             *trial = run_branch(batch, space, part, succeeded, RESULT_BYTES_MAX)?.1;
-            batch.clear();
+            *after = Some(std::mem::replace(&mut batch.changes, before));
         }
     }
-    Ok(vote)
+    Ok((vote, changes))
 }
 
 /// Returns whether one of these leases has expired, and drops the marks of leases that were renewed or replaced.
@@ -174,10 +201,7 @@ pub(super) fn commit(
     let Some(Vote { is_unmet, trials: [then, or_else] }) = vote else {
         return Ok(Reply::ResultNotKept { index: batch.index, changed: true });
     };
-    let aborts = batch.metadata.aborts.get(batch.view)?;
-    if (*known_index < aborts.dropped || aborts.newest.iter().any(|(id, _)| *id == part.id))
-        && !planted::active(Bug::CommitAfterAbort)
-    {
+    if is_aborted(batch, part.id, *known_index)? {
         return Ok(Reply::TxnStatus(TxnStatus::Aborted));
     }
     let decisions = batch.metadata.decisions.get(batch.view)?;
@@ -192,15 +216,7 @@ pub(super) fn commit(
     let used = batch.usage(space.id)?.bytes;
     let (mut results, mut trial) = run_branch(batch, space, part, succeeded, RESULT_BYTES_MAX)?;
     trial.add(others.clone());
-    let too_large = WriteRejection::ResultTooLarge { limit: RESULT_BYTES_MAX as u64 };
-    let too_large =
-        (trial.result_bytes > RESULT_BYTES_MAX).then_some((trial.last_result, too_large));
-    let exceeded = space
-        .quota
-        .filter(|limit| trial.growth > 0 && used.saturating_add_signed(trial.growth) > *limit);
-    let over_quota =
-        exceeded.map(|limit| (trial.last_write, WriteRejection::Quota { used, limit }));
-    let failed = trial.failed.or(too_large).or(over_quota);
+    let failed = rejection(trial, space, used);
     if failed.is_some() {
         batch.clear();
         results.clear();
@@ -210,6 +226,30 @@ pub(super) fn commit(
         batch.metadata.decisions.get_mut(batch.view)?.push(decision);
     }
     Ok(Reply::Txn(TxnReply { succeeded, results, at: batch.index, revision: batch.number, failed }))
+}
+
+/// Returns whether the home may have aborted a transaction that began after this index.
+fn is_aborted(
+    batch: &mut EntryWriteBatch<'_>,
+    id: TxnId,
+    known_index: u64,
+) -> Result<bool, ApplyError> {
+    let aborts = batch.metadata.aborts.get(batch.view)?;
+    Ok((known_index < aborts.dropped || aborts.newest.iter().any(|(other, _)| *other == id))
+        && !planted::active(Bug::CommitAfterAbort))
+}
+
+/// Returns why a whole branch is rejected in a namespace of `used` bytes, and at which step.
+fn rejection(trial: Trial, space: &NamespaceSpec, used: u64) -> Option<(usize, WriteRejection)> {
+    let too_large = WriteRejection::ResultTooLarge { limit: RESULT_BYTES_MAX as u64 };
+    let too_large =
+        (trial.result_bytes > RESULT_BYTES_MAX).then_some((trial.last_result, too_large));
+    let exceeded = space
+        .quota
+        .filter(|limit| trial.growth > 0 && used.saturating_add_signed(trial.growth) > *limit);
+    let over_quota =
+        exceeded.map(|limit| (trial.last_write, WriteRejection::Quota { used, limit }));
+    trial.failed.or(too_large).or(over_quota)
 }
 
 /// Removes decisions.
@@ -228,6 +268,9 @@ pub(super) fn forget(
 pub(super) fn settle(batch: &mut EntryWriteBatch<'_>, asked: &Settle) -> Result<Reply, ApplyError> {
     let status = match *asked {
         Settle::Finish { id, intent, succeeded } => {
+            if batch.metadata.locks.get(batch.view)?.is_out_of_turn(id, intent) {
+                return Ok(Reply::TxnStatus(TxnStatus::OutOfTurn));
+            }
             let is_named = |found: &Intent| {
                 found.index == intent || planted::active(Bug::FinishTakesAnyIntent)
             };
@@ -311,6 +354,8 @@ pub fn settle_all(
 ) -> Result<Vec<Effect>, ApplyError> {
     let mut metadata = MetadataCache::default();
     let mut batch = EntryWriteBatch::new(&mut metadata, view, index, 0);
+    // The members of a batch have common keys. Their rows are in their order.
+    batch.allows_rewrites = true;
     for intent in intents(view)? {
         let Some((_, asked)) = intent.prepared() else { continue };
         batch.put(intent_key(asked.part.id), None);

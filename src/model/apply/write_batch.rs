@@ -46,11 +46,13 @@ pub(super) struct EntryWriteBatch<'a> {
     pub(super) patching: Budget,
     /// The bytes of the keys and values that the entry has removed.
     pub(super) removed_bytes: u64,
-    changes: Changes,
+    /// Whether a key may be written again, since several transactions are run in a row.
+    pub(super) allows_rewrites: bool,
+    pub(super) changes: Changes,
 }
 
-#[derive(Default)]
-struct Changes {
+#[derive(Clone, Default)]
+pub(super) struct Changes {
     effects: Vec<Effect>,
     /// The places of effects by key, for an entry that changes more than [`SEARCHED_EFFECTS_MAX`]
     /// rows; otherwise empty.
@@ -112,6 +114,7 @@ impl<'a> EntryWriteBatch<'a> {
             at_ms,
             patching: Budget::default(),
             removed_bytes: 0,
+            allows_rewrites: false,
             changes: Changes::default(),
         }
     }

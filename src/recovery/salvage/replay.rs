@@ -87,6 +87,12 @@ impl<'a> Replay<'a> {
             self.prepare(request, asked.part.id, space, &asked.part.txn)?;
             return Ok(Some(bytes));
         }
+        if let (Command::RequestV2(outer), Action::Batch(space, asked)) =
+            (&command, &request.action)
+        {
+            self.batch(outer, space, asked)?;
+            return Ok(Some(bytes));
+        }
         let id = request.idempotency_key.as_ref().map(|key| (key.space, key.key.clone()));
         if id.as_ref().is_some_and(|id| self.unsettled.contains(id)) {
             // This attempt or the first one has taken effect.
@@ -197,7 +203,7 @@ impl<'a> Replay<'a> {
                 targets.insert(key, certainty);
             }
             Action::Etcd(asked) => targets = self.etcd_targets(asked)?,
-            Action::Catalog(_) | Action::Note(..) => {}
+            Action::Catalog(_) | Action::Note(..) | Action::Batch(..) => {}
         }
         targets.values_mut().for_each(|certainty| *certainty = least.max(*certainty));
         Ok(targets)

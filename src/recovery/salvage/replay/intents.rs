@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Known, Lost, Replay, Targets, Uncertain, invalid, of_kind};
+use tetrarch_model::transaction::batch::Batch;
 use tetrarch_model::transaction::{Intent, LockTable, Settle, TxnId, decode_table};
 use tetrarch_model::ttl_index::TtlSummary;
-use tetrarch_model::{Command, NamespaceSpec, Request, Txn, rows};
+use tetrarch_model::{Command, NamespaceSpec, Request, RequestV2, Txn, rows};
 use tetrarch_storage::StorageError;
 
 /// What the replay has seen of transactions across groups.
@@ -40,6 +41,32 @@ impl Replay<'_> {
             || !tetrarch_model::leases(&self.group).map_err(invalid)?.is_empty();
         let lacks_key = txn.keys().any(|key| !self.doubts.is_known(&rows::data_key(space.id, key)));
         self.intents.are_doubtful |= self.admission(request) != Known || (has_leases && lacks_key);
+        Ok(())
+    }
+
+    /// Notes a batch, which is always applied. Which of its members get an intent depends on all that they read.
+    pub(super) fn batch(
+        &mut self,
+        outer: &RequestV2,
+        space: &NamespaceSpec,
+        asked: &Batch,
+    ) -> Result<(), StorageError> {
+        let mut is_known = asked.decide.is_none() || self.doubts.is_known(rows::ABORTS_KEY);
+        for member in &asked.members {
+            let txn = &member.part.txn;
+            if let Some(request) = asked.prepare_of(member, outer, *space).request() {
+                self.prepare(request, member.part.id, space, txn)?;
+            }
+            is_known &= self.transaction(space, txn) == Known
+                && txn.keys().all(|key| self.doubts.is_known(&rows::data_key(space.id, key)));
+        }
+        self.intents.are_doubtful |= !is_known;
+        if self.intents.are_doubtful && asked.decide.is_some() {
+            // The log may end before it shows which members were committed.
+            for op in outer.request.action.writes() {
+                self.doubts.doubt(rows::data_key(space.id, &op.key));
+            }
+        }
         Ok(())
     }
 
