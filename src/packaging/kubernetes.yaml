@@ -11,6 +11,7 @@ metadata:
   labels: {app: tetrarch}
 data:
   NODE_ID_OFFSET: "0" # the optional ConfigMap tetrarch-ids overrides it
+  TETRARCH_ZONE: "" # the optional ConfigMap tetrarch-settings overrides it
 ---
 apiVersion: v1
 kind: Service
@@ -90,6 +91,8 @@ spec:
       containers:
         - name: tetrarch
           image: YOUR-REGISTRY/tetrarch:0.4.0 # upgrading from 0.2.0? See the top of this file
+          # A zone from a ConfigMap takes precedence over that of the machine. An empty flag counts as absent.
+          args: [serve, "--zone=$(CONFIGURED_ZONE)"]
           # A pod reads these when it starts, so a change restarts no pod. The later one takes precedence.
           envFrom:
             - configMapRef: {name: tetrarch-defaults}
@@ -98,7 +101,8 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # From 1.35 on, Kubernetes copies this label from the pod's machine. Without it the node has no zone.
+            - {name: CONFIGURED_ZONE, value: "$(TETRARCH_ZONE)"} # must precede the next entry, which replaces the variable
+            # From 1.35 on, Kubernetes copies this label from the pod's machine.
             - name: TETRARCH_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             # Node 1 is the pod tetrarch-0, and so on. A volume that belongs to a node keeps its id.

@@ -67,6 +67,10 @@ def etcd_address(pod: str) -> str:
     return f"127.0.0.1:{FIRST_ETCD_PORT + int(pod.removeprefix('tetrarch-'))}"
 
 
+def expand(text: str, variables: dict[str, str]) -> str:
+    return re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), text)
+
+
 def printed(heading: str, guide: str = "kubernetes.md") -> str:
     """Returns the commands under a heading of a guide."""
     section = (ROOT / "docs/guides" / guide).read_text().split(f"# {heading}\n")[1]
@@ -101,11 +105,10 @@ class Kubelet:
             if not source.get("optional") or self.api.send("GET", path)[0] != 404:
                 variables |= self.api.must("GET", path)["data"]
         variables = {key: value.replace("[::]:2379", etcd_address(name)) for key, value in variables.items()}
-        # The machine has no zone.
-        fields = {"metadata.name": name, "metadata.labels['topology.kubernetes.io/zone']": ""}
+        fields = {"metadata.name": name, "metadata.labels['topology.kubernetes.io/zone']": "machine"}
         for entry in container["env"]:
             value = entry["value"] if "value" in entry else fields[entry["valueFrom"]["fieldRef"]["fieldPath"]]
-            value = re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), value)
+            value = expand(value, variables)
             variables[entry["name"]] = re.sub(r"(tetrarch-\d+)\.tetrarch-nodes:7101", lambda f: address(f[1]), value)
         return variables | {"TETRARCH_LISTEN": address(name), "TETRARCH_DATA_DIR": str(volume)}
 
@@ -119,8 +122,10 @@ class Kubelet:
         self.api.must("POST", f"{OBJECTS}/pods/{name}/binding", binding)
         volume = self.servers.directory / claim["uid"]
         volume.mkdir(exist_ok=True)
-        command = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$1" serve', name, self.binary]
-        process = self.servers.start(name, command, env=self.environment(pod, volume) | {"PATH": os.environ["PATH"]})
+        variables = self.environment(pod, volume)
+        command = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', name, self.binary]
+        command += [expand(argument, variables) for argument in pod["spec"]["containers"][0]["args"]]
+        process = self.servers.start(name, command, env=variables | {"PATH": os.environ["PATH"]})
         self.containers[pod["metadata"]["uid"]] = Container(name, volume, process)
         self.started.append(name)
 
@@ -201,14 +206,20 @@ class Operator:
         self.kubelet.started.clear()
         print(f"== {heading}\n{self.run(printed(heading))}", flush=True)
 
+    def status(self) -> Json:
+        return dict(json.loads(self.run("kubectl exec tetrarch-0 -- tetrarch cluster status --json")))
+
     def states(self) -> dict[int, str]:
-        status = json.loads(self.run("kubectl exec tetrarch-0 -- tetrarch cluster status --json"))
-        return {node["id"]: node["state"] for node in status["nodes"]}
+        return {node["id"]: node["state"] for node in self.status()["nodes"] if node["state"] != "removed"}
+
+    def has_zone(self, node: int, zone: str) -> bool:
+        nodes = (self.status().get("placement") or {}).get("nodes", [])
+        return any((known["id"], known.get("zone")) == (node, zone) for known in nodes)
 
     def check(self, pods: int, active: list[int]) -> None:
         """Waits until exactly these nodes are members, and reads all keys."""
         wanted = dict.fromkeys(active, "active")
-        wait_for(f"the nodes {active}", lambda: {n: s for n, s in self.states().items() if s != "removed"} == wanted)
+        wait_for(f"the nodes {active}", lambda: self.states() == wanted)
         expect("running pods", self.kubelet.running(), [f"tetrarch-{number}" for number in range(pods)])
         read = self.run(f"for key in {' '.join(KEYS)}; do kubectl exec tetrarch-1 -- tetrarch kv get $key; done")
         expect("values", read, "".join(KEYS))
@@ -258,9 +269,8 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
     require("kube-apiserver", "kube-controller-manager", "kubectl", "openssl")
     if os.geteuid() != 0:
         raise Failure("the host names of the pods need root")
-    binary = os.path.abspath(shutil.which(arguments.binary) or arguments.binary)
-    api, kubeconfig = start_control_plane(servers, binary)
-    kubelet = Kubelet(servers, api, binary)
+    api, kubeconfig = start_control_plane(servers, arguments.binary)
+    kubelet = Kubelet(servers, api, arguments.binary)
     operator = Operator(servers, kubelet, kubeconfig)
     shutil.copy(ROOT / MANIFEST, servers.directory)
     operator.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
@@ -291,6 +301,11 @@ def test(servers: Servers, arguments: argparse.Namespace) -> None:
         with closing(http.client.HTTPConnection(etcd_address(pod), timeout=30)) as connection:
             connection.request("POST", "/v3/kv/put", '{"key": "YQ=="}')
             expect(f"a put at {pod}", connection.getresponse().status, 200)
+
+    wait_for("the zone of the label", lambda: operator.has_zone(3, "machine"))
+    operator.run("""kubectl patch configmap tetrarch-settings -p '{"data": {"TETRARCH_ZONE": "north"}}'""")
+    operator.run("kubectl delete pod tetrarch-2")
+    wait_for("the configured zone", lambda: operator.has_zone(3, "north"))
     upgrade_keeps_the_size(operator)
 
 

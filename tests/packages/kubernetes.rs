@@ -1,6 +1,8 @@
 //! The manifest for Kubernetes: its objects fit each other, and its variables are settings that give
 //! each pod the right node.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 use serde_json::Value;
 use tetrarch::config::{ClusterEntry, Machine, RawSetting, SETTINGS, Source, resolve, variable};
@@ -29,31 +31,55 @@ pub(crate) fn probe_paths() -> Vec<String> {
 /// The number of pods that create the cluster.
 const FOUNDERS: u64 = 3;
 
-/// Returns the settings of a pod, as the node reads them there. `offset` is that of the operator.
-fn settings(pod: &str, offset: Option<&str>) -> Vec<RawSetting> {
-    let defaults = container()["envFrom"][0]["configMapRef"]["name"].clone();
-    let defaults = object("ConfigMap", defaults.as_str().unwrap());
-    let offset = offset.or(defaults["data"]["NODE_ID_OFFSET"].as_str()).unwrap();
-    let mut settings = Vec::new();
-    for entry in container()["env"].as_array().unwrap() {
-        let name = entry["name"].as_str().unwrap();
-        if name == "POD_NAME" {
-            assert_eq!(entry["valueFrom"]["fieldRef"]["fieldPath"], "metadata.name");
-            continue;
-        }
-        let setting = SETTINGS.iter().find(|setting| variable(setting) == name);
-        let setting = setting.unwrap_or_else(|| panic!("{name} is no setting"));
-        let is_zone = entry["valueFrom"]["fieldRef"]["fieldPath"]
-            == "metadata.labels['topology.kubernetes.io/zone']";
-        let text = if is_zone { "eu-central-1a" } else { entry["value"].as_str().unwrap() };
-        let text = text.replace("$(POD_NAME)", pod);
-        settings.push(RawSetting {
-            setting: (*setting).to_owned(),
-            text: text.replace("$(NODE_ID_OFFSET)", offset),
-            source: Source::Environment,
-        });
+/// Replaces each `$(NAME)` of a defined variable, as Kubernetes does.
+fn expand(text: &Value, variables: &BTreeMap<String, String>) -> String {
+    let replace =
+        |text: String, (name, value): (_, &String)| text.replace(&format!("$({name})"), value);
+    variables.iter().fold(text.as_str().unwrap().to_owned(), replace)
+}
+
+/// Returns the settings of a pod with a zone label, and with the operator's ConfigMap entries.
+fn settings(pod: &str, label: &str, configured: &[(&str, &str)]) -> Vec<RawSetting> {
+    let container = container();
+    let defaults = container["envFrom"][0]["configMapRef"]["name"].as_str().unwrap();
+    let mut variables: BTreeMap<String, String> =
+        serde_json::from_value(object("ConfigMap", defaults)["data"].take()).unwrap();
+    variables.extend(configured.iter().map(|&(name, value)| (name.into(), value.into())));
+    for entry in container["env"].as_array().unwrap() {
+        let value = match entry["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+            Some("metadata.name") => pod.to_owned(),
+            Some("metadata.labels['topology.kubernetes.io/zone']") => label.to_owned(),
+            _ => expand(&entry["value"], &variables),
+        };
+        variables.insert(entry["name"].as_str().unwrap().to_owned(), value);
     }
-    settings
+    let raw = |name: &str, text: &str, source| {
+        let setting = SETTINGS.iter().find(|it| variable(it) == name || format!("--{it}") == name);
+        let setting = setting.unwrap_or_else(|| panic!("{name} is no setting"));
+        RawSetting { setting: (*setting).to_owned(), text: text.to_owned(), source }
+    };
+    let (command, flags) = container["args"].as_array().unwrap().split_first().unwrap();
+    assert_eq!(command, "serve");
+    let flags = flags.iter().map(|flag| {
+        let flag = expand(flag, &variables);
+        let (name, text) = flag.split_once('=').unwrap();
+        raw(name, text, Source::Flag)
+    });
+    let ours = variables.iter().filter(|(name, _)| name.starts_with("TETRARCH_"));
+    ours.map(|(name, text)| raw(name, text, Source::Environment)).chain(flags).collect()
+}
+
+#[test]
+fn configured_zone_takes_precedence_over_the_label() {
+    let zone = |label, configured: &[_]| {
+        let machine =
+            Machine { data_home: Err("none".into()), host_name: Some("tetrarch-0".into()) };
+        resolve(&settings("tetrarch-0", label, configured), None, machine).unwrap().zone
+    };
+    for label in ["", "eu-central-1a"] {
+        assert_eq!(zone(label, &[]), label);
+        assert_eq!(zone(label, &[("TETRARCH_ZONE", "north")]), "north");
+    }
 }
 
 #[test]
@@ -64,11 +90,10 @@ fn first_pods_found_the_cluster_and_others_join() {
     for ordinal in 0..FOUNDERS + 2 {
         let pod = format!("tetrarch-{ordinal}");
         let machine = Machine { data_home: Err("none".into()), host_name: Some(pod.clone()) };
-        let config = resolve(&settings(&pod, None), None, machine).unwrap();
+        let config = resolve(&settings(&pod, "", &[]), None, machine).unwrap();
         assert_eq!(config.node.0, ordinal + 1);
         assert_eq!(config.advertise, Some(format!("{pod}.{nodes}:7101")));
         assert_eq!(config.listen.to_string(), "[::]:7101");
-        assert_eq!(config.zone, "eu-central-1a");
         assert!(
             config.etcd.listeners.is_empty(),
             "the operator decides whether etcd's API is served"
@@ -109,7 +134,8 @@ fn objects_refer_to_each_other_correctly() {
     }
     let volume = &set["volumeClaimTemplates"][0]["metadata"]["name"];
     assert_eq!(&container["volumeMounts"][0]["name"], volume);
-    let data = settings("tetrarch-0", None).into_iter().find(|s| s.setting == "data-dir").unwrap();
+    let data =
+        settings("tetrarch-0", "", &[]).into_iter().find(|s| s.setting == "data-dir").unwrap();
     assert_eq!(container["volumeMounts"][0]["mountPath"], data.text);
 }
 
@@ -130,7 +156,8 @@ fn applying_again_resets_neither_size_nor_ids() {
 #[test]
 fn founding_pod_with_an_offset_joins_under_a_new_id() {
     let machine = Machine { data_home: Err("none".into()), host_name: Some("tetrarch-1".into()) };
-    let config = resolve(&settings("tetrarch-1", Some("100")), None, machine).unwrap();
+    let config =
+        resolve(&settings("tetrarch-1", "", &[("NODE_ID_OFFSET", "100")]), None, machine).unwrap();
     assert_eq!(config.node.0, 102);
     assert!(matches!(config.entry, ClusterEntry::Join(_)), "{:?}", config.entry);
 }
