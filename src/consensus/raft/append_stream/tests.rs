@@ -168,7 +168,7 @@ async fn wanted_commit_index_is_sent_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn result_after_a_slow_one_renews_the_lease() {
+async fn repeated_result_is_left_out_also_after_a_slow_one() {
     let mut open = Open::new(factory());
     open.request(0, 1, 0);
     assert_eq!(open.result(Duration::from_secs(3)).await, None);
@@ -179,7 +179,7 @@ async fn result_after_a_slow_one_renews_the_lease() {
     assert_eq!(open.result(MOMENT).await, None);
     open.received().unwrap();
     open.answer(1);
-    assert_eq!(open.result(MOMENT).await, Some(1));
+    assert_eq!(open.result(MOMENT).await, None, "openraft would count it for 3 s ago, too");
 }
 
 #[tokio::test(start_paused = true)]

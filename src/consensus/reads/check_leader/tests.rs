@@ -237,8 +237,8 @@ async fn replica_keeps_vote_across_removal() {
     assert!(!confirms(&groups, old));
     let back = groups.open(ID).await.unwrap();
     assert!(confirms(&groups, old) && !confirms(&groups, new));
-    // openraft grants no vote in the instant in which the replica starts.
-    tokio::time::sleep(Duration::from_millis(1)).await;
+    // A replica that starts with the vote of an elected leader grants no other for one lease.
+    tokio::time::sleep(Duration::from_millis(back.raft().config().election_timeout_max + 1)).await;
     let request = VoteRequest::new(Vote { leader_id: new, committed: false }, None);
     assert!(back.raft().vote(request).await.unwrap().vote_granted);
     assert!(confirms(&groups, new) && !confirms(&groups, old));
