@@ -21,7 +21,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::limits::{READ_ATTEMPT_MAX, RESHARDED_PAUSE, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
+use crate::limits::{
+    FORWARD_MARGIN, READ_ATTEMPT_MAX, RESHARDED_PAUSE, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX,
+};
 use tetrarch_model::{GroupId, NodeId, Reply};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Backoff;
@@ -244,7 +246,7 @@ impl RetryLoop<'_> {
             return Ok(None);
         };
         let remaining = self.remaining();
-        if remaining.is_zero() {
+        if remaining <= self.time_needed(node) {
             return Err(self.deadline_error(Some(group)));
         }
         self.coordinator.check_admission_by(routes, &self.context.admission)?;
@@ -418,6 +420,13 @@ impl RetryLoop<'_> {
             () = tokio::time::sleep(pause) => self.backoff.grow(),
         }
         Ok(())
+    }
+
+    /// Returns the time that an attempt needs. A late answer would turn a certain refusal into an unknown outcome.
+    fn time_needed(&self, node: NodeId) -> Duration {
+        let is_retried = self.writes && self.last.is_some() && node != self.coordinator.node;
+        let distance = is_retried.then(|| self.coordinator.transport.distance(node)).flatten();
+        distance.map_or(Duration::ZERO, |round_trip| round_trip + FORWARD_MARGIN)
     }
 
     fn remaining(&self) -> Duration {

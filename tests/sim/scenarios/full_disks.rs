@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::call::{Call, key_path};
 use super::cluster::Cluster;
+use super::round_trips::{distant, warm_up};
 use super::run_with;
 use crate::simulation::plan::Plan;
 use crate::simulation::request::{ETCD_NAMESPACE, send};
@@ -47,6 +48,15 @@ async fn assert_refused(cluster: &Cluster, write: Call) {
         let outcome = format!("{:?}", send(&cluster.world, node, write.request()).await);
         assert!(outcome.contains("is full, and takes only deletions"), "node {node}: {outcome}");
     }
+}
+
+#[test]
+fn a_refusal_stays_certain_at_distant_sites() {
+    run_with(Plan { segment_bytes: 1 << 20, ..distant() }, async |cluster| {
+        let put = warm_up(cluster, Call::put(&key_path("k"), "v")).await;
+        take_all_space(cluster).await;
+        assert_refused(cluster, put).await;
+    });
 }
 
 #[test]
