@@ -5,6 +5,8 @@
 //! division changes. An ETag names the group that owned the key's slot when the cluster was founded, so it is
 //! the same in every later group.
 
+pub(crate) mod stale_reads;
+
 use std::sync::Arc;
 
 use tetrarch_consensus::resharding::{ReshardProgress, ReshardStage};

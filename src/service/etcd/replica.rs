@@ -1,7 +1,8 @@
 //! Executes a query of a partition on some replica of its group.
 //!
 //! Promises: the answer is of a group that still owned the partition after the read, and knew no newer catalog than
-//! the one that routed it. Serializable reads at one node never go back, whichever replicas serve them.
+//! the one that routed it. Serializable reads may also get the rows of a seal. At one node they never go back,
+//! whichever replicas serve them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -136,7 +137,7 @@ impl LocalExecution<'_> {
     pub(crate) async fn etcd_read(&self, read: &EtcdRead) -> Result<GroupResponse, ForwardError> {
         // Another replica has served the earlier pages, and waiting here would delay each further one.
         if matches!(&read.query.wanted, Wanted::Keys(keys) if keys.is_continued)
-            && self.check_ownership(read.query.partition.slot)? < read.min_index
+            && self.check_partition(&read.query, read.is_linearizable)? < read.min_index
         {
             return Err(ForwardError::NotCaughtUp);
         }
@@ -146,13 +147,25 @@ impl LocalExecution<'_> {
         if read.is_linearizable {
             self.barrier().await?;
         }
-        self.etcd_answer(&read.query).await.map(|answer| GroupResponse::Etcd(Box::new(answer)))
+        let answer = self.etcd_answer(&read.query, read.is_linearizable).await;
+        answer.map(|answer| GroupResponse::Etcd(Box::new(answer)))
     }
 
-    async fn etcd_answer(&self, query: &Query) -> Result<EtcdAnswer, ForwardError> {
+    fn check_partition(&self, query: &Query, is_linearizable: bool) -> Result<u64, ForwardError> {
+        match is_linearizable {
+            true => self.check_ownership(query.partition.slot),
+            false => self.check_stale_rows(query.partition.namespace, query.partition.slot),
+        }
+    }
+
+    async fn etcd_answer(
+        &self,
+        query: &Query,
+        is_linearizable: bool,
+    ) -> Result<EtcdAnswer, ForwardError> {
         let (groups, group) = (&self.coordinator.groups, self.group);
-        // A child of a resharding lacks rows until it owns its slots.
-        self.check_ownership(query.partition.slot)?;
+        // A child of a resharding lacks rows at first.
+        self.check_partition(query, is_linearizable)?;
         let (cached, scope) = (&self.coordinator.etcd.counts, (self.epoch, query.partition));
         let run = move |query: &Query, groups: &dyn LocalGroups, cached: &Mutex<Counts>| {
             let mut counts = QueryCounts { cached, scope, offered: Vec::new() };
@@ -164,7 +177,7 @@ impl LocalExecution<'_> {
             let (query, groups, cached) = (query.clone(), Arc::clone(groups), Arc::clone(cached));
             self.coordinator.env.tasks.blocking(move || run(&query, &*groups, &cached)).await
         };
-        let index = self.check_ownership(query.partition.slot)?;
+        let index = self.check_partition(query, is_linearizable)?;
         let answer = answer.map_err(|error| ForwardError::Stopped { reason: error.to_string() })?;
         if answer.is_ok() && !counts.is_empty() {
             cached.lock().add(scope, counts);
@@ -266,7 +279,7 @@ impl EtcdNamespace {
         let deadline = catch_up_as_follower(coordinator, group, 0, context.deadline).await?;
         let query = self.query_by(&routes, slot, wanted).ok()?;
         let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
-        Some((group, execution.etcd_answer(&query).await.ok()?))
+        Some((group, execution.etcd_answer(&query, true).await.ok()?))
     }
 
     /// Returns the revision of the partition that has the leases, by a linearizable read.

@@ -13,6 +13,7 @@ use crate::limits::{
 };
 use crate::local_groups::LocalGroups;
 use crate::resharding::sealed_at;
+use crate::resharding::stale_reads::{is_filled, pending_seal};
 use tetrarch_consensus::ReadError;
 use tetrarch_model::rows::{purged_from_parent_key, split_data_key, split_lock_key};
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, Ownership, Row};
@@ -72,7 +73,18 @@ async fn rows(
     let needed = query.at.unwrap_or(0).max(query.at_least);
     let timeout = REPLICA_READ_LAG_WAIT_MAX.min(deadline.since(env.clock.now()));
     wait_applied(groups, group, needed, timeout).await?;
-    check_activated(&**groups, group)?;
+    // A linearizable scan has had a read index, which only a group in service gives.
+    let is_of_keys = split_data_key(&query.from).is_some();
+    let applied = *groups.applied_watch(group).borrow();
+    if !(is_of_keys && is_filled(&**groups, group, applied)) {
+        check_activated(&**groups, group)?;
+    }
+    // A sealed parent has the keys of the entry before the seal, and that view stays valid when it is retired.
+    let last_view = pending_seal(&**groups, group).and_then(|seal| seal.checked_sub(1));
+    let frozen = last_view.filter(|last| is_of_keys && query.at.is_none_or(|at| at == *last));
+    if frozen.is_some() {
+        query.at = None;
+    }
     // No row has such a key. A watch asks for this epoch while it reads the last changes of a parent.
     let asks_only_for_epoch = query.from.first() == Some(&u8::MAX);
     let namespace =
@@ -109,6 +121,12 @@ async fn rows(
         .map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
     // Read after the rows: a namespace that is deleted at this epoch may have lost some of them.
     found.epoch = epoch(groups, group)?;
+    if let Some(last) = frozen {
+        if sealed_at(&**groups, group) != Some(last + 1) {
+            return Err(ReplicaRejection::Failed("the group was unsealed meanwhile".to_owned()));
+        }
+        found.at = last;
+    }
     if !asks_only_for_epoch {
         check_unsealed(&**groups, group, found.at)?;
         namespace.map_or(Ok(()), |id| check_unpurged(&**groups, group, id))?;

@@ -59,6 +59,7 @@ pub(crate) async fn execute_local(
         }
         // Boxed, because they are rare, and would make the future of every request larger.
         GroupRequest::LockWait(wait) => execution.lock_wait(wait).boxed().await,
+        GroupRequest::Settle(all) => execution.settle_in_order(all).boxed().await,
         GroupRequest::Lease(id) => execution.lease(*id).boxed().await,
         GroupRequest::Etcd(read) => execution.etcd_read(read).boxed().await,
         GroupRequest::Clock => {
@@ -111,7 +112,7 @@ impl LocalExecution<'_> {
                 let (started, age) = read_age();
                 // The row may lack a transaction that has committed at any time.
                 let is_locked = self.writer_of(&row_read.key)?.is_some();
-                let response = self.row(row_read, age.filter(|_| !is_locked))?;
+                let response = self.stale_row(row_read, age.filter(|_| !is_locked))?;
                 Ok(add_elapsed(response, clock.now().since(started)))
             }
             StalenessBound::BoundedStaleness(bound_ms) => {
@@ -142,10 +143,10 @@ impl LocalExecution<'_> {
         age: Option<Duration>,
     ) -> Result<GroupResponse, ForwardError> {
         let early = planted::active(Bug::LockCheckedAfterRead).then(|| self.row(row_read, age));
-        if let Some(id) = self.writer_of(&row_read.key)?
+        if let Some(intent) = self.writer_of(&row_read.key)?
             && !planted::active(Bug::ReadIgnoresLock)
         {
-            self.wait_for_intent(id).boxed().await?;
+            self.wait_for_intent(intent).boxed().await?;
         }
         early.unwrap_or_else(|| self.row(row_read, age))
     }
@@ -166,7 +167,7 @@ impl LocalExecution<'_> {
     }
 
     /// Returns the remaining time of a key with a TTL.
-    fn expires_in_ms(&self, row_key: &[u8], row: &Bytes) -> Option<u64> {
+    pub(crate) fn expires_in_ms(&self, row_key: &[u8], row: &Bytes) -> Option<u64> {
         let lease_of = |row: &Bytes| Row::lease_of(row).filter(|id| id.is_own());
         let (mut id, groups) = (lease_of(row)?, &self.coordinator.groups);
         self.coordinator
