@@ -13,6 +13,9 @@ pub const APPLY_BATCH_ENTRIES: usize = 256;
 /// restart.
 pub const APPLY_READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Bytes of a command that may wait in memory for the state machine, as 2,048 of a group may.
+pub const APPLY_AHEAD_COMMAND_BYTES_MAX: usize = 16 * 1024;
+
 /// Bytes of entries in one append request (at least one entry): a follower answers a heartbeat only
 /// after it has flushed the entries before it.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
@@ -40,10 +43,6 @@ pub const CATCH_UP_CHECKPOINTS_MAX: u32 = 2;
 
 /// How old the log of a follower that keeps up may be, besides three round trips.
 pub const FOLLOWER_DELAY_MAX: Duration = Duration::from_millis(100);
-
-/// How much later a request may have been sent than another one, if openraft is told of their equal
-/// results only once. It is short compared with a heartbeat.
-pub const APPEND_RESULT_VALID: Duration = Duration::from_millis(20);
 
 /// How long a commit index may wait for the next entries of a busy group, so that both reach a
 /// follower in one request. Stale reads, sessions and watches at followers see an entry later by as
@@ -399,6 +398,15 @@ pub const WRITE_HOLD_MAX: Duration = Duration::from_millis(500);
 
 /// Round trips by which the hold grows: each of two readings needs two for 64 groups.
 pub const WRITE_HOLD_ROUND_TRIPS: u32 = 8;
+
+/// The pause between the cuts of a namespace, as a multiple of the time for which the last has held its writes.
+pub const WRITE_HOLD_PAUSE_FACTOR: u32 = 9;
+
+/// The longest such pause.
+pub const WRITE_HOLD_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Most holds that a node remembers. Further cuts go on without one.
+pub const WRITE_HOLDS_MAX: usize = 1024;
 
 /// How long a node may take to hold back its writes, besides two round trips. The cut goes on without it.
 pub const WRITE_HOLD_CALL_MAX: Duration = Duration::from_millis(200);

@@ -24,6 +24,7 @@ use crate::raft::types::{
     AppendRequest, LeaderId, SnapshotResponse, TransferRequest, TransferResponse, VoteResponse,
 };
 use crate::raft::wire::{self, AppendReply, Candidacy, Wire};
+use crate::raft::write_hold::HoldRequest;
 use crate::reads::commit_reports::CommitReport;
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
@@ -88,7 +89,8 @@ pub(crate) const PLACEMENT_VIEW: CallChannel<(), PlacementReport> = CallChannel:
 pub(crate) const MEMBER_LIST: CallChannel<(), Option<MemberList>> =
     CallChannel::postcard(20, Control);
 /// A request to hold back proposals for a moment, or to release them.
-pub(crate) const WRITE_HOLD: CallChannel<bool, ()> = CallChannel::postcard(21, Control);
+pub(crate) const WRITE_HOLD: CallChannel<HoldRequest, ()> =
+    CallChannel::new(21, Control, HoldRequest::ENCODING, Encoding::POSTCARD);
 /// The catalog format that a founding member knew.
 pub(crate) const FOUNDING_FORMAT: CallChannel<ClusterId, Option<u64>> =
     CallChannel::postcard(23, Data);

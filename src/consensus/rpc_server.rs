@@ -240,7 +240,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             REPLICA_CHANGE((id, change)) => replica_change::step(groups()?, id, change).await,
             MEMBER_LIST(()) => groups()?.catalog().borrow().as_deref().map(MemberList::of),
             PLACEMENT_VIEW(()) => placement_view::answer(groups()?)?,
-            WRITE_HOLD(is_held) => groups()?.hold_own_writes(is_held),
+            WRITE_HOLD(request) => groups()?.hold_own_writes(request),
             PURGED_NAMESPACES(()) => namespace_purge::local_purged(groups()?),
             REMOTE_LEASES((id, leases)) => remote_leases::expired_locally(groups()?, id, &leases).await,
             NAMESPACE_USAGE(wanted) => usage_reports::answer(groups()?, &wanted),

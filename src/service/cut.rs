@@ -13,7 +13,7 @@
 //! write is that began after that moment. This follows from the two equal readings alone: all first readings end
 //! before the second ones begin, and what was not changed at both was not changed in between. No participant of a
 //! committed transaction still has its intent at that moment. Holding the writes only makes all that likely.
-//! No large deletion of etcd's API is half done in the cut for a backup.
+//! No large deletion of etcd's API is half done in it.
 //! Relies on: linearizable read indexes (`replica_read`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use tetrarch_consensus::raft::write_hold::{HoldRequest, HoldScope};
 use tetrarch_model::rows::{ETCD_PARTITION, kind_rows};
-use tetrarch_model::transaction::TxnId;
+use tetrarch_model::transaction::{Decisions, LockTable, Locks, TxnId};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -42,12 +43,72 @@ pub struct Cut {
     pub groups: BTreeMap<GroupId, u64>,
 }
 
-/// What a cut is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CutUse {
-    Backup,
-    /// Each scan waits only for the large deletions of its own namespace.
-    Scans,
+/// The locks and the decisions of some groups, each with its index.
+pub(crate) struct OpenTransactions(BTreeMap<GroupId, (LockTable, Decisions, u64)>);
+
+impl OpenTransactions {
+    pub(crate) fn intents(&self) -> impl Iterator<Item = &Locks> {
+        self.0.values().flat_map(|(table, ..)| &table.locks)
+    }
+
+    pub(crate) fn indexes(&self) -> BTreeMap<GroupId, u64> {
+        self.0.iter().map(|(group, (.., index))| (*group, *index)).collect()
+    }
+
+    /// Returns whether a committed transaction still has an intent that matters.
+    pub(crate) fn has_unfinished(&self, matters: impl Fn(&Locks) -> bool) -> bool {
+        let decisions = self.0.values().flat_map(|(_, decisions, _)| decisions);
+        let committed: BTreeSet<TxnId> = decisions.map(|it| it.id).collect();
+        self.intents().any(|locks| matters(locks) && committed.contains(&locks.id))
+            && !planted::active(Bug::CutAcceptsIntents)
+    }
+}
+
+/// The hold of one cut at all nodes. Nodes that get no release end it themselves.
+pub(crate) struct WriteHold<'a> {
+    service: &'a Service,
+    request: HoldRequest,
+    nodes: Vec<NodeId>,
+    /// The nodes that did not confirm it. They would delay each reading while the others hold their writes.
+    unheld: Vec<NodeId>,
+}
+
+impl<'a> WriteHold<'a> {
+    pub(crate) async fn begin(
+        service: &'a Service,
+        scope: HoldScope,
+    ) -> Result<Self, ServiceError> {
+        let catalog = service.catalog().ok_or_else(no_catalog)?;
+        let nodes = catalog.present_nodes().map(|(node, _)| node).collect();
+        let request = HoldRequest { is_held: true, cut: service.env().rng.next(), scope };
+        let mut hold = Self { service, request, nodes, unheld: Vec::new() };
+        hold.unheld = hold.send(request, &[]).await;
+        Ok(hold)
+    }
+
+    pub(crate) async fn renew(&self, scope: HoldScope) {
+        self.send(HoldRequest { scope, ..self.request }, &self.unheld).await;
+    }
+
+    /// Releases the writes, and returns what the readings have found or why they found nothing.
+    pub(crate) async fn end<T>(
+        self,
+        found: Result<Option<T>, ServiceError>,
+    ) -> Result<T, ServiceError> {
+        self.send(HoldRequest { is_held: false, ..self.request }, &[]).await;
+        found?.ok_or_else(|| unstable(&self.unheld))
+    }
+
+    /// Returns the nodes that did not confirm the request.
+    async fn send(&self, request: HoldRequest, except: &[NodeId]) -> Vec<NodeId> {
+        let coordinator = &self.service.coordinator;
+        let ask = |node: NodeId| async move {
+            let is_asked = !except.contains(&node) && !coordinator.leaders.is_suspected(node);
+            let is_done = is_asked && coordinator.groups.hold_writes(node, request).await;
+            (!is_done).then_some(node)
+        };
+        join_all(self.nodes.iter().copied().map(ask)).await.into_iter().flatten().collect()
+    }
 }
 
 impl Service {
@@ -59,79 +120,53 @@ impl Service {
     pub async fn cut(&self, context: &Context) -> Result<Cut, ServiceError> {
         // A deletion cannot end while the writes are held.
         self.wait_for_all_deletions(&kind_rows(ETCD_PARTITION), context).await?;
-        self.cut_for(CutUse::Backup, context).await
+        across_resharding!(self.coordinator, context, self.cut_of_present_groups(context).await)
     }
 
-    pub(crate) async fn cut_for(
-        &self,
-        usage: CutUse,
-        context: &Context,
-    ) -> Result<Cut, ServiceError> {
-        across_resharding!(
-            self.coordinator,
-            context,
-            self.cut_of_present_groups(usage, context).await
-        )
-    }
-
-    async fn cut_of_present_groups(
-        &self,
-        usage: CutUse,
-        context: &Context,
-    ) -> Result<Cut, ServiceError> {
+    async fn cut_of_present_groups(&self, context: &Context) -> Result<Cut, ServiceError> {
         let catalog = self.catalog().ok_or_else(no_catalog)?;
-        let nodes: Vec<NodeId> = catalog.present_nodes().map(|(node, _)| node).collect();
         let ids: Vec<GroupId> =
             catalog.groups.keys().copied().filter(|group| *group != GroupId::SYSTEM).collect();
-        let cut = self.stable_indexes(usage, &nodes, &ids, context).await;
-        // Nodes that do not get this release their writes themselves.
-        self.hold(&nodes, false).await;
-        cut
+        let hold = WriteHold::begin(self, HoldScope::All).await?;
+        let cut = self.stable_indexes(&hold, &ids, context).await;
+        hold.end(cut).await
     }
 
     /// Reads all indexes until two readings are equal.
     async fn stable_indexes(
         &self,
-        usage: CutUse,
-        nodes: &[NodeId],
+        hold: &WriteHold<'_>,
         ids: &[GroupId],
         context: &Context,
-    ) -> Result<Cut, ServiceError> {
-        let unheld = self.hold(nodes, true).await;
-        // A node that is down would delay each reading while the others hold their writes.
-        let held: Vec<NodeId> =
-            nodes.iter().copied().filter(|node| !unheld.contains(node)).collect();
+    ) -> Result<Option<Cut>, ServiceError> {
         let mut before = self.indexes(ids, context).await?;
         for _ in 1..CUT_READINGS_MAX {
             let wall_ms = self.env().clock.wall_ms();
-            let is_whole = self.has_only_whole_transactions(&before, context).await?;
-            if usage == CutUse::Backup {
-                self.refuse_deletions(&before, context).await?;
-            }
+            let is_whole =
+                !self.transactions_since(&before, context).await?.has_unfinished(|_| true);
+            self.refuse_deletions(&before, context).await?;
             let groups = self.indexes(ids, context).await?;
             if groups == before && is_whole {
-                return Ok(Cut { wall_ms, groups });
+                return Ok(Some(Cut { wall_ms, groups }));
             }
             before = groups;
-            self.hold(&held, true).await;
+            hold.renew(HoldScope::All).await;
         }
-        Err(unstable(&unheld))
+        Ok(None)
     }
 
-    /// Returns whether no committed transaction has an intent, at these indexes or later ones.
-    async fn has_only_whole_transactions(
+    /// Returns the open transactions at these indexes or later ones.
+    pub(crate) async fn transactions_since(
         &self,
         indexes: &BTreeMap<GroupId, u64>,
         context: &Context,
-    ) -> Result<bool, ServiceError> {
-        let read = |(group, index)| self.query_context.open_transactions_of(group, index, context);
+    ) -> Result<OpenTransactions, ServiceError> {
+        let read = |(group, index)| async move {
+            let open = self.query_context.open_transactions_of(group, index, context).await;
+            open.map(|open| (group, open))
+        };
         let reads = stream::iter(indexes.clone()).map(read).buffer_unordered(CUT_READS_MAX);
-        let tables: Vec<_> = reads.try_collect().await?;
-        let committed: BTreeSet<TxnId> =
-            tables.iter().flat_map(|(_, decisions, _)| decisions).map(|it| it.id).collect();
-        let mut intents = tables.iter().flat_map(|(table, ..)| &table.locks);
-        Ok(intents.all(|locks| !committed.contains(&locks.id))
-            || planted::active(Bug::CutAcceptsIntents))
+        reads.try_collect().await.map(OpenTransactions)
     }
 
     /// Fails if a large deletion runs, at these indexes or later ones.
@@ -144,15 +179,6 @@ impl Service {
         let read = |at| self.has_deletion(at, &states, context);
         let reads = stream::iter(indexes.clone()).map(read).buffer_unordered(CUT_READS_MAX);
         if reads.try_any(std::future::ready).await? { Err(Self::deletion_runs()) } else { Ok(()) }
-    }
-
-    /// Holds the writes of all nodes, or releases them; returns the nodes that did not confirm it.
-    async fn hold(&self, nodes: &[NodeId], is_held: bool) -> Vec<NodeId> {
-        let groups = &self.coordinator.groups;
-        let calls =
-            nodes.iter().map(async |node| (*node, groups.hold_writes(*node, is_held).await));
-        let responses = join_all(calls).await;
-        responses.into_iter().filter(|(_, is_done)| !is_done).map(|(node, _)| node).collect()
     }
 
     /// Returns the read index of each group.

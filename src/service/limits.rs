@@ -332,8 +332,23 @@ pub const TXN_SETTLE_MAX: Duration = Duration::from_secs(5);
 /// Most finished transactions of one home that a node remembers in order to remove their decisions.
 pub const TXN_FORGET_MAX: usize = 1024;
 
-/// Most commands that wait for locks at a node.
+/// Most commands that wait for locks at a node, and most transactions that wait for the same keys at their coordinator.
 pub const TXN_WAITERS_MAX: usize = 8192;
+
+/// Most comparisons and operations in a batch of transactions.
+pub const TXN_BATCH_OPS_MAX: usize = 512;
+
+/// For so many batches after one has met a lock in a group, they wait for that group before they try the others.
+pub const TXN_BATCH_CONTENDED_FOR: u8 = 16;
+
+/// Longest wait for the callers of the last batch to join the next one. No lock is held meanwhile.
+pub const TXN_BATCH_LINGER_MAX: Duration = Duration::from_millis(10);
+
+/// The time and the round trips after which a transaction no longer holds up others at its coordinator.
+pub const TXN_TURN_MAX: (Duration, u32) = (Duration::from_secs(1), 20);
+
+/// The time and the round trips that a transaction must have left to get a lock for which it has waited.
+pub const TXN_COMMIT_RESERVE: (Duration, u32) = (Duration::from_millis(20), 5);
 
 /// How often a request that waits for a lock checks that its group has the same leader.
 pub const TXN_LOCK_RECHECK: Duration = Duration::from_millis(100);
@@ -347,11 +362,11 @@ pub const TXN_LOCK_RETRY: Duration = Duration::from_millis(10);
 /// The age of an intent from which on it is a problem of the cluster.
 pub const HEALTH_INTENT_AGE: Duration = Duration::from_secs(10);
 
-/// The pause of a node after a cut for scans, as a multiple of the time for which it has held the writes.
-pub const SNAPSHOT_CUT_PAUSE_FACTOR: u32 = 9;
+/// Most pauses in a row for which the cut of a scan waits: one of another node may end meanwhile.
+pub const SNAPSHOT_PAUSES_MAX: u32 = 2;
 
-/// The longest such pause.
-pub const SNAPSHOT_CUT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The failed readings after which the cut of a scan also holds back the end of leases.
+pub const SNAPSHOT_READINGS_BESIDE_LEASES: u32 = 2;
 
 /// Most times that the indexes of all groups are read for a cut.
 pub const CUT_READINGS_MAX: u32 = 20;

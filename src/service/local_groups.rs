@@ -14,12 +14,13 @@ use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
 use tetrarch_consensus::membership::{finalization, placement_view};
+use tetrarch_consensus::raft::write_hold::HoldRequest;
 use tetrarch_consensus::resharding::{self, ReshardProgress};
 use tetrarch_consensus::{
     CommandBytes, FollowerVote, GroupStatus, Groups, LocalReply, PendingUpgrade, PlacementReport,
     ProposeError, ReadError,
 };
-use tetrarch_model::{GroupId, LeaseId, NodeId};
+use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::Moment;
 use tetrarch_storage::state::{CheckpointRows, Digest, HistoryTrimmed, Page, PageRows};
@@ -133,7 +134,10 @@ pub trait LocalGroups: LocalReader {
 
     /// Asks a node to hold back the writes of its groups for a moment, or to release them; returns
     /// whether it has confirmed that.
-    async fn hold_writes(&self, node: NodeId, is_held: bool) -> bool;
+    async fn hold_writes(&self, node: NodeId, request: HoldRequest) -> bool;
+
+    /// Returns how long the next cut of a namespace should wait, so that its writers get their time.
+    fn pause_before_hold(&self, namespace: NamespaceId) -> Duration;
 
     /// Returns the digest of the local replica; `None` when it is not complete by the deadline.
     /// Blocks.
@@ -261,8 +265,12 @@ impl LocalGroups for Groups {
         finalization::pending_upgrade(self, catalog).await
     }
 
-    async fn hold_writes(&self, node: NodeId, is_held: bool) -> bool {
-        Self::hold_writes(self, node, is_held).await.is_ok()
+    async fn hold_writes(&self, node: NodeId, request: HoldRequest) -> bool {
+        Self::hold_writes(self, node, request).await.is_ok()
+    }
+
+    fn pause_before_hold(&self, namespace: NamespaceId) -> Duration {
+        Self::pause_before_hold(self, namespace)
     }
 
     fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {

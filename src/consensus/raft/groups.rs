@@ -22,6 +22,7 @@ use super::proposal_queue::{self, Proposed};
 use super::state_machine::CatalogSender;
 use super::status::GroupStatus;
 use super::types::CommandBytes;
+use super::write_hold::WriteHolds;
 use crate::disk_space::FullDisks;
 use crate::divergence::Findings;
 use crate::divergence::digests::OpenDigests;
@@ -93,6 +94,7 @@ pub struct Groups {
     pub(crate) confirmations: Confirmations,
     pub(crate) newest_commits: NewestCommits,
     pub(crate) takeovers: Takeovers,
+    pub(super) write_holds: WriteHolds,
     pub(crate) reshard_tasks: ReshardTasks,
     pub(crate) findings: Findings,
     pub(crate) digests: OpenDigests,
@@ -133,6 +135,7 @@ impl Groups {
             confirmations: Confirmations::default(),
             newest_commits: NewestCommits::default(),
             takeovers: Takeovers::default(),
+            write_holds: WriteHolds::default(),
             reshard_tasks: ReshardTasks::default(),
             fitness: Fitness::default(),
             full_disks: FullDisks::default(),
@@ -306,6 +309,9 @@ impl Groups {
     ) -> Result<Proposed, ProposeError> {
         let CommandBytes(command, ticket) = command.into();
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
+        if self.write_holds.is_any() && group.id() != GroupId::SYSTEM {
+            Box::pin(self.write_holds.wait(&*self.config.env.clock, &command, deadline)).await?;
+        }
         let mut format = format_gate::format(self.config.catalog.borrow().as_deref());
         if format < CATALOG_FORMAT {
             let remaining = deadline.since(self.config.env.clock.now());

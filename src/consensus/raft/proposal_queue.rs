@@ -110,9 +110,8 @@ pub struct ProposalQueue {
     bytes: Arc<Semaphore>,
     /// Whether the leadership of the group is transferred.
     is_paused: watch::Sender<bool>,
-    /// Until when at the latest the indexes of all groups are read (`write_hold`).
-    held_until: watch::Sender<Option<Moment>>,
     closed: AtomicBool,
+    pace: Arc<BatchPace>,
     metrics: ConsensusMetrics,
 }
 
@@ -137,13 +136,14 @@ impl ProposalQueue {
             metrics: metrics.clone(),
             pace: Arc::default(),
         };
+        let pace = Arc::clone(&batcher.pace);
         env.tasks.spawn("proposal queue", batcher.run(waiting, paused));
         Self {
             queue,
             bytes: Arc::new(Semaphore::new(limits::PROPOSAL_QUEUE_BYTES_MAX)),
             is_paused,
-            held_until: watch::Sender::default(),
             closed: AtomicBool::new(false),
+            pace,
             metrics,
         }
     }
@@ -181,9 +181,7 @@ impl ProposalQueue {
         let Ok(permit) = self.bytes.clone().try_acquire_many_owned(size) else {
             return Err(ProposeError::Overloaded);
         };
-        if self.held_until.borrow().is_some() {
-            Box::pin(self.wait_while_held(env, &command.0, deadline)).await?;
-        }
+        let _urgent = Command::holds_locks(&command.0).then(|| self.pace.hurry());
         let (reply_to, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(WAITING));
         let reply_to = ProposalReply { send: reply_to, _permit: permit };
@@ -203,40 +201,9 @@ impl ProposalQueue {
         }
     }
 
-    /// Waits until writes are not held back for a cut. The commands that end transactions pass, since a cut
-    /// waits for them.
-    async fn wait_while_held(
-        &self,
-        env: &Env,
-        command: &Bytes,
-        deadline: Moment,
-    ) -> Result<(), ProposeError> {
-        if matches!(Command::decode(command), Ok(Command::Settle(_))) {
-            return Ok(());
-        }
-        let mut held = self.held_until.subscribe();
-        loop {
-            let (until, now) = (*held.borrow_and_update(), env.clock.now());
-            let Some(until) = until.filter(|until| *until > now) else {
-                self.held_until.send_if_modified(|held| held.take_if(|at| *at <= now).is_some());
-                return Ok(());
-            };
-            if now >= deadline {
-                return Err(ProposeError::TimedOut);
-            }
-            // The loop finds out which of the two has happened.
-            drop(tokio::time::timeout(until.min(deadline).since(now), held.changed()).await);
-        }
-    }
-
     /// Holds back proposals from now on, or releases them. Used during a leadership transfer.
     pub fn pause(&self, paused: bool) {
         self.is_paused.send_replace(paused);
-    }
-
-    /// Holds back new proposals until a moment, or no longer.
-    pub fn pause_until(&self, until: Option<Moment>) {
-        self.held_until.send_replace(until);
     }
 
     /// Rejects all proposals from now on: this node no longer has the group.
@@ -300,7 +267,7 @@ impl ProposalBatcher {
             }
             take_waiting(&mut waiting, &mut batch);
             if !pause.is_zero() && !is_full(&batch) {
-                tokio::time::sleep(pause).await;
+                self.pace.sleep(pause).await;
                 take_waiting(&mut waiting, &mut batch);
             }
             // A pause that began while the queue was empty also applies to proposals that have just

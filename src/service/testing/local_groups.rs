@@ -9,11 +9,12 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
+use tetrarch_consensus::raft::write_hold::HoldRequest;
 use tetrarch_consensus::{
     CommandBytes, FollowerVote, GroupStatus, PendingUpgrade, PlacementReport, ProposeError,
     ReadError, Role,
 };
-use tetrarch_model::{GroupId, LeaseId, NodeId};
+use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::{Clock, Env, Moment};
 use tetrarch_storage::state::{CheckpointRows, Digest};
@@ -171,7 +172,11 @@ impl LocalGroups for FakeLocalGroups {
         None
     }
 
-    async fn hold_writes(&self, _node: NodeId, _is_held: bool) -> bool {
+    fn pause_before_hold(&self, _namespace: NamespaceId) -> Duration {
+        Duration::ZERO
+    }
+
+    async fn hold_writes(&self, _node: NodeId, _request: HoldRequest) -> bool {
         false
     }
 

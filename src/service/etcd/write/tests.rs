@@ -87,7 +87,8 @@ async fn others_wait_until_the_leader_finishes_an_abandoned_deletion() {
     ] {
         assert!(error.to_string().contains("is being deleted"), "{error}");
     }
-    service.cut_for(crate::cut::CutUse::Scans, &etcd.context()).await.unwrap();
+    let other = service.query_context.namespace_groups("default", etcd.context().deadline).await;
+    service.cut_of_namespace(&other.unwrap(), &etcd.context()).await.unwrap();
     assert_eq!(namespace.revision(&etcd.context()).await, Ok(13));
     service.env().tasks.spawn("deletions", service.clone().finish_etcd_deletions());
     assert_eq!(etcd.node(2, false).await.put("a9", "").await, 15);
