@@ -3,10 +3,12 @@
 //! Why it exists: a batch costs about the same whatever is in it. On busy nodes a batch takes longer
 //! because it waits for a processor or a disk. If the next one waits as well, more proposals share
 //! it, and the nodes have less to do. As the nodes get faster, the wait gets shorter.
+//! There is no wait while keys are locked for a proposal, since others may need them.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 
 use crate::limits::{
     PROPOSAL_QUEUE_BUSY_PAUSE_MAX, PROPOSAL_QUEUE_BUSY_VALID, PROPOSAL_QUEUE_DELAY_MIN,
@@ -23,7 +25,12 @@ const ALONE_BATCHES: u32 = 16;
 
 /// The durations of a group's last batches.
 #[derive(Debug, Default)]
-pub(super) struct BatchPace(Mutex<Option<Durations>>);
+pub(super) struct BatchPace {
+    durations: Mutex<Option<Durations>>,
+    /// Has a receiver for each urgent proposal.
+    urgent: watch::Sender<()>,
+    hurried: Notify,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Durations {
@@ -42,9 +49,24 @@ struct Durations {
 }
 
 impl BatchPace {
+    /// Ends the present pause, and allows none until the result is dropped.
+    pub(super) fn hurry(&self) -> watch::Receiver<()> {
+        let urgent = self.urgent.subscribe();
+        self.hurried.notify_waiters();
+        urgent
+    }
+
+    /// Pauses, unless or until a proposal is urgent.
+    pub(super) async fn sleep(&self, pause: Duration) {
+        let hurried = self.hurried.notified();
+        if self.urgent.receiver_count() == 0 {
+            tokio::time::timeout(pause, hurried).await.unwrap_or_default();
+        }
+    }
+
     /// Records a batch that has just finished.
     pub(super) fn record_batch(&self, now: Moment, entries: usize, took: Duration) {
-        let mut known = self.0.lock();
+        let mut known = self.durations.lock();
         let before = known.get_or_insert(Durations {
             finished: now,
             last: took,
@@ -70,7 +92,7 @@ impl BatchPace {
 
     /// Returns how long a batch waits that could be submitted now.
     pub(super) fn pause(&self, now: Moment) -> Duration {
-        let known = *self.0.lock();
+        let known = *self.durations.lock();
         let is_recent = |known: &Durations| now.since(known.finished) < PROPOSAL_QUEUE_BUSY_VALID;
         let Some(known) = known.filter(is_recent) else { return Duration::ZERO };
         // Clients that have just received their replies send their next requests in a moment; those
@@ -87,9 +109,23 @@ impl BatchPace {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::poll;
+
     use super::*;
 
     const MOMENT: Duration = Duration::from_millis(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn urgent_proposal_ends_and_prevents_pauses() {
+        let pace = BatchPace::default();
+        let mut pause = Box::pin(pace.sleep(MOMENT));
+        assert!(poll!(&mut pause).is_pending());
+        let urgent = pace.hurry();
+        assert!(poll!(pause).is_ready());
+        assert!(poll!(Box::pin(pace.sleep(MOMENT))).is_ready());
+        drop(urgent);
+        assert!(poll!(Box::pin(pace.sleep(MOMENT))).is_pending());
+    }
 
     #[test]
     fn shared_batch_causes_proportional_pause() {

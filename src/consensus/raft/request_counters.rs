@@ -30,6 +30,7 @@ pub(super) fn writes_of(command: &Command, bytes: usize) -> u64 {
             EtcdOp::Load(keys) => keys.len(),
             _ => 1,
         },
+        Some(action @ Action::Batch(..)) => action.txns().map(|(_, txn)| txn.then.len()).sum(),
         Some(action) => action.txn().map_or(1, |(_, txn)| txn.then.len().max(txn.or_else.len())),
         None => 1,
     };
