@@ -29,6 +29,8 @@ struct ForwardLabel {
 pub(crate) struct TransactionMetrics {
     pub(crate) committed: Counter,
     pub(crate) conflicts: Counter,
+    pub(crate) batched: Counter,
+    pub(crate) refused: Counter,
     pub(crate) resolved: Counter,
     pub(crate) intents: Gauge,
     pub(crate) oldest_seconds: Gauge<f64, AtomicU64>,
@@ -40,6 +42,16 @@ impl TransactionMetrics {
             committed: r.add(
                 "txn_across_groups",
                 "Transactions across groups that this node has committed and finished",
+                Counter::default(),
+            ),
+            batched: r.add(
+                "txn_batched",
+                "Transactions across groups that this node has committed in batches, since they contended for keys",
+                Counter::default(),
+            ),
+            refused: r.add(
+                "txn_refused",
+                "Transactions across groups that this node has refused, since they could not get their keys in time",
                 Counter::default(),
             ),
             conflicts: r.add(

@@ -85,11 +85,11 @@ impl IdempotencyKey {
         u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
     }
 
-    fn scoped(&self, space: NamespaceId) -> ScopedIdempotencyKey {
+    pub(crate) fn scoped(&self, space: NamespaceId) -> ScopedIdempotencyKey {
         ScopedIdempotencyKey { space, key: self.key.clone(), fingerprint: self.fingerprint }
     }
 
-    fn check(&self) -> Result<(), ServiceError> {
+    pub(crate) fn check(&self) -> Result<(), ServiceError> {
         if self.key.is_empty() || self.key.len() > KEY_BYTES_MAX {
             let reason = format!("an Idempotency-Key has 1 to {KEY_BYTES_MAX} bytes");
             return Err(ErrorKind::Invalid { reason }.into());

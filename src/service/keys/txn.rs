@@ -212,6 +212,19 @@ impl TxnRequest {
         }
     }
 
+    /// Returns the number of comparisons and operations, and the bytes of their keys, values and patches.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        let compared = self.compare.iter().map(|comparison| match &comparison.test {
+            KeyTest::Value(_, value) => value.len(),
+            _ => 0,
+        });
+        let steps = self.then.iter().chain(&self.or_else).map(|step| match &step.step {
+            Step::Write(write) => write.op.bytes(),
+            Step::Get => 0,
+        });
+        (keys(self).count(), keys(self).map(Bytes::len).chain(compared).chain(steps).sum())
+    }
+
     pub(crate) fn only_reads(&self) -> bool {
         !self.writes_if(true) && !self.writes_if(false)
     }
@@ -303,22 +316,13 @@ fn lowest_slot(
 
 /// Rejects a transaction that exceeds the limits, whatever the catalog says.
 fn check_bounds(request: &TxnRequest) -> Result<(), ServiceError> {
-    let ops = keys(request).count();
+    let (ops, bytes) = request.size();
     if ops > TXN_OPS_MAX {
         let reason = format!(
             "{ops} comparisons and operations are more than the {TXN_OPS_MAX} of a transaction"
         );
         return Err(ErrorKind::Invalid { reason }.into());
     }
-    let compared = request.compare.iter().map(|comparison| match &comparison.test {
-        KeyTest::Value(_, value) => value.len(),
-        _ => 0,
-    });
-    let steps = request.then.iter().chain(&request.or_else).map(|step| match &step.step {
-        Step::Write(write) => write.op.bytes(),
-        Step::Get => 0,
-    });
-    let bytes: usize = keys(request).map(Bytes::len).chain(compared).chain(steps).sum();
     if bytes > TXN_BYTES_MAX {
         return Err(ErrorKind::RequestTooLarge { limit: TXN_BYTES_MAX as u64 }.into());
     }

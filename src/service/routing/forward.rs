@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_consensus::FollowerVote;
 use tetrarch_model::codec::{self, CodecError};
-use tetrarch_model::transaction::TxnId;
+use tetrarch_model::transaction::{Settle, TxnId};
 use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
 use tetrarch_peer::{Encoded, PeerError};
 
@@ -48,6 +48,8 @@ pub(crate) enum GroupRequest {
     Etcd(Box<EtcdRead>),
     /// Reads the monotonic clock of the node. Needs catalog format 4.
     Clock,
+    /// Proposes these commands in their order. Only the leader can. Needs catalog format 4.
+    Settle(Vec<Settle>),
 }
 
 /// A request to read a row.
@@ -91,7 +93,7 @@ impl GroupRequest {
     /// Returns whether executing the request twice, or not knowing whether it was executed, does
     /// harm.
     pub(crate) const fn is_write(&self) -> bool {
-        matches!(self, Self::Propose(_))
+        matches!(self, Self::Propose(_) | Self::Settle(_))
     }
 
     /// Returns whether a replica that does not lead can execute the request.
@@ -105,6 +107,7 @@ impl GroupRequest {
             | Self::ReadIndexByVote(_)
             | Self::Lease(_)
             | Self::IsCoordinated(_)
+            | Self::Settle(_)
             | Self::Clock => false,
         }
     }
@@ -147,6 +150,8 @@ pub(crate) enum GroupResponse {
     Etcd(Box<EtcdAnswer>),
     /// The time of the node.
     Clock(ProcessTime),
+    /// The encoded reply and the index of each command that is known to be applied.
+    Settled(Vec<Option<(Bytes, u64)>>),
 }
 
 /// The reason why a request was not executed. All but `Unknown` are certain.
@@ -234,6 +239,7 @@ enum GroupRequestHeader {
     Etcd(Box<EtcdRead>),
     Clock,
     ProposeBefore(ProcessTime),
+    Settle(Vec<Settle>),
     ProposeDistant(Option<ProcessTime>, Shortcut),
 }
 
@@ -249,6 +255,7 @@ enum ResponseHeader {
     Etcd(Box<EtcdAnswer>),
     Clock(ProcessTime),
     Expiring { index: u64, age_ms: Option<u64>, in_ms: u64 },
+    Settled(Vec<Option<(Bytes, u64)>>),
 }
 
 const WHAT_REQUEST: &str = "forwarded request";
@@ -327,6 +334,7 @@ impl GroupRequest {
                 (Some(time), None) => (GroupRequestHeader::ProposeBefore(time), command),
                 (time, Some(way)) => (GroupRequestHeader::ProposeDistant(time, way), command),
             },
+            Self::Settle(all) => (GroupRequestHeader::Settle(all.clone()), &[]),
             Self::Clock => (GroupRequestHeader::Clock, &[]),
             Self::Read(RowRead { slot, key, staleness, min_index: at_least }) => {
                 let (slot, staleness, at_least) = (*slot, *staleness, *at_least);
@@ -362,6 +370,7 @@ impl GroupRequest {
                 }));
             }
             GroupRequestHeader::ReadIndex => Self::ReadIndex,
+            GroupRequestHeader::Settle(all) => Self::Settle(all),
             GroupRequestHeader::Clock => Self::Clock,
             GroupRequestHeader::ReadIndexByVote(vote) => Self::ReadIndexByVote(vote),
             GroupRequestHeader::Etcd(read) => Self::Etcd(read),
@@ -398,6 +407,7 @@ pub(crate) fn encode_response(response: &Result<GroupResponse, ForwardError>) ->
                 ResponseHeader::Lease { index: *index, found: row.is_some(), remaining_ms };
             (header, row.as_deref().unwrap_or_default())
         }
+        Ok(GroupResponse::Settled(all)) => (ResponseHeader::Settled(all.clone()), &[]),
         Ok(GroupResponse::IsCoordinated(is)) => (ResponseHeader::IsCoordinated(*is), &[]),
         Ok(GroupResponse::Etcd(answer)) => (ResponseHeader::Etcd(answer.clone()), &[]),
         Ok(GroupResponse::Clock(time)) => (ResponseHeader::Clock(*time), &[]),
@@ -438,6 +448,7 @@ pub(crate) fn decode_response(
             Ok(GroupResponse::Lease { index, row: None, remaining })
         }
         ResponseHeader::ReadIndex { index } => Ok(GroupResponse::ReadIndex { index }),
+        ResponseHeader::Settled(all) => Ok(GroupResponse::Settled(all)),
         ResponseHeader::IsCoordinated(is) => Ok(GroupResponse::IsCoordinated(is)),
         ResponseHeader::Etcd(answer) => Ok(GroupResponse::Etcd(answer)),
         ResponseHeader::Clock(time) => Ok(GroupResponse::Clock(time)),

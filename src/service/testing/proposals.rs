@@ -107,7 +107,8 @@ impl FakeLocalGroups {
         };
         let decoded = Command::decode(&command).unwrap();
         let action = decoded.request().map(|request| &request.action);
-        if matches!(action, None | Some(Action::Prepare(..))) && rng.below(4) == 0 {
+        let prepares = matches!(action, Some(Action::Batch(_, asked)) if asked.decide.is_none());
+        if (prepares || matches!(action, None | Some(Action::Prepare(..)))) && rng.below(4) == 0 {
             drop(commit_after(rng.below(300)));
         }
         let unknown = Err(ProposeError::Unknown { reason: "the leader was deposed".into() });

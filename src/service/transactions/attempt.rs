@@ -1,4 +1,4 @@
-//! One attempt of a transaction across groups, as long as it may have intents.
+//! One attempt of a transaction across groups or of a batch, as long as it may have intents.
 //!
 //! Promises: an attempt that fails, or whose client disconnects, ends its intents in the background.
 
@@ -14,7 +14,7 @@ use crate::{Context, Coordinator};
 /// What one attempt may have left in the groups. Dropping it removes that.
 pub(super) struct Attempt {
     coordinator: Arc<Coordinator>,
-    pub(super) id: TxnId,
+    ids: Vec<TxnId>,
     pub(super) home: Slot,
     /// A slot of each participant that may have an intent.
     pub(super) participants: Vec<Slot>,
@@ -23,22 +23,28 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub(super) fn begin(coordinator: &Arc<Coordinator>, home: Slot) -> Self {
-        let id = coordinator.transactions.begin(&coordinator.env.rng);
         Self {
             coordinator: Arc::clone(coordinator),
-            id,
+            ids: Vec::new(),
             home,
             participants: Vec::new(),
             may_commit: false,
         }
     }
 
+    /// Adds a transaction, and returns its id.
+    pub(super) fn add(&mut self) -> TxnId {
+        let id = self.coordinator.transactions.begin(&self.coordinator.env.rng);
+        self.ids.push(id);
+        id
+    }
+
     /// Ends the intents: by the decision of the home, if there may be one.
     pub(super) async fn end(&mut self, context: &Context) -> Result<(), ServiceError> {
-        let Self { coordinator, id, home, participants, may_commit } = self;
+        let Self { coordinator, ids, home, participants, may_commit } = self;
         let ended = match may_commit {
-            true => coordinator.resolve(*id, *home, participants, context).await.map(drop),
-            false => coordinator.release(*id, participants, context).await,
+            true => coordinator.resolve(ids, *home, participants, context).await.map(drop),
+            false => coordinator.release(ids, participants, context).await,
         };
         // The leaders of the participants end what is left.
         participants.clear();
@@ -51,19 +57,22 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        self.coordinator.transactions.running.lock().remove(&self.id);
+        for id in &self.ids {
+            self.coordinator.transactions.running.lock().remove(id);
+        }
         // A runtime that shuts down drops the futures of its tasks outside of any.
         if self.participants.is_empty() || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
-        let (coordinator, id, home) = (Arc::clone(&self.coordinator), self.id, self.home);
+        let (coordinator, ids, home) =
+            (Arc::clone(&self.coordinator), std::mem::take(&mut self.ids), self.home);
         let (participants, may_commit) = (std::mem::take(&mut self.participants), self.may_commit);
         let context = Context::new(coordinator.env.clock.now() + TXN_SETTLE_MAX, "transaction");
         self.coordinator.env.tasks.spawn("end of a transaction", async move {
             if let Err(error) =
-                (Self { coordinator, id, home, participants, may_commit }).end(&context).await
+                (Self { coordinator, ids, home, participants, may_commit }).end(&context).await
             {
-                tracing::debug!(%id, %error, "cannot end a transaction: its participants will");
+                tracing::debug!(%error, "cannot end a transaction: its participants will");
             }
         });
     }

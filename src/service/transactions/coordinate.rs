@@ -11,9 +11,11 @@ use tetrarch_model::{Action, NamespaceSpec, Reply, Slot, TxnReply};
 use tetrarch_runtime::Backoff;
 use tetrarch_runtime::planted::{self, Bug};
 
+use super::admission::{Admitted, Ticket};
 use super::attempt::Attempt;
 use super::plan::{Part, joined};
 use super::replay::{Answer, Record, TxnCall};
+use super::settle::Settled;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::keys::write::ProposalResult;
 use crate::limits::{RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
@@ -34,7 +36,8 @@ pub(crate) struct Transaction<'a> {
 }
 
 /// Why an attempt has ended without a result.
-enum Failure {
+#[derive(Clone, Debug)]
+pub(super) enum Failure {
     /// It met locks while it did not wait.
     Conflict,
     /// It had no effect, and another one may succeed.
@@ -103,18 +106,21 @@ impl Transaction<'_> {
         // All attempts name one index: see `keys::idempotency::repeats`.
         let mut record_index = None;
         let mut backoff = Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX);
-        let (mut waits, mut earlier) = (self.others.len() == 1, Earlier::default());
+        let mut earlier = Earlier::default();
+        let mut ticket = Ticket::new(self);
         let error = loop {
             let known_index = coordinator.known_index(self.home.group);
-            let last = match self.attempt(waits, known_index, record_index).await {
+            let attempted = match ticket.admit(record_index.is_some()).await {
+                Ok(Admitted::Alone(_turn)) => self.alone(known_index, record_index).await,
+                Ok(Admitted::Finished(parts)) => self.result(parts),
+                Err(failure) => Err(failure),
+            };
+            let last = match attempted {
                 Ok(result) => {
                     metrics.transactions.committed.inc_by(u64::from(!result.replayed));
                     return Ok(result);
                 }
-                Err(Failure::Conflict) => {
-                    waits = true;
-                    continue;
-                }
+                Err(Failure::Conflict) => continue,
                 Err(Failure::Final(error)) => break error,
                 Err(Failure::Refused(kind)) => kind,
                 Err(Failure::Uncertain(reason)) if request.only_reads() => {
@@ -153,7 +159,7 @@ impl Transaction<'_> {
     /// Returns the answer to a repetition of the transaction if it was executed in one group, whose record the
     /// home has inherited. Executes nothing.
     pub(crate) async fn replay_at_home(&self) -> Result<Option<TxnResult>, ServiceError> {
-        let attempt = Attempt::begin(self.call.coordinator, self.home.slot);
+        let mut attempt = Attempt::begin(self.call.coordinator, self.home.slot);
         let commit = |space, part| {
             let (intents, forget) = (Vec::new(), Vec::new());
             Action::Commit(
@@ -161,7 +167,7 @@ impl Transaction<'_> {
                 Box::new(Commit { part, known_index: 0, vote: None, intents, forget }),
             )
         };
-        match self.propose(self.home, attempt.id, &commit, None).await {
+        match self.propose(self.home, attempt.add(), &commit, None).await {
             Ok(Answer::Stored(record)) => self.call.replay(vec![Some(record)]).await.map(Some),
             Ok(Answer::New(_) | Answer::NoRecord) | Err(Failure::Conflict) => Ok(None),
             Err(Failure::Final(error)) => Err(error),
@@ -172,6 +178,23 @@ impl Transaction<'_> {
         }
     }
 
+    /// Makes an attempt by itself, and another one that waits for locks if it has met any.
+    async fn alone(
+        &self,
+        known_index: u64,
+        record_index: Option<u64>,
+    ) -> Result<TxnResult, Failure> {
+        match self.attempt(self.others.len() == 1, known_index, record_index).await {
+            Err(Failure::Conflict) => self.attempt(true, known_index, record_index).await,
+            ended => ended,
+        }
+    }
+
+    /// Returns all parts, in the order of their slots.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
+        std::iter::once(self.home).chain(self.others)
+    }
+
     async fn attempt(
         &self,
         waits: bool,
@@ -179,7 +202,8 @@ impl Transaction<'_> {
         record_index: Option<u64>,
     ) -> Result<TxnResult, Failure> {
         let mut attempt = Attempt::begin(self.call.coordinator, self.home.slot);
-        let prepared = match self.prepare_all(&mut attempt, waits).await {
+        let id = attempt.add();
+        let prepared = match self.prepare_all(&mut attempt, id, waits).await {
             Err(Failure::Conflict) => {
                 // The next attempt would wait for these intents.
                 attempt.end(self.call.context).await?;
@@ -205,7 +229,7 @@ impl Transaction<'_> {
         // Without a vote the home only returns its record.
         attempt.may_commit = vote.is_some();
         let commits = vote.is_some().then_some(record_index);
-        let answer = match self.propose(self.home, attempt.id, &commit, commits).await {
+        let answer = match self.propose(self.home, id, &commit, commits).await {
             Err(Failure::Uncertain(reason)) if commits.is_none() => {
                 Err(Failure::Refused(ErrorKind::Unavailable { reason }))
             }
@@ -225,17 +249,18 @@ impl Transaction<'_> {
         };
         let (home, reply) = decided?;
         self.call.check_steps(&reply).map_err(|error| error.with_group(home.group, None))?;
-        let others = self.finish(&mut attempt, &intents, reply.succeeded).await?;
-        self.result(&home, reply, others)
+        let others = self.finish(&mut attempt, id, &intents, reply.succeeded).await?;
+        let home = ProposalResult { reply: Reply::Txn(reply), ..home };
+        self.result(std::iter::once(home).chain(others).collect())
     }
 
     /// Prepares all participants: at once, or one after the other if they wait for locks.
     async fn prepare_all(
         &self,
         attempt: &mut Attempt,
+        id: TxnId,
         waits: bool,
     ) -> Result<Vec<Prepared>, Failure> {
-        let id = attempt.id;
         if !waits {
             attempt.participants = self.others.iter().map(|part| part.slot).collect();
             let all = join_all(self.others.iter().map(|part| self.prepare(part, id, false))).await;
@@ -297,21 +322,7 @@ impl Transaction<'_> {
         let TxnCall { coordinator, name, context, .. } = self.call;
         let router = |routes: &RoutingTable| {
             let entry = routes.writable(name)?;
-            if entry.id != self.call.entry.id {
-                let reason = "the namespace was replaced during the transaction".to_owned();
-                return Err(ErrorKind::Unavailable { reason }.into());
-            }
-            // A child does not know which transactions its parents have aborted.
-            if routes.group(part.slot) != Some(part.group) {
-                return Err(ErrorKind::Resharded.into());
-            }
-            let txn = coordinator.txn_of(routes, name, &part.request)?;
-            let own = TxnPart {
-                id,
-                coordinator: coordinator.node,
-                txn,
-                positions: part.positions.clone(),
-            };
+            let own = part.for_group(coordinator, routes, (name, self.call.entry.id), id)?;
             let action = action(coordinator.namespace_spec(routes, entry), own);
             let mut routed = coordinator.proposal(
                 routes,
@@ -357,27 +368,23 @@ impl Transaction<'_> {
     async fn finish(
         &self,
         attempt: &mut Attempt,
+        id: TxnId,
         intents: &[(Slot, u64)],
         succeeded: bool,
     ) -> Result<Vec<ProposalResult>, Failure> {
-        let (id, TxnCall { coordinator, context, .. }) = (attempt.id, self.call);
+        let TxnCall { coordinator, context, .. } = self.call;
         if planted::active(Bug::ForgetTooEarly) {
             coordinator.settle_at(attempt.home, Settle::Forget(vec![id]), context).await?;
         }
         let finish = |&(slot, intent): &(Slot, u64)| {
             coordinator.settle_at(slot, Settle::Finish { id, intent, succeeded }, context)
         };
-        let results: Result<Vec<_>, _> =
-            join_all(intents.iter().map(finish)).await.into_iter().collect();
-        let results = results.map_err(|error| {
-            Failure::Unfinished(succeeded, format!("a group will apply its part later: {error}"))
-        })?;
-        attempt.participants.clear();
-        coordinator.transactions.forget_later((self.home.group, self.home.slot), [id]);
-        match results.iter().all(|result| matches!(result.reply, Reply::Txn(_))) {
-            true => Ok(results),
-            false => Err(Failure::Unfinished(succeeded, LOST.to_owned())),
+        let results = join_all(intents.iter().map(finish)).await;
+        if results.iter().all(Result::is_ok) {
+            attempt.participants.clear();
+            coordinator.transactions.forget_later((self.home.group, self.home.slot), [id]);
         }
+        finished(succeeded, results)
     }
 
     /// Returns the answer to a repetition, from the records of the home and the participants.
@@ -399,12 +406,14 @@ impl Transaction<'_> {
         }
     }
 
-    fn result(
-        &self,
-        home: &ProposalResult,
-        mut reply: TxnReply,
-        others: Vec<ProposalResult>,
-    ) -> Result<TxnResult, Failure> {
+    /// Joins the results of all parts.
+    fn result(&self, parts: Vec<ProposalResult>) -> Result<TxnResult, Failure> {
+        let mut others = parts.into_iter();
+        let Some(ProposalResult { reply: Reply::Txn(mut reply), group, by, index, replayed }) =
+            others.next()
+        else {
+            return Err(internal(self.home.group, "the first part has no result").into());
+        };
         let (mut seen, mut results) = (Session::default(), Vec::with_capacity(others.len() + 1));
         results.push((self.home, std::mem::take(&mut reply.results)));
         for (part, other) in self.others.iter().zip(others) {
@@ -421,16 +430,27 @@ impl Transaction<'_> {
             }
         }
         let groups;
-        (reply.results, groups) =
-            joined(reply.succeeded, results.into_iter()).ok_or_else(|| {
-                internal(home.group, "a part has another number of results than of steps")
-            })?;
-        let ProposalResult { group, by, index, replayed, .. } = *home;
+        (reply.results, groups) = joined(reply.succeeded, results.into_iter())
+            .ok_or_else(|| internal(group, "a part has another number of results than of steps"))?;
         Ok(TxnResult { reply, groups, seen: Some(seen), group, index, leader: Some(by), replayed })
     }
 }
 
 const LOST: &str = "the result of a group was lost";
+
+/// Returns the results of the parts of a committed transaction, if each `Finish` has brought one.
+pub(super) fn finished(
+    succeeded: bool,
+    results: Vec<Settled>,
+) -> Result<Vec<ProposalResult>, Failure> {
+    let check = |result: Settled| match result {
+        Ok(result) if matches!(result.reply, Reply::Txn(_)) => Ok(result),
+        Ok(_) => Err(LOST.to_owned()),
+        Err(error) => Err(format!("a group will apply its part later: {error}")),
+    };
+    let results: Result<_, _> = results.into_iter().map(check).collect();
+    results.map_err(|reason| Failure::Unfinished(succeeded, reason))
+}
 
 /// Returns the error for a committed transaction without a result. `writes` tells whether its branch has a write.
 fn unfinished(writes: bool, reason: &str) -> ErrorKind {
@@ -444,14 +464,14 @@ fn unfinished(writes: bool, reason: &str) -> ErrorKind {
     }
 }
 
-fn full() -> Failure {
+pub(super) fn full() -> Failure {
     let reason =
         "a group has too many open transactions across groups, or is being split or merged"
             .to_owned();
     Failure::Refused(ErrorKind::Overloaded { reason })
 }
 
-fn aborted() -> Failure {
+pub(super) fn aborted() -> Failure {
     let reason =
         "the transaction was aborted, since a participant could not reach this node".to_owned();
     Failure::Refused(ErrorKind::Unavailable { reason })

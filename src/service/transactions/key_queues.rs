@@ -4,9 +4,10 @@
 //! came earlier for the same keys, and proposes it again when the keys are free.
 //!
 //! Promises: commands for a key are proposed in the order of their arrival, so none starves. A command that
-//! still waits at its deadline had no effect. While no group has an intent, a request costs two checks more.
+//! still waits at its deadline had no effect, and a transaction gets no lock that it has no time left to use. While no
+//! group has an intent, a request costs two checks more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -16,10 +17,13 @@ use tokio::sync::Notify;
 
 use tetrarch_consensus::{ProposeError, ReadError};
 use tetrarch_model::rows::LOCKS_KEY;
-use tetrarch_model::transaction::{Footprint, KeyHash, LockTable, TxnId};
+use tetrarch_model::transaction::batch::Verdict;
+use tetrarch_model::transaction::{Footprint, KeyHash, LockTable, Settle, TxnId, TxnStatus};
 use tetrarch_model::{Action, Command, GroupId, Reply, Row, data_key, split_data_key};
 
-use crate::limits::{TXN_LOCK_RECHECK, TXN_LOCK_RETRY, TXN_WAITERS_MAX};
+use crate::limits::{
+    TXN_COMMIT_RESERVE, TXN_LOCK_RECHECK, TXN_LOCK_RETRY, TXN_TURN_MAX, TXN_WAITERS_MAX,
+};
 use crate::routing::forward::ForwardError;
 use crate::routing::local::{LocalExecution, read_rejection};
 use crate::routing::peer_memory::PeerMemory;
@@ -30,11 +34,15 @@ pub(crate) struct KeyQueues {
     /// The number of waiting commands, readable without the lock.
     count: AtomicUsize,
     state: Mutex<Queues>,
+    /// Notified when more intents are ending.
+    more_ending: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Queues {
     next_number: u64,
+    /// The intents of batches whose end is proposed. A command that is proposed now comes after it.
+    ending: BTreeSet<(GroupId, TxnId)>,
     /// The commands of each group, in the order of their arrival.
     groups: BTreeMap<GroupId, BTreeMap<u64, Arc<Waiter>>>,
 }
@@ -54,7 +62,34 @@ struct Place<'a> {
     waiter: Arc<Waiter>,
 }
 
+/// Intents whose end is proposed, until this is dropped.
+pub(super) struct Ending<'a> {
+    queues: &'a KeyQueues,
+    intents: Vec<(GroupId, TxnId)>,
+}
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        let mut state = self.queues.state.lock();
+        for intent in &self.intents {
+            state.ending.remove(intent);
+        }
+    }
+}
+
 impl KeyQueues {
+    /// Lets waiters follow these proposed commands into the log, which saves each batch a round of Raft.
+    pub(super) fn ending(&self, group: GroupId, commands: &[Settle]) -> Ending<'_> {
+        let ended = |command: &Settle| match command {
+            Settle::Finish { id, .. } | Settle::Release(id) => Some((group, *id)),
+            Settle::Resolve(_) | Settle::Forget(_) => None,
+        };
+        let intents: Vec<_> = commands.iter().filter_map(ended).collect();
+        self.state.lock().ending.extend(&intents);
+        self.more_ending.notify_waiters();
+        Ending { queues: self, intents }
+    }
+
     /// Returns whether a command that arrives now has to queue.
     fn has_waiter_for(&self, group: GroupId, keys: &Footprint) -> bool {
         let state = self.state.lock();
@@ -114,6 +149,28 @@ impl Drop for Place<'_> {
 /// The reply to a command, and its index.
 type Applied = (Bytes, u64);
 
+/// Returns a transaction that a command prepares, and whether the command waits for locks.
+fn preparing(command: &Command) -> (Option<TxnId>, bool) {
+    match command.request().map(|request| &request.action) {
+        Some(Action::Prepare(_, asked)) => (Some(asked.part.id), asked.waits),
+        Some(Action::Batch(_, asked)) => (asked.members.first().map(|it| it.part.id), asked.waits),
+        _ => (None, true),
+    }
+}
+
+/// Returns the reply that sends the members in this group on by themselves, if the command is a batch. What holds up
+/// one of them then holds up no other.
+fn declined(command: &Command) -> Option<Applied> {
+    let Action::Batch(_, asked) = &command.request()?.action else { return None };
+    let is_here = |position| asked.members.iter().any(|member| member.position == position);
+    let verdict = |position| if is_here(position) { Verdict::Alone } else { Verdict::Later };
+    let verdicts = match &asked.decide {
+        Some(decide) => (0..decide.candidates.len()).map(verdict).collect(),
+        None => vec![Verdict::Alone; asked.members.len()],
+    };
+    Some((Reply::TxnStatus(TxnStatus::Batch(verdicts)).encode(), 0))
+}
+
 impl LocalExecution<'_> {
     /// Proposes a command, and again after the locks that it meets are gone.
     pub(crate) async fn propose_behind_locks(
@@ -130,7 +187,7 @@ impl LocalExecution<'_> {
             let proposed = self.submit(command).await;
             let applied = match proposed {
                 Ok(applied) => applied,
-                Err(error) => Box::pin(self.answer_refused(command, error)).await?,
+                Err(error) => Box::pin(self.refused(command, error)).await?,
             };
             if !Reply::is_locked(&applied.0) {
                 return Ok(applied);
@@ -149,10 +206,8 @@ impl LocalExecution<'_> {
         let malformed = || ForwardError::Malformed { reason: "the command is not valid".into() };
         let (command, keys) = self.keys_of(encoded).ok_or_else(malformed)?;
         coordinator.metrics.transactions.conflicts.inc();
-        let (prepare, waits) = match command.request().map(|request| &request.action) {
-            Some(Action::Prepare(_, asked)) => (Some(asked.part.id), asked.waits),
-            _ => (None, true),
-        };
+        let (prepare, waits) = preparing(&command);
+        let waiting = if prepare.is_some() { self.leaving_time_to_commit() } else { *self };
         // A repetition does not wait for its own intent, nor for those that wait for it.
         let is_prepared = |table: &LockTable| table.locks.iter().any(|it| Some(it.id) == prepare);
         if !waits && !is_prepared(&self.locks()?.0) {
@@ -165,16 +220,20 @@ impl LocalExecution<'_> {
             number = Some(place.number);
             // The holder of the lock may need the memory of this command's reply.
             let reserved = memory.as_mut().map_or(0, |memory| memory.shrink_to(encoded.len()));
-            if prepare.is_none() || !is_prepared(&self.locks()?.0) {
-                let remaining = deadline.since(coordinator.env.clock.now());
-                tokio::time::timeout(remaining, place.turn())
-                    .await
-                    .map_err(|_elapsed| ForwardError::Locked)?;
+            let free = async {
+                if prepare.is_none() || !is_prepared(&self.locks()?.0) {
+                    let remaining = waiting.deadline.since(coordinator.env.clock.now());
+                    let turn = tokio::time::timeout(remaining, place.turn()).await;
+                    turn.map_err(|_elapsed| ForwardError::Locked)?;
+                }
+                let blocks = |it: &LockTable| it.blocks_command(&command, &keys);
+                waiting.wait_while(true, |table| blocks(table) && !is_prepared(table)).await
+            };
+            tokio::select! {
+                biased;
+                free = free => free?,
+                Some(declined) = self.decline_if_stuck(&command, &keys) => return Ok(declined),
             }
-            self.wait_while(true, |table| {
-                table.blocks_command(&command, &keys) && !is_prepared(table)
-            })
-            .await?;
             if let Some(memory) = memory.as_mut().filter(|_| reserved > encoded.len()) {
                 let remaining = deadline.since(coordinator.env.clock.now());
                 memory
@@ -193,7 +252,7 @@ impl LocalExecution<'_> {
             let applied = match proposed {
                 Ok(applied) => applied,
                 Err(ProposeError::TimedOut) => return Err(ForwardError::Locked),
-                Err(error) => self.answer_refused(encoded, error).await?,
+                Err(error) => self.refused(encoded, error).await?,
             };
             if !Reply::is_locked(&applied.0) {
                 return Ok(applied);
@@ -206,41 +265,78 @@ impl LocalExecution<'_> {
         }
     }
 
+    /// Answers a command whose proposal has failed.
+    async fn refused(&self, command: &Bytes, error: ProposeError) -> Result<Applied, ForwardError> {
+        if matches!(error, ProposeError::DiskFull | ProposeError::Overloaded)
+            && let Some(reply) = Command::decode(command).ok().as_ref().and_then(declined)
+        {
+            return Ok(reply);
+        }
+        self.answer_refused(command, error).await
+    }
+
+    /// Declines a batch once one intent has kept it from its keys for long; `None` for other commands.
+    async fn decline_if_stuck(&self, command: &Command, keys: &Footprint) -> Option<Applied> {
+        let (reply, mut before) = (declined(command)?, None);
+        loop {
+            let (table, _) = self.locks().ok()?;
+            let oldest =
+                table.locks.iter().find(|it| keys.conflicts_with(&it.keys)).map(|it| it.id);
+            if oldest.is_some() && oldest == before {
+                return Some(reply);
+            }
+            before = oldest;
+            tokio::time::sleep(self.coordinator.with_round_trips(TXN_TURN_MAX)).await;
+        }
+    }
+
+    /// Returns the execution with the deadline of a transaction's wait for locks. In a queue that is longer than
+    /// the time limit, each would otherwise get its lock just too late.
+    fn leaving_time_to_commit(&self) -> Self {
+        let now = self.coordinator.env.clock.now();
+        let remaining = self.deadline.since(now);
+        let reserve = self.coordinator.with_round_trips(TXN_COMMIT_RESERVE).min(remaining / 2);
+        Self { deadline: now + remaining.saturating_sub(reserve), ..*self }
+    }
+
     /// Returns a command with the keys that it uses.
     fn keys_of(&self, encoded: &Bytes) -> Option<(Command, Footprint)> {
         let command = Command::decode(encoded).ok()?;
-        let mut keys = command.request().map(Footprint::of).unwrap_or_default();
-        if let Some(Action::Prepare(space, asked)) = command.request().map(|it| &it.action) {
+        let mut keys = Footprint::awaited_by(&command);
+        let action = command.request().map(|request| &request.action);
+        if let Some(action @ (Action::Prepare(space, _) | Action::Batch(space, _))) = action {
             // An intent keeps the leases of its keys alive, so it must not overtake their revocation.
             let lease_of = |key: &Bytes| {
                 let row = self.coordinator.groups.get(self.group, &data_key(space.id, key)).ok()?;
                 Row::decode(&row.value?).ok()?.lease
             };
-            keys.add_leases(asked.part.txn.keys().filter_map(lease_of));
+            let names: BTreeSet<_> = action.txns().flat_map(|(_, txn)| txn.keys()).collect();
+            keys.add_leases(names.into_iter().filter_map(lease_of));
         }
         Some((command, keys))
     }
 
-    /// Returns the transaction that may write a row, if an intent of the local replica has locked it.
-    pub(crate) fn writer_of(&self, row_key: &[u8]) -> Result<Option<TxnId>, ForwardError> {
+    /// Returns the index of the intents that may write a row, if the local replica has any.
+    pub(crate) fn writer_of(&self, row_key: &[u8]) -> Result<Option<u64>, ForwardError> {
         if !self.coordinator.groups.has_transactions(self.group) {
             return Ok(None);
         }
         let Some((namespace, key)) = split_data_key(row_key) else { return Ok(None) };
         let (key, (table, _)) = (KeyHash::of(namespace, key), self.locks()?);
-        Ok(table.locks.iter().find(|locks| locks.keys.writes(key)).map(|locks| locks.id))
+        Ok(table.locks.iter().find(|locks| locks.keys.writes(key)).map(|locks| locks.intent))
     }
 
-    /// Waits until the local replica has no intent of a transaction.
-    pub(crate) async fn wait_for_intent(&self, id: TxnId) -> Result<(), ForwardError> {
-        self.wait_while(false, |table| table.locks.iter().any(|locks| locks.id == id)).await
+    /// Waits until the local replica has no intent with this index.
+    pub(crate) async fn wait_for_intent(&self, intent: u64) -> Result<(), ForwardError> {
+        self.wait_while(false, |table| table.locks.iter().any(|locks| locks.intent == intent)).await
     }
 
     fn locks(&self) -> Result<(LockTable, u64), ForwardError> {
         self.coordinator.table(self.group, LOCKS_KEY).map_err(read_rejection)
     }
 
-    /// Waits while a condition holds for the locks of the local replica; if it `leads`, only while it does.
+    /// Waits while a condition holds for the locks of the local replica; if it `leads`, only while it does,
+    /// and not for intents that are ending.
     async fn wait_while(
         &self,
         leads: bool,
@@ -249,7 +345,13 @@ impl LocalExecution<'_> {
         let Self { coordinator, group, deadline, .. } = *self;
         let first_leader = coordinator.groups.leader(group);
         loop {
-            let ((table, index), now) = (self.locks()?, coordinator.env.clock.now());
+            let queues = &coordinator.transactions.queues;
+            let more_ending = queues.more_ending.notified();
+            let ((mut table, index), now) = (self.locks()?, coordinator.env.clock.now());
+            if leads {
+                let state = queues.state.lock();
+                table.locks.retain(|locks| !state.ending.contains(&(group, locks.id)));
+            }
             let leader = coordinator.groups.leader(group);
             if now >= deadline {
                 return Err(ForwardError::Locked);
@@ -259,7 +361,12 @@ impl LocalExecution<'_> {
                 return Err(ForwardError::NotLeader { leader });
             }
             let until = deadline.min(now + TXN_LOCK_RECHECK);
-            match coordinator.groups.wait_applied(group, index + 1, until).await {
+            let waited = tokio::select! {
+                biased;
+                () = more_ending, if leads => Ok(()),
+                applied = coordinator.groups.wait_applied(group, index + 1, until) => applied,
+            };
+            match waited {
                 Ok(()) | Err(ReadError::TimedOut) => {}
                 Err(error) => return Err(read_rejection(error)),
             }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   Service::txn ---> plan ---> coordinate ---> Prepare, Commit, Finish at the leaders
+//!   turns, batch           transactions of this node that contend for keys take turns, or commit together
 //!   leader: key_queues     commands and reads wait there for locks
 //!   leader: resolver       ends the transactions that their coordinators have left
 //! ```
@@ -9,37 +10,35 @@
 //! Promises: transactions are strictly serializable with all linearizable reads and writes of single keys.
 //! Timers affect only how soon keys become free.
 
+mod admission;
 mod attempt;
+mod batch;
 pub(crate) mod coordinate;
 pub(crate) mod key_queues;
 mod open;
 pub(crate) mod plan;
 pub(crate) mod replay;
 pub mod resolver;
+mod settle;
 pub(crate) mod snapshot;
+mod turns;
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use tetrarch_consensus::ReadError;
-use tetrarch_model::transaction::{Settle, TxnId, decode_table};
-use tetrarch_model::{Command, GroupId, Slot};
+use tetrarch_model::transaction::{TxnId, decode_table};
+use tetrarch_model::{GroupId, Slot};
 use tetrarch_runtime::{Moment, Rng};
 
 use self::key_queues::KeyQueues;
-use crate::error::ServiceError;
-use crate::keys::write::ProposalResult;
+use crate::Coordinator;
 use crate::limits::TXN_FORGET_MAX;
-use crate::routing::forward::GroupRequest;
-use crate::routing::retry::{RoutedRequest, execute_with_retry};
-use crate::routing::route::{RoutingTable, Target};
-use crate::{Context, Coordinator};
 
 /// What a node knows of transactions across groups, beside the rows of its groups.
 #[derive(Debug, Default)]
@@ -51,6 +50,7 @@ pub(crate) struct Transactions {
     /// The finished transactions whose homes still have their decisions, with a slot of each home.
     finished: Mutex<BTreeMap<GroupId, (Slot, Vec<TxnId>)>>,
     pub(crate) queues: KeyQueues,
+    turns: turns::TurnQueues,
     /// Since when the oldest intent in the groups led here is known.
     pub(crate) oldest: Mutex<Option<Moment>>,
     snapshots: snapshot::SharedCut,
@@ -58,7 +58,7 @@ pub(crate) struct Transactions {
 
 impl Transactions {
     /// Returns the id of a transaction that this node now works on. Ids count up from a random one, so that
-    /// the rows of intents are neighbours.
+    /// the rows of intents are neighbours, and in the order of their batch.
     fn begin(&self, rng: &Rng) -> TxnId {
         let mut last = self.last_id.lock();
         let random = || u128::from(rng.next()) << 64 | u128::from(rng.next());
@@ -95,22 +95,5 @@ impl Coordinator {
         let row = self.groups.get(group, key)?;
         let table = decode_table(row.value.as_ref());
         Ok((table.map_err(|error| ReadError::Stopped { reason: error.to_string() })?, row.index))
-    }
-
-    /// Proposes a command that ends transactions to the group of a slot, until it is applied.
-    async fn settle_at(
-        &self,
-        slot: Slot,
-        command: Settle,
-        context: &Context,
-    ) -> Result<ProposalResult, ServiceError> {
-        let command: Bytes = Command::Settle(command).encode();
-        let router = |_: &RoutingTable| {
-            let (target, request) = (Target::Slot(slot), GroupRequest::Propose(command.clone()));
-            Ok(RoutedRequest { target, request, repeatable: true, earlier: None })
-        };
-        // What is decided is carried out, whatever its client may do by now.
-        let context = Context::new(context.deadline, context.request_id.clone());
-        execute_with_retry(self, &context, &router).await?.proposal_result()
     }
 }

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use tetrarch_model::{GroupId, KeyReply, Slot};
+use tetrarch_model::transaction::{TxnId, TxnPart};
+use tetrarch_model::{GroupId, KeyReply, NamespaceId, Slot};
 use tetrarch_placement::{NamespaceEntry, slot_of};
 
-use crate::error::ServiceError;
+use crate::error::{ErrorKind, ServiceError};
 use crate::request::{KeyStep, TxnRequest};
 use crate::resharding::TagGroups;
 use crate::routing::route::RoutingTable;
-use crate::{check_key, no_catalog};
+use crate::{Coordinator, check_key, no_catalog};
 
 /// The tests and steps of a transaction whose keys belong to one group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Part {
     pub(crate) group: GroupId,
     /// The lowest slot of its keys.
@@ -24,6 +25,26 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    /// Returns the part as its group takes it, unless the namespace or the group is another one by now.
+    pub(super) fn for_group(
+        &self,
+        coordinator: &Coordinator,
+        routes: &RoutingTable,
+        (name, namespace): (&str, NamespaceId),
+        id: TxnId,
+    ) -> Result<TxnPart, ServiceError> {
+        if routes.writable(name)?.id != namespace {
+            let reason = "the namespace was replaced during the transaction".to_owned();
+            return Err(ErrorKind::Unavailable { reason }.into());
+        }
+        // A child does not know which transactions its parents have aborted.
+        if routes.group(self.slot) != Some(self.group) {
+            return Err(ErrorKind::Resharded.into());
+        }
+        let txn = coordinator.txn_of(routes, name, &self.request)?;
+        Ok(TxnPart { id, coordinator: coordinator.node, txn, positions: self.positions.clone() })
+    }
+
     /// Returns the positions of the steps of a branch.
     pub(super) fn positions(&self, succeeded: bool) -> impl Iterator<Item = usize> {
         let [then, or_else] = &self.positions;

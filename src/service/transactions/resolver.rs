@@ -9,16 +9,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use tetrarch_model::rows::{DECISIONS_KEY, LOCKS_KEY};
-use tetrarch_model::transaction::{Decision, Decisions, LockTable, Settle, TxnId, TxnStatus};
-use tetrarch_model::{GroupId, NodeId, Reply, Slot};
+use tetrarch_model::transaction::{Decision, Decisions, LockTable, Locks, Settle, TxnId};
+use tetrarch_model::{GroupId, NodeId, Slot};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
-use crate::error::ServiceError;
 use crate::limits::{
     TXN_ASK_AFTER, TXN_ASK_MAX, TXN_RESOLVER_IDLE_TICK, TXN_RESOLVER_TICK, TXN_RESOLVING_MAX,
     TXN_SETTLE_MAX,
@@ -27,9 +26,10 @@ use crate::routing::forward::{Forwarded, GroupRequest, GroupResponse};
 use crate::routing::leaders::RemoteAttempt;
 use crate::{Context, Coordinator, Service};
 
-/// An intent or a decision in a replica of this node.
-#[derive(Clone, Copy, Debug)]
+/// An intent, the intents of a batch, or a decision in a replica of this node.
+#[derive(Clone, Debug)]
 struct Open {
+    ids: Vec<TxnId>,
     coordinator: NodeId,
     home: Slot,
     /// A slot of the group, if it has an intent.
@@ -69,7 +69,7 @@ pub async fn run(service: Service) {
             let is_leader = node.groups.leader(key.0) == Some(node.node);
             if is_due && is_leader && running.len() < TXN_RESOLVING_MAX && busy.insert(*key) {
                 age.asked = now;
-                let (key, found) = (*key, *found);
+                let (key, found) = (*key, found.clone());
                 running.push(Box::pin(async move {
                     node.check(key, found).await;
                     Some(key)
@@ -77,8 +77,12 @@ pub async fn run(service: Service) {
             }
         }
         let intents = open.iter().filter(|(_, found)| found.participant.is_some());
-        let since: Vec<Moment> =
-            intents.filter_map(|(key, _)| Some(ages.get(key)?.since)).collect();
+        let since: Vec<Moment> = intents
+            .filter_map(|(key, found)| {
+                Some(std::iter::repeat_n(ages.get(key)?.since, found.ids.len()))
+            })
+            .flatten()
+            .collect();
         node.publish_open(&since, now);
         if running.len() < TXN_RESOLVING_MAX {
             for (home, ids) in std::mem::take(&mut *node.transactions.finished.lock()).into_values()
@@ -97,7 +101,7 @@ pub async fn run(service: Service) {
 }
 
 impl Coordinator {
-    fn settling(&self) -> Context {
+    pub(super) fn settling(&self) -> Context {
         Context::new(self.env.clock.now() + TXN_SETTLE_MAX, "transaction")
     }
 
@@ -121,12 +125,20 @@ impl Coordinator {
             // A replica that cannot be read has left, or stops the node.
             let (locks, _) = self.table::<LockTable>(group, LOCKS_KEY).unwrap_or_default();
             let (decisions, _) = self.table::<Decisions>(group, DECISIONS_KEY).unwrap_or_default();
-            for locks in locks.locks {
-                let (coordinator, home) = (locks.coordinator, locks.home);
-                open.insert((group, locks.id), Open { coordinator, home, participant: Some(slot) });
-            }
             for Decision { id, coordinator, .. } in decisions {
-                open.insert((group, id), Open { coordinator, home: slot, participant: None });
+                open.insert(
+                    (group, id),
+                    Open { ids: vec![id], coordinator, home: slot, participant: None },
+                );
+            }
+            for batch in locks.locks.chunk_by(|one, next| one.intent == next.intent) {
+                let Some(&Locks { id, coordinator, home, .. }) = batch.first() else { continue };
+                let ids: Vec<TxnId> = batch.iter().map(|locks| locks.id).collect();
+                // The home of a batch has decisions as well.
+                for id in &ids {
+                    open.remove(&(group, *id));
+                }
+                open.insert((group, id), Open { ids, coordinator, home, participant: Some(slot) });
             }
         }
         open
@@ -141,12 +153,12 @@ impl Coordinator {
         }
         let (participant, context) = (open.participant.as_slice(), self.settling());
         let resolved = match planted::active(Bug::ParticipantAborts) && !participant.is_empty() {
-            true => self.release(id, participant, &context).await.map(|()| false),
-            false => self.resolve(id, open.home, participant, &context).await,
+            true => self.release(&open.ids, participant, &context).await.map(|()| false),
+            false => self.resolve(&open.ids, open.home, participant, &context).await,
         };
         match resolved {
             Ok(is_committed) if !participant.is_empty() => {
-                self.metrics.transactions.resolved.inc();
+                self.metrics.transactions.resolved.inc_by(open.ids.len() as u64);
                 let coordinator = open.coordinator;
                 tracing::info!(%id, %group, %coordinator, is_committed, "ended a transaction that its coordinator has left");
             }
@@ -168,44 +180,5 @@ impl Coordinator {
         let question = Forwarded { request, ..Forwarded::read_index(group) }.encoded();
         let attempt = RemoteAttempt { node, group, leader: None, is_repeatable: false, timeout };
         self.forward(attempt, question).await == Ok(GroupResponse::IsCoordinated(true))
-    }
-
-    /// Asks the home for the decision of a transaction, or aborts it there, and carries that out. An abort is
-    /// carried out at the given participants. Returns whether the transaction is committed.
-    pub(super) async fn resolve(
-        &self,
-        id: TxnId,
-        home: Slot,
-        participants: &[Slot],
-        context: &Context,
-    ) -> Result<bool, ServiceError> {
-        let answer = self.settle_at(home, Settle::Resolve(id), context).await?;
-        let (succeeded, intents) = match &answer.reply {
-            Reply::TxnStatus(TxnStatus::Committed(decision)) => {
-                (decision.succeeded, &decision.intents)
-            }
-            Reply::TxnStatus(TxnStatus::Aborted) => {
-                return self.release(id, participants, context).await.map(|()| false);
-            }
-            _ => return Err(answer.unexpected()),
-        };
-        let finish = async |&(slot, intent): &(Slot, u64)| {
-            self.settle_at(slot, Settle::Finish { id, intent, succeeded }, context).await.map(drop)
-        };
-        join_all(intents.iter().map(finish)).await.into_iter().collect::<Result<(), _>>()?;
-        self.transactions.forget_later((answer.group, home), [id]);
-        Ok(true)
-    }
-
-    /// Removes the intents of a transaction that will never commit.
-    pub(super) async fn release(
-        &self,
-        id: TxnId,
-        participants: &[Slot],
-        context: &Context,
-    ) -> Result<(), ServiceError> {
-        let release =
-            async |slot: &Slot| self.settle_at(*slot, Settle::Release(id), context).await.map(drop);
-        join_all(participants.iter().map(release)).await.into_iter().collect()
     }
 }

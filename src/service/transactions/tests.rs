@@ -16,6 +16,7 @@ use tetrarch_consensus::PendingUpgrade;
 use tetrarch_model::rows::LOCKS_KEY;
 use tetrarch_model::{Cmp, KeyReply, NumberOp, Patch, Row, WriteOp};
 
+mod contention;
 mod history;
 mod outcomes;
 mod simulation;
@@ -35,6 +36,10 @@ impl Node {
 
     fn resolved(&self) -> u64 {
         self.service.coordinator.metrics.transactions.resolved.get()
+    }
+
+    fn batched(&self) -> u64 {
+        self.service.coordinator.metrics.transactions.batched.get()
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResult, ServiceError> {

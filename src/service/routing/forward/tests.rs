@@ -23,6 +23,7 @@ fn requests_read_back_as_written() {
         }),
         GroupRequest::Lease(LeaseId(1 << 60)),
         GroupRequest::IsCoordinated(TxnId([7; 16])),
+        GroupRequest::Settle(vec![Settle::Release(TxnId([7; 16]))]),
     ] {
         let forwarded = Forwarded {
             expires: None,

@@ -15,8 +15,9 @@ use tetrarch_model::rows::{DECISIONS_KEY, LOCKS_KEY};
 use tetrarch_runtime::Rng;
 
 const KEYS: usize = 6;
-const CLIENTS: usize = 6;
-const OPERATIONS_EACH: usize = 8;
+
+/// The clients and the operations of each, for even seeds and for odd ones, in which the keys are hot.
+const LOADS: [(usize, usize); 2] = [(6, 8), (24, 3)];
 
 /// The seeds of the short test, and of the long one.
 const SEEDS: [u64; 2] = [40, 1_000];
@@ -32,6 +33,7 @@ struct Run {
     /// The longest length of each list that a client has seen.
     seen: RefCell<[usize; KEYS]>,
     resolved: Cell<u64>,
+    batched: Cell<u64>,
     kills: watch::Sender<u64>,
 }
 
@@ -137,8 +139,8 @@ impl Run {
         Some(list)
     }
 
-    async fn client(&self) {
-        for _ in 0..OPERATIONS_EACH {
+    async fn client(&self, operations: usize) {
+        for _ in 0..operations {
             self.transact().await;
             for _ in 0..2 {
                 sleep(Duration::from_millis(1 + self.rng.below(10))).await;
@@ -159,14 +161,16 @@ impl Run {
                 Node::start(&self.world, node as u64 + 1),
             );
             self.resolved.set(self.resolved.get() + old.resolved());
+            self.batched.set(self.batched.get() + old.batched());
             self.world.leader.send_replace(Some(NodeId(1 + self.rng.below(3))));
             sleep(Duration::from_millis(700)).await;
         }
     }
 }
 
-/// Returns the number of intents that resolvers have ended.
-async fn simulate(seed: u64) -> Result<u64, String> {
+/// Returns the number of intents that resolvers have ended, and of transactions that batches have committed.
+async fn simulate(seed: u64) -> Result<(u64, u64), String> {
+    let (clients, operations) = LOADS[usize::from(seed % 2 == 1)];
     let world = World::new();
     world.disturb(Some(!seed));
     let run = Run {
@@ -176,11 +180,12 @@ async fn simulate(seed: u64) -> Result<u64, String> {
         operations: RefCell::default(),
         seen: RefCell::default(),
         resolved: Cell::new(0),
+        batched: Cell::new(0),
         kills: watch::Sender::new(0),
     };
     tokio::select! {
         biased;
-        _ = join_all((0..CLIENTS).map(|_| run.client())) => {}
+        _ = join_all((0..clients).map(|_| run.client(operations))) => {}
         () = run.faults() => {}
     }
     run.world.disturb(None);
@@ -192,19 +197,22 @@ async fn simulate(seed: u64) -> Result<u64, String> {
     let lists: Option<Vec<_>> =
         join_all((0..KEYS).map(|key| run.read(key))).await.into_iter().collect();
     check(&run.operations.borrow(), &lists.ok_or("a key cannot be read")?)?;
-    Ok(run.resolved.get() + run.nodes.borrow().iter().map(Node::resolved).sum::<u64>())
+    let sum = |of: fn(&Node) -> u64| run.nodes.borrow().iter().map(of).sum::<u64>();
+    Ok((run.resolved.get() + sum(Node::resolved), run.batched.get() + sum(Node::batched)))
 }
 
 fn sweep(seeds: u64) {
-    let (first, mut resolved) = (tetrarch_testkit::seed(), 0);
+    let (first, mut resolved, mut batched) = (tetrarch_testkit::seed(), 0, 0);
     for offset in 0..tetrarch_testkit::number("TETRARCH_TXN_SEEDS", seeds) {
         let seed = first.wrapping_add(offset);
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
         let found = runtime.unwrap().block_on(simulate(seed));
-        resolved += found.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+        let found = found.unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
+        (resolved, batched) = (resolved + found.0, batched + found.1);
     }
     assert!(resolved > 0, "no coordinator has left an intent");
+    assert!(batched > 0, "no batch has committed");
 }
 
 #[test]

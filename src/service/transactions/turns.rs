@@ -1,0 +1,311 @@
+//! Lets the transactions of this node that contend for keys take turns.
+//!
+//! A transaction enters the queue of those that lock one of its keys, or opens a new one. A turn belongs to one batch,
+//! or to transactions without common keys. So the queues at the leaders stay short, and the wait is here, where the
+//! deadlines and the duration of a turn are known.
+//!
+//! Promises: the oldest waiter is in the next turn. One that cannot end in time is refused before it takes a lock.
+//! No result relies on turns: the locks in the groups keep transactions apart.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+
+use tetrarch_model::limits::TXN_BATCH_MEMBERS_MAX;
+use tetrarch_model::transaction::{Footprint, KeyHash};
+use tetrarch_runtime::Moment;
+
+use super::batch::{self, Contended, Contender};
+use super::coordinate::Failure;
+use crate::Coordinator;
+use crate::keys::write::ProposalResult;
+use crate::limits::{
+    TXN_BATCH_LINGER_MAX, TXN_BATCH_OPS_MAX, TXN_BYTES_MAX, TXN_TURN_MAX, TXN_WAITERS_MAX,
+};
+
+/// The queues of a node.
+#[derive(Debug, Default)]
+pub(super) struct TurnQueues(Mutex<ClaimedKeys>);
+
+#[derive(Debug, Default)]
+struct ClaimedKeys {
+    claims_made: u64,
+    /// The queue of each key, and the number of its claims.
+    keys: BTreeMap<KeyHash, (Arc<TurnQueue>, usize)>,
+}
+
+#[derive(Default)]
+struct TurnQueue {
+    /// The number of the claim that has opened it.
+    number: u64,
+    state: Mutex<State>,
+    arrived: Notify,
+    contended: Contended,
+    /// The older queue that has taken over its waiters.
+    merged_into: OnceLock<Arc<Self>>,
+}
+
+impl TurnQueue {
+    /// Returns the queue that stands for this one now.
+    fn current(self: &Arc<Self>) -> &Arc<Self> {
+        std::iter::successors(Some(self), |queue| queue.merged_into.get()).last().unwrap_or(self)
+    }
+}
+
+impl std::fmt::Debug for TurnQueue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "queue {}", self.number)
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// By the numbers of their claims, so that a transaction keeps its place when it comes again.
+    waiters: BTreeMap<u64, Waiter>,
+    /// Whether a task gives out the turns.
+    is_served: bool,
+    /// The turn of a transaction that has found the queue free.
+    first_turn: Option<watch::Sender<()>>,
+}
+
+/// A turn lasts until all of these are dropped.
+pub(super) type Turn = watch::Receiver<()>;
+
+/// Leads other transactions with the same keys into the queue of this one, until it is dropped.
+pub(super) struct Claim {
+    coordinator: Arc<Coordinator>,
+    number: u64,
+    queue: Arc<TurnQueue>,
+    keys: Footprint,
+    /// The keys that it writes outside its home. Transactions that meet only at their home need no turns.
+    locked: Vec<KeyHash>,
+}
+
+/// A transaction in a queue.
+pub(super) struct Waiter {
+    pub(super) claim: Arc<Claim>,
+    pub(super) deadline: Moment,
+    /// Set if it may join a batch.
+    pub(super) contender: Option<Contender>,
+    pub(super) send: oneshot::Sender<Call>,
+}
+
+/// What ends the wait of a transaction. It had no effect, unless that is `Ended`.
+pub(super) enum Call {
+    /// It may make an attempt by itself.
+    Turn(Turn),
+    /// It queues again.
+    Again,
+    /// It queues again, and joins no batch.
+    Alone,
+    /// It cannot end before its deadline.
+    TooLate,
+    /// A batch has made an attempt for it.
+    Ended(Result<Vec<ProposalResult>, Failure>),
+}
+
+impl Claim {
+    /// Enters the oldest queue of the keys, and merges the others into it: many small batches would wait for each other.
+    pub(super) fn new(
+        coordinator: &Arc<Coordinator>,
+        keys: Footprint,
+        locked: Vec<KeyHash>,
+    ) -> Arc<Self> {
+        let mut all = coordinator.transactions.turns.0.lock();
+        all.claims_made += 1;
+        let number = all.claims_made;
+        let known = keys.writes.iter().chain(&keys.reads).filter_map(|key| all.keys.get(key));
+        let mut queues: BTreeMap<u64, Arc<TurnQueue>> =
+            known.map(|(queue, _)| queue.current()).map(|it| (it.number, Arc::clone(it))).collect();
+        let new = || Arc::new(TurnQueue { number, ..TurnQueue::default() });
+        let queue = queues.pop_first().map_or_else(new, |(_, oldest)| oldest);
+        for younger in queues.values() {
+            younger.merged_into.get_or_init(|| Arc::clone(&queue));
+        }
+        for key in &locked {
+            let claims = all.keys.get(key).map_or(0, |(_, claims)| *claims);
+            all.keys.insert(*key, (Arc::clone(&queue), claims + 1));
+        }
+        drop(all);
+        for younger in queues.values() {
+            let waiters = std::mem::take(&mut younger.state.lock().waiters);
+            waiters.into_values().for_each(Waiter::queue);
+        }
+        Arc::new(Self { coordinator: Arc::clone(coordinator), number, queue, keys, locked })
+    }
+
+    /// Returns a turn if the queue is free.
+    pub(super) fn try_turn(&self) -> Option<Turn> {
+        let mut state = self.queue.current().state.lock();
+        let is_free =
+            !state.is_served && state.first_turn.as_ref().is_none_or(watch::Sender::is_closed);
+        is_free.then(|| state.first_turn.get_or_insert_default().subscribe())
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut all = self.coordinator.transactions.turns.0.lock();
+        for key in &self.locked {
+            if let Entry::Occupied(mut entry) = all.keys.entry(*key) {
+                entry.get_mut().1 -= 1;
+                if entry.get().1 == 0 {
+                    entry.remove();
+                }
+            }
+        }
+    }
+}
+
+impl Waiter {
+    /// Joins its queue.
+    pub(super) fn queue(self) {
+        let claim = Arc::clone(&self.claim);
+        let Claim { coordinator, number, queue, .. } = &*claim;
+        let queue = queue.current();
+        let mut state = queue.state.lock();
+        if state.waiters.len() >= TXN_WAITERS_MAX {
+            drop(state);
+            return self.call(Call::TooLate);
+        }
+        state.waiters.insert(*number, self);
+        let was_served = std::mem::replace(&mut state.is_served, true);
+        drop(state);
+        queue.arrived.notify_one();
+        if !was_served {
+            let (node, queue) = (Arc::clone(coordinator), Arc::clone(queue));
+            let server = Server { node, queue, durations: [None; 2], width: 1, is_done: false };
+            coordinator.env.tasks.spawn("queue of transactions", server.run());
+        }
+    }
+
+    fn call(self, call: Call) {
+        // Its client may have left.
+        drop(self.send.send(call));
+    }
+}
+
+/// Gives out the turns of a queue while it has waiters.
+struct Server {
+    node: Arc<Coordinator>,
+    queue: Arc<TurnQueue>,
+    /// Those of the last two turns.
+    durations: [Option<Duration>; 2],
+    /// The number of transactions in the last turn without a batch.
+    width: usize,
+    is_done: bool,
+}
+
+impl Server {
+    async fn run(mut self) {
+        let mut turn = self.queue.state.lock().first_turn.take().unwrap_or_default();
+        // The claims of a turn last until the next one, so that the next requests of its callers find the queue.
+        let (mut claims, mut is_batch) = (Vec::new(), false);
+        loop {
+            let began = self.node.env.clock.now();
+            // A turn that hangs may wait for a group or a key that the others do not need.
+            let patience = self.node.with_round_trips(TXN_TURN_MAX).max(2 * self.usual());
+            if tokio::time::timeout(patience, turn.closed()).await.is_ok() {
+                let took = self.node.env.clock.now().since(began);
+                self.durations = [Some(took), self.durations[0]];
+                if is_batch {
+                    self.linger(claims.len(), TXN_BATCH_LINGER_MAX.min(took / 2)).await;
+                }
+            }
+            let next = self.next_waiters();
+            if next.is_empty() {
+                return;
+            }
+            turn = watch::Sender::default();
+            claims = next.iter().map(|waiter| Arc::clone(&waiter.claim)).collect();
+            is_batch = next.len() > 1 && next.iter().all(|waiter| waiter.contender.is_some());
+            if is_batch {
+                self.spawn_batch(next, turn.subscribe());
+            } else {
+                self.width = next.len();
+                next.into_iter().for_each(|waiter| waiter.call(Call::Turn(turn.subscribe())));
+            }
+        }
+    }
+
+    /// Returns the usual duration of a turn. One slow turn does not count.
+    fn usual(&self) -> Duration {
+        self.durations.into_iter().flatten().min().unwrap_or_default()
+    }
+
+    /// Waits a moment for so many more waiters. The first caller that returns would otherwise get a whole turn.
+    async fn linger(&self, more: usize, time: Duration) {
+        let waiting = || self.queue.state.lock().waiters.len();
+        let wanted = TXN_BATCH_MEMBERS_MAX.min(waiting() + more);
+        let filled = async {
+            while waiting() < wanted {
+                self.queue.arrived.notified().await;
+            }
+        };
+        tokio::time::timeout(time, filled).await.unwrap_or_default();
+    }
+
+    /// Takes the waiters of the next turn, and refuses those whose turn would end too late. Without any the queue is free.
+    fn next_waiters(&mut self) -> Vec<Waiter> {
+        let (now, usual) = (self.node.env.clock.now(), self.usual());
+        let mut state = self.queue.state.lock();
+        let (mut next, mut joining, mut alone) = (Vec::new(), 0, 0);
+        for (number, waiter) in std::mem::take(&mut state.waiters) {
+            let is_next = fits(&next, &waiter);
+            // The first duration is too uncertain to be multiplied.
+            let turns_ahead = match is_next || self.durations.contains(&None) {
+                true => 0,
+                false => 1 + joining / TXN_BATCH_MEMBERS_MAX + alone / self.width,
+            };
+            let needed = usual.saturating_mul(u32::try_from(turns_ahead + 1).unwrap_or(u32::MAX));
+            if waiter.send.is_closed() || waiter.deadline.since(now) <= needed + usual / 4 {
+                waiter.call(Call::TooLate);
+            } else if is_next {
+                next.push(waiter);
+            } else {
+                *(if waiter.contender.is_some() { &mut joining } else { &mut alone }) += 1;
+                state.waiters.insert(number, waiter);
+            }
+        }
+        (state.is_served, self.is_done) = (!next.is_empty(), next.is_empty());
+        next
+    }
+
+    fn spawn_batch(&self, waiters: Vec<Waiter>, turn: Turn) {
+        let (node, queue) = (Arc::clone(&self.node), Arc::clone(&self.queue));
+        let members = waiters.into_iter().filter_map(|it| Some((it.contender?, it.send))).collect();
+        self.node.env.tasks.spawn("batch of transactions", async move {
+            batch::run(&node, members, &queue.contended).await;
+            drop(turn);
+        });
+    }
+}
+
+impl Drop for Server {
+    /// Ends the waits when the node stops. The waiters and their queue would keep each other alive.
+    fn drop(&mut self) {
+        if !self.is_done {
+            let left = std::mem::take(&mut *self.queue.state.lock());
+            drop(left);
+        }
+    }
+}
+
+/// Returns whether a waiter can share a turn with others.
+fn fits(others: &[Waiter], waiter: &Waiter) -> bool {
+    let Some(first) = others.first() else { return true };
+    match (&first.contender, &waiter.contender) {
+        _ if others.len() >= TXN_BATCH_MEMBERS_MAX => false,
+        (Some(first), Some(own)) => {
+            let sizes = others.iter().flat_map(|other| &other.contender).map(|other| other.size);
+            let (ops, bytes) = sizes.fold(own.size, |sum, size| (sum.0 + size.0, sum.1 + size.1));
+            own.namespace == first.namespace && ops <= TXN_BATCH_OPS_MAX && bytes <= TXN_BYTES_MAX
+        }
+        (None, None) => others.iter().all(|it| !it.claim.keys.conflicts_with(&waiter.claim.keys)),
+        _ => false,
+    }
+}
