@@ -88,6 +88,8 @@ struct State {
     links: BTreeMap<NodeId, LinkState>,
     /// The time that a call to another node takes.
     round_trip: Duration,
+    /// The shortest round trip that pings to each node have shown.
+    pings: BTreeMap<NodeId, Duration>,
     /// The time after which a forwarded proposal arrives, also if its caller has given up.
     proposal_delay: Option<Duration>,
     services: BTreeMap<NodeId, Service>,
@@ -156,6 +158,7 @@ impl World {
                 replica_reads: 0,
                 links: BTreeMap::new(),
                 round_trip: Duration::ZERO,
+                pings: BTreeMap::new(),
                 proposal_delay: None,
                 services: BTreeMap::new(),
                 forwards: Vec::new(),

@@ -22,6 +22,7 @@ mod multi_key;
 mod namespaces;
 mod range_deletion;
 mod reads;
+mod relays;
 mod restore;
 mod switch;
 mod switch_with_shards;

@@ -4,7 +4,8 @@
 //! voter relay the write.
 //!
 //! Promises: the result means the same as that of a direct call to the leader. A relay makes one call, to the
-//! node that the sender has named. Relies on `consensus::follower_commit`.
+//! node that the sender has named. It reserves no memory, since it would keep that while the leader waits for a
+//! lock or for memory of its own. Relies on `consensus::follower_commit`.
 
 use std::time::Duration;
 
@@ -14,11 +15,12 @@ use tetrarch_consensus::Ticket;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::Feature;
 
-use super::forward::{ForwardError, Forwarded, GroupResponse};
+use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::leaders::RemoteAttempt;
+use super::peer_memory::write_bytes;
 use crate::Coordinator;
 use crate::keys::idempotency::large_replies;
-use crate::limits::RELAY_DISTANCE_DIVISOR;
+use crate::limits::{MEMORY_UNRESERVED_BYTES, RELAY_DISTANCE_DIVISOR};
 use crate::metrics::ForwardOutcome;
 
 /// What a forwarded write asks of its receiver. Needs catalog format 4.
@@ -46,7 +48,13 @@ impl Coordinator {
         mut attempt: RemoteAttempt,
         mut write: Forwarded,
     ) -> Result<GroupResponse, ForwardError> {
-        if let Some(voter) = self.near_voter(attempt) {
+        // No other request can carry a shortcut, and a voter would take it for its own.
+        if !matches!(write.request, GroupRequest::Propose(_)) {
+            return self.forward(attempt, write.encoded()).await;
+        }
+        if let Some(voter) = self.near_voter(attempt)
+            && write_bytes(&write.request) <= MEMORY_UNRESERVED_BYTES
+        {
             let RemoteAttempt { node: to, is_repeatable, timeout, .. } = attempt;
             let relay =
                 Relay { to, is_repeatable, margin: timeout.saturating_sub(write.remaining) };

@@ -30,6 +30,11 @@ impl World {
         self.state.lock().round_trip = time;
     }
 
+    /// Sets how far away a node seems to all others.
+    pub fn set_ping(&self, to: u64, time: Duration) {
+        self.state.lock().pings.insert(NodeId(to), time);
+    }
+
     /// Delivers each forwarded proposal only after this time, as a link with a long queue does.
     pub fn delay_proposals(&self, time: Duration) {
         self.state.lock().proposal_delay = Some(time);
@@ -125,6 +130,10 @@ impl Transport for FakeTransport {
 
     fn connected_since(&self, _: NodeId) -> Option<Moment> {
         None
+    }
+
+    fn shortest_round_trip(&self, to: NodeId) -> Option<Duration> {
+        self.world.state.lock().pings.get(&to).copied()
     }
 
     fn suspects(&self) -> watch::Receiver<Suspects> {

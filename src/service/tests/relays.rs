@@ -1,0 +1,56 @@
+//! Tests of the writes of a node without replicas that is near a follower and far from the leader.
+
+use super::*;
+use crate::routing::forward::{GroupRequest, GroupResponse};
+use crate::routing::retry::{RoutedRequest, execute_with_retry};
+use crate::routing::route::{RoutingTable, Target};
+use tetrarch_model::GroupId;
+use tetrarch_model::transaction::{Settle, TxnId};
+
+/// Returns the service of node 9, which is near node 2 and knows that node 1 leads.
+fn near_a_follower() -> (Arc<World>, Service) {
+    let world = World::new();
+    for (node, ms) in [(1, 80), (2, 1), (3, 80)] {
+        drop(world.service(node, true));
+        world.set_ping(node, Duration::from_millis(ms));
+    }
+    let service = world.service(9, false);
+    for group in service.catalog().unwrap().groups.keys() {
+        service.coordinator.leaders.remember(*group, NodeId(1));
+    }
+    (world, service)
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_goes_past_a_relay_only_if_that_surely_did_not_get_it() {
+    let (world, service) = near_a_follower();
+    world.set_link(2, LinkState::Closed);
+    put(&service, 1_000).await.unwrap();
+    world.set_link(2, LinkState::NoResponse);
+    let lost = put(&service, 1_000).await.unwrap_err();
+    assert!(matches!(lost.kind, ErrorKind::OutcomeUnknown { .. }), "{lost:?}");
+    assert_eq!((world.forwards(), world.proposals()), (vec![2, 1, 2, 1], 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_reserves_memory_is_not_relayed() {
+    let (world, service) = near_a_follower();
+    let value = vec![0; limits::MEMORY_UNRESERVED_BYTES].into();
+    let long = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
+    let context = within(&service, 1_000);
+    service.write("default", Bytes::from_static(b"k"), long.into(), context).await.unwrap();
+    assert_eq!(world.forwards(), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn end_of_a_batch_of_transactions_reaches_the_leader() {
+    let (world, service) = near_a_follower();
+    let router = |_: &RoutingTable| {
+        let request = GroupRequest::Settle([1, 2].map(|n| Settle::Release(TxnId([n; 16]))).into());
+        let target = Target::Group(GroupId(1));
+        Ok(RoutedRequest { target, request, repeatable: true, earlier: None })
+    };
+    let result = execute_with_retry(&service.coordinator, &within(&service, 1_000), &router).await;
+    assert!(matches!(result.unwrap().response, GroupResponse::Settled(_)));
+    assert_eq!(world.forwards(), [1]);
+}
