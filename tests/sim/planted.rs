@@ -164,7 +164,7 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
     Detection {
         bug: "older-term-counted",
         scenario: "follower_commit::entries_of_an_older_term_stay_uncommitted_on_two_disks",
-        message: "committed stays",
+        message: "leader completeness",
     },
 ];
 

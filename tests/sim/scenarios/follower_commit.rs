@@ -207,10 +207,11 @@ fn withdrawn_notices_hold_up_no_read_and_commit_nothing() {
 fn entries_of_an_older_term_stay_uncommitted_on_two_disks() {
     run_with(distant(), async |cluster| {
         let ([first, one, other], world) = (prepare(cluster).await, &cluster.world);
-        // Only the first leader has some entries, which take several requests.
+        // Only the first leader has two entries, which take a request each.
         let _cut = cluster.fail(first, Failure::Partition);
-        let large = put(&"x".repeat(LARGE_BYTES));
-        join_all([(); 3].map(|()| cluster.send(first, &large))).await;
+        for length in [1, LARGE_BYTES] {
+            cluster.send(first, &put(&"x".repeat(length)).timeout(ROUND_TRIP)).await;
+        }
         let (old, first_down) = (flushed(cluster, first), cluster.fail(first, Failure::Crash));
 
         // Only its rival has an entry of the next term in their place.
@@ -220,7 +221,7 @@ fn entries_of_an_older_term_stay_uncommitted_on_two_disks() {
         let (contested, rival_down) =
             (flushed(cluster, rival), cluster.fail(rival, Failure::Crash));
 
-        // The first leader returns, and its notices overtake its entries.
+        // The first leader returns. Its notice and the short entry arrive at once, and its new entry does not.
         world.network.set_bandwidth(NodeId(first), NodeId(follower), Some(LARGE_BYTES as u64));
         cluster.end(first_down);
         as_soon_as("an old entry is on two disks", || {
@@ -245,8 +246,8 @@ fn entries_of_an_older_term_stay_uncommitted_on_two_disks() {
     });
 }
 
-#[test]
-fn truncated_notices_hold_up_no_read_and_no_watch() {
+/// A leader is elected again with a log that ends before its last notice.
+fn truncate_noticed_entries(is_withdrawn: bool) {
     run_with(distant(), async |cluster| {
         let (nodes, world) = (prepare(cluster).await, &cluster.world);
         let (leader, followers) = (nodes[0], &nodes[1..]);
@@ -260,10 +261,13 @@ fn truncated_notices_hold_up_no_read_and_no_watch() {
                 Some(LARGE_BYTES as u64 / 3),
             );
         }
-        let small = put("lost");
-        cluster.send(leader, &put(&"x".repeat(LARGE_BYTES))).await;
+        let (large, small) =
+            (put(&"x".repeat(LARGE_BYTES)).timeout(ms(10)), put("lost").timeout(ROUND_TRIP));
+        cluster.send(leader, &large).await;
         join_all([(); 40].map(|()| cluster.send(leader, &small))).await;
-        check_reads(cluster, &nodes, "old").await;
+        if is_withdrawn {
+            assert!(check_reads(cluster, &nodes, "old").await, "a read waits for a slow link");
+        }
         let (noticed, outage) =
             (flushed(cluster, leader), cluster.fail(leader, Failure::Partition));
         for node in followers {
@@ -297,6 +301,16 @@ fn truncated_notices_hold_up_no_read_and_no_watch() {
             "{last} after {noticed}"
         );
     });
+}
+
+#[test]
+fn truncated_entries_with_pending_notices_hold_up_no_read_and_no_watch() {
+    truncate_noticed_entries(false);
+}
+
+#[test]
+fn truncated_entries_with_withdrawn_notices_hold_up_no_read_and_no_watch() {
+    truncate_noticed_entries(true);
 }
 
 #[test]
