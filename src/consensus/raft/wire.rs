@@ -213,7 +213,8 @@ impl Wire for StoredMembership {
         (self.log_id().to_form(), self.membership().to_form())
     }
 
-    fn from_form((log_id, membership): Self::Form) -> Self {
+    fn from_form(form: Self::Form) -> Self {
+        let (log_id, membership) = form;
         Self::new(Wire::from_form(log_id), Wire::from_form(membership))
     }
 }
@@ -225,7 +226,8 @@ impl Wire for VoteResponse {
         (self.vote.to_form(), self.vote_granted, self.last_log_id.to_form())
     }
 
-    fn from_form((vote, vote_granted, last): Self::Form) -> Self {
+    fn from_form(form: Self::Form) -> Self {
+        let (vote, vote_granted, last) = form;
         Self { vote: Wire::from_form(vote), vote_granted, last_log_id: Wire::from_form(last) }
     }
 }
@@ -264,7 +266,8 @@ impl Wire for TransferRequest {
         (self.from_leader().to_form(), *self.to_node_id(), self.last_log_id().map(Wire::to_form))
     }
 
-    fn from_form((leader, successor, last): Self::Form) -> Self {
+    fn from_form(form: Self::Form) -> Self {
+        let (leader, successor, last) = form;
         Self::new(Wire::from_form(leader), successor, Wire::from_form(last))
     }
 }
