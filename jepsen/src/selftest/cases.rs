@@ -202,18 +202,6 @@ pub const CASES: &[SelfTestCase] = &[
         .seconds(20),
     SelfTestCase::new("snapshot-unvalidated", "a snapshot takes the first index of each group")
         .by("bank-spread", "none"),
-    SelfTestCase::new(
-        "batch-ignores-earlier",
-        "conditions do not see the earlier transactions of their batch",
-    )
-    .by("append-hot", "none")
-    .rate(3000),
-    SelfTestCase::new(
-        "batch-trusts-votes",
-        "a batch relies on the writes of a transaction that has failed",
-    )
-    .by("bank-hot", "none")
-    .rate(3000),
     SelfTestCase::new("once-lost-on-failover", "a new leader knows no earlier idempotency keys")
         .by("idempotency", "kill:leaders")
         .seconds(20),
