@@ -9,9 +9,11 @@ use bytes::Bytes;
 
 use super::{Known, Lost, Replay, Targets, Uncertain, invalid, of_kind};
 use tetrarch_model::transaction::batch::Batch;
-use tetrarch_model::transaction::{Intent, LockTable, Settle, TxnId, decode_table};
+use tetrarch_model::transaction::{Intent, LockTable, Settle, TxnId, TxnStatus, decode_table};
 use tetrarch_model::ttl_index::TtlSummary;
-use tetrarch_model::{Command, NamespaceSpec, Request, RequestV2, Txn, rows};
+use tetrarch_model::{
+    Command, MetadataCache, NamespaceSpec, Reply, Request, RequestV2, Txn, apply, rows,
+};
 use tetrarch_storage::StorageError;
 
 /// What the replay has seen of transactions across groups.
@@ -101,11 +103,17 @@ impl Replay<'_> {
         let targets: Targets =
             branch.writes().map(|op| (rows::data_key(space.id, &op.key), certainty)).collect();
         self.note_doubts(branch.writes(), &targets);
-        if certainty == Lost {
+        if certainty == Lost && !self.is_out_of_turn(index, &command) {
             return Ok(Command::Settle(Settle::Release(id)).encode());
         }
         self.note_outcome(index, &command, &targets)?;
         Ok(command.encode())
+    }
+
+    /// Returns whether a `Finish` changes nothing yet, and comes again after an earlier member of its batch.
+    fn is_out_of_turn(&self, index: u64, command: &Command) -> bool {
+        let outcome = apply(&mut MetadataCache::default(), &self.group, index, command);
+        outcome.is_ok_and(|it| it.reply == Reply::TxnStatus(TxnStatus::OutOfTurn))
     }
 
     /// Returns whether the locks or the row of an intent from before the checkpoint may be lost.

@@ -4,6 +4,7 @@ use super::*;
 use crate::transactions::OpenTransactions;
 use crate::{GroupLoss, Missing};
 use tetrarch_model::apply::transaction::intents;
+use tetrarch_model::transaction::batch::{Batch, Candidate, Decide, Member};
 use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, Vote};
 
 fn part(id: TxnId, tested: u8, written: KeyOp) -> TxnPart {
@@ -114,4 +115,62 @@ fn open_transactions_are_ended_and_named_if_in_doubt() {
     assert!(intents(&replica.rows()).unwrap().is_empty());
     assert_eq!(replica.rows().row(keys::LOCKS_KEY).unwrap(), None);
     check_consistent(&replica, space.id);
+}
+
+/// Returns a batch whose members write one key, and have ids from `first` on.
+fn batch_of(space: NamespaceSpec, first: u8, key: u8, ops: [WriteOp; 2], decides: bool) -> Command {
+    let member = |(position, (id, op))| Member {
+        position,
+        part: part(TxnId([id; 16]), key, key_op(&[key], Precondition::None, op)),
+        slot: SLOT,
+        idempotency_key: None,
+        user: None,
+        quoted_key: None,
+    };
+    let members: Vec<_> = (first..).zip(ops).enumerate().map(member).collect();
+    let candidate =
+        |it: &Member| Candidate { id: it.part.id, may_commit: true, ballots: Vec::new() };
+    let candidates = members.iter().map(candidate).collect();
+    let decide =
+        decides.then_some(Decide { coordinator: NodeId(1), candidates, forget: Vec::new() });
+    let batch = Batch { home: SLOT, waits: true, known_index: 0, members, decide };
+    version_2(Action::Batch(space, Box::new(batch)))
+}
+
+fn with_batches(
+    rng: &Rng,
+    space: NamespaceSpec,
+    whole: &Replica,
+    log: &[(u64, Command)],
+) -> Command {
+    match (rng.below(12), pick(rng, intents(&whole.rows()).unwrap())) {
+        (0, _) => {
+            let key = b'a' + u8::try_from(rng.below(KEYS.into())).unwrap();
+            let op = |()| if rng.below(2) == 0 { append() } else { put("new", KeyExpiry::None) };
+            let first = u8::try_from(2 * log.len()).unwrap();
+            batch_of(space, first, key, [(); 2].map(op), rng.below(2) == 0)
+        }
+        (1..=4, Some(open)) => {
+            let id = open.prepared().unwrap().1.part.id;
+            Command::Settle(Settle::Finish { id, intent: open.index, succeeded: true })
+        }
+        _ => random_command(rng, space, whole, log),
+    }
+}
+
+#[test]
+fn keys_that_are_not_named_are_right_beside_batches() {
+    random_logs(0..100, with_batches, u64::from(KEYS) / 8);
+}
+
+#[test]
+fn finish_out_of_turn_keeps_the_intent_of_a_lost_key() {
+    let catalog = catalog(Layout::Spread);
+    let (space, (replica, lost)) = (space(&catalog), five_keys(&catalog, "1"));
+    replica.apply(3, &batch_of(space, 1, b'b', [put("new", KeyExpiry::None), append()], false));
+    let end =
+        |id| Command::Settle(Settle::Finish { id: TxnId([id; 16]), intent: 3, succeeded: true });
+    let log: Vec<_> = (4..).zip([2, 1, 2].map(end)).collect();
+    replica.salvage(Context { catalog: Some(&catalog), wall_ms: 0 }, &lost, &log);
+    assert_eq!(values(&replica), ["a=1", "b=new+", "e=1"]);
 }
