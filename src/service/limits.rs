@@ -341,11 +341,20 @@ pub const TXN_BATCH_OPS_MAX: usize = 512;
 /// For so many batches after one has met a lock in a group, they wait for that group before they try the others.
 pub const TXN_BATCH_CONTENDED_FOR: u8 = 16;
 
+/// The time and the round trips for which a finished member of a batch waits for the groups of other members.
+pub const TXN_BATCH_STRAGGLER_WAIT: (Duration, u32) = (Duration::from_millis(100), 2);
+
 /// Longest wait for the callers of the last batch to join the next one. No lock is held meanwhile.
 pub const TXN_BATCH_LINGER_MAX: Duration = Duration::from_millis(10);
 
 /// The time and the round trips after which a transaction no longer holds up others at its coordinator.
 pub const TXN_TURN_MAX: (Duration, u32) = (Duration::from_secs(1), 20);
+
+/// The same for a batch. A second batch beside a slow one would only lengthen the queues at the leaders.
+pub const TXN_BATCH_TURN_MAX: (Duration, u32) = (Duration::from_secs(4), 20);
+
+/// The time and the round trips after which a batch stops waiting for one lock.
+pub const TXN_LOCK_STUCK_AFTER: (Duration, u32) = (Duration::from_secs(2), 10);
 
 /// The time and the round trips that a transaction must have left to get a lock for which it has waited.
 pub const TXN_COMMIT_RESERVE: (Duration, u32) = (Duration::from_millis(20), 5);

@@ -122,7 +122,13 @@ impl Transaction<'_> {
         }
         let reason = "its batch has not ended in time".to_owned();
         match std::mem::replace(&mut *stage.lock(), Stage::Withdrawn) {
-            Stage::Waiting | Stage::Withdrawn => Call::TooLate,
+            Stage::Waiting | Stage::Withdrawn => {
+                let reason = "the transaction has waited in vain for others with the same keys: retry it, and \
+                              see `tetrarch cluster health` for a group that is down";
+                Call::Ended(Err(Failure::Final(
+                    ErrorKind::Unavailable { reason: reason.into() }.into(),
+                )))
+            }
             Stage::Deciding => Call::Ended(Err(Failure::Uncertain(reason))),
             Stage::Committed(succeeded) => Call::Ended(Err(Failure::Unfinished(succeeded, reason))),
         }

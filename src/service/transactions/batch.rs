@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -21,7 +23,7 @@ use super::plan::Part;
 use super::settle::Settled;
 use super::turns::Call;
 use crate::error::{ErrorKind, Outcome, ServiceError};
-use crate::limits::TXN_BATCH_CONTENDED_FOR;
+use crate::limits::{TXN_BATCH_CONTENDED_FOR, TXN_BATCH_STRAGGLER_WAIT};
 use crate::request::IdempotencyKey;
 use crate::routing::retry::execute_with_retry;
 use crate::routing::route::{RoutingTable, Target};
@@ -286,42 +288,60 @@ impl Run<'_> {
         let finish_in = |group: &Group| {
             let command = |seat: &Seat| {
                 let (id, intent) = (seat.candidate.id, intent_of(seat, group)?);
-                Some(match seat.verdict {
+                let command = match seat.verdict {
                     Some(Verdict::Committed { succeeded }) => {
                         Settle::Finish { id, intent, succeeded }
                     }
                     _ => Settle::Release(id),
-                })
+                };
+                Some(((id, group.id), command))
             };
-            node.settle_all_at(
-                group.slot,
-                self.seats.iter().filter_map(command).collect(),
-                &context,
-            )
+            let (parts, commands): (Vec<_>, Vec<_>) = self.seats.iter().filter_map(command).unzip();
+            node.settle_all_at(group.slot, commands, &context).map(|all| parts.into_iter().zip(all))
         };
-        let results = join_all(groups.iter().map(finish_in)).await;
-        if results.iter().flatten().all(Result::is_ok) {
+        let mut open: FuturesUnordered<_> = groups.iter().map(finish_in).collect();
+        let (mut results, mut is_clean) = (BTreeMap::new(), true);
+        while !open.is_empty() {
+            // Callers that return together fill the next batch, but none waits long for a group that it does not need.
+            let all = async {
+                while let Some(ended) = open.next().await {
+                    results.extend(ended);
+                }
+            };
+            let patience = node.with_round_trips(TXN_BATCH_STRAGGLER_WAIT);
+            tokio::time::timeout(patience, all).await.unwrap_or_default();
+            for seat in std::mem::take(&mut self.seats) {
+                let own = groups.iter().filter(|group| intent_of(&seat, group).is_some());
+                let parts: Vec<_> = own.map(|group| (seat.candidate.id, group.id)).collect();
+                if parts.iter().all(|part| results.contains_key(part)) {
+                    let own: Vec<Settled> =
+                        parts.iter().filter_map(|part| results.remove(part)).collect();
+                    is_clean &= own.iter().all(Result::is_ok);
+                    self.answer(seat, own);
+                } else {
+                    self.seats.push(seat);
+                }
+            }
+        }
+        if is_clean {
             self.attempt.participants.clear();
         }
-        let mut results: Vec<_> =
-            groups.iter().zip(results.into_iter().map(Vec::into_iter)).collect();
-        for seat in self.seats {
-            let own = results.iter_mut().filter(|(group, _)| intent_of(&seat, group).is_some());
-            let own: Vec<Settled> = own.filter_map(|(_, results)| results.next()).collect();
-            let Seat { send, candidate, verdict, .. } = seat;
-            drop(send.send(match verdict {
-                Some(Verdict::Committed { succeeded }) => {
-                    node.metrics.transactions.batched.inc();
-                    if own.iter().all(Result::is_ok) {
-                        node.transactions
-                            .forget_later((self.home.id, self.home.slot), [candidate.id]);
-                    }
-                    Call::Ended(finished(succeeded, own))
+    }
+
+    /// Tells a member of a decided batch what has become of it.
+    fn answer(&self, Seat { send, candidate, verdict, .. }: Seat, results: Vec<Settled>) {
+        drop(send.send(match verdict {
+            Some(Verdict::Committed { succeeded }) => {
+                self.node.metrics.transactions.batched.inc();
+                if results.iter().all(Result::is_ok) {
+                    let home = (self.home.id, self.home.slot);
+                    self.node.transactions.forget_later(home, [candidate.id]);
                 }
-                Some(Verdict::Alone) => Call::Alone,
-                _ => Call::Again,
-            }));
-        }
+                Call::Ended(finished(succeeded, results))
+            }
+            Some(Verdict::Alone) => Call::Alone,
+            _ => Call::Again,
+        }));
     }
 
     /// Answers the members of a batch without a known decision, and ends its intents.

@@ -190,3 +190,32 @@ async fn no_lock_is_taken_while_a_group_has_no_majority() {
     let sent = node.txn("default", all([add(&lost, 1), add(&healthy, 1)]), within(&node, 1_000));
     assert_eq!((sent.await.unwrap_err().outcome(), world.proposals()), (Outcome::NotApplied, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn group_that_stalls_after_its_vote_costs_no_other_member_its_result() {
+    let (world, _leader, node) = cluster();
+    let [(low, _), (hot, _), (stalled, group)] = keys_in_order(&node);
+    let send =
+        |number| node.txn(all([add(&hot, 1), add(if number == 4 { &stalled } else { &low }, 1)]));
+    let stall = async {
+        while open_intents(&world) < 5 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        world.silence(Some(group));
+    };
+    let (results, ()) = futures_util::future::join(join_all((0..5).map(send)), stall).await;
+    assert!(results[..4].iter().all(Result::is_ok), "{results:?}");
+    assert_eq!(results[4].as_ref().unwrap_err().outcome(), Outcome::Applied);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_behind_a_group_that_is_down_is_no_overload() {
+    let (world, _leader, node) = cluster();
+    let [(lost, group), (hot, _), _] = keys_in_order(&node);
+    world.silence(Some(group));
+    let send = |ms| {
+        node.service.txn("default", all([add(&lost, 1), add(&hot, 1)]), within(&node.service, ms))
+    };
+    let error = join_all([900, 300].map(send)).await.swap_remove(1).unwrap_err();
+    assert_eq!((error.code(), error.outcome()), ("unavailable", Outcome::NotApplied));
+}
