@@ -22,7 +22,7 @@ use tetrarch_model::transaction::{Footprint, KeyHash, LockTable, Settle, TxnId, 
 use tetrarch_model::{Action, Command, GroupId, Reply, Row, data_key, split_data_key};
 
 use crate::limits::{
-    TXN_COMMIT_RESERVE, TXN_LOCK_RECHECK, TXN_LOCK_RETRY, TXN_TURN_MAX, TXN_WAITERS_MAX,
+    TXN_COMMIT_RESERVE, TXN_LOCK_RECHECK, TXN_LOCK_RETRY, TXN_LOCK_STUCK_AFTER, TXN_WAITERS_MAX,
 };
 use crate::routing::forward::ForwardError;
 use crate::routing::local::{LocalExecution, read_rejection};
@@ -286,7 +286,7 @@ impl LocalExecution<'_> {
                 return Some(reply);
             }
             before = oldest;
-            tokio::time::sleep(self.coordinator.with_round_trips(TXN_TURN_MAX)).await;
+            tokio::time::sleep(self.coordinator.with_round_trips(TXN_LOCK_STUCK_AFTER)).await;
         }
     }
 

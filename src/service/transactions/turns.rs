@@ -24,7 +24,8 @@ use super::coordinate::Failure;
 use crate::Coordinator;
 use crate::keys::write::ProposalResult;
 use crate::limits::{
-    TXN_BATCH_LINGER_MAX, TXN_BATCH_OPS_MAX, TXN_BYTES_MAX, TXN_TURN_MAX, TXN_WAITERS_MAX,
+    TXN_BATCH_LINGER_MAX, TXN_BATCH_OPS_MAX, TXN_BATCH_TURN_MAX, TXN_BYTES_MAX, TXN_TURN_MAX,
+    TXN_WAITERS_MAX,
 };
 
 /// The queues of a node.
@@ -208,7 +209,8 @@ impl Server {
         loop {
             let began = self.node.env.clock.now();
             // A turn that hangs may wait for a group or a key that the others do not need.
-            let patience = self.node.with_round_trips(TXN_TURN_MAX).max(2 * self.usual());
+            let limit = if is_batch { TXN_BATCH_TURN_MAX } else { TXN_TURN_MAX };
+            let patience = self.node.with_round_trips(limit).max(2 * self.usual());
             if tokio::time::timeout(patience, turn.closed()).await.is_ok() {
                 let took = self.node.env.clock.now().since(began);
                 self.durations = [Some(took), self.durations[0]];
