@@ -224,9 +224,8 @@ impl Fault for Replace {
         }
         match timeout(REPLACED_WITHIN, cluster.replace(node)).await {
             Ok(result) => effect(nodes(&[node]), result),
-            // The disk is lost, so the fault is in force. The replacement continues, and must be finished when
-            // the cluster heals.
-            Err(_late) => FaultEffect::installed(nodes(&[node])),
+            // The replacement continues, and is finished when the cluster heals.
+            Err(_late) => FaultEffect::failed(nodes(&[node]), "the replacement is not done yet"),
         }
     }
 
