@@ -215,7 +215,8 @@ impl Server {
                 let took = self.node.env.clock.now().since(began);
                 self.durations = [Some(took), self.durations[0]];
                 if is_batch {
-                    self.linger(claims.len(), TXN_BATCH_LINGER_MAX.min(took / 2)).await;
+                    // One claim is that of the whole batch.
+                    self.linger(claims.len() - 1, TXN_BATCH_LINGER_MAX.min(took / 2)).await;
                 }
             }
             let next = self.next_waiters();
@@ -223,8 +224,9 @@ impl Server {
                 return;
             }
             turn = watch::Sender::default();
-            claims = next.iter().map(|waiter| Arc::clone(&waiter.claim)).collect();
+            let own = next.iter().map(|waiter| Arc::clone(&waiter.claim));
             is_batch = next.len() > 1 && next.iter().all(|waiter| waiter.contender.is_some());
+            claims = own.chain(is_batch.then(|| self.claim_of_batch(&next))).collect();
             if is_batch {
                 self.spawn_batch(next, turn.subscribe());
             } else {
@@ -232,6 +234,16 @@ impl Server {
                 next.into_iter().for_each(|waiter| waiter.call(Call::Turn(turn.subscribe())));
             }
         }
+    }
+
+    /// Claims all keys that a batch writes. It locks those at its home too, where it would meet the batches of
+    /// other queues.
+    fn claim_of_batch(&self, members: &[Waiter]) -> Arc<Claim> {
+        let mut keys = Footprint::default();
+        keys.writes.extend(members.iter().flat_map(|member| &member.claim.keys.writes));
+        keys.sort();
+        let locked = keys.writes.clone();
+        Claim::new(&self.node, keys, locked)
     }
 
     /// Returns the usual duration of a turn. One slow turn does not count.
