@@ -147,11 +147,7 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
     let clients: Vec<_> =
         (1..=world.plan.clients).map(|id| tokio::spawn(client(id).run())).collect();
     let faults = async {
-        tokio::select! {
-            biased;
-            () = faults::run(world) => {}
-            () = counters::follow(world) => {}
-        }
+        run_faults(world).await;
         sleep(CALM).await;
         stopping.store(world.plan.mix != Mix::Faults, Ordering::Relaxed);
     };
@@ -198,6 +194,15 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
     match timeout(LIVENESS_MAX, read_all(world, oracle, &mut reader)).await {
         Ok(()) => None,
         Err(_elapsed) => Some("keys cannot be read at every node".to_owned()),
+    }
+}
+
+/// Injects the faults of the plan, and follows the nodes' counters meanwhile.
+async fn run_faults(world: &Arc<World>) {
+    tokio::select! {
+        biased;
+        () = faults::run(world) => {}
+        () = counters::follow(world) => {}
     }
 }
 
