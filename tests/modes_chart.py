@@ -27,6 +27,10 @@ svg text { font-size: 15px; }
 .label { fill: var(--soft); }
 line.key { stroke: currentColor; stroke-width: 3; }
 line.dashed { stroke-dasharray: 6 5; }
+/* Both take one round trip, so their lines coincide. The wide one is drawn first. */
+svg.plot g.m-linearizable polyline, line.key.m-linearizable { stroke-width: 8; stroke-linecap: round; }
+svg.plot g.m-linearizable circle { stroke: currentColor; stroke-width: 7; }
+svg.plot g.m-lww-ack2 polyline { stroke-width: 3; }
 """
 
 
