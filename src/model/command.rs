@@ -197,8 +197,13 @@ pub struct Maintenance {
     pub purge: Option<(NamespaceId, u32)>,
 }
 
-/// The byte after the version in the encoding of [`Command::Request`].
-const REQUEST_TAG: u8 = 2;
+// The bytes that stand for these variants in the encodings of `Command`, `Settle` and `Action`.
+const REQUEST_V2_TAG: u8 = 5;
+const SETTLE_TAG: u8 = 8;
+const FORGET_TAG: u8 = 3;
+const PREPARE_TAG: u8 = 6;
+const COMMIT_TAG: u8 = 7;
+const BATCH_TAG: u8 = 10;
 
 const WHAT: &str = "command";
 const WHAT_OWNERSHIP: &str = "ownership";
@@ -266,19 +271,23 @@ impl Command {
     }
 
     /// Returns whether keys of a transaction across groups may stay locked until an encoded command is applied.
-    /// Plain writes are not decoded for that.
-    pub fn holds_locks(encoded: &Bytes) -> bool {
-        if encoded.get(1) == Some(&REQUEST_TAG) {
-            return false;
+    pub fn holds_locks(encoded: &[u8]) -> bool {
+        match encoded {
+            [_, SETTLE_TAG, kind, ..] => *kind != FORGET_TAG,
+            _ => matches!(Self::action_tag(encoded), Some(PREPARE_TAG | COMMIT_TAG | BATCH_TAG)),
         }
-        match codec::open_whole::<Command<&[u8]>>(WHAT, encoded) {
-            Ok(Command::Settle(asked)) => !matches!(asked, Settle::Forget(_)),
-            Ok(Command::RequestV2(asked)) => matches!(
-                asked.request.action,
-                Action::Prepare(..) | Action::Commit(..) | Action::Batch(..)
-            ),
-            _ => false,
-        }
+    }
+
+    /// Returns whether an encoded command is a batch of transactions.
+    pub fn is_batch(encoded: &[u8]) -> bool {
+        Self::action_tag(encoded) == Some(BATCH_TAG)
+    }
+
+    /// Returns the kind of an encoded request of version 2. Every proposal asks, so the action is not decoded.
+    fn action_tag(encoded: &[u8]) -> Option<u8> {
+        type BeforeAction<'a> = (u64, u64, Option<ScopedIdempotencyKey<&'a [u8]>>);
+        let [_, REQUEST_V2_TAG, request @ ..] = encoded else { return None };
+        postcard::take_from_bytes::<BeforeAction<'_>>(request).ok()?.1.first().copied()
     }
 
     /// Estimates the encoded length, so that the buffer is allocated once.

@@ -108,6 +108,8 @@ pub enum Verdict {
     Later,
     /// It had no effect, and must be executed by itself: it is a repetition or would be rejected, for example.
     Alone,
+    /// It had no effect. Its trial was rejected, but on top of writes that were not committed.
+    Doubtful,
 }
 
 /// Returns the item of a pair for `then` and `else` that belongs to a branch.

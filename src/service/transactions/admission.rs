@@ -51,6 +51,7 @@ impl<'a> Ticket<'a> {
     /// Waits until the transaction may make an attempt, or a batch has made one for it.
     pub(super) async fn admit(&mut self, may_have_committed: bool) -> Result<Admitted, Failure> {
         let (txn, coordinator) = (self.txn, self.txn.call.coordinator);
+        let mut is_doubtful = false;
         loop {
             txn.wait_for_leaders().await?;
             // A repetition probably needs no lock. Readers share theirs, and queue only to join a batch.
@@ -68,12 +69,13 @@ impl<'a> Ticket<'a> {
             if let Some(turn) = claim.try_turn() {
                 return Ok(Admitted::Alone(Some(turn)));
             }
-            match txn.wait_in_queue(claim, joins()).await {
+            match txn.wait_in_queue(claim, joins(), is_doubtful).await {
                 Call::Turn(turn) => {
                     txn.wait_for_leaders().await?;
                     return Ok(Admitted::Alone(Some(turn)));
                 }
                 Call::Again => {}
+                Call::Doubtful => is_doubtful = true,
                 Call::Alone => self.is_alone = true,
                 Call::Ended(ended) => return ended.map(Admitted::Finished),
                 Call::TooLate => {
@@ -104,13 +106,14 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    async fn wait_in_queue(&self, claim: &Arc<Claim>, joins: bool) -> Call {
+    async fn wait_in_queue(&self, claim: &Arc<Claim>, joins: bool, is_doubtful: bool) -> Call {
         let TxnCall { coordinator, name, entry, request, context, .. } = self.call;
         let (stage, (send, called)) = (Arc::new(Mutex::new(Stage::Waiting)), oneshot::channel());
         let contender = joins.then(|| Contender {
             namespace: (name.to_owned(), entry.id),
             parts: self.parts().cloned().collect(),
             size: request.size(),
+            is_doubtful,
             key: self.key.cloned(),
             context: context.clone(),
             stage: Arc::clone(&stage),

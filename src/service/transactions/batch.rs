@@ -36,6 +36,8 @@ pub(super) struct Contender {
     pub(super) parts: Vec<Part>,
     /// Its comparisons and operations, and their bytes.
     pub(super) size: (usize, usize),
+    /// Whether a batch has found it [`Verdict::Doubtful`]. It then shares a batch only with such members.
+    pub(super) is_doubtful: bool,
     pub(super) key: Option<IdempotencyKey>,
     pub(super) context: Context,
     pub(super) stage: Arc<Mutex<Stage>>,
@@ -329,7 +331,7 @@ impl Run<'_> {
     }
 
     /// Tells a member of a decided batch what has become of it.
-    fn answer(&self, Seat { send, candidate, verdict, .. }: Seat, results: Vec<Settled>) {
+    fn answer(&self, Seat { txn, send, candidate, verdict }: Seat, results: Vec<Settled>) {
         drop(send.send(match verdict {
             Some(Verdict::Committed { succeeded }) => {
                 self.node.metrics.transactions.batched.inc();
@@ -339,7 +341,8 @@ impl Run<'_> {
                 }
                 Call::Ended(finished(succeeded, results))
             }
-            Some(Verdict::Alone) => Call::Alone,
+            Some(Verdict::Doubtful) if !txn.is_doubtful => Call::Doubtful,
+            Some(Verdict::Alone | Verdict::Doubtful) => Call::Alone,
             _ => Call::Again,
         }));
     }

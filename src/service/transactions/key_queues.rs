@@ -5,7 +5,7 @@
 //!
 //! Promises: commands for a key are proposed in the order of their arrival, so none starves. A command that
 //! still waits at its deadline had no effect, and a transaction gets no lock that it has no time left to use. While no
-//! group has an intent, a request costs two checks more.
+//! group has an intent, a request costs three checks more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -183,7 +183,11 @@ impl LocalExecution<'_> {
         let is_contended = queues.count.load(Ordering::Relaxed) > 0
             && queues.state.lock().groups.contains_key(&group)
             && self.keys_of(command).is_some_and(|(_, keys)| queues.has_waiter_for(group, &keys));
-        if !is_contended {
+        // A batch is large, and one that waits usually meets the locks of another one.
+        let looks_first = !is_contended
+            && Command::is_batch(command)
+            && Command::decode(command).is_ok_and(|batch| preparing(&batch).1);
+        if !is_contended && !looks_first {
             let proposed = self.submit(command).await;
             let applied = match proposed {
                 Ok(applied) => applied,
@@ -194,18 +198,20 @@ impl LocalExecution<'_> {
             }
         }
         // Boxed, because every request would be larger by this future, and few wait.
-        Box::pin(self.queue(command, memory)).await
+        Box::pin(self.queue(command, looks_first, memory)).await
     }
 
     async fn queue(
         &self,
         encoded: &Bytes,
+        looks_first: bool,
         mut memory: Option<&mut PeerMemory<'_>>,
     ) -> Result<Applied, ForwardError> {
         let Self { coordinator, group, deadline, .. } = *self;
         let malformed = || ForwardError::Malformed { reason: "the command is not valid".into() };
         let (command, keys) = self.keys_of(encoded).ok_or_else(malformed)?;
-        coordinator.metrics.transactions.conflicts.inc();
+        let has_conflict = !looks_first || self.locks()?.0.blocks(&keys);
+        coordinator.metrics.transactions.conflicts.inc_by(u64::from(has_conflict));
         let (prepare, waits) = preparing(&command);
         let waiting = if prepare.is_some() { self.leaving_time_to_commit() } else { *self };
         // A repetition does not wait for its own intent, nor for those that wait for it.

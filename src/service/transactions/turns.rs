@@ -4,7 +4,8 @@
 //! or to transactions without common keys. So the queues at the leaders stay short, and the wait is here, where the
 //! deadlines and the duration of a turn are known.
 //!
-//! Promises: the oldest waiter is in the next turn. One that cannot end in time is refused before it takes a lock.
+//! Promises: the oldest waiter is in one of the next two turns. Those that join no batch get at most every second turn
+//! while others wait. One that cannot end in time is refused before it takes a lock.
 //! No result relies on turns: the locks in the groups keep transactions apart.
 
 use std::collections::BTreeMap;
@@ -101,6 +102,8 @@ pub(super) enum Call {
     Turn(Turn),
     /// It queues again.
     Again,
+    /// It queues again, for a batch of those that will probably be rejected.
+    Doubtful,
     /// It queues again, and joins no batch.
     Alone,
     /// It cannot end before its deadline.
@@ -179,7 +182,14 @@ impl Waiter {
         queue.arrived.notify_one();
         if !was_served {
             let (node, queue) = (Arc::clone(coordinator), Arc::clone(queue));
-            let server = Server { node, queue, durations: [None; 2], width: 1, is_done: false };
+            let server = Server {
+                node,
+                queue,
+                durations: [None; 2],
+                width: 1,
+                is_batch_due: false,
+                is_done: false,
+            };
             coordinator.env.tasks.spawn("queue of transactions", server.run());
         }
     }
@@ -198,6 +208,8 @@ struct Server {
     durations: [Option<Duration>; 2],
     /// The number of transactions in the last turn without a batch.
     width: usize,
+    /// Whether the last turn went to transactions that join no batch.
+    is_batch_due: bool,
     is_done: bool,
 }
 
@@ -268,23 +280,33 @@ impl Server {
         let (now, usual) = (self.node.env.clock.now(), self.usual());
         let mut state = self.queue.state.lock();
         let (mut next, mut joining, mut alone) = (Vec::new(), 0, 0);
+        let is_late = |waiter: &Waiter, turns_ahead: usize| {
+            let needed = usual.saturating_mul(u32::try_from(turns_ahead + 1).unwrap_or(u32::MAX));
+            waiter.deadline.since(now) <= needed + usual / 4
+        };
+        state.waiters.retain(|_, waiter| !waiter.send.is_closed());
+        let is_reserved = self.is_batch_due
+            && state.waiters.values().any(|it| it.contender.is_some() && !is_late(it, 0));
         for (number, waiter) in std::mem::take(&mut state.waiters) {
-            let is_next = fits(&next, &waiter);
+            let joins = waiter.contender.is_some();
+            let is_next = (joins || !is_reserved) && fits(&next, &waiter);
+            let (batches, others) = (joining / TXN_BATCH_MEMBERS_MAX, alone / self.width);
             // The first duration is too uncertain to be multiplied.
             let turns_ahead = match is_next || self.durations.contains(&None) {
                 true => 0,
-                false => 1 + joining / TXN_BATCH_MEMBERS_MAX + alone / self.width,
+                false if joins => 1 + batches + others.min(batches + 1),
+                false => 1 + batches + others,
             };
-            let needed = usual.saturating_mul(u32::try_from(turns_ahead + 1).unwrap_or(u32::MAX));
-            if waiter.send.is_closed() || waiter.deadline.since(now) <= needed + usual / 4 {
+            if is_late(&waiter, turns_ahead) {
                 waiter.call(Call::TooLate);
             } else if is_next {
                 next.push(waiter);
             } else {
-                *(if waiter.contender.is_some() { &mut joining } else { &mut alone }) += 1;
+                *(if joins { &mut joining } else { &mut alone }) += 1;
                 state.waiters.insert(number, waiter);
             }
         }
+        self.is_batch_due = next.iter().all(|waiter| waiter.contender.is_none());
         (state.is_served, self.is_done) = (!next.is_empty(), next.is_empty());
         next
     }
@@ -317,7 +339,10 @@ fn fits(others: &[Waiter], waiter: &Waiter) -> bool {
         (Some(first), Some(own)) => {
             let sizes = others.iter().flat_map(|other| &other.contender).map(|other| other.size);
             let (ops, bytes) = sizes.fold(own.size, |sum, size| (sum.0 + size.0, sum.1 + size.1));
-            own.namespace == first.namespace && ops <= TXN_BATCH_OPS_MAX && bytes <= TXN_BYTES_MAX
+            own.namespace == first.namespace
+                && own.is_doubtful == first.is_doubtful
+                && ops <= TXN_BATCH_OPS_MAX
+                && bytes <= TXN_BYTES_MAX
         }
         (None, None) => others.iter().all(|it| !it.claim.keys.conflicts_with(&waiter.claim.keys)),
         _ => false,

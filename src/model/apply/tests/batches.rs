@@ -5,7 +5,7 @@ use crate::NodeId;
 use crate::command::RequestRules;
 use crate::op::{Cmp, Compare, NumberOp, RowTest, Txn, TxnOp};
 use crate::transaction::batch::{Batch, Candidate, Decide, Member, Verdict};
-use crate::transaction::{Commit, Settle, TxnId, TxnPart, TxnStatus};
+use crate::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus};
 use tetrarch_runtime::Rng;
 
 /// The keys of the home, and those of the participant.
@@ -197,7 +197,22 @@ fn repetition_waits_for_the_record_of_a_member() {
 #[test]
 fn only_commands_of_transactions_hold_locks() {
     let write = Action::Key(spread(), add("a"));
-    let commands =
-        [batch([], None), finish(0, 1, true), request(write.clone()), command(None, write)];
-    assert_eq!(commands.map(|it| Command::holds_locks(&it.encode())), [true, true, false, false]);
+    let kind = |it: Command| (Command::holds_locks(&it.encode()), Command::is_batch(&it.encode()));
+    assert_eq!(kind(batch([], None)), (true, true));
+    assert_eq!(kind(finish(0, 1, true)), (true, false));
+    assert_eq!(kind(Command::Settle(Settle::Forget(Vec::new()))), (false, false));
+    assert_eq!(kind(request(write.clone())), (false, false));
+    let part = part(0, only(add("a")));
+    let prepare = Prepare { part: part.clone(), home: slot(0), waits: true };
+    let commit =
+        Commit { part, known_index: 0, vote: None, intents: Vec::new(), forget: Vec::new() };
+    for (action, holds) in [
+        (write, false),
+        (Action::Prepare(spread(), Box::new(prepare)), true),
+        (Action::Commit(spread(), Box::new(commit)), true),
+    ] {
+        for key in [None, Some(key_of(0))] {
+            assert_eq!(kind(command(key, action.clone())), (holds, false));
+        }
+    }
 }

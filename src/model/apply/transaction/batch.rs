@@ -269,13 +269,16 @@ impl Outcomes {
         // One test that surely fails decides, whatever the others would find.
         let succeeded =
             !ballots.iter().any(|(slot, it)| it.vote.is_unmet && holds(slot, it.tests_after));
-        let mut trial = Trial::default();
+        let (mut trial, mut is_exact) = (Trial::default(), true);
         for (slot, ballot) in ballots {
             let tests_after = if succeeded { ballot.tests_after } else { 0 };
+            let own = of_branch(ballot.vote.trials.each_ref(), succeeded);
             if !holds(slot, tests_after | of_branch(ballot.steps_after, succeeded)) {
-                return Err(Verdict::Later);
+                is_exact = false;
+            } else if own.failed.is_some() {
+                return Err(Verdict::Alone);
             }
-            trial.add(of_branch(ballot.vote.trials.each_ref(), succeeded).clone());
+            trial.add(own.clone());
         }
         let (growth, result_bytes) =
             (trial.growth, self.result_bytes.saturating_add(trial.result_bytes));
@@ -283,8 +286,9 @@ impl Outcomes {
         if trial.result_bytes > TXN_BATCH_RESULT_BYTES_MAX
             || rejection(trial, space, self.used).is_some()
         {
-            return Err(Verdict::Alone);
-        } else if result_bytes > TXN_BATCH_RESULT_BYTES_MAX {
+            // In the next batch it would refute the votes on the later members.
+            return Err(if is_exact { Verdict::Alone } else { Verdict::Doubtful });
+        } else if !is_exact || result_bytes > TXN_BATCH_RESULT_BYTES_MAX {
             return Err(Verdict::Later);
         }
         (self.used, self.result_bytes) = (self.used.saturating_add_signed(growth), result_bytes);

@@ -219,3 +219,78 @@ async fn wait_behind_a_group_that_is_down_is_no_overload() {
     let error = join_all([900, 300].map(send)).await.swap_remove(1).unwrap_err();
     assert_eq!((error.code(), error.outcome()), ("unavailable", Outcome::NotApplied));
 }
+
+/// Returns the commits of 16 callers in 40 turns, while each of 16 others repeats a rejected transaction.
+async fn commits_beside(rejected: Option<fn([&str; 3]) -> TxnRequest>) -> u64 {
+    let (world, _leader, node) = cluster();
+    let [(text, _), (one, _), (other, _)] = keys_in_order(&node);
+    node.txn(all([change(&text, Patch::Append("text".into()))])).await.unwrap();
+    world.edit_catalog(|it| it.namespaces.get_mut("default").unwrap().quota = Some(2_000));
+    let end = tokio::time::Instant::now() + Duration::from_millis(40 * 120);
+    let caller = async |number: usize| {
+        let mut commits = 0;
+        while tokio::time::Instant::now() < end {
+            if number % 2 == 1 {
+                node.txn(all([add(&one, 1), add(&other, 1)])).await.unwrap();
+                commits += 1;
+            } else {
+                let Some(rejected) = rejected else { break };
+                let error = node.txn(rejected([&text, &one, &other])).await.unwrap_err();
+                assert_eq!(error.outcome(), Outcome::NotApplied, "{error}");
+            }
+        }
+        commits
+    };
+    let commits: u64 = join_all((0..32).map(caller)).await.into_iter().sum();
+    assert_eq!(node.value(&other).await.unwrap(), commits.to_string());
+    commits
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_transactions_do_not_starve_the_others() {
+    fn append(key: &str, bytes: usize) -> KeyStep {
+        change(key, Patch::Append(vec![b'x'; bytes].into()))
+    }
+    let kinds: [fn([&str; 3]) -> TxnRequest; 3] = [
+        |keys| all(keys.map(|key| add(key, 1))),
+        // Over the quota, which no single vote shows.
+        |[text, _, hot]| all([append(text, 3_000), add(hot, 1)]),
+        // The trials of the later members fail on top of this one.
+        |[text, _, hot]| all([add(text, 1), append(hot, 1)]),
+    ];
+    let (undisturbed, mut commits) = (commits_beside(None).await, Vec::new());
+    for kind in kinds {
+        commits.push(commits_beside(Some(kind)).await);
+    }
+    assert!(commits.iter().all(|it| 4 * it >= undisturbed), "{commits:?} of {undisturbed}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_is_not_proposed_while_its_keys_are_locked() {
+    let (world, leader, node) = cluster();
+    let [(lost, group), (low, _), (hot, _)] = keys_in_order(&node);
+    let locked = format!("{{{hot}}}locked");
+    world.silence(Some(group));
+    let send = |number| {
+        let also = (number > 0).then(|| add(&locked, 1));
+        node.txn(all([add(&low, 1), add(&hot, 1)].into_iter().chain(also)))
+    };
+    // It would propose to forget the first transaction.
+    node.resolver.abort();
+    let proposals_of_batch = async {
+        while node.service.coordinator.metrics.transactions.committed.get() == 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let before = world.proposals();
+        while leader.service.coordinator.metrics.transactions.conflicts.get() == 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        world.proposals() - before
+    };
+    tokio::select! {
+        biased;
+        result = leader.txn(all([add(&lost, 1), add(&locked, 1)])) => panic!("{result:?}"),
+        results = join_all((0..4).map(send)) => panic!("{results:?}"),
+        proposals = proposals_of_batch => assert_eq!(proposals, 0),
+    }
+}
