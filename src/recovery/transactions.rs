@@ -70,6 +70,17 @@ impl OpenTransactions {
         settle_all(&rows, index, branch_of).map_err(invalid)
     }
 
+    /// Returns whether an earlier member of an intent's batch may write, and has no decision. If that one was finished
+    /// in a lost entry, this one finds other rows than at first, and its steps may fail.
+    fn follows_dropped(&self, id: TxnId, group: GroupId, intent: &Intent) -> bool {
+        let dropped = self.intents.range(..id).filter(|(id, _)| !self.decisions.contains_key(*id));
+        dropped
+            .flat_map(|(_, parts)| parts)
+            .filter(|(other, earlier)| (*other, earlier.index) == (group, intent.index))
+            .filter_map(|(_, earlier)| earlier.prepared())
+            .any(|(_, asked)| asked.part.txn.writes().next().is_some())
+    }
+
     /// Returns the transactions that may be in the new cluster in part.
     pub(super) fn losses(&self, catalog: &Catalog, groups: &[GroupLoss]) -> Vec<TransactionLoss> {
         let loss = |group: GroupId| groups.iter().find(|loss| loss.group == group.0);
@@ -88,9 +99,13 @@ impl OpenTransactions {
                     .intents
                     .iter()
                     .filter_map(|(slot, at)| Some((catalog.group_of(*slot)?, *at)));
+                let dependent = intents.iter().filter(|(group, intent)| {
+                    !is_complete(*group) && self.follows_dropped(*id, *group, intent)
+                });
                 all.chain([(*home, 0)])
                     .filter(|(group, at)| !has_entry(*group, *at))
                     .map(|it| it.0)
+                    .chain(dependent.map(|it| it.0))
                     .collect()
             } else {
                 // The home may lack the decision, or have forgotten it after a `Finish` that is lost.

@@ -71,6 +71,11 @@ fn keys_that_are_not_named_are_right_beside_intents() {
     random_logs(0..150, with_transactions, u64::from(KEYS) / 4);
 }
 
+fn loss_of(missing: Missing, kept_to: Option<u64>) -> GroupLoss {
+    let (complete_to, node, reason) = (None, None, String::new());
+    GroupLoss { group: GROUP.0, missing, complete_to, kept_to, node, keys: 5, reason, lost: None }
+}
+
 #[test]
 fn open_transactions_are_ended_and_named_if_in_doubt() {
     let catalog = catalog(Layout::Spread);
@@ -84,18 +89,7 @@ fn open_transactions_are_ended_and_named_if_in_doubt() {
     let mut open = OpenTransactions::default();
     open.add(replica.rows()).unwrap();
     let named = |missing, kept_to| {
-        let (complete_to, node, reason) = (None, None, String::new());
-        let loss = GroupLoss {
-            group: GROUP.0,
-            missing,
-            complete_to,
-            kept_to,
-            node,
-            keys: 5,
-            reason,
-            lost: None,
-        };
-        open.losses(&catalog, &[loss])
+        open.losses(&catalog, &[loss_of(missing, kept_to)])
             .iter()
             .map(|loss| loss.to_string().split_off(45))
             .collect::<Vec<_>>()
@@ -173,4 +167,19 @@ fn finish_out_of_turn_keeps_the_intent_of_a_lost_key() {
     let log: Vec<_> = (4..).zip([2, 1, 2].map(end)).collect();
     replica.salvage(Context { catalog: Some(&catalog), wall_ms: 0 }, &lost, &log);
     assert_eq!(values(&replica), ["a=1", "b=new+", "e=1"]);
+}
+
+#[test]
+fn member_after_one_that_is_left_out_is_named() {
+    for (forgotten, named) in [(1, &[false, true][..]), (2, &[false])] {
+        let catalog = catalog(Layout::Spread);
+        let (space, (replica, _)) = (space(&catalog), five_keys(&catalog, "1"));
+        replica.apply(3, &batch_of(space, 1, b'b', [append(), append()], true));
+        replica.apply(4, &Command::Settle(Settle::Forget(vec![TxnId([forgotten; 16])])));
+        let mut open = OpenTransactions::default();
+        open.add(replica.rows()).unwrap();
+        assert!(open.losses(&catalog, &[loss_of(Missing::Nothing, Some(4))]).is_empty());
+        let losses = open.losses(&catalog, &[loss_of(Missing::Later, Some(4))]);
+        assert!(losses.iter().map(|loss| &loss.is_committed).eq(named), "{losses:?}");
+    }
 }
