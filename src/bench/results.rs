@@ -344,7 +344,8 @@ pub struct Loss {
     /// The average lag that the model took from the run: from a writer's read until another site
     /// returned its write.
     pub lag_ms: Option<f64>,
-    /// The store's own count of `direct`, as a share of `writes`.
+    /// The store's own count of `direct`, as a share of the writes that were acknowledged or have an
+    /// unknown outcome.
     pub metered_direct: Option<f64>,
     /// The store's own count of `effective`. It is too high if writers replace values that have
     /// been replaced meanwhile: the store counts such a write as one without a parent.

@@ -29,6 +29,7 @@ struct Item {
 pub struct CartOracle {
     carts: Box<[Mutex<BTreeMap<u64, Item>>]>,
     acked: AtomicU64,
+    unknown: AtomicU64,
     open: AtomicU64,
 }
 
@@ -51,6 +52,7 @@ impl CartOracle {
         Self {
             carts: (0..carts).map(|_| Mutex::default()).collect(),
             acked: AtomicU64::new(0),
+            unknown: AtomicU64::new(0),
             open: AtomicU64::new(0),
         }
     }
@@ -92,9 +94,8 @@ impl CartOracle {
             known.put = Some(outcome);
         }
         drop(items);
-        if outcome == WriteOutcome::Acked {
-            self.acked.fetch_add(1, Ordering::Relaxed);
-        }
+        self.acked.fetch_add(u64::from(outcome == WriteOutcome::Acked), Ordering::Relaxed);
+        self.unknown.fetch_add(u64::from(outcome == WriteOutcome::Unknown), Ordering::Relaxed);
         self.open.fetch_sub(1, Ordering::Relaxed);
     }
 
@@ -134,6 +135,11 @@ impl CartOracle {
     /// Returns the number of acknowledged changes.
     pub fn acked(&self) -> u64 {
         self.acked.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of changes with an unknown outcome.
+    pub fn unknown(&self) -> u64 {
+        self.unknown.load(Ordering::Relaxed)
     }
 
     /// Returns the number of changes in progress.

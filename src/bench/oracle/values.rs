@@ -152,6 +152,14 @@ impl ValueHistory {
         self.cells.get(at).expect("a cell's number is below the number of cells")
     }
 
+    /// Returns the number of writes that may have taken effect without an acknowledgement.
+    pub fn unknown(&self) -> u64 {
+        let of = |cell: &Mutex<CellHistory>| {
+            cell.lock().writes.iter().filter(|write| write.is_unknown()).count() as u64
+        };
+        self.cells.iter().map(of).sum()
+    }
+
     /// Records a write before it is sent; returns its number.
     pub fn begin(
         &self,

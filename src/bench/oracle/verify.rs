@@ -376,13 +376,15 @@ async fn finish(runner: &WorkloadRunner, findings: &mut Findings, run: &mut Run)
         }
     }
     if let Some(store_count) = store_count.filter(|_| runner.mode.is_lww()) {
-        let writes = match runner.workload {
-            Workload::Counter | Workload::Inventory => runner.oracle.sums.acked(),
-            Workload::Cart => runner.oracle.carts.acked(),
-            _ => runner.oracle.values.acked().saturating_sub(findings.filled),
+        let oracle = &runner.oracle;
+        let (writes, unknown) = match runner.workload {
+            Workload::Counter | Workload::Inventory => (oracle.sums.acked(), findings.sum.unknown),
+            Workload::Cart => (oracle.carts.acked(), oracle.carts.unknown()),
+            _ => (oracle.values.acked().saturating_sub(findings.filled), oracle.values.unknown()),
         };
-        let (direct, effective) =
-            (ratio(store_count.direct, writes), ratio(store_count.effective, writes));
+        // The store also counts the writes whose clients got no acknowledgement.
+        let [direct, effective] =
+            [store_count.direct, store_count.effective].map(|lost| ratio(lost, writes + unknown));
         (findings.loss.metered_direct, findings.loss.metered_effective) =
             (Some(direct), Some(effective));
         let blind = runner.workload.is_ycsb() && runner.workload != Workload::YcsbF;

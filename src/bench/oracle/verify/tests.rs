@@ -17,7 +17,7 @@ use crate::load::dispatch::OperationRunner;
 use crate::load::operation_source::WorkloadLoad;
 use crate::load::workload::OperationPicker;
 use crate::oracle::{OracleBug, WriteOracle};
-use crate::targets::{Change, ReadValue, Replaces, Target, WriteAck};
+use crate::targets::{Change, ReadValue, Replaces, StoreLossCount, Target, WriteAck};
 use tetrarch_runtime::Moment;
 
 /// An error of the store.
@@ -35,6 +35,8 @@ enum StoreBug {
     Lags,
     /// It reports writes that no client had read as replaced by clients that had read them.
     HidesLosses,
+    /// Of the overwrites, it executes all, acknowledges one in so many, and counts a loss for each.
+    SeldomAnswers(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -86,12 +88,14 @@ impl Memory {
         if matches!(self.bug, StoreBug::Drops(every) if due(every)) {
             return Ok(ack);
         }
+        let is_late =
+            old.is_some() && matches!(self.bug, StoreBug::SeldomAnswers(every) if !due(every));
         let before = old.map(|old| old.value);
         values.insert(key.to_owned(), StoredValue { value, revision, before });
         if matches!(self.bug, StoreBug::RefusesAndDoes(every) if due(every)) {
             return Err(OperationError::NotApplied("so it says".to_owned()));
         }
-        Ok(ack)
+        if is_late { Err(OperationError::unknown("timed out")) } else { Ok(ack) }
     }
 }
 
@@ -145,6 +149,12 @@ impl Target for Memory {
 
     async fn fate(&self, _key: &str, name: &str) -> Result<Option<Fate>, OperationError> {
         Ok(Some(self.fates.lock().get(name).copied().unwrap_or(Fate::Current)))
+    }
+
+    async fn store_loss_count(&self) -> Result<Option<StoreLossCount>, OperationError> {
+        let lost = count(self.fates.lock().len());
+        let counts = matches!(self.bug, StoreBug::SeldomAnswers(_));
+        Ok(counts.then_some(StoreLossCount { direct: lost, effective: lost }))
     }
 }
 
@@ -268,6 +278,16 @@ async fn lww_losses_are_counted_and_allowed() {
     let sums =
         verified_run(Memory { lww: true, ..Memory::default() }, Workload::Counter, None).await;
     assert!(sums.counter.unwrap().error > 0.0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unacknowledged_writes_raise_no_loss_above_all_writes() {
+    for workload in ALL.into_iter().filter(|workload| *workload != Workload::Transfer) {
+        let memory = Memory { lww: true, bug: StoreBug::SeldomAnswers(4), ..Memory::default() };
+        let loss = verified_run(memory, workload, None).await.loss.unwrap();
+        assert!(loss.direct <= 1.0 && loss.effective <= 1.0, "{workload}: {loss:?}");
+        assert!((0.9..=1.0).contains(&loss.metered_effective.unwrap()), "{workload}: {loss:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
