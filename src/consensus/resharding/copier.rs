@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -15,7 +16,8 @@ use tokio::sync::watch;
 
 use super::limits::{
     CALL_MAX, CHANGED_BYTES_DUE, COPIER_TICK, IMPORT_MAX, LONG_ROUNDS_MAX, PORTION_BYTES_MAX,
-    PORTION_ROWS_MAX, SHORT_ROUND_MAX, SHRINKING_ROUNDS,
+    PORTION_LATENCY_STEP, PORTION_RECORDS_MAX, PORTION_ROWS_MAX, PORTION_ROWS_MIN, SHORT_ROUND_MAX,
+    SHRINKING_ROUNDS,
 };
 use super::messages::step;
 use crate::maintenance::lease_marks::NANOS_PER_MS;
@@ -25,6 +27,7 @@ use crate::raft::proposal_queue::command_bytes_max;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::apply::reshard::{Exporter, namespace_of};
 use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardReply, Summary};
+use tetrarch_model::rows::{IDEMPOTENCY, RECORD};
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, SlotRange, View};
 use tetrarch_placement::{Catalog, Feature, Layout, slot_of};
 use tetrarch_runtime::Moment;
@@ -98,7 +101,7 @@ fn start(groups: &Arc<Groups>, order: CopyOrder) -> Option<CopierHandle> {
     groups.state().get(order.parent.0, OWNED_KEY).ok()?.value?;
     let children = operation.children.iter().filter_map(|(id, entry)| {
         let range = entry.range().filter(|range| range.overlaps(slots))?;
-        Some(Child { id: *id, range, sequence: 0 })
+        Some(Child { id: *id, range, sequence: 0, fastest_import: Duration::MAX })
     });
     let (status, reported) =
         watch::channel(CopyStatus { has_begun: true, ..CopyStatus::default() });
@@ -129,6 +132,26 @@ struct Child {
     range: SlotRange,
     /// The number of imports that it has got.
     sequence: u64,
+    /// The shortest time that one of them took. Unlike the latest, it does not grow with the portions.
+    fastest_import: Duration,
+}
+
+/// Returns the most rows of the next portion. Each portion waits for its imports, so distant nodes and slow disks
+/// need larger ones.
+fn portion_rows(children: &[Child]) -> usize {
+    // The first import also waits for the child's election.
+    let measured = children.iter().filter(|child| child.sequence > 1);
+    let latency = measured.map(|child| child.fastest_import).max().unwrap_or_default();
+    let steps = latency.as_millis() / PORTION_LATENCY_STEP.as_millis();
+    let rows = usize::try_from(steps).unwrap_or(usize::MAX).saturating_mul(PORTION_ROWS_MIN);
+    rows.clamp(PORTION_ROWS_MIN, PORTION_ROWS_MAX)
+}
+
+/// Returns the position of the first idempotency record that does not fit into a portion with these row keys.
+fn first_excess_record<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Option<usize> {
+    let mut records =
+        keys.enumerate().filter(|(_, key)| matches!(key.first(), Some(&(RECORD | IDEMPOTENCY))));
+    records.nth(PORTION_RECORDS_MAX).map(|(position, _)| position)
 }
 
 struct Copier {
@@ -219,7 +242,7 @@ impl Copier {
         let mut position = Some(Bytes::new());
         while let Some(from) = position {
             self.parent.changed_rows().set_position(self.operation, None);
-            let (limit, bytes_max) = (PORTION_ROWS_MAX, PORTION_BYTES_MAX);
+            let (limit, bytes_max) = (portion_rows(&self.children), PORTION_BYTES_MAX);
             let page = Page {
                 from,
                 to: None,
@@ -231,8 +254,12 @@ impl Copier {
             };
             let (groups, parent) = (Arc::clone(&self.groups), self.parent.id());
             let page = self.groups.env().tasks.blocking(move || groups.page(parent, page)).await;
-            let page =
+            let mut page =
                 page.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+            if let Some(end) = first_excess_record(page.rows.iter().map(|(key, _)| key)) {
+                page.rows.truncate(end);
+                page.more = true;
+            }
             let last = page.rows.last().filter(|_| page.more);
             position = last.map(|(key, _)| [key, &[0][..]].concat().into());
             let changed = self.parent.changed_rows().set_position(self.operation, position.clone());
@@ -254,10 +281,12 @@ impl Copier {
         let mut portions = 0;
         while !keys.is_empty() && !planted::active(Bug::CopyMissesChanges) {
             let (groups, group) = (Arc::clone(&self.groups), self.parent.id());
+            let rows_max = portion_rows(&self.children);
+            let rows_max = first_excess_record(keys.iter().take(rows_max)).unwrap_or(rows_max);
             let read = self.groups.env().tasks.blocking(move || {
                 let (view, mut rows, mut bytes) =
                     (StoredRows { state: groups.state(), group }, Rows::new(), 0);
-                while rows.len() < PORTION_ROWS_MAX && bytes < PORTION_BYTES_MAX {
+                while rows.len() < rows_max && bytes < PORTION_BYTES_MAX {
                     let Some(key) = keys.pop_front() else { break };
                     let row = view.get(&key).map_err(|error| error.to_string())?;
                     bytes += key.len() + row.as_ref().map_or(0, Bytes::len);
@@ -338,7 +367,7 @@ impl Copier {
         imports: Vec<(Vec<MovedRow>, Option<Summary>)>,
     ) -> Result<Vec<(GroupId, u64, ReshardReply)>, String> {
         let (groups, parent, copier) = (&self.groups, self.parent.id(), self.id);
-        let deadline = groups.env().clock.now() + IMPORT_MAX;
+        let began = groups.env().clock.now();
         let mut sent = Vec::new();
         for (child, (rows, summary)) in self.children.iter_mut().zip(imports) {
             if !rows.is_empty() || summary.is_some() {
@@ -346,9 +375,10 @@ impl Copier {
                 let (id, import) = (child.id, Reshard::Import(Box::new(import)));
                 child.sequence += 1;
                 sent.push(async move {
-                    step(groups, id, import, deadline)
-                        .await
-                        .map(|(index, reply)| (id, index, reply))
+                    let (index, reply) = step(groups, id, import, began + IMPORT_MAX).await?;
+                    let took = groups.env().clock.now().since(began);
+                    child.fastest_import = child.fastest_import.min(took);
+                    Ok::<_, String>((id, index, reply))
                 });
             }
         }

@@ -2,8 +2,17 @@
 
 use std::time::Duration;
 
-/// Most rows that a copier reads at once. A child applies them within a few milliseconds.
-pub(super) const PORTION_ROWS_MAX: usize = 1024;
+/// The rows that a copier reads at once if imports are fast. A child applies them within a few milliseconds.
+pub(super) const PORTION_ROWS_MIN: usize = 1024;
+
+/// A portion has that many rows for each such time that an import takes.
+pub(super) const PORTION_LATENCY_STEP: Duration = Duration::from_millis(10);
+
+/// Most rows that a copier reads at once.
+pub(super) const PORTION_ROWS_MAX: usize = 16 * 1024;
+
+/// Most idempotency records among them. A child lists those of many imports in one row, and one entry expires them all.
+pub(super) const PORTION_RECORDS_MAX: usize = 1024;
 
 /// Most bytes that a copier reads at once, apart from the last row.
 pub(super) const PORTION_BYTES_MAX: usize = 512 * 1024;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use axum::http::Method;
 use serde_json::{Value, json};
-use tetrarch::model::reshard::SealState;
-use tetrarch::model::rows::SEAL_KEY;
+use tetrarch::model::reshard::{Imports, SealState};
+use tetrarch::model::rows::{IMPORTS_KEY, SEAL_KEY};
 use tetrarch::model::transaction::decode_table;
 use tetrarch::model::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use self::clients::{Clients, add, counter};
 use super::call::{Call, key_path};
 use super::cluster::{Cluster, Failure};
+use super::round_trips::distant;
 use super::{plan, run, run_with, with_clients};
 use crate::simulation::plan::Plan;
 use crate::simulation::request::Response;
@@ -291,6 +292,29 @@ fn a_batch_that_waits_for_a_split_is_divided_again() {
         let done = cluster.send(1, &call.header("content-type", "application/x-ndjson")).await;
         let written = done.map(|done| done.text().matches("\"etag\"").count());
         assert_eq!(written, Some(16), "a write of a batch has failed");
+    });
+}
+
+#[test]
+fn distant_sites_copy_small_rows_in_few_imports() {
+    run_with(distant(), async |cluster| {
+        let line = |at| json!({"put": format!("{at}"), "value": "v"}).to_string();
+        let lines: Vec<String> = (0..10 * 1024).map(line).collect();
+        for lines in lines.chunks(1024) {
+            let call = Call::new(Method::POST, "/v1/ns/default/batch", &lines.join("\n"));
+            let done = cluster.send(1, &call.header("content-type", "application/x-ndjson")).await;
+            assert_eq!(done.unwrap().text().matches("\"etag\"").count(), lines.len());
+        }
+        order(cluster, 2).await;
+        reach(cluster, Step::Sealed, GroupId(1)).await;
+        let catalog = cluster.world.catalog().unwrap();
+        for child in catalog.running_operation().unwrap().children.keys() {
+            let leader = cluster.world.node_run(cluster.world.leader(child.0).unwrap()).unwrap();
+            let row = leader.up().unwrap().groups().get(*child, IMPORTS_KEY).unwrap().value;
+            let (_, imports) = decode_table::<Imports>(row.as_ref()).unwrap().0[&GroupId(1)];
+            assert!(imports <= 5, "group {child} has got {imports} imports");
+        }
+        wait_for_groups(cluster, 2).await;
     });
 }
 

@@ -76,6 +76,8 @@ pub fn plan(seed: u64) -> Plan {
         plan.features.retain(|it| ![FULL_DISKS, "etcd"].contains(it));
         plan.features.push(ETCD_LARGE);
         (plan.checkpoint_after_bytes, plan.memtable_bytes) = (1 << 20, 1 << 20);
+        // Smaller segments, which no user can configure, would divide each portion of a resharding into many imports.
+        plan.segment_bytes = 9 << 20;
     }
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan
