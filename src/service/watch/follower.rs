@@ -125,10 +125,7 @@ async fn follow_local(hub: &WatchHub, followed: &FollowedGroup) {
 
 /// Notifies the watches of new entries; returns false when no entry could be processed.
 fn process_entries(hub: &WatchHub, followed: &FollowedGroup, position: u64, applied: u64) -> bool {
-    let leader = hub.local_groups.leader(followed.group).map_or(0, |node| node.0);
-    let jumps = planted::active(Bug::WatchDropsAtFailover)
-        && planted::changed(1 << 40 | followed.group.0, leader);
-    if jumps || hub.index.read().is_empty() {
+    if hub.index.read().is_empty() {
         // A watch that starts now begins by reading for itself.
         followed.publish(applied);
         return true;
@@ -137,7 +134,12 @@ fn process_entries(hub: &WatchHub, followed: &FollowedGroup, position: u64, appl
     let within = (from.as_ref(), Some(to.as_ref()));
     match hub.local_groups.changes(followed.group, position, within, WATCH_DISPATCH_BYTES) {
         Ok(Ok(found)) if found.upto > position => {
-            notify_watches(hub, followed, &found.changes, found.upto);
+            let leader = || hub.local_groups.leader(followed.group).map_or(0, |node| node.0);
+            // The first entry of a leader has no changes that the bug could drop.
+            let drops = planted::active(Bug::WatchDropsAtFailover)
+                && !found.changes.is_empty()
+                && planted::changed(1 << 40 | followed.group.0, leader());
+            notify_watches(hub, followed, if drops { &[] } else { &found.changes }, found.upto);
             true
         }
         Ok(Ok(_)) | Err(_) => false,
