@@ -83,7 +83,18 @@ async fn fill(cluster: &Cluster) {
     let file = input.path().join("input.tsv");
     std::fs::write(&file, lines).unwrap();
     let file = file.display().to_string();
-    run(&["kv", "import", "--ns", "orders", "--format", "tsv", "--endpoint", &at, &file]).await;
+    // The concurrent batches take a debug build 0.2 s of CPU: more than a busy machine grants in the default timeout.
+    run(&[
+        "kv",
+        "import",
+        "--ns=orders",
+        "--format=tsv",
+        "--timeout=30s",
+        "--endpoint",
+        &at,
+        &file,
+    ])
+    .await;
     let put = async |path: &str, kind: &str, body: &str| {
         let request = cluster.api.request(Method::PUT, &format!("{at}{path}"));
         let request = request.header("content-type", kind).body(body.to_owned());
