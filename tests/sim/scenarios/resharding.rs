@@ -8,6 +8,7 @@ mod retired;
 use std::time::Duration;
 
 use axum::http::Method;
+use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use tetrarch::model::reshard::{Imports, SealState};
 use tetrarch::model::rows::{IMPORTS_KEY, SEAL_KEY};
@@ -305,6 +306,16 @@ fn distant_sites_copy_small_rows_in_few_imports() {
             let done = cluster.send(1, &call.header("content-type", "application/x-ndjson")).await;
             assert_eq!(done.unwrap().text().matches("\"etag\"").count(), lines.len());
         }
+        // These are more idempotency records than one portion takes.
+        let add_all = async || {
+            let add_once = async |at| {
+                let call = add("sum").header("idempotency-key", &format!("add-{at}"));
+                cluster.decide_at(1, &call).await;
+            };
+            stream::iter(0..1100).for_each_concurrent(128, add_once).await;
+            assert_eq!(cluster.decide(&Call::get(&key_path("sum"))).await.text(), "1100");
+        };
+        add_all().await;
         order(cluster, 2).await;
         reach(cluster, Step::Sealed, GroupId(1)).await;
         let catalog = cluster.world.catalog().unwrap();
@@ -312,9 +323,10 @@ fn distant_sites_copy_small_rows_in_few_imports() {
             let leader = cluster.world.node_run(cluster.world.leader(child.0).unwrap()).unwrap();
             let row = leader.up().unwrap().groups().get(*child, IMPORTS_KEY).unwrap().value;
             let (_, imports) = decode_table::<Imports>(row.as_ref()).unwrap().0[&GroupId(1)];
-            assert!(imports <= 5, "group {child} has got {imports} imports");
+            assert!(imports <= 6, "group {child} has got {imports} imports");
         }
         wait_for_groups(cluster, 2).await;
+        add_all().await;
     });
 }
 
