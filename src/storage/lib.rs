@@ -19,6 +19,7 @@
 //! Relies on: a disk whose syncs are durable, and callers that purge the log only up to a
 //! checkpoint. `docs/internals/data-layout.md` has the byte formats and the order of syncs.
 
+mod blocking;
 pub mod budget;
 mod changed_row;
 pub mod checkpoint;
@@ -30,6 +31,7 @@ pub mod log;
 pub mod state;
 mod window;
 
+pub use blocking::DiskRwLock;
 pub use checkpoint::{Applied, Checkpoint};
 pub use disk::{Disk, DiskFile, OpenMode};
 pub use error::StorageError;

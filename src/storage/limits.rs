@@ -117,6 +117,29 @@ pub const GARBAGE_CHECK_PER_GROUP: Duration = Duration::from_millis(30);
 /// Bytes that can be written anew in the time in which a scan skips one removed row.
 pub const SKIPPED_ROW_BYTES: u64 = 64;
 
+/// Fewest consecutive removed rows that a scan remembers as an empty range: to skip one, it seeks in all layers.
+/// Tests have few keys.
+pub const EMPTY_RANGE_ROWS_MIN: u64 = if cfg!(test) { 2 } else { 16 };
+
+/// Bytes of a group's empty ranges above which the shorter ones are forgotten: those of about 300 queues.
+pub const EMPTY_RANGES_BYTES_MAX: usize = 64 * 1024;
+
+/// Bytes that an empty range costs beside its two keys.
+pub const EMPTY_RANGE_OVERHEAD: usize = 160;
+
+/// Keys of one byte below this one name the metadata of a group, which most requests read.
+pub const METADATA_ROWS: usize = 0x10;
+
+/// Most bytes of such a row that a checkpoint keeps in memory.
+pub const METADATA_ROW_BYTES_MAX: usize = 4 * 1024;
+
+/// Longest time that an async worker keeps its tasks while it waits for the lock of a group, and no thread waits
+/// for the disk. Most batches are applied sooner.
+pub const WORKER_LOCK_WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// Steps of a page after which an async worker hands over its tasks.
+pub const WORKER_PAGE_STEPS_MAX: usize = 8;
+
 /// Fewest rows of a batch that are prefetched. Smaller batches, such as a single PUT, make no probe.
 pub const PREFETCH_KEYS_MIN: usize = 4;
 
@@ -194,7 +217,27 @@ pub const HISTORY_FILES_MAX: u64 = 128 * 1024;
 
 /// Bytes of a replaced value from which on a history file refers to the change that wrote it, if it has
 /// that change. Following the reference reads one more block.
-pub const HISTORY_REFERENCE_BYTES_MIN: usize = 1024;
+pub const HISTORY_REFERENCE_BYTES_MIN: usize = 96;
+
+/// Bytes around such a block that are read with it if the page cache lacks it: the next references lead there too.
+pub const HISTORY_READ_AHEAD_BYTES: u64 = 512 * 1024;
+
+/// Most bytes of one request to read ahead. The system ignores more than its own window, by default this.
+pub const READ_AHEAD_STEP_BYTES: usize = 128 * 1024;
+
+/// Most bytes of a key or value that a history in memory copies into a block.
+pub const HISTORY_COPIED_BYTES_MAX: usize = 384;
+
+/// Bytes of such a block.
+pub const HISTORY_BLOCK_BYTES: usize = 8 * 1024;
+
+/// Ticks for which spare blocks are kept, at the pace of the last tick.
+pub const HISTORY_SPARE_TICKS: usize = 16;
+
+/// Bytes of a replaced value from which on it does not count for the memory if an earlier change has it too.
+pub const HISTORY_SHARED_BYTES_MIN: usize = 1024;
+
+const _: () = assert!(HISTORY_COPIED_BYTES_MAX < HISTORY_SHARED_BYTES_MIN);
 
 /// Bytes of a new value from which on a history file may leave it in a segment of the log. Reading it then
 /// opens one more file.
@@ -251,7 +294,7 @@ pub const HISTORY_CLOCK_MARGIN_MS: u64 = 60_000;
 /// Most bytes of the block indexes of history files in memory: those of about 2 GiB of files.
 pub const HISTORY_INDEX_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Bytes of history files after which one call of `changes` returns: about a millisecond.
+/// Bytes of history files after which one call of `changes` returns: a few milliseconds.
 pub const CHANGES_READ_BYTES: usize = 1024 * 1024;
 
 /// Size from which on the files of an empty working index are made anew, since they never shrink.

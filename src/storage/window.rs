@@ -81,3 +81,10 @@ pub(crate) fn key_head(key: &[u8], from: usize) -> u64 {
     }
     u64::from_be_bytes(bytes)
 }
+
+/// Returns the first 32 bytes of a key as numbers with the same order.
+pub(crate) fn long_key_head(key: &[u8]) -> [u64; 4] {
+    let (mut words, len) = ([[0; 8]; 4], key.len().min(32));
+    words.as_flattened_mut().split_at_mut(len).0.copy_from_slice(key.split_at(len).0);
+    words.map(u64::from_be_bytes)
+}

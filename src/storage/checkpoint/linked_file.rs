@@ -174,6 +174,16 @@ impl DiskFile for LinkedFile {
         Ok(done)
     }
 
+    fn is_cached(&self, offset: u64) -> bool {
+        self.source(offset).ok().is_none_or(|(file, at, _)| file.is_cached(at))
+    }
+
+    fn prefetch(&self, offset: u64, len: u64) {
+        if let Ok((file, at, _)) = self.source(offset) {
+            file.prefetch(at, len);
+        }
+    }
+
     fn sync(&self) -> io::Result<()> {
         self.file.sync()
     }

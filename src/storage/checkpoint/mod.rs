@@ -40,7 +40,7 @@ mod writer;
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -48,6 +48,7 @@ use self::filter::KeyHash;
 use self::manifest::{FileEntry, Manifest};
 use self::stored_file::StoredFile;
 use super::{GroupId, StorageError};
+use crate::limits::{METADATA_ROW_BYTES_MAX, METADATA_ROWS};
 
 pub use bundle::CheckpointReader;
 pub use change_page::{ChangePage, KeyChange, decode_changes, encode_change};
@@ -87,7 +88,10 @@ pub(crate) struct CheckpointFile {
 
 /// A handle to a checkpoint; cheap to clone. Its files are kept as long as a handle exists.
 #[derive(Clone, Debug)]
-pub struct Checkpoint(Arc<Parts>);
+pub struct Checkpoint(Arc<Parts>, Arc<MetadataRows>);
+
+/// The rows with a low key of one byte, such as the ownership, once they were read.
+type MetadataRows = [OnceLock<Option<Bytes>>; METADATA_ROWS];
 
 /// What a checkpoint consists of.
 #[derive(Clone, Debug)]
@@ -141,7 +145,7 @@ impl Parts {
 impl Checkpoint {
     fn new(parts: Parts) -> Self {
         assert!(!parts.rows.is_empty(), "a checkpoint has a base");
-        Self(Arc::new(parts))
+        Self(Arc::new(parts), Arc::default())
     }
 
     pub(crate) fn parts(&self) -> &Parts {
@@ -209,6 +213,19 @@ impl Checkpoint {
 
     /// Returns the value of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        let cached = if let [byte] = key { self.1.get(usize::from(*byte)) } else { None };
+        let Some(cached) = cached else { return self.read(key) };
+        if let Some(row) = cached.get() {
+            return Ok(row.clone());
+        }
+        let row = self.read(key)?;
+        if row.as_ref().is_none_or(|row| row.len() <= METADATA_ROW_BYTES_MAX) {
+            cached.get_or_init(|| row.clone());
+        }
+        Ok(row)
+    }
+
+    fn read(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let hash = KeyHash::of(key);
         let mut files = self.0.rows.iter().rev().filter(|file| file.may_have(hash));
         files.find_map(|file| file.get(key).transpose()).unwrap_or(Ok(None))

@@ -22,7 +22,8 @@ use super::reader::{self, CheckpointHeader};
 use super::stored_file::StoredFile;
 use super::{Applied, linked_file};
 use crate::limits::{
-    CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_READ_BUFFER_BYTES_MAX, PREFETCH_BLOCK_BYTES_MAX,
+    CHECKPOINT_BLOCK_BYTES_MAX, CHECKPOINT_READ_BUFFER_BYTES_MAX, HISTORY_READ_AHEAD_BYTES,
+    PREFETCH_BLOCK_BYTES_MAX, READ_AHEAD_STEP_BYTES,
 };
 use crate::{Disk, DiskFile, GroupId, StorageError};
 
@@ -255,7 +256,22 @@ impl Table {
 
     /// Returns the value of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let Some(number) = self.block_to_read(key) else { return Ok(None) };
+        self.block_to_read(key).map_or(Ok(None), |number| self.get_in(number, key))
+    }
+
+    /// Starts to read the surroundings of a block if the page cache lacks it.
+    pub(crate) fn read_ahead(&self, number: usize) {
+        let at = self.bounds(number).0;
+        if !self.file.is_cached(at) {
+            let start = at - at % HISTORY_READ_AHEAD_BYTES;
+            for offset in (start..start + HISTORY_READ_AHEAD_BYTES).step_by(READ_AHEAD_STEP_BYTES) {
+                self.file.prefetch(offset, READ_AHEAD_STEP_BYTES as u64);
+            }
+        }
+    }
+
+    /// Returns a copy of the value of a key if a block has it.
+    pub(crate) fn get_in(&self, number: usize, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let (at, len) = self.block_extent(number)?;
         if len > CHECKPOINT_READ_BUFFER_BYTES_MAX {
             return self.find(at, key, &mut vec![0; len]);

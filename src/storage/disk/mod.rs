@@ -73,7 +73,8 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Writes all of `bytes` at `offset`, and extends the file if needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end of the file.
+    /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end of the file. An async worker hands
+    /// over its other tasks before it waits for the disk, if the system tells that.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
     /// Returns whether the byte at `offset` is in the page cache; true if the system cannot tell.

@@ -9,8 +9,10 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Disk, DiskFile, OpenMode};
+use crate::blocking::wait_for_disk;
 
 /// A directory of the file system as a [`Disk`].
 #[derive(Clone, Debug)]
@@ -45,7 +47,8 @@ impl Disk for RealDisk {
                 options.write(true).create(true).truncate(true);
             }
         }
-        Ok(Arc::new(RealFile { file: options.open(self.root.join(path))? }))
+        let file = options.open(self.root.join(path))?;
+        Ok(Arc::new(RealFile { file, has_cached_reads: AtomicBool::new(true) }))
     }
 
     #[allow(clippy::disallowed_methods, reason = "this is the disk that others must go through")]
@@ -98,6 +101,39 @@ impl Disk for RealDisk {
 #[derive(Debug)]
 struct RealFile {
     file: File,
+    /// False once the system has refused [`read_cached`] for this file.
+    has_cached_reads: AtomicBool,
+}
+
+impl RealFile {
+    /// Reads at least one byte, unless the file ends.
+    fn read_some(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.has_cached_reads.load(Ordering::Relaxed) {
+            match read_cached(&self.file, offset, buffer) {
+                // Linux 5.9 and 5.10 may return this before the end.
+                Ok(0) => {}
+                Ok(count) => return Ok(count),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return wait_for_disk(|| self.file.read_at(buffer, offset));
+                }
+                // The plain read shows any other trouble.
+                Err(_unsupported) => self.has_cached_reads.store(false, Ordering::Relaxed),
+            }
+        }
+        self.file.read_at(buffer, offset)
+    }
+}
+
+/// Reads from the page cache; fails with `WouldBlock` if that lacks the first byte.
+#[cfg(target_os = "linux")]
+fn read_cached(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    let buffers = &mut [io::IoSliceMut::new(buffer)];
+    Ok(rustix::io::preadv2(file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn read_cached(_: &File, _: u64, _: &mut [u8]) -> io::Result<usize> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 impl DiskFile for RealFile {
@@ -108,7 +144,7 @@ impl DiskFile for RealFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while let Some(rest) = buffer.get_mut(done..).filter(|rest| !rest.is_empty()) {
-            match self.file.read_at(rest, offset.saturating_add(done as u64)) {
+            match self.read_some(offset.saturating_add(done as u64), rest) {
                 Ok(0) => break,
                 Ok(count) => done += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -118,13 +154,9 @@ impl DiskFile for RealFile {
         Ok(done)
     }
 
-    #[cfg(target_os = "linux")]
     fn is_cached(&self, offset: u64) -> bool {
-        let mut byte = [0];
-        let buffers = &mut [io::IoSliceMut::new(&mut byte)];
-        let read =
-            rustix::io::preadv2(&self.file, buffers, offset, rustix::io::ReadWriteFlags::NOWAIT);
-        read != Err(rustix::io::Errno::AGAIN)
+        let read = read_cached(&self.file, offset, &mut [0]);
+        !read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     #[cfg(target_os = "linux")]

@@ -24,11 +24,14 @@ use parking_lot::Mutex;
 
 use super::torn_writes::{Change, Loss, UnsyncedFile};
 use super::{Disk, DiskFile, OpenMode};
+use crate::blocking::wait_for_disk;
 
 /// A disk in memory with faults on demand; clones share the disk.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     inner: Arc<Mutex<Inner>>,
+    /// Locked while uncached reads stall.
+    stall: Arc<Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -117,6 +120,12 @@ impl SimDisk {
     /// Returns the number of reads that the page cache could not serve since it was emptied.
     pub fn uncached_reads(&self) -> u64 {
         self.inner.lock().uncached_reads
+    }
+
+    /// Runs `work`, and lets the reads that the page cache cannot serve wait for its end.
+    pub fn with_stalled_reads<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _stall = self.stall.lock();
+        work()
     }
 
     /// Loses the unsynced changes, except for a part chosen by `seed`, and removes all faults.
@@ -402,7 +411,12 @@ impl DiskFile for SimFile {
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut inner = self.disk.inner.lock();
-        inner.uncached_reads += u64::from(!inner.is_cached(self.id, offset, buffer.len() as u64));
+        if !inner.is_cached(self.id, offset, buffer.len() as u64) {
+            inner.uncached_reads += 1;
+            drop(inner);
+            wait_for_disk(|| drop(self.disk.stall.lock()));
+            inner = self.disk.inner.lock();
+        }
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         self.with(&mut inner, |content| {
             let rest = content.seen.get(offset..).unwrap_or_default();
@@ -420,7 +434,10 @@ impl DiskFile for SimFile {
 
     fn prefetch(&self, offset: u64, len: u64) {
         if let Some(cached) = &mut self.disk.inner.lock().cached {
-            cached.push((self.id, offset..offset + len));
+            match cached.last_mut() {
+                Some((id, last)) if (*id, last.end) == (self.id, offset) => last.end += len,
+                _ => cached.push((self.id, offset..offset + len)),
+            }
         }
     }
 

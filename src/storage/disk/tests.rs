@@ -18,6 +18,22 @@ fn bytes_that_were_just_written_are_cached() {
 }
 
 #[test]
+fn read_is_complete_if_only_its_beginning_is_cached() {
+    for (disk, _dir) in disks() {
+        let file = disk.open(Path::new("f"), OpenMode::Create).unwrap();
+        let bytes: Vec<u8> = (0..251).cycle().take(300_000).collect();
+        file.write_at(0, &bytes).unwrap();
+        file.sync().unwrap();
+        file.forget().unwrap();
+        for len in [10, 400_000] {
+            let mut buffer = vec![0; len];
+            let count = file.read_at(0, &mut buffer).unwrap();
+            assert!(buffer[..count] == bytes[..len.min(bytes.len())], "{disk:?}");
+        }
+    }
+}
+
+#[test]
 fn reads_return_exactly_the_written_bytes() {
     for (disk, _keep) in disks() {
         disk.create_dir(Path::new("a/b")).unwrap();

@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::chunk::{ChangeRef, Chunk};
 use super::group::{Group, Layers};
-use super::history::{Change, Chunk};
+use super::history::Change;
 use super::page::HistoryTrimmed;
 use super::stored_history::StoredChanges;
 use super::{Inner, State};
@@ -82,8 +83,11 @@ impl State {
                 layers.history.sealed_since(after).take(CHANGES_CHUNKS_MAX).cloned().collect();
             // The open chunk is read only if this call reads all sealed ones.
             let open: Option<Vec<Change>> = (chunks.len() < CHANGES_CHUNKS_MAX).then(|| {
-                let changes = layers.history.open_since(after).iter();
-                changes.filter(|change| window.contains(&change.key)).cloned().collect()
+                let changes = layers.history.open_since(after);
+                changes
+                    .filter(|change| window.contains(change.key()))
+                    .map(ChangeRef::to_change)
+                    .collect()
             });
             (floor, applied, layers.stored_after(after), chunks, open)
         };
@@ -100,8 +104,8 @@ impl State {
             }
         }
         let sealed = chunks.iter().flat_map(|chunk| chunk.since(after));
-        for change in sealed.filter(|change| window.contains(&change.key)) {
-            if !taken.take(change.clone()) {
+        for change in sealed.filter(|change| window.contains(change.key())) {
+            if !taken.take(change.to_change()) {
                 break;
             }
         }
@@ -154,7 +158,7 @@ impl Taken {
         window: &Window,
     ) -> Result<u64, StorageError> {
         let (mut read, mut last) = (0, 0);
-        while let Some(change) = stored.next()? {
+        while let Some(change) = stored.next(window)? {
             let index = change.index;
             if read >= CHANGES_READ_BYTES && index > last {
                 return Ok(index - 1);

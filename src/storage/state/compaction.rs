@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::empty_ranges::EmptyRanges;
 use super::group::Group;
 use super::{Inner, State};
 use crate::StorageError;
@@ -347,6 +348,7 @@ impl Inner {
         layers.base = Some(checkpoint);
         if is_base {
             (*layers.skipped_rows.get_mut(), compaction.base_due) = (0, None);
+            *layers.empty_ranges.get_mut() = EmptyRanges::default();
             compaction.refused_base = None;
         }
         self.metrics.merge_seconds.observe(self.env.clock.now().since(started).as_secs_f64());

@@ -240,9 +240,9 @@ impl State {
         let rest =
             digest.to.clone().map(|from| Window { from, to: range.to.clone(), reverse: false });
         let mut last = None;
-        if let Some(rest) = rest.filter(|rest| !rest.is_empty()) {
-            let mut merge = layers.merge(&*inner.engine, group, rest)?;
-            while let Some((key, value)) = merge.visit()? {
+        if let Some(rest) = rest {
+            let mut rows = layers.scan(&*inner.engine, group, rest, false)?;
+            while let Some((key, value)) = rows.visit()? {
                 digest.keys += 1;
                 digest.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
                 if let Some(value) = value {

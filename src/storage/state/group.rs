@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::compaction::Compaction;
 use super::digest::RunningDigests;
+use super::empty_ranges::EmptyRanges;
 use super::history::History;
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
@@ -24,14 +25,14 @@ use crate::changed_row::untag;
 use crate::checkpoint::{Applied, Checkpoint, Cursor, RowTotals};
 use crate::engine::Engine;
 use crate::window::Window;
-use crate::{GroupId, StorageError};
+use crate::{DiskRwLock, GroupId, StorageError};
 use tetrarch_runtime::planted::{self, Bug};
 
 /// One group's state.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) id: GroupId,
-    pub(super) layers: RwLock<Layers>,
+    pub(super) layers: DiskRwLock<Layers>,
     /// Held while rows move between layers: by flush, checkpoint, install and drop, and to replace
     /// files of the checkpoint. Lock order: before `layers`, never while holding it.
     pub(super) moving: Mutex<()>,
@@ -51,7 +52,7 @@ impl Group {
     pub(super) fn new(id: GroupId, layers: Layers) -> Self {
         let announced = watch::Sender::new(layers.index());
         let history_bytes = AtomicUsize::new(layers.history.bytes());
-        let (layers, moving) = (RwLock::new(layers), Mutex::new(()));
+        let (layers, moving) = (DiskRwLock::new(layers), Mutex::new(()));
         let (compaction, expired) = (Mutex::default(), Mutex::default());
         let prefetched_batches = AtomicU32::new(0);
         Self {
@@ -91,6 +92,7 @@ pub(super) struct Layers {
     pub(super) history: History,
     /// The removed rows that scans have met since all rows were last written anew.
     pub(super) skipped_rows: AtomicU64,
+    pub(super) empty_ranges: Mutex<EmptyRanges>,
     /// The digests that follow these rows.
     pub(super) digests: RunningDigests,
 }
@@ -181,23 +183,12 @@ impl Layers {
         }
     }
 
-    /// Merges all layers in one pass. The window must not be empty.
-    pub(super) fn merge<'a>(
-        &'a self,
-        engine: &'a dyn Engine,
-        group: GroupId,
-        window: Window,
-    ) -> Result<Merge<'a>, StorageError> {
-        let stored = self.stored_rows(&window)?;
-        self.merge_with(engine, group, window, stored)
-    }
-
     /// Starts a pass over the rows of the checkpoint.
     pub(super) fn stored_rows(&self, window: &Window) -> Result<Cursor, StorageError> {
         Cursor::new(self.base.as_ref().map_or(&[][..], |base| &base.parts().rows), window)
     }
 
-    /// Merges the layers above the checkpoint with a pass over its files.
+    /// Merges the layers above the checkpoint with a pass over its files. The window must not be empty.
     pub(super) fn merge_with<'a>(
         &'a self,
         engine: &'a dyn Engine,
@@ -211,6 +202,6 @@ impl Layers {
             sources.push(Source::index(engine, group, &window));
         }
         sources.push(Source::Checkpoint(stored));
-        Ok(Merge::new(sources, window)?.counting_removed(&self.skipped_rows))
+        Merge::new(sources, window)
     }
 }

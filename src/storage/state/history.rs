@@ -13,17 +13,17 @@
 //! Promises: every recorded change with an index in (floor, applied] is there, in order, unless it
 //! was released to a file. An entry is dropped completely or not at all. An operation that would leave a
 //! gap raises the floor instead.
-//! Relies on: values that own their memory, because nothing is copied here. `before` and `after`
-//! share the buffers of memtables, or are copies that a lookup made. `model` encodes each row into
-//! its own buffer. A history that was read from a file shares blocks of 2 KiB between neighbouring
-//! changes, which are dropped together.
+//! Relies on: long values that own their memory, because they are not copied. They share the buffers
+//! of memtables, or are copies that a lookup made. `model` encodes each row into its own buffer. A
+//! history that was read from a file shares blocks of 2 KiB between neighbouring changes, which are
+//! dropped together.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::Recorded;
+use super::chunk::{Block, ChangeRef, Chunk};
 use crate::limits::{
     HISTORY_CHANGE_OVERHEAD, HISTORY_CHUNK_BYTES, HISTORY_CHUNK_CHANGES, HISTORY_GROUP_CHANGES_MAX,
     HISTORY_PARTITION_BYTES, PAGE_CHANGES_BYTES_MAX,
@@ -53,20 +53,6 @@ impl Change {
         let len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         self.key.len() + len(&self.before) + len(&self.after)
     }
-
-    /// Returns the partition of the key.
-    pub(super) fn partition(&self) -> &[u8] {
-        partition_of(&self.key)
-    }
-
-    /// Returns the bytes of the row that the change has replaced or removed.
-    pub(super) fn replaced_bytes(&self) -> u64 {
-        self.before.as_ref().map_or(0, |before| (self.key.len() + before.len()) as u64)
-    }
-
-    fn counted(&self) -> usize {
-        self.row_bytes() + HISTORY_CHANGE_OVERHEAD
-    }
 }
 
 /// Returns the beginning of a key that names its partition.
@@ -86,76 +72,6 @@ pub(super) fn add_replaced(totals: &mut ReplacedBytes, partition: &[u8], bytes: 
     }
 }
 
-/// Changes of complete entries, in order.
-#[derive(Debug, Default)]
-pub(super) struct Chunk {
-    changes: Vec<Change>,
-    bytes: usize,
-    shared_bytes: usize,
-    /// Numbers of the changes, sorted by key, then by age; computed at the first use.
-    by_key: OnceLock<Vec<u32>>,
-    /// Computed at the first use as well.
-    replaced: OnceLock<ReplacedBytes>,
-}
-
-impl Chunk {
-    /// Returns about the memory that the chunk takes.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Returns the index of the last entry.
-    pub(super) fn last(&self) -> u64 {
-        self.changes.last().map_or(0, |change| change.index)
-    }
-
-    /// Returns the changes after the index `after`.
-    pub(super) fn since(&self, after: u64) -> &[Change] {
-        let from = self.changes.partition_point(|change| change.index <= after);
-        self.changes.get(from..).unwrap_or_default()
-    }
-
-    /// Returns the bytes that the changes of a sealed chunk have replaced.
-    pub(super) fn replaced(&self) -> &ReplacedBytes {
-        self.replaced.get_or_init(|| {
-            let mut totals = ReplacedBytes::new();
-            for change in &self.changes {
-                add_replaced(&mut totals, change.partition(), change.replaced_bytes());
-            }
-            totals
-        })
-    }
-
-    fn change(&self, number: &u32) -> Option<&Change> {
-        self.changes.get(usize::try_from(*number).ok()?)
-    }
-
-    fn by_key(&self) -> &[u32] {
-        self.by_key.get_or_init(|| {
-            let count = u32::try_from(self.changes.len()).unwrap_or(u32::MAX);
-            let mut numbers: Vec<u32> = (0..count).collect();
-            // The sort is stable, so changes of one key stay in order.
-            numbers.sort_by_key(|number| self.change(number).map(|change| &change.key[..]));
-            numbers
-        })
-    }
-
-    /// Returns the changes of the window, by key in its direction; those of one key in any order.
-    fn within<'a>(&'a self, window: &Window) -> impl Iterator<Item = &'a Change> + use<'a> {
-        let numbers = self.by_key();
-        let below = |bound: &[u8]| {
-            let is_below = |number: &u32| self.change(number).is_some_and(|c| c.key < *bound);
-            numbers.partition_point(is_below)
-        };
-        let end = window.to.as_ref().map_or(numbers.len(), |to| below(to));
-        let found = numbers.get(below(&window.from)..end).unwrap_or_default();
-        let reverse = window.reverse;
-        let at =
-            move |i: usize| if reverse { found.get(found.len() - 1 - i) } else { found.get(i) };
-        (0..found.len()).filter_map(at).filter_map(|number| self.change(number))
-    }
-}
-
 /// The recorded changes of one group.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -164,7 +80,6 @@ pub(super) struct History {
     open: Chunk,
     floor: u64,
     changes: usize,
-    bytes: usize,
     row_bytes: usize,
     shared_bytes: usize,
     /// Index and number of the newest change that was ever recorded.
@@ -185,7 +100,7 @@ impl History {
     /// Returns about the memory that the history takes. A shared value whose first change was dropped is
     /// missing; such values are at most those of one memtable.
     pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+        self.file_bytes() + self.changes * HISTORY_CHANGE_OVERHEAD
     }
 
     /// Returns the bytes of keys and values, which is about the size in a whole checkpoint.
@@ -193,7 +108,7 @@ impl History {
         self.row_bytes
     }
 
-    /// Returns about the size of a history file without links, which has shared values once.
+    /// Returns about the most bytes of a history file, which has shared values once.
     pub(super) const fn file_bytes(&self) -> usize {
         self.row_bytes - self.shared_bytes
     }
@@ -203,53 +118,49 @@ impl History {
         self.changes
     }
 
-    /// Records a change of the entry `index`. A shared old value takes no memory of its own.
-    pub(super) fn record(
-        &mut self,
-        index: u64,
-        key: Bytes,
-        after: Option<Bytes>,
-        recorded: Recorded,
-        is_shared: bool,
-    ) {
+    /// Returns the number of the next change of an entry.
+    pub(super) const fn next_seq(&self, index: u64) -> u32 {
         let (last, seq) = self.newest;
-        let seq = if index == last && last > 0 { seq + 1 } else { 0 };
-        let Recorded { before, change_kind } = recorded;
-        let shared = before.as_ref().filter(|_| is_shared).map_or(0, Bytes::len);
-        self.push(Change { index, seq, key, before, after, change_kind });
-        self.open.bytes -= shared;
-        self.bytes -= shared;
-        self.open.shared_bytes += shared;
-        self.shared_bytes += shared;
+        if index == last && last > 0 { seq + 1 } else { 0 }
     }
 
-    /// Adds a change, which must be newer than all others.
-    pub(super) fn push(&mut self, change: Change) {
+    /// Records a change that was read from a file.
+    pub(super) fn push(&mut self, change: &Change) {
+        self.record(change, false, &|| None);
+    }
+
+    /// Records a change, which must be newer than all others. A shared old value takes no memory of its own.
+    pub(super) fn record(
+        &mut self,
+        change: &Change,
+        is_shared: bool,
+        spare: &dyn Fn() -> Option<Block>,
+    ) {
         let position = (change.index, change.seq);
         assert!(
             self.newest == (0, 0) || position > self.newest,
             "history is recorded in order: {position:?} after {:?}",
             self.newest
         );
-        let full = self.open.bytes >= HISTORY_CHUNK_BYTES
-            || self.open.changes.len() >= HISTORY_CHUNK_CHANGES;
+        let full =
+            self.open.bytes() >= HISTORY_CHUNK_BYTES || self.open.len() >= HISTORY_CHUNK_CHANGES;
         if full && change.index > self.newest.0 {
             self.seal();
         }
         self.newest = position;
-        self.open.bytes += change.counted();
-        self.bytes += change.counted();
+        let shared = change.before.as_ref().filter(|_| is_shared).map_or(0, Bytes::len);
+        self.open.shared_bytes += shared;
+        self.shared_bytes += shared;
         self.row_bytes += change.row_bytes();
         self.changes += 1;
-        self.open.changes.push(change);
+        self.open.push(change, spare);
     }
 
     /// Seals the open chunk, so that it can be shared. The caller must be between two entries.
     pub(super) fn seal(&mut self) {
-        if !self.open.changes.is_empty() {
+        if self.open.len() > 0 {
             // With room for as many changes as this chunk has: a vector that grows copies them.
-            let changes = Vec::with_capacity(self.open.changes.len());
-            let next = Chunk { changes, ..Chunk::default() };
+            let next = Chunk::for_changes(self.open.len());
             self.sealed.push_back(Arc::new(std::mem::replace(&mut self.open, next)));
         }
     }
@@ -280,10 +191,9 @@ impl History {
 
     fn take_oldest(&mut self) -> Option<Arc<Chunk>> {
         let chunk = self.sealed.pop_front()?;
-        self.changes -= chunk.changes.len();
-        self.bytes -= chunk.bytes;
+        self.changes -= chunk.len();
         self.shared_bytes -= chunk.shared_bytes;
-        self.row_bytes -= chunk.changes.iter().map(Change::row_bytes).sum::<usize>();
+        self.row_bytes -= chunk.row_bytes;
         Some(chunk)
     }
 
@@ -312,7 +222,7 @@ impl History {
     }
 
     /// Returns the changes after `after` that are in the open chunk.
-    pub(super) fn open_since(&self, after: u64) -> &[Change] {
+    pub(super) fn open_since(&self, after: u64) -> impl Iterator<Item = ChangeRef<'_>> {
         self.open.since(after)
     }
 }
@@ -354,38 +264,36 @@ impl Overlay {
     pub(super) fn add_chunk(&mut self, chunk: &Chunk) {
         // Changes of one key may come newest first here, and those up to `at` do not count. So this
         // finds the oldest change after `at` for each key.
-        let mut oldest: Option<&Change> = None;
+        let mut oldest: Option<ChangeRef<'_>> = None;
         for change in chunk.within(&self.window.clone()) {
-            if oldest.is_some_and(|oldest| oldest.key != change.key)
+            if oldest.is_some_and(|oldest| oldest.key() != change.key())
                 && let Some(done) = oldest.take()
             {
-                self.add(done);
+                self.add(done.key(), || done.owned_before());
             }
-            if !self.window.contains(&change.key) {
+            if !self.window.contains(change.key()) {
                 // The window was shortened, and all further keys are beyond it.
                 break;
             }
-            let older = |found: &Change| (change.index, change.seq) < (found.index, found.seq);
-            if change.index > self.at && oldest.is_none_or(older) {
+            let older = |found: ChangeRef<'_>| change.position() < found.position();
+            if change.index() > self.at && oldest.is_none_or(older) {
                 oldest = Some(change);
             }
         }
         if let Some(done) = oldest {
-            self.add(done);
+            self.add(done.key(), || done.owned_before());
         }
     }
 
-    /// Adds one change. Changes must be added oldest first.
-    pub(super) fn add(&mut self, change: &Change) {
-        if change.index <= self.at
-            || !self.window.contains(&change.key)
-            || self.before.contains_key(&change.key)
-        {
+    /// Adds the old value of a change after the index. Changes must be added oldest first.
+    pub(super) fn add(&mut self, key: &[u8], before: impl FnOnce() -> Option<Bytes>) {
+        if !self.window.contains(key) || self.has(key) {
             return;
         }
-        self.before.insert(change.key.clone(), change.before.clone());
-        let len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
-        self.bytes += len(&change.before);
+        let (before, len) =
+            (before(), |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len));
+        self.bytes += len(&before);
+        self.before.insert(Bytes::copy_from_slice(key), before);
         while self.before.len() > self.max
             || (self.bytes > PAGE_CHANGES_BYTES_MAX && self.before.len() > 1)
         {

@@ -23,8 +23,9 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::chunk::{ChangeRef, Chunk};
 use super::group::Layers;
-use super::history::{Change, Chunk, History};
+use super::history::{Change, History};
 use crate::checkpoint::{Applied, HISTORY, Table, Writer};
 use crate::{Disk, GroupId, StorageError};
 
@@ -61,9 +62,9 @@ impl FrozenHistory {
         writer.push_history(&key, &[&self.floor.to_be_bytes()])?;
         let after = after.max(self.floor);
         let changes = self.chunks.iter().flat_map(|chunk| chunk.since(after));
-        for change in changes.take_while(|change| change.index <= up_to) {
+        for change in changes.take_while(|change| change.index() <= up_to) {
             key.truncate(prefix.len());
-            key.put_slice(&change_key(change.index, change.seq));
+            key.put_slice(&change_key(change.position()));
             write_change(writer, &key, change, None)?;
         }
         Ok(())
@@ -71,7 +72,7 @@ impl FrozenHistory {
 }
 
 /// Returns the key of a change's row, without a prefix.
-pub(super) fn change_key(index: u64, seq: u32) -> [u8; 13] {
+pub(super) fn change_key((index, seq): Position) -> [u8; 13] {
     let mut key = [CHANGE; 13];
     let [_, rest @ ..] = &mut key;
     let mut rest = &mut rest[..];
@@ -91,28 +92,46 @@ pub(super) fn take_position(bytes: &mut Bytes) -> Option<Position> {
 /// A change as a history file has it.
 #[derive(Debug)]
 pub(super) struct StoredChange {
-    change: Change,
+    /// Without its old value if `earlier` is set.
+    pub(super) change: Change,
     /// The change in the same file whose new value this one replaces, if it does not have the value itself.
     earlier: Option<Position>,
 }
 
 impl StoredChange {
-    /// Reads the changes in a block of a history file.
-    pub(super) fn of_block(table: &Table, number: usize) -> Result<Vec<Self>, StorageError> {
-        let change = |(key, value): (Bytes, Bytes)| match decode(&key, value) {
+    fn decode(
+        table: &Table,
+        number: usize,
+        key: &[u8],
+        value: Bytes,
+    ) -> Result<Self, StorageError> {
+        match decode(key, value) {
             Some(HistoryRow::Change(change)) => Ok(Self { change, earlier: None }),
             Some(HistoryRow::Referring(change, at)) => Ok(Self { change, earlier: Some(at) }),
             _ => Err(table.corrupt(number, "a row of the history is not valid")),
-        };
-        table.block(number)?.into_iter().map(change).collect()
+        }
+    }
+
+    /// Reads the changes in a block of a history file.
+    pub(super) fn of_block(table: &Table, number: usize) -> Result<Vec<Self>, StorageError> {
+        let rows = table.block(number)?.into_iter();
+        rows.map(|(key, value)| Self::decode(table, number, &key, value)).collect()
     }
 
     /// Reads a change that a history file must have.
     pub(super) fn at(table: &Table, position: Position) -> Result<Self, StorageError> {
-        let number = table.history_block_of(&change_key(position.0, position.1));
-        let mut changes = Self::of_block(table, number)?.into_iter();
-        let found = changes.find(|found| found.position() == position);
-        found.ok_or_else(|| table.corrupt(number, "a change is missing"))
+        let key = change_key(position);
+        let number = table.history_block_of(&key);
+        let value = table.get_in(number, &key)?;
+        let value = value.ok_or_else(|| table.corrupt(number, "a change is missing"))?;
+        Self::decode(table, number, &key, value)
+    }
+
+    /// Prepares [`Self::complete`] for a reader that goes on with the next changes.
+    pub(super) fn read_ahead(&self, table: &Table) {
+        if let Some(earlier) = self.earlier {
+            table.read_ahead(table.history_block_of(&change_key(earlier)));
+        }
     }
 
     pub(super) const fn position(&self) -> Position {
@@ -122,7 +141,7 @@ impl StoredChange {
     /// Returns the change with both its values.
     pub(super) fn complete(self, table: &Table) -> Result<Change, StorageError> {
         let Some(earlier) = self.earlier else { return Ok(self.change) };
-        // A copy does not keep the other block in memory.
+        // A copy does not keep the rest of that change in memory.
         let before = Self::at(table, earlier)?.change.after.as_deref().map(Bytes::copy_from_slice);
         Ok(Change { before, ..self.change })
     }
@@ -132,23 +151,23 @@ impl StoredChange {
 pub(super) fn write_change(
     writer: &mut Writer,
     key: &[u8],
-    change: &Change,
+    change: ChangeRef<'_>,
     earlier: Option<Position>,
 ) -> Result<(), StorageError> {
     let length = |len: usize| u32::try_from(len).expect("keys and values are far below 4 GiB");
-    let reference = earlier.map(|(index, seq)| change_key(index, seq));
+    let reference = earlier.map(change_key);
     let reference = reference.as_ref().map(|[_, position @ ..]| &position[..]);
-    let (before, after) = (reference.or(change.before.as_deref()), change.after.as_deref());
+    let (before, after) = (reference.or(change.before()), change.after());
     let flag = |part: Option<&[u8]>, flag| if part.is_some() { flag } else { 0 };
     let mut head = [0; 10];
     let mut out = &mut head[..];
-    out.put_u8(change.change_kind);
+    out.put_u8(change.change_kind());
     out.put_u8(flag(before, BEFORE) | flag(after, AFTER) | flag(reference, REFERS));
-    out.put_u32(length(change.key.len()));
+    out.put_u32(length(change.key().len()));
     out.put_u32(length(before.map_or(0, <[u8]>::len)));
     writer.push_history(
         key,
-        &[&head, &change.key, before.unwrap_or_default(), after.unwrap_or_default()],
+        &[&head, change.key(), before.unwrap_or_default(), after.unwrap_or_default()],
     )
 }
 
@@ -196,7 +215,7 @@ pub(super) fn of_checkpoint(table: &Table, bytes_max: usize) -> Result<History, 
             let wrong = || table.corrupt(number, "a row of the history is not valid");
             match decode(&key, value).ok_or_else(wrong)? {
                 HistoryRow::Floor(floor) => history = History::starting_at(floor.min(applied)),
-                HistoryRow::Change(change) => history.push(change),
+                HistoryRow::Change(change) => history.push(&change),
                 HistoryRow::Referring(..) => return Err(wrong()),
             }
         }
@@ -270,7 +289,7 @@ fn read_stop(
                     missing.remove(&group);
                     drop(layers.history.trim(floor));
                 }
-                HistoryRow::Change(change) => layers.history.push(change),
+                HistoryRow::Change(change) => layers.history.push(&change),
                 HistoryRow::Referring(..) => return Err(wrong()),
             }
             while layers.history.bytes() > bytes_max && layers.history.forget_oldest().is_some() {}

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use memchr::memmem;
 
 use super::Inner;
-use super::history::Change;
+use super::chunk::ChangeRef;
 use super::history_format::Position;
 use super::retention::Expiry;
 use crate::GroupId;
@@ -37,7 +37,7 @@ impl Inner {
     pub(super) fn logged_values(
         &self,
         group: GroupId,
-        changes: &[&Change],
+        changes: &[ChangeRef<'_>],
         (expiry, class): (&Expiry, u32),
     ) -> LoggedValues {
         let mut found = LoggedValues::default();
@@ -46,7 +46,7 @@ impl Inner {
             return found;
         }
         let mut entry = Vec::new();
-        for of_entry in changes.chunk_by(|one, other| one.index == other.index) {
+        for of_entry in changes.chunk_by(|one, other| one.index() == other.index()) {
             self.search_entry(group, of_entry, &mut entry, &mut found);
         }
         found.segments.retain(|_, (segment, used)| *used >= segment.len / LINK_SEGMENT_PART);
@@ -73,14 +73,13 @@ impl Inner {
     fn search_entry(
         &self,
         group: GroupId,
-        changes: &[&Change],
+        changes: &[ChangeRef<'_>],
         entry: &mut Vec<u8>,
         found: &mut LoggedValues,
     ) -> Option<()> {
         let long = changes.iter().filter_map(|change| {
-            let value =
-                change.after.as_ref().filter(|value| value.len() >= LINK_VALUE_BYTES_MIN)?;
-            Some(((change.index, change.seq), value.get(LINK_ROW_HEAD_BYTES..)?))
+            let value = change.after().filter(|value| value.len() >= LINK_VALUE_BYTES_MIN)?;
+            Some((change.position(), value.get(LINK_ROW_HEAD_BYTES..)?))
         });
         let ((index, _), _) = long.clone().next()?;
         let (segment, offset, len) = self.options.log.locate(group, index)?;

@@ -14,26 +14,26 @@ use std::ops::Bound;
 use ahash::RandomState;
 use bytes::{Bytes, BytesMut};
 use indexmap::IndexMap;
-use indexmap::map::Entry;
+use indexmap::map::raw_entry_v1::{RawEntryApiV1, RawEntryMut};
 
 use crate::changed_row::Layered;
 use crate::limits::{
     MEMTABLE_BLOCK_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_ROOM_ROWS_MAX, MEMTABLE_ROW_OVERHEAD,
 };
-use crate::window::{Window, key_head};
+use crate::window::{Window, long_key_head};
 
 type Rows = IndexMap<Bytes, Option<Bytes>, RandomState>;
 
-/// A key with its first 16 bytes as numbers, so that most comparisons of hashed keys read no other memory.
+/// A key with its first bytes as numbers, so that most comparisons read no other memory.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct OrderedKey {
-    head: (u64, u64),
+    head: [u64; 4],
     key: Bytes,
 }
 
 impl OrderedKey {
     fn of(key: &Bytes) -> Self {
-        Self { head: (key_head(key, 0), key_head(key, 8)), key: key.clone() }
+        Self { head: long_key_head(key), key: key.clone() }
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Memtable {
     /// The keys of `rows`, with their numbers.
     keys: BTreeMap<OrderedKey, usize>,
     bytes: usize,
-    /// The free part of the block that [`Self::put_packed`] fills.
+    /// The free part of the block that [`pack`] fills.
     block: BytesMut,
 }
 
@@ -81,35 +81,16 @@ impl Memtable {
     pub(super) fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let value_len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
         self.bytes += value_len(&value);
-        match self.rows.entry(key) {
-            Entry::Occupied(mut row) => self.bytes -= value_len(&row.insert(value)),
-            Entry::Vacant(row) => {
-                self.bytes += row.key().len() + MEMTABLE_ROW_OVERHEAD;
-                self.keys.insert(OrderedKey::of(row.key()), row.index());
-                row.insert(value);
+        match self.rows.raw_entry_mut_v1().from_key(&key) {
+            RawEntryMut::Occupied(mut row) => self.bytes -= value_len(&row.insert(value)),
+            RawEntryMut::Vacant(row) => {
+                self.bytes += key.len() + MEMTABLE_ROW_OVERHEAD;
+                let key = pack(&mut self.block, key);
+                let value = value.map(|value| pack(&mut self.block, value));
+                self.keys.insert(OrderedKey::of(&key), row.index());
+                row.insert(key, value);
             }
         }
-    }
-
-    /// Changes a row as [`Self::put`] does, but copies a short key or value of a new row into a block that many
-    /// rows share. To free a block costs the flusher much less than to free each row.
-    pub(super) fn put_packed(&mut self, key: Bytes, value: Option<Bytes>) {
-        if self.rows.contains_key(&key) {
-            return self.put(key, value);
-        }
-        let (key, value) = (self.pack(key), value.map(|value| self.pack(value)));
-        self.put(key, value);
-    }
-
-    fn pack(&mut self, bytes: Bytes) -> Bytes {
-        if bytes.len() > MEMTABLE_PACKED_BYTES_MAX {
-            return bytes;
-        }
-        if self.block.capacity() < bytes.len() {
-            self.block = BytesMut::with_capacity(MEMTABLE_BLOCK_BYTES);
-        }
-        self.block.extend_from_slice(&bytes);
-        self.block.split().freeze()
     }
 
     /// Returns the rows of a window, in the order of their keys. The window must not be empty.
@@ -118,6 +99,19 @@ impl Memtable {
         let keys = self.keys.range((Bound::Included(OrderedKey::of(&window.from)), to));
         MemtableRange { rows: &self.rows, keys }
     }
+}
+
+/// Copies a short key or value of a new row into a block that many rows share. To free a block costs the flusher
+/// much less than to free each row.
+fn pack(block: &mut BytesMut, bytes: Bytes) -> Bytes {
+    if bytes.len() > MEMTABLE_PACKED_BYTES_MAX {
+        return bytes;
+    }
+    if block.capacity() < bytes.len() {
+        *block = BytesMut::with_capacity(MEMTABLE_BLOCK_BYTES);
+    }
+    block.extend_from_slice(&bytes);
+    block.split().freeze()
 }
 
 /// The rows of a part of a memtable, in the order of their keys.
@@ -157,7 +151,7 @@ mod tests {
     proptest! {
         #[test]
         fn heads_keep_the_order_of_keys(
-            prefix in proptest::collection::vec(0..2u8, 0..20),
+            prefix in proptest::collection::vec(0..2u8, 0..36),
             ends in proptest::array::uniform2(proptest::collection::vec(0..2u8, 0..4)),
         ) {
             let [one, other] = ends.map(|end| Bytes::from([&prefix[..], &end].concat()));
@@ -166,16 +160,15 @@ mod tests {
 
         #[test]
         fn rows_bytes_and_order_are_those_of_an_ordered_map(
-            puts in proptest::collection::vec((any::<u8>(), proptest::option::of(0..120usize), any::<bool>()), 0..500),
+            puts in proptest::collection::vec((any::<u8>(), proptest::option::of(0..120usize)), 0..500),
             room in 0..100usize,
             bounds: (u8, Option<u8>),
         ) {
             let mut table = Memtable::for_rows(room);
             let mut expected = BTreeMap::new();
-            for (key, value, is_packed) in puts {
+            for (key, value) in puts {
                 let (key, value) = (Bytes::from(vec![key]), value.map(|len| vec![key; len].into()));
-                let put = if is_packed { Memtable::put_packed } else { Memtable::put };
-                put(&mut table, key.clone(), value.clone());
+                table.put(key.clone(), value.clone());
                 expected.insert(key, value);
             }
             let content = |(key, value): (&Bytes, &Option<Bytes>)| {

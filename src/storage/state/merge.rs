@@ -5,7 +5,6 @@
 //! layers that do not change while they are read.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
@@ -96,8 +95,6 @@ pub(super) struct Merge<'a> {
     // The layers, newest first, each with its next row once that is read. A layer that has ended is removed.
     layers: Vec<(Source<'a>, Option<Layered>)>,
     window: Window,
-    /// Counts the removed rows that the pass meets.
-    removed: Option<&'a AtomicU64>,
 }
 
 impl<'a> Merge<'a> {
@@ -107,12 +104,7 @@ impl<'a> Merge<'a> {
         for mut source in sources {
             layers.extend(source.next()?.map(|head| (source, Some(head))));
         }
-        Ok(Self { layers, window, removed: None })
-    }
-
-    /// Lets the pass add the removed rows that it meets to a counter.
-    pub(super) fn counting_removed(self, counter: &'a AtomicU64) -> Self {
-        Self { removed: Some(counter), ..self }
+        Ok(Self { layers, window })
     }
 
     /// Returns the next key of any layer, with its value, or with `None` if the row was removed.
@@ -134,9 +126,6 @@ impl<'a> Merge<'a> {
                 newest.take_if(|row| planted::active(Bug::RemovedRowReappears) && row.is_none());
                 newest = newest.or(Some(value));
             }
-        }
-        if let (Some(None), Some(removed)) = (&newest, self.removed) {
-            removed.fetch_add(1, Ordering::Relaxed);
         }
         Ok(Some((key, newest.flatten())))
     }

@@ -18,12 +18,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::chunk::Chunk;
 use super::group::{Group, Layers};
-use super::history::{Change, Chunk, Overlay};
+use super::history::Overlay;
 use super::stored_history::add_to_overlay;
 use super::{Inner, State};
+use crate::blocking::off_worker;
 use crate::changed_row::Layered;
-use crate::limits::{PAGE_CHANGES_MAX, PAGE_STEP_BYTES, PAGE_STEP_ROWS, PAGE_STEPS_MAX};
+use crate::limits::{
+    PAGE_CHANGES_MAX, PAGE_STEP_BYTES, PAGE_STEP_ROWS, PAGE_STEPS_MAX, WORKER_PAGE_STEPS_MAX,
+};
 use crate::window::Window;
 use crate::{Checkpoint, GroupId, StorageError};
 
@@ -94,7 +98,7 @@ impl PageLimits {
 }
 
 impl State {
-    /// Returns a page of rows. Blocks, because it reads files.
+    /// Returns a page of rows. An async task may ask for a short one: it does not block its worker.
     ///
     /// # Errors
     ///
@@ -122,8 +126,10 @@ impl State {
         let mut at = builder.page.at;
         let mut steps = 0;
         loop {
-            let step_limits = builder.step_limits(limits);
-            let step = match inner.step(&found, &window, at, step_limits, &builder.page)? {
+            let step_limits = builder.step_limits(limits, steps);
+            let read = || inner.step(&found, &window, at, step_limits, &builder);
+            let step = if steps < WORKER_PAGE_STEPS_MAX { read() } else { off_worker(read) };
+            let step = match step? {
                 Ok(step) => step,
                 Err(trimmed) if builder.page.at.is_some() => return Ok(Err(trimmed)),
                 // The history was trimmed between two steps of a page at the current index: return
@@ -165,14 +171,20 @@ impl PageBuilder {
         Window { from: from.clone(), to: to.clone(), reverse: *reverse }
     }
 
-    /// Returns the limits of the next step: at most the missing rows, and one more that decides
-    /// `more`.
-    fn step_limits(&self, limits: PageLimits) -> PageLimits {
+    /// Returns the most rows of the next step: the missing ones, and one more that decides `more`.
+    fn wanted(&self) -> usize {
+        let ahead = usize::from(self.page.bytes_max != Page::ONE_STEP);
+        self.page.limit.saturating_sub(self.rows.len()).saturating_add(ahead)
+    }
+
+    /// Returns the limits of the step after so many others.
+    fn step_limits(&self, limits: PageLimits, steps: usize) -> PageLimits {
         if self.page.bytes_max == Page::ONE_STEP {
             return PageLimits { steps: 1, ..limits };
         }
-        let wanted = self.page.limit.saturating_sub(self.rows.len()).saturating_add(1);
-        PageLimits { keys: limits.keys.min(wanted).max(1), ..limits }
+        // A step may pass many keys that were removed since the index, of which a short page needs few.
+        let changes = self.wanted().saturating_mul(4 << steps.min(16));
+        PageLimits { changes: limits.changes.min(changes), ..limits }
     }
 
     /// Adds a row; returns false if it does not fit.
@@ -201,18 +213,18 @@ struct Changed {
     /// The checkpoint whose history files have some of them.
     stored: Option<Checkpoint>,
     chunks: Vec<Arc<Chunk>>,
-    /// The matching changes of the open chunk.
-    open: Vec<Change>,
+    /// The keys and old values of the matching changes in the open chunk.
+    open: Vec<Layered>,
 }
 
 impl Changed {
     fn of(layers: &Layers, at: u64, window: &Window) -> Self {
         let history = &layers.history;
-        let open = history.open_since(at).iter();
+        let open = history.open_since(at).filter(|change| window.contains(change.key()));
         Self {
             stored: layers.stored_after(at),
             chunks: history.sealed_since(at).cloned().collect(),
-            open: open.filter(|change| window.contains(&change.key)).cloned().collect(),
+            open: open.map(|it| (Bytes::copy_from_slice(it.key()), it.owned_before())).collect(),
         }
     }
 
@@ -229,8 +241,8 @@ impl Changed {
         for chunk in &self.chunks {
             overlay.add_chunk(chunk);
         }
-        for change in &self.open {
-            overlay.add(change);
+        for (key, before) in self.open {
+            overlay.add(&key, || before);
         }
         Ok(overlay.done())
     }
@@ -243,11 +255,11 @@ impl Inner {
         window: &Window,
         at: Option<u64>,
         limits: PageLimits,
-        page: &Page,
+        builder: &PageBuilder,
     ) -> Result<Result<Step, HistoryTrimmed>, StorageError> {
-        let keys_only = page.keys_only;
+        let keys_only = builder.page.keys_only;
         // Removed keys do not count for this limit: each step seeks in all files.
-        let rows_max = if page.bytes_max == Page::ONE_STEP { page.limit } else { usize::MAX };
+        let rows_max = builder.wanted();
         let mut seen = window.clone();
         let (found, at, changed) = {
             let layers = group.layers.read();
@@ -259,11 +271,10 @@ impl Inner {
             if window.is_empty() {
                 return Ok(Ok(Step { at, rows: Vec::new(), rest: None }));
             }
-            let stored = layers.stored_rows(window)?.skipping_large_values(keys_only);
-            let mut merge = layers.merge_with(&*self.engine, group.id, window.clone(), stored)?;
+            let mut scan = layers.scan(&*self.engine, group.id, window.clone(), keys_only)?;
             let mut found: Vec<Layered> = Vec::new();
             let (mut keys, mut bytes) = (0, 0);
-            while let Some((key, value)) = merge.visit()? {
+            while let Some((key, value)) = scan.visit()? {
                 keys += 1;
                 bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
                 let is_full = value.is_some() && found.len() + 1 >= rows_max;

@@ -117,7 +117,9 @@ impl State {
             let layers = found.layers.read();
             let (history, floor) = (&layers.history, layers.history.floor());
             let chunks: Vec<_> = history.sealed_since(floor).cloned().collect();
-            (floor, layers.base.clone(), chunks, history.open_since(floor).to_vec())
+            let open = history.open_since(floor).filter(|it| it.before().is_some());
+            let open = open.map(|it| (it.index(), it.partition().to_vec(), it.replaced_bytes()));
+            (floor, layers.base.clone(), chunks, open.collect::<Vec<_>>())
         };
         let expiry = inner.expiry(&found, floor);
         for (name, partition) in
@@ -133,10 +135,9 @@ impl State {
         for chunk in &chunks {
             for (name, bytes) in chunk.replaced() {
                 let promised = chunk.since(expiry.promised_after(name));
-                let bytes = match promised.len() == chunk.since(0).len() {
+                let bytes = match promised.len() == chunk.len() {
                     true => *bytes,
                     false => promised
-                        .iter()
                         .filter(|change| change.partition() == name)
                         .map(|change| change.replaced_bytes())
                         .sum(),
@@ -144,10 +145,10 @@ impl State {
                 add_replaced(&mut totals, name, bytes);
             }
         }
-        for change in
-            open.iter().filter(|change| change.index > expiry.promised_after(change.partition()))
-        {
-            add_replaced(&mut totals, change.partition(), change.replaced_bytes());
+        for (index, partition, bytes) in open {
+            if index > expiry.promised_after(&partition) {
+                add_replaced(&mut totals, &partition, bytes);
+            }
         }
         totals
     }

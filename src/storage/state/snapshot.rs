@@ -240,6 +240,8 @@ impl Inner {
             let (needed, free) = (self.checkpoint_bytes(group), self.free_bytes());
             return Err(StorageError::NoRoom { needed, free });
         }
+        // Only the blocks of chunks that are not shared can be reused.
+        view.history.chunks.clear();
         let replaced = written
             .and_then(|new| self.continue_from(group, &new, view.frozen.len()).map(|()| new));
         let checkpoint = replaced.inspect_err(|error| self.fail(error))?;
@@ -328,6 +330,7 @@ impl Inner {
                 base: Some(checkpoint.clone()),
                 history: std::mem::take(&mut old.history),
                 skipped_rows: skipped.into(),
+                empty_ranges: std::mem::take(&mut old.empty_ranges),
                 digests: std::mem::take(&mut old.digests),
             }
         })?;

@@ -6,16 +6,19 @@
 //! ```
 //!
 //! A checkpoint adds one file for the partitions whose histories are kept about equally long, so that
-//! a long history does not keep a short one on the disk. Promises: each change is written once, and a
-//! long value is not repeated as the old value of a change in the same file. Long new values may stay in the
+//! a long history does not keep a short one on the disk. Promises: each change is written once, and only a
+//! short value is repeated as the old value of a change in the same file. Long new values may stay in the
 //! log (`logged_values`). Reads take a bounded amount of memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use ahash::RandomState;
+use bytes::Bytes;
+use indexmap::IndexMap;
 
 use super::Inner;
+use super::chunk::ChangeRef;
 use super::group::{Group, Layers};
 use super::history::{Change, Overlay, partition_of};
 use super::history_format::{
@@ -26,7 +29,7 @@ use crate::checkpoint::{
     Applied, Checkpoint, Extent, HistoryFile, PartitionSummary, Summary, Table, TableCursor, Writer,
 };
 use crate::limits::HISTORY_REFERENCE_BYTES_MIN;
-use crate::window::Window;
+use crate::window::{Window, long_key_head};
 
 impl Inner {
     /// Writes the changes of a frozen history to new files, for the checkpoint at `index`.
@@ -38,24 +41,24 @@ impl Inner {
     ) -> Result<Vec<Arc<HistoryFile>>, StorageError> {
         let expiry = self.expiry(group, history.floor);
         let mut partitions: BTreeMap<&[u8], (u32, PartitionSummary)> = BTreeMap::new();
-        let mut classes: BTreeMap<u32, Vec<&Change>> = BTreeMap::new();
+        let mut classes: BTreeMap<u32, Vec<ChangeRef<'_>>> = BTreeMap::new();
         for change in history.chunks.iter().flat_map(|chunk| chunk.since(history.floor)) {
             let partition = change.partition();
             let (class, summary) = partitions.entry(partition).or_insert_with(|| {
                 let counted_after =
-                    expiry.promised_after(partition).max(change.index.saturating_sub(1));
+                    expiry.promised_after(partition).max(change.index().saturating_sub(1));
                 (
                     expiry.class(partition),
                     PartitionSummary { counted_after, ..PartitionSummary::default() },
                 )
             });
-            summary.last = change.index;
-            if change.index > summary.counted_after {
+            summary.last = change.index();
+            if change.index() > summary.counted_after {
                 summary.replaced_bytes += change.replaced_bytes();
             }
             classes.entry(*class).or_default().push(change);
         }
-        let write = |(class, changes): (u32, Vec<&Change>)| {
+        let write = |(class, changes): (u32, Vec<ChangeRef<'_>>)| {
             let of_class = partitions.iter().filter(|(_, (found, _))| *found == class);
             let summary: Summary = of_class
                 .map(|(name, (_, summary))| (Bytes::copy_from_slice(name), *summary))
@@ -75,38 +78,49 @@ impl Inner {
 
 fn write_changes(
     writer: &mut Writer,
-    changes: &[&Change],
+    changes: &[ChangeRef<'_>],
     extents: &BTreeMap<Position, Extent>,
 ) -> Result<(), StorageError> {
-    let mut by_key: Vec<(&[u8], u64, u32)> =
-        changes.iter().map(|change| (&change.key[..], change.index, change.seq)).collect();
-    by_key.sort_unstable();
-    let mut value = BytesMut::new();
-    for of_key in by_key.chunk_by(|one, other| one.0 == other.0) {
-        value.clear();
-        for (_, index, seq) in of_key {
-            value.put_u64(*index);
-            value.put_u32(*seq);
-        }
-        writer.push(of_key.first().map_or(&[], |first| first.0), &value)?;
-    }
-    let mut long_values: BTreeMap<&[u8], &Change> = BTreeMap::new();
-    for change in changes {
+    for (change, earlier) in changes.iter().zip(write_keys(writer, changes)?) {
+        let before = change.before().filter(|before| before.len() >= HISTORY_REFERENCE_BYTES_MIN);
         // A change that was not recorded may lie between the two, so the values are compared.
-        let earlier = long_values.remove(&change.key[..]).filter(|found| {
-            let values = found.after.as_deref().zip(change.before.as_deref());
-            values.is_some_and(|(after, before)| std::ptr::eq(after, before) || after == before)
+        let earlier = before.and_then(|before| {
+            let found = changes.get(earlier? as usize)?;
+            let after = found.after()?;
+            (std::ptr::eq(after, before) || after == before).then(|| found.position())
         });
-        if change.after.as_ref().is_some_and(|after| after.len() >= HISTORY_REFERENCE_BYTES_MIN) {
-            long_values.insert(&change.key, change);
-        }
-        let earlier = earlier.map(|found| (found.index, found.seq));
-        write_change(writer, &change_key(change.index, change.seq), change, earlier)?;
-        if let Some(extent) = extents.get(&(change.index, change.seq)) {
+        write_change(writer, &change_key(change.position()), *change, earlier)?;
+        if let Some(extent) = extents.get(&change.position()) {
             writer.omit_end(*extent)?;
         }
     }
     Ok(())
+}
+
+/// Writes the rows that lead from keys to their changes. Returns for each change the number of the previous one of
+/// its key. With these chains only the keys need a sort, and not the changes.
+#[allow(clippy::indexing_slicing, reason = "the numbers are those of `changes`")]
+fn write_keys(
+    writer: &mut Writer,
+    changes: &[ChangeRef<'_>],
+) -> Result<Vec<Option<u32>>, StorageError> {
+    let mut newest = IndexMap::with_hasher(RandomState::new());
+    let numbered = changes.iter().zip(0u32..);
+    let earlier: Vec<_> = numbered.map(|(it, number)| newest.insert(it.key(), number)).collect();
+    let mut keys: Vec<_> =
+        newest.into_iter().map(|(key, last)| (long_key_head(key), key, last)).collect();
+    keys.sort_unstable();
+    let mut positions = Vec::new();
+    for (_, key, last) in keys {
+        positions.clear();
+        for number in std::iter::successors(Some(last), |number| earlier[*number as usize]) {
+            let [_, position @ ..] = change_key(changes[number as usize].position());
+            positions.push(position);
+        }
+        positions.reverse();
+        writer.push(key, positions.as_flattened())?;
+    }
+    Ok(earlier)
 }
 
 /// Returns the entries of the partitions that can have keys of a window.
@@ -168,14 +182,8 @@ pub(super) fn add_to_overlay(
             let first = positions.find(|(index, _)| *index > at);
             let Some(position) = first.filter(|_| !overlay.has(&key)) else { continue };
             let change = StoredChange::at(&table, position)?.complete(&table)?;
-            // Copies do not keep the block in memory, which also has the new value.
-            let before = change.before.as_deref().map(Bytes::copy_from_slice);
-            overlay.add(&Change {
-                key: Bytes::copy_from_slice(&key),
-                before,
-                after: None,
-                ..change
-            });
+            // A copy does not keep the new value in memory.
+            overlay.add(&key, || change.before.as_deref().map(Bytes::copy_from_slice));
         }
     }
     Ok(())
@@ -210,7 +218,7 @@ impl StoredChanges {
         for file in found.take_while(|file| file.index == last) {
             let table = file.table()?;
             let blocks =
-                table.history_block_of(&change_key(after + 1, 0))..table.history_blocks().end;
+                table.history_block_of(&change_key((after + 1, 0)))..table.history_blocks().end;
             let mut changes = FileChanges { table, blocks, changes: Vec::new() };
             while changes.peek()?.is_some_and(|(index, _)| index <= after) {
                 changes.changes.pop();
@@ -220,8 +228,8 @@ impl StoredChanges {
         Ok(Some(Self { last, files }))
     }
 
-    /// Returns the next change, which may be of another window.
-    pub(super) fn next(&mut self) -> Result<Option<Change>, StorageError> {
+    /// Returns the next change. One that is not of the window may lack its old value.
+    pub(super) fn next(&mut self, window: &Window) -> Result<Option<Change>, StorageError> {
         let mut first: Option<(Position, &mut FileChanges)> = None;
         for file in &mut self.files {
             if let Some(position) =
@@ -230,7 +238,13 @@ impl StoredChanges {
                 first = Some((position, file));
             }
         }
-        first.and_then(|(_, file)| Some(file.changes.pop()?.complete(&file.table))).transpose()
+        let next = first.and_then(|(_, file)| Some((file.changes.pop()?, &file.table)));
+        let Some((stored, table)) = next else { return Ok(None) };
+        if !window.contains(&stored.change.key) {
+            return Ok(Some(stored.change));
+        }
+        stored.read_ahead(table);
+        stored.complete(table).map(Some)
     }
 }
 

@@ -90,7 +90,9 @@ impl Model {
         let (mut rows, index) = (self.at(self.index()).clone(), self.index() + 1);
         let mut effects = Vec::new();
         for (number, value) in parts {
-            let value = value.map(|value| Bytes::from(vec![value; usize::from(value % 9)]));
+            // A history copies, shares or refers to a value, depending on its length.
+            let len = |value: u8| [0, 1, 2, 3, 5, 8, 100, 384, 385][usize::from(value % 9)];
+            let value = value.map(|value| Bytes::from(vec![value; len(value)]));
             let before = match &value {
                 Some(value) => rows.insert(key(*number), value.clone()),
                 None => rows.remove(&key(*number)),

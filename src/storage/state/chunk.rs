@@ -1,0 +1,226 @@
+//! A part of a history in memory: the changes of some complete entries.
+//!
+//! Short keys and values are copied into blocks. Their own buffers are then freed while the processor's cache still
+//! has them, and a change needs no allocation. Long ones are shared with the memtable.
+//!
+//! Promises: no reader keeps a block in memory, since a [`Change`] has copies of its short parts.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+
+use super::history::{Change, ReplacedBytes, add_replaced, partition_of};
+use super::history_format::Position;
+use crate::limits::{HISTORY_BLOCK_BYTES, HISTORY_CHANGE_OVERHEAD, HISTORY_COPIED_BYTES_MAX};
+use crate::window::Window;
+
+/// Short keys and values, at most [`HISTORY_BLOCK_BYTES`] of them.
+pub(super) type Block = Vec<u8>;
+
+/// Changes of complete entries, in order.
+#[derive(Debug, Default)]
+pub(super) struct Chunk {
+    records: Vec<Record>,
+    blocks: Vec<Block>,
+    long: Vec<Bytes>,
+    /// The bytes of keys and values.
+    pub(super) row_bytes: usize,
+    /// The bytes of the old values that an earlier change has too.
+    pub(super) shared_bytes: usize,
+    /// Numbers of the changes, sorted by key, then by age; computed at the first use.
+    by_key: OnceLock<Vec<u32>>,
+    /// Computed at the first use as well.
+    replaced: OnceLock<ReplacedBytes>,
+}
+
+#[derive(Debug)]
+struct Record {
+    index: u64,
+    seq: u32,
+    change_kind: u8,
+    key: Part,
+    before: Option<Part>,
+    after: Option<Part>,
+}
+
+/// Where a chunk has a key or a value.
+#[derive(Clone, Copy, Debug)]
+enum Part {
+    Short { block: u32, start: u16, end: u16 },
+    Long(u32),
+}
+
+impl Chunk {
+    /// Creates a chunk with room for so many changes.
+    pub(super) fn for_changes(changes: usize) -> Self {
+        Self { records: Vec::with_capacity(changes), ..Self::default() }
+    }
+
+    /// Returns the number of changes.
+    pub(super) const fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Returns about the memory that the chunk takes.
+    pub(super) const fn bytes(&self) -> usize {
+        self.row_bytes - self.shared_bytes + self.len() * HISTORY_CHANGE_OVERHEAD
+    }
+
+    /// Returns the index of the last entry.
+    pub(super) fn last(&self) -> u64 {
+        self.records.last().map_or(0, |record| record.index)
+    }
+
+    /// Adds a change. `spare` may return a block that is not needed any more.
+    pub(super) fn push(&mut self, change: &Change, spare: &dyn Fn() -> Option<Block>) {
+        let key = self.store(&change.key, spare);
+        let before = change.before.as_ref().map(|value| self.store(value, spare));
+        let after = change.after.as_ref().map(|value| self.store(value, spare));
+        let Change { index, seq, change_kind, .. } = *change;
+        self.records.push(Record { index, seq, change_kind, key, before, after });
+        self.row_bytes += change.row_bytes();
+    }
+
+    fn store(&mut self, bytes: &Bytes, spare: &dyn Fn() -> Option<Block>) -> Part {
+        let last = |count: usize| u32::try_from(count - 1).expect("a chunk ends with an entry");
+        if bytes.len() > HISTORY_COPIED_BYTES_MAX {
+            self.long.push(bytes.clone());
+            return Part::Long(last(self.long.len()));
+        }
+        if self.blocks.last().is_none_or(|block| block.len() + bytes.len() > HISTORY_BLOCK_BYTES) {
+            let mut block = spare().unwrap_or_else(|| Block::with_capacity(HISTORY_BLOCK_BYTES));
+            block.clear();
+            self.blocks.push(block);
+        }
+        let block = self.blocks.last_mut().expect("a block has room");
+        let end = |block: &Block| u16::try_from(block.len()).expect("blocks are short");
+        let start = end(block);
+        block.extend_from_slice(bytes);
+        Part::Short { start, end: end(block), block: last(self.blocks.len()) }
+    }
+
+    #[allow(clippy::indexing_slicing, reason = "only `store` makes parts")]
+    fn slice(&self, part: Part) -> &[u8] {
+        match part {
+            Part::Short { block, start, end } => {
+                &self.blocks[block as usize][usize::from(start)..usize::from(end)]
+            }
+            Part::Long(number) => &self.long[number as usize],
+        }
+    }
+
+    #[allow(clippy::indexing_slicing, reason = "only `store` makes parts")]
+    fn owned(&self, part: Part) -> Bytes {
+        match part {
+            Part::Short { .. } => Bytes::copy_from_slice(self.slice(part)),
+            Part::Long(number) => self.long[number as usize].clone(),
+        }
+    }
+
+    /// Frees all but the blocks.
+    pub(super) fn into_blocks(self) -> Vec<Block> {
+        self.blocks
+    }
+
+    /// Returns the changes after the index `after`.
+    pub(super) fn since(&self, after: u64) -> impl ExactSizeIterator<Item = ChangeRef<'_>> {
+        let from = self.records.partition_point(|record| record.index <= after);
+        self.records.split_at(from).1.iter().map(|record| ChangeRef { chunk: self, record })
+    }
+
+    /// Returns the bytes that the changes of a sealed chunk have replaced.
+    pub(super) fn replaced(&self) -> &ReplacedBytes {
+        self.replaced.get_or_init(|| {
+            let mut totals = ReplacedBytes::new();
+            for change in self.since(0) {
+                add_replaced(&mut totals, change.partition(), change.replaced_bytes());
+            }
+            totals
+        })
+    }
+
+    fn change(&self, number: u32) -> Option<ChangeRef<'_>> {
+        self.records.get(number as usize).map(|record| ChangeRef { chunk: self, record })
+    }
+
+    fn by_key(&self) -> &[u32] {
+        self.by_key.get_or_init(|| {
+            let count = u32::try_from(self.len()).unwrap_or(u32::MAX);
+            let mut numbers: Vec<u32> = (0..count).collect();
+            // The sort is stable, so changes of one key stay in order.
+            numbers.sort_by_key(|number| self.change(*number).map(ChangeRef::key));
+            numbers
+        })
+    }
+
+    /// Returns the changes of the window, by key in its direction; those of one key in any order.
+    pub(super) fn within<'a>(
+        &'a self,
+        window: &Window,
+    ) -> impl Iterator<Item = ChangeRef<'a>> + use<'a> {
+        let numbers = self.by_key();
+        let below = |bound: &[u8]| {
+            let is_below = |number: &u32| self.change(*number).is_some_and(|it| it.key() < bound);
+            numbers.partition_point(is_below)
+        };
+        let end = window.to.as_ref().map_or(numbers.len(), |to| below(to));
+        let found = numbers.get(below(&window.from)..end).unwrap_or_default();
+        let reverse = window.reverse;
+        let at =
+            move |i: usize| if reverse { found.get(found.len() - 1 - i) } else { found.get(i) };
+        (0..found.len()).filter_map(at).filter_map(|number| self.change(*number))
+    }
+}
+
+/// A [`Change`] in its chunk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ChangeRef<'a> {
+    chunk: &'a Chunk,
+    record: &'a Record,
+}
+
+impl<'a> ChangeRef<'a> {
+    pub(super) const fn index(self) -> u64 {
+        self.record.index
+    }
+
+    pub(super) const fn position(self) -> Position {
+        (self.record.index, self.record.seq)
+    }
+
+    pub(super) const fn change_kind(self) -> u8 {
+        self.record.change_kind
+    }
+
+    pub(super) fn key(self) -> &'a [u8] {
+        self.chunk.slice(self.record.key)
+    }
+
+    pub(super) fn before(self) -> Option<&'a [u8]> {
+        self.record.before.map(|part| self.chunk.slice(part))
+    }
+
+    pub(super) fn after(self) -> Option<&'a [u8]> {
+        self.record.after.map(|part| self.chunk.slice(part))
+    }
+
+    /// Returns the partition of the key.
+    pub(super) fn partition(self) -> &'a [u8] {
+        partition_of(self.key())
+    }
+
+    /// Returns the bytes of the row that the change has replaced or removed.
+    pub(super) fn replaced_bytes(self) -> u64 {
+        self.before().map_or(0, |before| (self.key().len() + before.len()) as u64)
+    }
+
+    pub(super) fn owned_before(self) -> Option<Bytes> {
+        self.record.before.map(|part| self.chunk.owned(part))
+    }
+
+    pub(super) fn to_change(self) -> Change {
+        let Record { index, seq, change_kind, key, after, .. } = *self.record;
+        let (key, after) = (self.chunk.owned(key), after.map(|part| self.chunk.owned(part)));
+        Change { index, seq, key, before: self.owned_before(), after, change_kind }
+    }
+}
