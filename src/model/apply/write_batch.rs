@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::effects::Effects;
 use super::{ApplyError, Outcome, View};
 use crate::apply::metadata_cache::MetadataCache;
 use crate::codec;
@@ -53,40 +54,15 @@ pub(super) struct EntryWriteBatch<'a> {
 
 #[derive(Clone, Default)]
 pub(super) struct Changes {
-    effects: Vec<Effect>,
-    /// The places of effects by key, for an entry that changes more than [`SEARCHED_EFFECTS_MAX`]
-    /// rows; otherwise empty.
-    positions: BTreeMap<Bytes, usize>,
+    effects: Effects,
     leases: BTreeMap<LeaseId, Option<LeaseRow>>,
-    usage: BTreeMap<NamespaceId, NamespaceUsage>,
+    /// The usage of the first changed namespace. Most entries have no other, and so allocate no map.
+    usage: Option<(NamespaceId, NamespaceUsage)>,
+    other_usage: BTreeMap<NamespaceId, NamespaceUsage>,
     totals: Option<GroupTotals>,
     ttl_summary: Option<TtlSummary>,
     /// The changed rows of the TTL index, which no entry reads: the new TTL by deadline and lease.
     ttl_index: BTreeMap<(u64, LeaseId), Option<u64>>,
-}
-
-/// Most effects of an entry that are searched one by one: most entries change one or two rows, and
-/// a map would cost them more than all their comparisons.
-const SEARCHED_EFFECTS_MAX: usize = 8;
-
-impl Changes {
-    /// Returns the place of the change to a row.
-    fn position(&self, key: &[u8]) -> Option<usize> {
-        if self.effects.len() > SEARCHED_EFFECTS_MAX {
-            self.positions.get(key).copied()
-        } else {
-            self.effects.iter().position(|effect| effect.key == key)
-        }
-    }
-
-    /// Adds the first change to a row.
-    fn add(&mut self, effect: Effect) {
-        self.effects.push(effect);
-        if self.effects.len() > SEARCHED_EFFECTS_MAX {
-            let missing = self.effects.iter().enumerate().skip(self.positions.len());
-            self.positions.extend(missing.map(|(position, effect)| (effect.key.clone(), position)));
-        }
-    }
 }
 
 /// The lease on which a key or a lock queue place is about to depend.
@@ -152,8 +128,9 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns the outcome with all changes.
     pub(super) fn finish(self, reply: Reply) -> Outcome {
-        let Changes { mut effects, leases, usage, totals, ttl_summary, ttl_index, .. } =
+        let Changes { effects, leases, usage, other_usage, totals, ttl_summary, ttl_index } =
             self.changes;
+        let mut effects = effects.into_vec();
         effects.extend(
             ttl_summary.map(|it| Effect::plain(Bytes::from_static(TTL_SUMMARY_KEY), it.row())),
         );
@@ -167,7 +144,7 @@ impl<'a> EntryWriteBatch<'a> {
             let held = row.and_then(|row| LeaseState::in_memory(id, &row));
             events.push(held.map_or(LeaseEvent::Ended(id), LeaseEvent::Renewed));
         }
-        for (namespace, usage) in usage {
+        for (namespace, usage) in usage.into_iter().chain(other_usage) {
             self.metadata.set_usage(namespace, usage);
         }
         if let Some(totals) = totals {
@@ -178,7 +155,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns a row, including the entry's changes.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ApplyError> {
-        match self.changes.position(key).and_then(|position| self.changes.effects.get(position)) {
+        match self.changes.effects.get(key) {
             Some(effect) => Ok(effect.value.clone()),
             None => Ok(self.view.get(key)?),
         }
@@ -186,7 +163,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns whether the entry has changed a row.
     pub(super) fn is_changed(&self, key: &[u8]) -> bool {
-        self.changes.position(key).is_some()
+        self.changes.effects.get(key).is_some()
     }
 
     /// Changes a row without a record in the change history.
@@ -207,8 +184,7 @@ impl<'a> EntryWriteBatch<'a> {
     }
 
     fn change(&mut self, effect: Effect) {
-        let position = self.changes.position(&effect.key);
-        match position.and_then(|position| self.changes.effects.get_mut(position)) {
+        match self.changes.effects.get_mut(&effect.key) {
             Some(earlier) => {
                 earlier.value = effect.value;
                 match (&mut earlier.history, &effect.history) {
@@ -217,7 +193,7 @@ impl<'a> EntryWriteBatch<'a> {
                     (recorded, _) => *recorded = None,
                 }
             }
-            None => self.changes.add(effect),
+            None => self.changes.effects.add(effect),
         }
     }
 
@@ -228,7 +204,8 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns a namespace's usage, including the entry's changes.
     pub(super) fn usage(&mut self, namespace: NamespaceId) -> Result<NamespaceUsage, ApplyError> {
-        match self.changes.usage.get(&namespace) {
+        let first = self.changes.usage.as_ref().filter(|(id, _)| *id == namespace);
+        match first.map(|(_, usage)| usage).or_else(|| self.changes.other_usage.get(&namespace)) {
             Some(usage) => Ok(*usage),
             None => self.metadata.usage(self.view, namespace),
         }
@@ -236,7 +213,11 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Sets a namespace's usage.
     pub(super) fn set_usage(&mut self, namespace: NamespaceId, usage: NamespaceUsage) {
-        self.changes.usage.insert(namespace, usage);
+        if self.changes.usage.is_none_or(|(id, _)| id == namespace) {
+            self.changes.usage = Some((namespace, usage));
+        } else {
+            self.changes.other_usage.insert(namespace, usage);
+        }
     }
 
     /// Returns the group's totals, including the entry's changes.
