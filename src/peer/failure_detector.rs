@@ -15,6 +15,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::PeerMetrics;
 use super::connection::Connection;
+use super::round_trip::SchedulingLag;
 use super::suspicion::{self, Observations, Suspects, Suspicion, Traffic};
 use crate::limits::SUSPICION_TICK;
 use tetrarch_model::NodeId;
@@ -144,11 +145,12 @@ impl FailureDetector {
     async fn run(self: Arc<Self>) {
         let mut tick = tokio::time::interval(SUSPICION_TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut lag = SchedulingLag::default();
         loop {
-            tick.tick().await;
+            lag.record(tick.tick().await.elapsed());
             for (node, observed) in self.nodes.lock().iter_mut().filter(|(_, it)| it.is_wanted) {
                 let before = observed.observations.suspicion();
-                observed.tick();
+                observed.tick(lag);
                 if observed.observations.suspicion() != before {
                     self.publish(*node, observed);
                 }
@@ -193,12 +195,13 @@ impl FailureDetector {
 }
 
 impl ObservedNode {
-    fn tick(&mut self) {
+    fn tick(&mut self, lag: SchedulingLag) {
         let connection = self.connection.upgrade();
         if let Some(round_trip) = connection.as_ref().and_then(|it| it.round_trip()) {
             self.observations.round_trip = Some(round_trip);
-            self.observations.shortest_round_trip =
-                connection.as_ref().and_then(|it| it.shortest_round_trip());
+            let shortest = &mut self.observations.shortest_round_trip;
+            let measured = connection.as_ref().and_then(|it| it.shortest_round_trip());
+            *shortest = measured.map(|measured| lag.shortest(*shortest, measured));
         }
         let (has_read, has_written) = (self.reads.have_grown(), self.writes.have_grown());
         if self.observations.tick(Traffic { has_read, has_written })

@@ -61,6 +61,12 @@ pub const PEER_ROUND_TRIP_SAMPLES: usize = 5;
 /// then worth their CPU time.
 pub const PEER_DISTANCE_MIN: Duration = Duration::from_millis(5);
 
+/// How late a timer may be handled on an idle node.
+pub const PEER_LAG_IGNORED: Duration = Duration::from_millis(2);
+
+/// Ticks of [`SUSPICION_TICK`] after which a third of a late one still counts: the age of the oldest timed ping.
+pub const PEER_LAG_TICKS: u32 = 50;
+
 /// Interval at which a node looks for bytes from each other one.
 pub const SUSPICION_TICK: Duration = Duration::from_millis(50);
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::limits::PEER_ROUND_TRIP_SAMPLES;
+use crate::limits::{PEER_LAG_IGNORED, PEER_LAG_TICKS, PEER_ROUND_TRIP_SAMPLES};
 use tetrarch_runtime::Moment;
 
 /// The id of a ping or a reply that is not timed.
@@ -50,5 +50,41 @@ impl RoundTrips {
 
     pub(super) const fn median(&self) -> Option<Duration> {
         self.median
+    }
+}
+
+/// The longest recent wait of this node's tasks for a processor. Pings wait too, which is no distance.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SchedulingLag(Duration);
+
+impl SchedulingLag {
+    /// Records how late a tick of a timer was handled.
+    pub(super) fn record(&mut self, late: Duration) {
+        self.0 = late.saturating_sub(PEER_LAG_IGNORED).max(self.0 - self.0 / PEER_LAG_TICKS);
+    }
+
+    /// Returns the shortest round trip to a node. It grows only by what the lag cannot explain: a ping and its
+    /// reply each wait to be written and to be read.
+    pub(super) fn shortest(self, before: Option<Duration>, measured: Duration) -> Duration {
+        before.unwrap_or(measured).clamp(measured.saturating_sub(4 * self.0), measured)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn load_makes_no_node_distant_but_a_longer_route_does() {
+        let (ms, mut lag) = (Duration::from_millis, SchedulingLag::default());
+        lag.record(PEER_LAG_IGNORED);
+        assert_eq!(lag.shortest(Some(ms(1)), ms(6)), ms(6));
+        lag.record(PEER_LAG_IGNORED + ms(5));
+        assert_eq!(lag.shortest(Some(ms(1)), ms(20)), ms(1));
+        assert_eq!(lag.shortest(Some(ms(1)), ms(80)), ms(60));
+        assert_eq!(lag.shortest(Some(ms(80)), ms(9)), ms(9));
+        assert_eq!(lag.shortest(None, ms(9)), ms(9));
+        (0..4 * PEER_LAG_TICKS).for_each(|_| lag.record(Duration::ZERO));
+        assert!(lag.shortest(Some(ms(1)), ms(20)) > ms(19));
     }
 }
