@@ -13,6 +13,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tetrarch_runtime::transient;
 
 /// The version that this release writes.
 pub const VERSION: u8 = 1;
@@ -127,11 +128,20 @@ pub fn open_as<H: DeserializeOwned>(
 /// # Panics
 /// As [`seal`].
 pub fn seal_whole<T: Serialize>(record: &T, bytes: usize) -> Bytes {
-    let mut buffer = Vec::with_capacity(HEADER_BYTES_GUESS + bytes);
+    append_whole(Vec::with_capacity(HEADER_BYTES_GUESS + bytes), record).into()
+}
+
+/// Does the same for a record that is copied before it is stored. A short one shares its memory with others.
+///
+/// # Panics
+/// As [`seal`].
+pub fn seal_transient<T: Serialize>(record: &T, bytes: usize) -> Bytes {
+    transient::written(HEADER_BYTES_GUESS + bytes, |buffer| append_whole(buffer, record))
+}
+
+fn append_whole<T: Serialize>(mut buffer: Vec<u8>, record: &T) -> Vec<u8> {
     buffer.push(VERSION);
-    let buffer =
-        postcard::to_io(record, buffer).expect("records hold only what postcard can write");
-    Bytes::from(buffer)
+    postcard::to_io(record, buffer).expect("records hold only what postcard can write")
 }
 
 /// Decodes a record and rejects any bytes after it. The record's byte strings are borrowed:

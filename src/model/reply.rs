@@ -93,6 +93,9 @@ pub enum Reply {
     },
     /// The bytes of [`Action::Note`](crate::Action::Note).
     Note(Bytes),
+    /// For each write of [`Action::KeyedMany`](crate::Action::KeyedMany), the encoded reply that it would have got
+    /// alone. This entry has not made the writes after the last reply.
+    KeyedMany(Vec<Bytes>),
 }
 
 /// The result of a write of one key. In a namespace with a [floor](super::floor), its log indexes include
@@ -269,6 +272,7 @@ enum Wire<B> {
     Etcd(EtcdReply),
     ResultDropped { index: u64, evidence: Evidence },
     Note(B),
+    KeyedMany(Vec<B>),
 }
 
 const WHAT: &str = "reply";
@@ -283,6 +287,7 @@ impl Reply {
             Self::None => Wire::None,
             Self::Key(reply) => Wire::Key(reply.clone()),
             Self::Many(replies) => Wire::Many(replies.clone()),
+            Self::KeyedMany(replies) => Wire::KeyedMany(replies.clone()),
             Self::Txn(reply) => Wire::Txn(reply.clone()),
             Self::Lease(reply) => Wire::Lease(reply.clone()),
             Self::Lock(reply) => Wire::Lock(reply.clone()),
@@ -305,7 +310,7 @@ impl Reply {
             &Self::ResultDropped { index, evidence } => Wire::ResultDropped { index, evidence },
             Self::Note(bytes) => Wire::Note(bytes.clone()),
         };
-        codec::seal_whole(&wire, wire.bytes())
+        codec::seal_transient(&wire, wire.bytes())
     }
 
     /// Decodes a reply. Catalog bytes and values are slices of `bytes`.
@@ -361,6 +366,7 @@ impl Reply {
             Wire::None => Self::None,
             Wire::Key(reply) => Self::Key(reply.share(bytes)),
             Wire::Many(replies) => Self::Many(replies.share(bytes)),
+            Wire::KeyedMany(replies) => Self::KeyedMany(replies.share(bytes)),
             Wire::Txn(reply) => Self::Txn(txn(reply)),
             Wire::TxnParts(parts) => {
                 Self::TxnParts(parts.into_iter().map(|(slot, part)| (slot, txn(part))).collect())
@@ -400,6 +406,7 @@ impl Wire<Bytes> {
             }
             Self::Key(reply) => reply.bytes(),
             Self::Many(replies) => all(replies),
+            Self::KeyedMany(replies) => replies.iter().map(|reply| reply.len() + 2).sum(),
             Self::Txn(reply) => all(&reply.results),
             Self::TxnParts(parts) => parts.iter().map(|(_, part)| all(&part.results)).sum(),
             Self::Owned

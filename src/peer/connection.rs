@@ -7,6 +7,7 @@
 //! stream has ended. A write contains what is queued at that moment, as much as the link carries in a
 //! moment; it never waits for a timer. Relies on `send_queue` for the results of calls, and on `streams` for the windows.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,7 +27,7 @@ use super::streams::{NotOpened, Streams};
 use super::{Channel, PeerError, PeerMetrics, PeerOptions, PeerStream, Priority, streams};
 use crate::limits::PEER_FRAME_BYTES_MAX;
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Moment, WhenWoken};
 
 /// Payloads of at least this length are written from where they are instead of being copied.
 const COPY_BYTES_MAX: usize = 32 * 1024;
@@ -103,15 +104,20 @@ impl Connection {
             || if sends_pings { self.ping_if_due() } else { self.pong_if_due(&reads, &seen) };
         // When the node stops, this future is dropped at any await.
         let _ends = ConnectionCloser(self);
+        let closed = pin!(async {
+            tokio::select! {
+                biased;
+                () = self.close.cancelled() => "closed here",
+                () = self.env.tasks.stopping() => "the node stops",
+            }
+        });
+        let silent = pin!(silence(&reads, self.ping_every, self.silence, keep_alive));
         let reason = tokio::select! {
             biased;
-            () = self.close.cancelled() => "closed here".to_owned(),
-            () = self.env.tasks.stopping() => "the node stops".to_owned(),
+            reason = WhenWoken::new(closed) => reason.to_owned(),
             reason = self.read(reader, server) => reason,
             reason = self.write(writer) => reason,
-            () = silence(&reads, self.ping_every, self.silence, keep_alive) => {
-                silence_reason(self.silence)
-            }
+            () = WhenWoken::new(silent) => silence_reason(self.silence),
         };
         self.queues.close(&reason);
         self.streams.close();

@@ -69,7 +69,7 @@ impl RequestServer {
         Ok(())
     }
 
-    async fn serve_call(&self, connection: &Arc<Connection>, frame: Frame) {
+    async fn serve_call(&self, connection: &Arc<Connection>, mut frame: Frame) {
         let permits = match frame.priority {
             Priority::Control => &self.running_control,
             Priority::Data => &self.running,
@@ -88,7 +88,8 @@ impl RequestServer {
         tasks.spawn("peer-call", async move {
             let (id, priority) = (frame.id, frame.priority);
             let time = Duration::from_millis(u64::from(frame.arg));
-            let work = handler.call(connection.peer, frame.channel, frame.payload.clone());
+            let work =
+                handler.call(connection.peer, frame.channel, std::mem::take(&mut frame.payload));
             let answer = match tokio::time::timeout(time, work).await {
                 Ok(Ok(answer)) if answer.len() <= PEER_FRAME_BYTES_MAX => {
                     Frame::with(Kind::Answer, priority, id, answer)

@@ -18,6 +18,7 @@
 //!   protocol, and the connection is closed.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +33,7 @@ use crate::limits::{
     PEER_FRAME_BYTES_MAX, PEER_STREAM_MESSAGE_COST, PEER_STREAM_QUEUE, PEER_STREAM_WINDOW_BYTES,
     PEER_STREAMS_MAX,
 };
+use tetrarch_runtime::WhenWoken;
 
 const WINDOW: u32 = PEER_STREAM_WINDOW_BYTES;
 
@@ -195,25 +197,29 @@ impl StreamTask {
         window: &Semaphore,
         stopped: &CancellationToken,
     ) {
-        let all_sent = stopped
-            .run_until_cancelled(async {
-                while let Some(message) = outbound.recv().await {
-                    if message.len() > PEER_FRAME_BYTES_MAX {
-                        // A stream must not have gaps, so it has to end.
-                        tracing::error!(bytes = message.len(), "stream message is too long");
-                        return;
-                    }
-                    let Ok(permit) = window.acquire_many(cost(&message)).await else { return };
-                    permit.forget();
-                    let frame = self.frame(Kind::StreamData, message);
-                    if !self.connection.queues.push_blocking(frame).await {
-                        return;
-                    }
+        let all_sent = async {
+            while let Some(message) = outbound.recv().await {
+                if message.len() > PEER_FRAME_BYTES_MAX {
+                    // A stream must not have gaps, so it has to end.
+                    tracing::error!(bytes = message.len(), "stream message is too long");
+                    return;
                 }
-            })
-            .await;
+                let Ok(permit) = window.acquire_many(cost(&message)).await else { return };
+                permit.forget();
+                let frame = self.frame(Kind::StreamData, message);
+                if !self.connection.queues.push_blocking(frame).await {
+                    return;
+                }
+            }
+        };
+        let stopped = pin!(stopped.cancelled());
+        tokio::select! {
+            biased;
+            () = WhenWoken::new(stopped) => {}
+            () = all_sent => {}
+        }
         // One of the ends has closed the stream: no more messages will come.
-        drop((outbound, all_sent));
+        drop(outbound);
         self.connection.queues.push_unbounded(self.frame(Kind::StreamEnd, Bytes::new()));
     }
 
@@ -225,10 +231,12 @@ impl StreamTask {
         abandoned: Option<&CancellationToken>,
     ) {
         let mut owed = 0;
+        let closed = pin!(deliver.closed());
+        let mut closed = WhenWoken::new(closed);
         loop {
             let message = tokio::select! {
                 biased;
-                () = deliver.closed() => break,
+                () = &mut closed => break,
                 message = arrived.recv() => message,
             };
             // The peer has ended the stream, and needs no notice.

@@ -28,6 +28,8 @@ pub mod rng;
 mod secret;
 pub mod task;
 pub mod text;
+pub mod transient;
+mod when_woken;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -41,6 +43,7 @@ pub use progress::Progress;
 pub use rng::Rng;
 pub use secret::{SecretFile, SecretFileError, random_token, read_secret};
 pub use task::Tasks;
+pub use when_woken::WhenWoken;
 
 /// The environment of a node except disk and network; there is one value per node.
 #[derive(Clone, Debug)]

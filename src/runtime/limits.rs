@@ -59,3 +59,9 @@ pub const LEASE_TTL_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// Longest time between two reads of the clock while waiting for a moment. Timers stop while the
 /// machine is suspended, so the end of the wait may be noticed this much later.
 pub const CLOCK_LOOK_MAX: Duration = Duration::from_millis(100);
+
+/// Longest transient byte string that shares its buffer with others.
+pub const TRANSIENT_BYTES_MAX: usize = 512;
+
+/// Length of that buffer.
+pub const TRANSIENT_BUFFER_BYTES: usize = 4 * 1024;

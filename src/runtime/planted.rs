@@ -64,6 +64,8 @@ pub enum Bug {
     ScanMixesViews,
     /// Two requests of a batch get each other's reply.
     SwappedAnswers,
+    /// Writes that were forwarded together get each other's reply.
+    BatchAnswersSwapped,
     /// A retried addition is applied again.
     CounterDoubled,
     /// Reads ignore what the client's session has seen.

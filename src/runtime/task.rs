@@ -13,8 +13,12 @@
 //! Promises: `stopping` resolves for every caller once the node stops. Relies on: tokio.
 
 use std::any::Any;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -24,25 +28,30 @@ use tokio_util::sync::CancellationToken;
 use super::Progress;
 
 /// Spawns tasks and threads, and signals them when the node stops.
-#[derive(Clone, Debug)]
-pub struct Tasks {
+#[derive(Clone, Debug, Default)]
+pub struct Tasks(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// Set before `stop` is cancelled. Reading it takes no lock.
+    is_stopping: AtomicBool,
     stop: CancellationToken,
     /// Cancelled with `stop`, or before it.
     retries: CancellationToken,
     /// Cancelled with `retries`, or before it.
     waits: CancellationToken,
     progress: Progress,
-    fatal: std::sync::Arc<parking_lot::Mutex<Option<String>>>,
+    fatal: parking_lot::Mutex<Option<String>>,
     inline: bool,
 }
 
-impl Default for Tasks {
+impl Default for Shared {
     fn default() -> Self {
         let stop = CancellationToken::new();
         let retries = stop.child_token();
         let waits = retries.child_token();
-        let (progress, fatal) = (Progress::default(), std::sync::Arc::default());
-        Self { stop, retries, waits, progress, fatal, inline: false }
+        let (is_stopping, progress, fatal) = Default::default();
+        Self { is_stopping, stop, retries, waits, progress, fatal, inline: false }
     }
 }
 
@@ -50,7 +59,7 @@ impl Tasks {
     /// Creates tasks that run blocking work on the calling thread. For simulations, in which one
     /// thread runs everything in a repeatable order.
     pub fn inline() -> Self {
-        Self { inline: true, ..Self::default() }
+        Self(Arc::new(Shared { inline: true, ..Shared::default() }))
     }
 
     /// Runs a future until it ends or the node stops.
@@ -62,15 +71,22 @@ impl Tasks {
     fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         let tasks = self.clone();
         tokio::spawn(async move {
-            let stop = tasks.stop.clone();
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => {}
-                result = AssertUnwindSafe(future).catch_unwind() => {
-                    if let Err(panic) = result {
-                        tasks.fail(format!("task {name} panicked: {}", panic_text(&*panic)));
-                    }
+            let mut future = AssertUnwindSafe(future).catch_unwind();
+            let (mut stopped, mut is_first) = (pin!(tasks.0.stop.cancelled()), true);
+            let result = poll_fn(|cx| {
+                if tasks.is_stopping() {
+                    return Poll::Ready(Ok(()));
                 }
+                match future.poll_unpin(cx) {
+                    // The waker of a task never changes, so the token needs it only once.
+                    Poll::Pending if std::mem::take(&mut is_first) => {
+                        stopped.poll_unpin(cx).map(Ok)
+                    }
+                    polled => polled,
+                }
+            });
+            if let Err(panic) = result.await {
+                tasks.fail(format!("task {name} panicked: {}", panic_text(&*panic)));
             }
         });
     }
@@ -134,7 +150,7 @@ impl Tasks {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        if self.inline {
+        if self.0.inline {
             return work();
         }
         match spawn_blocking(Box::new(|| Box::new(work()))).await {
@@ -145,60 +161,61 @@ impl Tasks {
 
     /// Returns the progress of the node's start.
     pub fn progress(&self) -> &Progress {
-        &self.progress
+        &self.0.progress
     }
 
     /// Ends waits for an event (a lock, a change): the first step of a stop.
     pub fn end_waits(&self) {
-        self.waits.cancel();
+        self.0.waits.cancel();
     }
 
     /// Resolves when waits for an event must end.
     pub async fn waits_ended(&self) {
-        self.waits.cancelled().await;
+        self.0.waits.cancelled().await;
     }
 
     /// Returns whether waits for an event must end.
     pub fn are_waits_ended(&self) -> bool {
-        self.waits.is_cancelled()
+        self.0.waits.is_cancelled()
     }
 
     /// Ends retries of requests, for example to find a leader: the second step of a stop, after the
     /// other nodes have taken over what they could.
     pub fn end_retries(&self) {
-        self.retries.cancel();
+        self.0.retries.cancel();
     }
 
     /// Resolves when retries must end.
     pub async fn retries_ended(&self) {
-        self.retries.cancelled().await;
+        self.0.retries.cancelled().await;
     }
 
     /// Stops all tasks: the last step of a stop.
     pub fn stop(&self) {
-        self.stop.cancel();
+        self.0.is_stopping.store(true, Ordering::Release);
+        self.0.stop.cancel();
     }
 
     /// Stops the node because of an error that it cannot continue with; the first reason is kept.
     pub fn fail(&self, reason: String) {
         tracing::error!(reason, "the node stops");
-        self.fatal.lock().get_or_insert(reason);
-        self.stop.cancel();
+        self.0.fatal.lock().get_or_insert(reason);
+        self.stop();
     }
 
     /// Returns why the node failed, if it did.
     pub fn failure(&self) -> Option<String> {
-        self.fatal.lock().clone()
+        self.0.fatal.lock().clone()
     }
 
     /// Returns whether the node is stopping.
     pub fn is_stopping(&self) -> bool {
-        self.stop.is_cancelled()
+        self.0.is_stopping.load(Ordering::Acquire)
     }
 
     /// Resolves when the node stops.
     pub async fn stopping(&self) {
-        self.stop.cancelled().await;
+        self.0.stop.cancelled().await;
     }
 }
 
@@ -234,8 +251,15 @@ mod tests {
     #[tokio::test]
     async fn stop_ends_tasks_without_a_failure() {
         let tasks = Tasks::default();
-        tasks.spawn("idle", std::future::pending());
+        let (send, mut runs) = tokio::sync::mpsc::channel(1);
+        tasks.spawn("idle", async move {
+            tokio::task::yield_now().await;
+            send.send(()).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        runs.recv().await.unwrap();
         tasks.stop();
+        assert_eq!(runs.recv().await, None);
         tasks.stopping().await;
         assert!(tasks.is_stopping() && tasks.failure().is_none());
         assert_eq!(tasks.blocking(|| 3).await, 3);
@@ -246,7 +270,7 @@ mod tests {
         let tasks = Tasks::default();
         tasks.end_waits();
         tasks.waits_ended().await;
-        assert!(!tasks.retries.is_cancelled() && !tasks.is_stopping());
+        assert!(!tasks.0.retries.is_cancelled() && !tasks.is_stopping());
         tasks.end_retries();
         tasks.retries_ended().await;
         assert!(!tasks.is_stopping());

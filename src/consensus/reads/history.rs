@@ -122,6 +122,9 @@ impl Groups {
                 return Err(ReadError::NotHere);
             }
             let mut applied = self.applied_watch(group);
+            if *applied.borrow() >= index {
+                return Ok(());
+            }
             let remaining = deadline.since(self.env().clock.now());
             let reached =
                 tokio::time::timeout(remaining, applied.wait_for(|applied| *applied >= index))

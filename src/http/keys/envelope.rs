@@ -11,6 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
 use tetrarch_model::{GroupId, Row};
+use tetrarch_runtime::transient;
 use tetrarch_service::EntityTag;
 use tetrarch_wire::{Envelope, KV_LEASE};
 
@@ -93,7 +94,8 @@ pub(crate) fn row_response(key: &[u8], group: GroupId, row: &Row, form: Form) ->
     let mut response = match form {
         Form::Envelope(kind) => json_as(kind, StatusCode::OK, &envelope(key, group, row, true)),
         Form::Value => {
-            let kind = HeaderValue::from_str(content_type(row));
+            let kind =
+                HeaderValue::from_maybe_shared(transient::copy(content_type(row).as_bytes()));
             let mut response = response_with_room(Body::from(row.value.clone()), ROW_HEADERS);
             let kind = kind.unwrap_or(HeaderValue::from_static(OCTETS));
             response.headers_mut().insert(header::CONTENT_TYPE, kind);

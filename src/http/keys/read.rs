@@ -27,7 +27,7 @@ use crate::server::error::{ErrorExtras, HttpError};
 use crate::server::header_text::number;
 use crate::server::memory::{hold, read_within};
 use crate::server::middleware::record_group;
-use crate::server::response_headers::KvHeaders;
+use crate::server::response_headers::{KvHeaders, reuse_headers};
 use crate::{ApiState, RequestContext, eventual};
 
 /// The key that a request names.
@@ -98,6 +98,7 @@ pub(crate) async fn get_key(
     let bytes_of = |got: &ReadResult| got.row.as_ref().map_or(0, |row| row.value.len());
     let (got, memory) = read_within(state, request_ctx, read, bytes_of).await?;
     record_group(got.group);
+    reuse_headers(parts.headers);
     let ReadResult {
         row,
         expires_in_ms,

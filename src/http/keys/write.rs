@@ -33,7 +33,7 @@ use crate::server::error::HttpError;
 use crate::server::header_text::number;
 use crate::server::memory::{hold, reserve_result};
 use crate::server::middleware::record_group;
-use crate::server::response_headers::{KvHeaders, REVISION, response_with_room};
+use crate::server::response_headers::{KvHeaders, REVISION, response_with_room, reuse_headers};
 use crate::{ApiState, RequestContext, eventual};
 
 /// Sets a key.
@@ -60,7 +60,7 @@ pub(crate) fn put_key(
     request: Request,
 ) -> impl Future<Output = Result<Response, HttpError>> {
     // The future of an `async fn` would have room for both the request and its parts.
-    let (parts, mut body) = request.into_parts();
+    let (mut parts, mut body) = request.into_parts();
     async move {
         // Boxed, because the future of every write would be larger.
         let eventual =
@@ -90,6 +90,7 @@ pub(crate) fn put_key(
             return Err(unexpected_reply(&result));
         };
         let tag = EntityTag { group: result.tag_group, at };
+        reuse_headers(std::mem::take(&mut parts.headers));
         let mut response = if preference.previous {
             let changed = changed(&key, &result, Some(tag), revision, created, row);
             json(StatusCode::OK, &changed)
@@ -178,7 +179,7 @@ pub(crate) async fn delete_key(
     responses(
         (status = 200, description = "The new value",
             content((Vec<u8> = "*/*"), (tetrarch_wire::Envelope = "application/json"))),
-        (status = 204, description = "Patched; the key holds nothing now"),
+        (status = 204, description = "Patched; the key holds nothing now, or its value is omitted"),
     )
 )]
 pub(crate) async fn patch_key(

@@ -24,6 +24,7 @@ use tetrarch_model::limits::CONTENT_TYPE_BYTES_MAX;
 use tetrarch_model::{KeyExpiry, LeaseId};
 use tetrarch_placement::catalog::DEFAULT_NAMESPACE;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
+use tetrarch_runtime::transient;
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_service::{ReadMode, ceil_ms};
 use tetrarch_wire::{REQUEST_ID, REQUEST_TIMEOUT};
@@ -73,7 +74,7 @@ fn parse_path<'a>(
     let (namespace, name) = rest
         .split_once(between)
         .ok_or_else(|| HttpError::invalid(format!("the path is not /v1/ns/{{ns}}{between}…")))?;
-    let name = decoded(name)?;
+    let name = if name.contains('%') { decoded(name)? } else { transient::copy(name.as_bytes()) };
     if name.is_empty() {
         return Err(HttpError::invalid(format!("{what} is empty")));
     }
@@ -256,6 +257,7 @@ pub(super) fn special_headers(headers: &HeaderMap) -> &HeaderMap {
                 | "authorization"
                 | "user-agent"
                 | "accept"
+                | "accept-encoding"
                 | "content-length"
                 | "content-type"
                 | "connection"

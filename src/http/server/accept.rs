@@ -27,7 +27,7 @@ mod tls;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -45,7 +45,7 @@ use crate::limits::{
     TCP_KEEPALIVE_EVERY,
 };
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
-use tetrarch_runtime::{Env, Tasks};
+use tetrarch_runtime::{Env, Tasks, WhenWoken};
 use tetrarch_service::Service;
 use tetrarch_service::health::LimitUsage;
 
@@ -296,10 +296,11 @@ async fn serve_http1<S: ClientStream>(stream: S, http2: &Http2Start<S>, client: 
             ActivityService::new(service.clone(), *from, identity.clone(), Arc::clone(activity)),
         )
         .with_upgrades();
+    let (must_close, is_closing) = (pin!(tracked.must_close()), pin!(closing.cancelled()));
     let ended = tokio::select! {
         ended = with_timeouts(Pin::new(&mut connection), activity, limits) => ended,
-        () = tracked.must_close() => None,
-        () = closing.cancelled() => {
+        () = WhenWoken::new(must_close) => None,
+        () = WhenWoken::new(is_closing) => {
             Pin::new(&mut connection).graceful_shutdown();
             let timeout: Duration = HTTP_DRAIN_MAX;
             tokio::time::timeout(timeout, &mut connection).await.ok()
@@ -327,13 +328,14 @@ async fn serve_http1<S: ClientStream>(stream: S, http2: &Http2Start<S>, client: 
 /// Drives a connection; returns `None` when its client is too slow with a head or a response. A timer
 /// exists only while the client is late: a busy or idle connection needs none.
 async fn with_timeouts<C: Future<Output = hyper::Result<()>>>(
-    mut connection: Pin<&mut C>,
+    connection: Pin<&mut C>,
     activity: &ConnectionActivity,
     limits: ConnectionLimits,
 ) -> Option<hyper::Result<()>> {
     let mut timeout: Option<Pin<Box<tokio::time::Sleep>>> = None;
+    let mut connection = WhenWoken::new(connection);
     poll_fn(|cx| {
-        if let Poll::Ready(ended) = connection.as_mut().poll(cx) {
+        if let Poll::Ready(ended) = Pin::new(&mut connection).poll(cx) {
             return Poll::Ready(Some(ended));
         }
         loop {

@@ -21,6 +21,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
+use tetrarch_runtime::transient;
 use tetrarch_service::ErrorCode;
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::{MemoryExhausted, Purpose, Reservation};
@@ -233,8 +234,8 @@ async fn gather<'a>(
                     memory = Some(reserve().await.map_err(BodyError::NoMemory)?);
                 }
                 if all.is_empty() && body.is_end_stream() {
-                    // Copied: a stored value must not keep the connection's whole read buffer.
-                    return Ok(held(Bytes::copy_from_slice(&data), memory));
+                    // Copied: the body must not keep the connection's whole read buffer.
+                    return Ok(held(transient::copy(&data), memory));
                 }
                 all.extend_from_slice(&data);
             }

@@ -445,7 +445,9 @@ impl hyper::service::Service<Request<Incoming>> for ActivityService {
         Box::pin(async move {
             let mut response = match host::fault(&request) {
                 None => service.handle(request).await,
-                Some(fault) => service.refuse(request, Box::new(HttpError::invalid(fault))).await,
+                Some(fault) => {
+                    Box::pin(service.refuse(request, Box::new(HttpError::invalid(fault)))).await
+                }
             };
             if let Some(body_end) = body_end {
                 body_end.precede(&mut response, &activity).await;

@@ -1,7 +1,7 @@
 //! Dispatches requests: to the router, or on a fast path for the most frequent ones.
 //!
 //! Why it exists: matching a path and boxing a handler with its layers costs as much as reading or
-//! writing a key. GET and PUT of one key, and transactions, call the same handlers directly, behind the same
+//! writing a key. GET and PUT of one key, transactions and renewals call the same handlers directly, behind the same
 //! middleware.
 //!
 //! Promises: the response is the same on both paths. Relies on: `routes` for the entry of the fast
@@ -10,7 +10,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use axum::Router;
@@ -29,7 +29,8 @@ use super::response_head::{Proxy, adapt};
 use crate::access::authorize;
 use crate::access::lasting::if_still_allowed;
 use crate::keys::{read, write};
-use crate::routes::{KEY_ROUTE, RouteEntry, TXN_ROUTE, entry};
+use crate::leases::renew;
+use crate::routes::{KEY_ROUTE, RENEW_ROUTE, RouteEntry, TXN_ROUTE, entry};
 use crate::txn::txn;
 use crate::{ApiState, OtherApi};
 
@@ -126,7 +127,7 @@ impl HttpService {
                 if let Some(Handler { answer, .. }) = &self.0.handler {
                     return answer(request).await;
                 }
-                let Ok(mut response) = self.0.router.clone().oneshot(request).await;
+                let Ok(mut response) = Box::pin(self.0.router.clone().oneshot(request)).await;
                 adapt(response.headers_mut(), &proxy);
                 return response;
             };
@@ -144,6 +145,9 @@ impl HttpService {
                         Ok(()) if request.method() == Method::GET => {
                             let read = read::get_key(state, &request_ctx, request).await;
                             if_still_allowed(read, state, &request_ctx)
+                        }
+                        Ok(()) if entry.path == RENEW_ROUTE => {
+                            Box::pin(renew(state, &request_ctx, request)).await
                         }
                         Ok(()) if request.method() == Method::POST => {
                             Box::pin(txn(state, &request_ctx, request)).await
@@ -171,14 +175,21 @@ impl HttpService {
 
 /// Returns the route of a request that takes the fast path.
 fn fast_path_route(request: &Request) -> Option<&'static RouteEntry> {
+    static KEY: LazyLock<Option<&RouteEntry>> = LazyLock::new(|| entry(KEY_ROUTE));
+    static TXN: LazyLock<Option<&RouteEntry>> = LazyLock::new(|| entry(TXN_ROUTE));
+    static RENEW: LazyLock<Option<&RouteEntry>> = LazyLock::new(|| entry(RENEW_ROUTE));
+    if let Some(lease) = request.uri().path().strip_prefix("/v1/leases/") {
+        let (id, rest) = lease.split_once('/')?;
+        return RENEW
+            .filter(|_| !id.is_empty() && rest == "renew" && request.method() == Method::POST);
+    }
     let (namespace, rest) = request.uri().path().strip_prefix("/v1/ns/")?.split_once('/')?;
-    let route = match *request.method() {
-        _ if namespace.is_empty() => return None,
-        Method::GET | Method::PUT if !rest.strip_prefix("keys/")?.is_empty() => KEY_ROUTE,
-        Method::POST if rest == "txn" => TXN_ROUTE,
-        _ => return None,
-    };
-    entry(route)
+    match *request.method() {
+        _ if namespace.is_empty() => None,
+        Method::GET | Method::PUT if !rest.strip_prefix("keys/")?.is_empty() => *KEY,
+        Method::POST if rest == "txn" => *TXN,
+        _ => None,
+    }
 }
 
 impl From<Router> for HttpService {
@@ -217,7 +228,10 @@ mod tests {
         assert!(goes("GET", "/v1/ns/default/keys/a/b?read=stale"));
         assert!(goes("PUT", "/v1/ns/default/keys/%2F"));
         assert!(goes("POST", "/v1/ns/default/txn?single_group=1"));
+        assert!(goes("POST", "/v1/leases/1/renew"));
         for (method, uri) in [
+            ("GET", "/v1/leases/1/renew"),
+            ("POST", "/v1/leases//renew"),
             ("POST", "/v1/ns/default/txn/"),
             ("HEAD", "/v1/ns/default/keys/a"),
             ("DELETE", "/v1/ns/default/keys/a"),

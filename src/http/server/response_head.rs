@@ -11,6 +11,7 @@ use tetrarch_service::CursorRoom;
 use tetrarch_wire::KV_VECTOR;
 
 use crate::limits::{FORWARDED_PREFIX_BYTES_MAX, RESPONSE_HEAD_BYTES};
+use crate::parse::special_headers;
 
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
@@ -41,7 +42,9 @@ impl Proxy {
     }
 
     fn of_head(version: Version, headers: &HeaderMap) -> Self {
-        let is_forwarded = || FORWARDED.iter().any(|name| headers.contains_key(*name));
+        let headers = special_headers(headers);
+        let is_forwarded =
+            || !headers.is_empty() && FORWARDED.iter().any(|name| headers.contains_key(*name));
         // nginx speaks HTTP/1.0 while it has its defaults, among them the small buffer. Another proxy
         // may have a larger one.
         let optional = match version {

@@ -1,5 +1,6 @@
 //! The `KV-` headers: which state a response reflects, and which node produced it.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -39,8 +40,18 @@ const HEADERS: usize = 9;
 /// map that has to grow is copied.
 pub(crate) fn response_with_room(body: Body, headers: usize) -> Response {
     let mut response = Response::new(body);
+    *response.headers_mut() = SPARE.take();
     response.headers_mut().reserve(headers + HEADERS);
     response
+}
+
+thread_local!(static SPARE: Cell<HeaderMap> = Cell::default());
+
+/// Gives the memory of a request's headers to the next response of this thread. hyper parses the next request of a
+/// connection into the map of its last response, so the map has the right size.
+pub(crate) fn reuse_headers(mut headers: HeaderMap) {
+    headers.clear();
+    SPARE.set(headers);
 }
 
 /// The base URLs of nodes as header values, each made once for an address.

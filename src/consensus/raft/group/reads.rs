@@ -61,13 +61,16 @@ impl Group {
             {
                 return Ok(confirmed);
             }
-            let remaining = deadline.since(self.env.clock.now());
-            let elected = self.quiesce_state.wait_for_first_quorum();
-            tokio::time::timeout(remaining, elected)
-                .await
-                .map_err(|_elapsed| ReadError::TimedOut)?;
-            self.barrier.wait(&self.env, deadline).await?;
+            // Boxed, because every read would be larger by this future.
+            Box::pin(self.pass_raft_barrier(deadline)).await?;
         }
+    }
+
+    async fn pass_raft_barrier(&self, deadline: Moment) -> Result<(), ReadError> {
+        let remaining = deadline.since(self.env.clock.now());
+        let elected = self.quiesce_state.wait_for_first_quorum();
+        tokio::time::timeout(remaining, elected).await.map_err(|_elapsed| ReadError::TimedOut)?;
+        self.barrier.wait(&self.env, deadline).await
     }
 
     /// Counts a linearizable read for the load of this leader.
