@@ -2,6 +2,8 @@
 //!
 //! They are incremented where the events happen. `group_collector` has the metrics of each group.
 
+use std::sync::OnceLock;
+
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -9,6 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
+use crate::ProposeError;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
 /// The outcome of a proposal.
@@ -23,6 +26,8 @@ pub struct ProposalLabels {
 pub struct ConsensusMetrics {
     /// Proposals of this node's leaders, by outcome.
     pub proposals: Family<ProposalLabels, Counter>,
+    /// The counter of the applied ones, which is looked up once.
+    applied: OnceLock<Counter>,
     /// Proposals submitted to openraft in one batch.
     pub batch_entries: Histogram,
     /// Quorum rounds made for reads.
@@ -73,6 +78,7 @@ impl ConsensusMetrics {
     pub fn register(metrics: &Metrics) -> Self {
         metrics.register(|r| Self {
             proposals: r.add("proposals", "Proposals by outcome", Family::default()),
+            applied: OnceLock::new(),
             batch_entries: r.add(
                 "proposal_batch_entries",
                 "Proposals submitted to a group in one batch",
@@ -143,8 +149,13 @@ impl ConsensusMetrics {
     }
 
     /// Counts the outcome of a proposal.
-    pub fn proposal(&self, outcome: &'static str) {
-        self.proposals.get_or_create(&ProposalLabels { outcome }).inc();
+    pub(crate) fn count_proposal(&self, error: Option<&ProposeError>) {
+        let counter = |outcome| self.proposals.get_or_create_owned(&ProposalLabels { outcome });
+        match error {
+            None => self.applied.get_or_init(|| counter("applied")).inc(),
+            Some(error) if error.is_unknown() => counter("unknown").inc(),
+            Some(_) => counter("not_applied").inc(),
+        };
     }
 }
 

@@ -20,6 +20,7 @@ use super::last_backup::LastBackup;
 use super::lease::LeaseId;
 use super::lease_clock::ClockRecord;
 use super::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
+use super::load::Load;
 use super::op::{KeyOp, LeaseOp, LockOp, NamespaceSpec, Txn, TxnOp, WriteOp};
 use super::reshard::Reshard;
 use super::transaction::batch::Batch;
@@ -60,6 +61,8 @@ pub enum Command<B = Bytes> {
     Reshard(Reshard),
     /// Records the lease clock, and adds keys to the TTL index. Needs catalog format 4.
     IndexTtls(IndexTtls),
+    /// Notes that the history before this entry lacks restored keys. Needs catalog format 4.
+    HistoryGap,
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -89,7 +92,7 @@ pub struct Request<B = Bytes> {
 /// record is never removed early, and the values in the reply are limited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestV2<B = Bytes> {
-    /// What version 1 has too. The next four fields matter only if it has an idempotency key.
+    /// What version 1 has too. The next four fields matter only if it or its writes have an idempotency key.
     pub request: Request<B>,
     /// The user to whom the key belongs; `None` if the cluster requires no authentication.
     pub user: Option<B>,
@@ -115,6 +118,15 @@ pub struct ScopedIdempotencyKey<B = Bytes> {
     pub key: B,
     /// Tells whether two requests with this key are the same request.
     pub fingerprint: [u8; 16],
+}
+
+/// The idempotency key of one write of several.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteKey<B = Bytes> {
+    /// See [`Request::idempotency_key`].
+    pub scoped: ScopedIdempotencyKey<B>,
+    /// See [`RequestV2::quoted_key`].
+    pub quoted: Option<B>,
 }
 
 /// The operation of a request.
@@ -143,6 +155,11 @@ pub enum Action<B = Bytes> {
     Note(Slot, B),
     /// Prepares or decides several transactions across groups. Only in version 2, and needs catalog format 4.
     Batch(NamespaceSpec, Box<Batch>),
+    /// Puts the keys of a restore. It has no idempotency key, and needs catalog format 4.
+    Load(NamespaceSpec, Load<B>),
+    /// As [`Self::Many`], but each write has the idempotency key at its position. Only in version 2, and needs
+    /// catalog format 4.
+    KeyedMany(NamespaceSpec, Vec<KeyOp<B>>, Vec<WriteKey<B>>),
 }
 
 impl Action {
@@ -150,7 +167,7 @@ impl Action {
     pub fn writes(&self) -> impl Iterator<Item = &KeyOp> {
         let ops = match self {
             Self::Key(_, op) => std::slice::from_ref(op),
-            Self::Many(_, ops) => ops,
+            Self::Many(_, ops) | Self::KeyedMany(_, ops, _) => ops,
             _ => &[],
         };
         ops.iter().chain(self.txns().flat_map(|(_, txn)| txn.writes()))
@@ -173,10 +190,12 @@ impl Action {
             Self::Commit(space, asked) => Some((space, &asked.part.txn)),
             Self::Key(..)
             | Self::Many(..)
+            | Self::KeyedMany(..)
             | Self::Catalog(_)
             | Self::Lease(_)
             | Self::Lock(..)
             | Self::Etcd(_)
+            | Self::Load(..)
             | Self::Batch(..)
             | Self::Note(..) => None,
         }
@@ -201,9 +220,11 @@ pub struct Maintenance {
 const REQUEST_V2_TAG: u8 = 5;
 const SETTLE_TAG: u8 = 8;
 const FORGET_TAG: u8 = 3;
+const LEASE_TAG: u8 = 4;
 const PREPARE_TAG: u8 = 6;
 const COMMIT_TAG: u8 = 7;
 const BATCH_TAG: u8 = 10;
+const LOAD_TAG: u8 = 11;
 
 const WHAT: &str = "command";
 const WHAT_OWNERSHIP: &str = "ownership";
@@ -211,7 +232,7 @@ const WHAT_OWNERSHIP: &str = "ownership";
 impl Command {
     /// Returns the bytes of the log entry.
     pub fn encode(&self) -> Bytes {
-        codec::seal_whole(self, self.bytes())
+        codec::seal_transient(self, self.bytes())
     }
 
     /// Returns the client's request, of either version.
@@ -239,11 +260,12 @@ impl Command {
             | Self::Settle(_)
             | Self::Maintenance(_)
             | Self::LastBackup(_)
+            | Self::HistoryGap
             | Self::Inherited(InheritedChange::Remove { .. })
             | Self::Reshard(Reshard::Unseal { .. } | Reshard::Purge(_)) => true,
             _ => self.request().is_some_and(|request| match &request.action {
                 Action::Key(_, op) => deletes(op),
-                Action::Many(_, ops) => ops.iter().all(deletes),
+                Action::Many(_, ops) | Action::KeyedMany(_, ops, _) => ops.iter().all(deletes),
                 Action::Etcd(asked) => asked.frees_space(),
                 Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) => {
                     let steps = request
@@ -278,9 +300,23 @@ impl Command {
         }
     }
 
+    /// Returns the lease that an encoded request of version 2 renews.
+    pub fn renewed_lease(encoded: &Bytes) -> Option<LeaseId> {
+        Self::action_tag(encoded).filter(|tag| *tag == LEASE_TAG)?;
+        match Self::decode(encoded).ok()?.request()?.action {
+            Action::Lease(LeaseOp::Renew { id }) => Some(id),
+            _ => None,
+        }
+    }
+
     /// Returns whether an encoded command is a batch of transactions.
     pub fn is_batch(encoded: &[u8]) -> bool {
         Self::action_tag(encoded) == Some(BATCH_TAG)
+    }
+
+    /// Returns whether an encoded command has keys of a restore.
+    pub fn is_load(encoded: &[u8]) -> bool {
+        Self::action_tag(encoded) == Some(LOAD_TAG)
     }
 
     /// Returns the kind of an encoded request of version 2. Every proposal asks, so the action is not decoded.
@@ -293,7 +329,7 @@ impl Command {
     /// Estimates the encoded length, so that the buffer is allocated once.
     fn bytes(&self) -> usize {
         match self {
-            Self::SetOwnership { .. } | Self::Settle(_) => 0,
+            Self::SetOwnership { .. } | Self::HistoryGap | Self::Settle(_) => 0,
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
             Self::IndexTtls(asked) => 20 * asked.starts.len(),
             Self::Inherited(change) => change.bytes(),
@@ -320,6 +356,7 @@ impl Command {
             Command::LeaseClock(record) => Self::LeaseClock(record),
             Command::IndexTtls(asked) => Self::IndexTtls(asked),
             Command::Inherited(change) => Self::Inherited(change),
+            Command::HistoryGap => Self::HistoryGap,
             Command::LastBackup(last) => Self::LastBackup(last),
             Command::Settle(asked) => Self::Settle(asked),
             Command::Reshard(step) => Self::Reshard(step),
@@ -344,12 +381,13 @@ impl Request {
         let key_bytes = self.idempotency_key.as_ref().map_or(0, |scoped| scoped.key.len() + 32);
         let action = match &self.action {
             Action::Key(_, op) => op_bytes(op),
-            Action::Many(_, ops) => ops.iter().map(op_bytes).sum(),
+            Action::Many(_, ops) | Action::KeyedMany(_, ops, _) => ops.iter().map(op_bytes).sum(),
             Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => {
                 self.action.txns().map(|(_, txn)| txn_bytes(txn)).sum()
             }
             Action::Catalog(bytes) | Action::Note(_, bytes) => bytes.len(),
             Action::Etcd(asked) => asked.bytes(),
+            Action::Load(_, load) => load.block.len() + 3 * load.slots.len(),
             Action::Lease(_) | Action::Lock(..) => OP_BYTES_GUESS,
         };
         key_bytes + action + OP_BYTES_GUESS
@@ -377,10 +415,16 @@ impl IntoShared for Request<&[u8]> {
         let action = match action {
             Action::Key(space, op) => Action::Key(space, op.share(whole)),
             Action::Many(space, ops) => Action::Many(space, ops.share(whole)),
+            Action::KeyedMany(space, ops, keys) => {
+                Action::KeyedMany(space, ops.share(whole), keys.share(whole))
+            }
             Action::Txn(space, txn) => Action::Txn(space, txn.share(whole)),
             Action::Catalog(bytes) => Action::Catalog(bytes.share(whole)),
             Action::Lease(op) => Action::Lease(op),
             Action::Etcd(asked) => Action::Etcd(asked),
+            Action::Load(space, Load { slots, block }) => {
+                Action::Load(space, Load { slots, block: block.share(whole) })
+            }
             Action::Batch(space, asked) => Action::Batch(space, asked),
             Action::Note(slot, bytes) => Action::Note(slot, bytes.share(whole)),
             Action::Lock(space, op) => Action::Lock(space, op.share(whole)),
@@ -397,6 +441,14 @@ impl IntoShared for ScopedIdempotencyKey<&[u8]> {
     fn share(self, whole: &Bytes) -> ScopedIdempotencyKey {
         let Self { space, key, fingerprint } = self;
         ScopedIdempotencyKey { space, key: key.share(whole), fingerprint }
+    }
+}
+
+impl IntoShared for WriteKey<&[u8]> {
+    type Shared = WriteKey;
+
+    fn share(self, whole: &Bytes) -> WriteKey {
+        WriteKey { scoped: self.scoped.share(whole), quoted: self.quoted.share(whole) }
     }
 }
 

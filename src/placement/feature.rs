@@ -86,6 +86,14 @@ pub enum Feature {
     FollowerCommit,
     /// Transactions across groups that share their locks and their decision.
     TxnBatches,
+    /// Several writes in one call to the leader.
+    ForwardBatches,
+    /// Requests for the first pages of several groups, and scan cursors that name only the group of a tag.
+    FirstPages,
+    /// Restores that write blocks of keys, without history.
+    RestoreBlocks,
+    /// Log entries with many writes, each of which has its own idempotency key.
+    KeyedBatches,
 }
 
 impl Feature {
@@ -123,7 +131,11 @@ impl Feature {
             | Self::ShortFloors
             | Self::EtcdLargeWrites
             | Self::FollowerCommit
+            | Self::ForwardBatches
             | Self::TxnBatches
+            | Self::KeyedBatches
+            | Self::FirstPages
+            | Self::RestoreBlocks
             | Self::TrackedRemovals => 4,
         }
     }

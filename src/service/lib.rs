@@ -134,6 +134,7 @@ use overview::OverviewCache;
 use request_counts::{CountedNamespace, RequestCounts};
 use routing::catalog_refresh::CatalogRefresher;
 use routing::current_table::CurrentTable;
+use routing::forward_queue::ForwardQueue;
 use routing::leaders::Leaders;
 use routing::ownership_cache::OwnershipCache;
 use routing::read_index::ReadIndexBatcher;
@@ -190,6 +191,7 @@ struct Coordinator {
     shards: Arc<dyn LocalShards>,
     transport: Arc<dyn Transport>,
     leaders: Arc<Leaders>,
+    forward_queue: Arc<ForwardQueue>,
     memory: MemoryBudget,
     metrics: ServiceMetrics,
     health: HealthCheck,
@@ -254,6 +256,7 @@ impl Service {
         );
         let routing_table = CurrentTable::of(local_groups.catalog());
         let coordinator = Coordinator {
+            forward_queue: ForwardQueue::new(&env, &leaders, &metrics),
             env,
             node,
             groups: local_groups,

@@ -48,6 +48,17 @@ pub trait LocalGroups: LocalReader {
         deadline: Moment,
     ) -> Result<(Bytes, u64), ProposeError>;
 
+    /// Does that for several commands; `None` if it has proposed none, since one might hold up the others.
+    async fn propose_all(
+        &self,
+        group: GroupId,
+        commands: Vec<Bytes>,
+        deadline: Moment,
+    ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
+        let propose = |command: Bytes| self.propose(group, command.into(), deadline);
+        Some(futures_util::future::join_all(commands.into_iter().map(propose)).await)
+    }
+
     /// Prepares for the local replica's reply to a write that is about to be forwarded, if it can have one.
     fn expect_reply(&self, _group: GroupId) -> Option<LocalReply> {
         None
@@ -113,8 +124,8 @@ pub trait LocalGroups: LocalReader {
     /// Returns the status of each local replica.
     fn statuses(&self) -> Vec<GroupStatus>;
 
-    /// Counts the writes of a command that another node has forwarded to a group led here.
-    fn count_forwarded(&self, group: GroupId, from: NodeId, command: &Bytes);
+    /// Counts writes that another node has forwarded to a group led here.
+    fn count_forwarded(&self, group: GroupId, from: NodeId, writes: u64);
 
     /// Asks the driver of replica changes, wherever it runs; `None` if it does not answer.
     async fn placement(&self) -> Option<PlacementReport>;
@@ -163,6 +174,15 @@ impl LocalGroups for Groups {
     ) -> Result<(Bytes, u64), ProposeError> {
         let proposed = Self::propose(self, group, command, deadline).await?;
         Ok((proposed.reply, proposed.index))
+    }
+
+    async fn propose_all(
+        &self,
+        group: GroupId,
+        commands: Vec<Bytes>,
+        deadline: Moment,
+    ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
+        Self::propose_all(self, group, commands, deadline).await
     }
 
     fn expect_reply(&self, group: GroupId) -> Option<LocalReply> {
@@ -239,9 +259,9 @@ impl LocalGroups for Groups {
         Self::statuses(self)
     }
 
-    fn count_forwarded(&self, group: GroupId, from: NodeId, command: &Bytes) {
+    fn count_forwarded(&self, group: GroupId, from: NodeId, writes: u64) {
         if let Some(group) = self.group(group) {
-            group.requests().count_forwarded(from, command);
+            group.requests().count_forwarded(from, writes);
         }
     }
 

@@ -112,12 +112,13 @@ impl ServiceMetrics {
         }
     }
 
-    pub(super) fn count_forward(&self, outcome: ForwardOutcome) {
-        match outcome {
-            ForwardOutcome::Answered => self.answered.inc(),
-            ForwardOutcome::NotSent => self.not_sent.inc(),
-            ForwardOutcome::Unknown => self.unknown.inc(),
+    pub(super) fn count_forwards(&self, outcome: ForwardOutcome, requests: usize) {
+        let counter = match outcome {
+            ForwardOutcome::Answered => &self.answered,
+            ForwardOutcome::NotSent => &self.not_sent,
+            ForwardOutcome::Unknown => &self.unknown,
         };
+        counter.inc_by(requests as u64);
     }
 
     pub(super) fn computed_overview(&self) {

@@ -8,10 +8,12 @@ use crate::backup::RelayRequest;
 use crate::cluster::NodeReport;
 use crate::health::HealthReport;
 use crate::mode_switch::{FreezeReply, FreezeRequest, Progress, RecordPage};
+use crate::replica_read::first_pages::{FirstPages, FirstPagesRequest, decode_pages, encode_pages};
 use crate::replica_read::messages::{ReplicaRequest, ReplicaResponse};
 use crate::routing::forward::{
     ForwardError, Forwarded, GroupResponse, decode_response, encode_response,
 };
+use crate::routing::forward_batch::{self, Answer, WriteBatch};
 use crate::timeline::{NodeTimeline, Window};
 use tetrarch_model::{NamespaceId, codec};
 use tetrarch_peer::Priority::Data;
@@ -71,6 +73,16 @@ pub(crate) const BACKUP_READ: StreamChannel<RelayRequest> =
     StreamChannel::new(24, Encoding::POSTCARD);
 /// The events and the load that a node has recorded. Needs catalog format 4.
 pub(crate) const TIMELINE: CallChannel<Window, NodeTimeline> = CallChannel::postcard(40, Data);
+/// A request of a scan for a short page of each of several groups. Needs catalog format 4.
+pub(crate) const FIRST_PAGES: CallChannel<FirstPagesRequest, FirstPages> = CallChannel::new(
+    41,
+    Data,
+    Encoding::POSTCARD,
+    Encoding::new(|pages| encode_pages(pages), decode_pages),
+);
+/// Short writes, forwarded together to the leader of their group. Needs catalog format 4.
+pub(crate) const FORWARD_BATCH: CallChannel<WriteBatch, Vec<Answer>> =
+    CallChannel::new(45, Data, forward_batch::BATCH, forward_batch::ANSWERS);
 
 #[cfg(test)]
 mod tests {

@@ -256,10 +256,20 @@ fn swarm_finds_a_lease_that_ends_on_a_full_disk() {
 }
 
 #[test]
+fn swarm_finds_a_line_of_a_batch_that_counts_twice() {
+    feature_finds("batches", "counter-doubled", |_| true, "counts wrongly");
+}
+
+#[test]
 fn swarm_finds_wrong_conditions_in_a_batch() {
     for bug in ["batch-ignores-earlier", "batch-trusts-votes"] {
         feature_finds(HOT_KEYS, bug, |_| true, "hot_keys: ");
     }
+}
+
+#[test]
+fn swarm_finds_swapped_answers_of_forwarded_writes() {
+    feature_finds(HOT_KEYS, "batch-answers-swapped", |_| true, "the answer of another write");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 mod open;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -317,17 +318,43 @@ impl Groups {
             let remaining = deadline.since(self.config.env.clock.now());
             format = Box::pin(format_gate::check(self.catalog(), &command, remaining)).await?;
         }
-        proposal_queue::admit(
-            self.log(),
-            self.state(),
-            self.quorum_pressure(&group),
-            &command,
-            format,
-        )?;
-        if self.lease_table(group.id()).is_some_and(|leases| !leases.throttle.admit(&command)) {
+        self.admit(&group, &command, format)?;
+        group.proposals().propose(&self.config.env, CommandBytes(command, ticket), deadline).await
+    }
+
+    /// Proposes commands as [`Self::propose`] does, and returns the result of each. Proposes none and returns
+    /// `None` if there is no replica here, or one of them may have to wait first.
+    pub async fn propose_all(
+        &self,
+        group: GroupId,
+        commands: Vec<Bytes>,
+        deadline: Moment,
+    ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
+        let format = format_gate::format(self.config.catalog.borrow().as_deref());
+        let is_open = format >= CATALOG_FORMAT && !self.write_holds.is_any();
+        let group = self.group(group).filter(|_| is_open)?;
+        let enqueue = |command: Bytes| {
+            self.admit(&group, &command, format)?;
+            group.proposals().enqueue(command.into(), deadline)
+        };
+        let pending: Vec<_> = commands.into_iter().map(enqueue).collect();
+        let mut timer = pin!(tokio::time::sleep(deadline.since(self.config.env.clock.now())));
+        let mut results = Vec::with_capacity(pending.len());
+        for pending in pending {
+            let result = async { group.proposals().result(pending?, timer.as_mut()).await };
+            results.push(result.await.map(|proposed| (proposed.reply, proposed.index)));
+        }
+        Some(results)
+    }
+
+    /// Checks that the disks and the expiry of keys can take a command.
+    fn admit(&self, group: &Group, command: &Bytes, format: u64) -> Result<(), ProposeError> {
+        let followers = self.quorum_pressure(group);
+        proposal_queue::admit(self.log(), self.state(), followers, command, format)?;
+        if self.lease_table(group.id()).is_some_and(|leases| !leases.throttle.admit(command)) {
             return Err(ProposeError::Overloaded);
         }
-        group.proposals().propose(&self.config.env, CommandBytes(command, ticket), deadline).await
+        Ok(())
     }
 
     /// Passes the read barrier of a group led here; see `reads::read_barrier`.

@@ -4,23 +4,28 @@
 //! together. A proposal to an idle group is submitted at once. A proposal that arrives while a
 //! batch is in flight waits for that batch, together with those that arrive after it: the busier
 //! the machine, the larger the batches. That wait is bounded. If the followers are distant,
-//! batches follow each other at a small part of the round trip.
+//! batches follow each other at a small part of the round trip. Concurrent lease renewals
+//! wait longer, see `renewal_pace`.
 //!
 //! Promises: a proposal that was rejected here, or whose deadline passed while it waited here, was
 //! certainly not applied. After a proposal was submitted to openraft, only its reply tells whether
 //! it was applied. The queue is bounded, and overload is rejected at once.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use openraft::errors::ClientWriteError;
 use openraft::raft::WriteOption;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::time::{Sleep, sleep};
 
 use super::batch_pace::BatchPace;
 use super::followers::Followers;
+use super::renewal_pace::{self, RenewalPace};
 use super::stopped::log_stopped;
 use super::types::{CommandBytes, Raft};
 use crate::error::ProposeError;
@@ -29,6 +34,7 @@ use crate::limits::{
     PROPOSAL_QUEUE_BATCH_ENTRIES_MAX, PROPOSAL_QUEUE_BATCHES_MAX, PROPOSAL_QUEUE_FULL_BYTES,
     PROPOSAL_QUEUE_LINGER_MAX, PROPOSAL_QUEUE_QUEUE_MAX,
 };
+use crate::maintenance::lease_deadlines::SharedLeaseDeadlines;
 use crate::membership::leader_balancer::known::KnownLeader;
 use crate::metrics::ConsensusMetrics;
 use crate::quiesce::replica_state::QuiesceState;
@@ -71,6 +77,13 @@ struct ProposalReply {
     _permit: OwnedSemaphorePermit,
 }
 
+/// The proposer's end of a queued proposal.
+pub(super) struct PendingProposal {
+    stage: Arc<AtomicU8>,
+    answered: oneshot::Receiver<Result<Proposed, ProposeError>>,
+    _urgent: Option<watch::Receiver<()>>,
+}
+
 /// Returns the length of the longest command.
 pub(crate) fn command_bytes_max(log: &Log) -> usize {
     limits::COMMAND_BYTES_MAX.min(log.entry_bytes_max() - limits::ENTRY_HEAD_BYTES_MAX)
@@ -111,6 +124,8 @@ pub struct ProposalQueue {
     /// Whether the leadership of the group is transferred.
     is_paused: watch::Sender<bool>,
     closed: AtomicBool,
+    /// The deadlines of the group's leases.
+    pub(super) deadlines: SharedLeaseDeadlines,
     pace: Arc<BatchPace>,
     metrics: ConsensusMetrics,
 }
@@ -135,14 +150,16 @@ impl ProposalQueue {
             env: env.clone(),
             metrics: metrics.clone(),
             pace: Arc::default(),
+            deadlines: Arc::default(),
         };
-        let pace = Arc::clone(&batcher.pace);
+        let (pace, deadlines) = (Arc::clone(&batcher.pace), Arc::clone(&batcher.deadlines));
         env.tasks.spawn("proposal queue", batcher.run(waiting, paused));
         Self {
             queue,
             bytes: Arc::new(Semaphore::new(limits::PROPOSAL_QUEUE_BYTES_MAX)),
             is_paused,
             closed: AtomicBool::new(false),
+            deadlines,
             pace,
             metrics,
         }
@@ -159,21 +176,40 @@ impl ProposalQueue {
         command: impl Into<CommandBytes>,
         deadline: Moment,
     ) -> Result<Proposed, ProposeError> {
-        let result = self.enqueue(env, command.into(), deadline).await;
-        self.metrics.proposal(match &result {
-            Ok(_) => "applied",
-            Err(error) if error.is_unknown() => "unknown",
-            Err(_) => "not_applied",
-        });
+        let pending = self.enqueue(command.into(), deadline)?;
+        self.result(pending, pin!(sleep(deadline.since(env.clock.now())))).await
+    }
+
+    /// Waits for the result of a proposal until a timer expires, which several may share.
+    pub(super) async fn result(
+        &self,
+        mut pending: PendingProposal,
+        deadline: Pin<&mut Sleep>,
+    ) -> Result<Proposed, ProposeError> {
+        let abandoned = |why| Err(abandoned_error(&pending.stage, why));
+        let result = tokio::select! {
+            biased;
+            result = &mut pending.answered => result.unwrap_or_else(|_| abandoned("the group stopped")),
+            () = deadline => abandoned("the deadline passed"),
+        };
+        self.metrics.count_proposal(result.as_ref().err());
         result
     }
 
-    async fn enqueue(
+    /// Queues a command. After an error it is certainly not applied.
+    pub(super) fn enqueue(
         &self,
-        env: &Env,
         command: CommandBytes,
         deadline: Moment,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<PendingProposal, ProposeError> {
+        self.push(command, deadline).inspect_err(|error| self.metrics.count_proposal(Some(error)))
+    }
+
+    fn push(
+        &self,
+        command: CommandBytes,
+        deadline: Moment,
+    ) -> Result<PendingProposal, ProposeError> {
         if self.closed.load(Ordering::Acquire) {
             return Err(ProposeError::NotHere);
         }
@@ -187,17 +223,11 @@ impl ProposalQueue {
         let reply_to = ProposalReply { send: reply_to, _permit: permit };
         let waiting = QueuedProposal { command, deadline, stage: Arc::clone(&stage), reply_to };
         match self.queue.try_send(waiting) {
-            Ok(()) => {}
-            Err(mpsc::error::TrySendError::Full(_)) => return Err(ProposeError::Overloaded),
+            Ok(()) => Ok(PendingProposal { stage, answered, _urgent }),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(ProposeError::Overloaded),
             Err(mpsc::error::TrySendError::Closed(_)) => {
-                return Err(ProposeError::Stopped { reason: "the group has stopped".to_owned() });
+                Err(ProposeError::Stopped { reason: "the group has stopped".to_owned() })
             }
-        }
-        let remaining = deadline.since(env.clock.now());
-        match tokio::time::timeout(remaining, answered).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_dropped)) => Err(abandoned_error(&stage, "the group stopped")),
-            Err(_elapsed) => Err(abandoned_error(&stage, "the deadline passed")),
         }
     }
 
@@ -233,6 +263,7 @@ struct ProposalBatcher {
     env: Env,
     metrics: ConsensusMetrics,
     pace: Arc<BatchPace>,
+    deadlines: SharedLeaseDeadlines,
 }
 
 impl ProposalBatcher {
@@ -243,6 +274,8 @@ impl ProposalBatcher {
     ) {
         let slots = Arc::new(Semaphore::new(PROPOSAL_QUEUE_BATCHES_MAX));
         let distant_slots = Arc::new(Semaphore::new(limits::PROPOSAL_QUEUE_DISTANT_BATCHES_MAX));
+        let free_slots = || slots.available_permits() + distant_slots.available_permits();
+        let (all_slots, mut renewals) = (free_slots(), RenewalPace::default());
         let mut submitted_at = Moment::default();
         let mut batch = Vec::with_capacity(PROPOSAL_QUEUE_BATCH_ENTRIES_MAX);
         loop {
@@ -252,6 +285,8 @@ impl ProposalBatcher {
             if waiting.recv_many(&mut batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX).await == 0 {
                 return;
             }
+            let is_busy = free_slots() < all_slots;
+            renewals.gather(&mut waiting, &mut batch, is_busy, |it| self.wait_max(it)).await;
             let distance = self.followers.distance().filter(|_| !is_full(&batch));
             let permit = match distance {
                 Some(_) => Arc::clone(&distant_slots).acquire_owned().await.ok(),
@@ -291,6 +326,12 @@ impl ProposalBatcher {
             self.submit(&mut batch, permit).await;
             submitted_at = self.env.clock.now();
         }
+    }
+
+    /// Returns how long a proposal may wait for others, if it is a renewal.
+    fn wait_max(&self, proposal: &QueuedProposal) -> Option<Duration> {
+        let id = Command::renewed_lease(&proposal.command.0)?;
+        renewal_pace::wait_max(&self.deadlines, id, proposal.deadline.since(self.env.clock.now()))
     }
 
     async fn submit(&self, batch: &mut Vec<QueuedProposal>, permit: OwnedSemaphorePermit) {

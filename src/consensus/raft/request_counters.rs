@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::limits::LOAD_BYTES_PER_REQUEST;
@@ -22,9 +21,10 @@ pub struct RequestCounters {
 }
 
 /// Returns as how many small writes a command counts whose encoding has this length.
-pub(super) fn writes_of(command: &Command, bytes: usize) -> u64 {
+pub fn writes_of(command: &Command, bytes: usize) -> u64 {
     let operations = match command.request().map(|request| &request.action) {
-        Some(Action::Many(_, operations)) => operations.len(),
+        Some(Action::Many(_, operations) | Action::KeyedMany(_, operations, _)) => operations.len(),
+        Some(Action::Load(_, load)) => load.slots.len(),
         Some(Action::Etcd(asked)) => match &asked.op {
             EtcdOp::Txn(txn) => txn.then.len().max(txn.or_else.len()),
             EtcdOp::Load(keys) => keys.len(),
@@ -49,10 +49,8 @@ impl RequestCounters {
         }
     }
 
-    /// Counts the writes of an encoded command that another node has forwarded.
-    pub fn count_forwarded(&self, from: NodeId, encoded: &Bytes) {
-        let Ok(command) = Command::decode(encoded) else { return };
-        let writes = writes_of(&command, encoded.len());
+    /// Counts writes that another node has forwarded.
+    pub fn count_forwarded(&self, from: NodeId, writes: u64) {
         *self.forwarded.lock().entry(from).or_default() += writes;
     }
 
@@ -75,6 +73,8 @@ impl RequestCounters {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use bytes::Bytes;
 
     use super::*;
     use crate::membership::node_report::{self, LeaderReport};
@@ -123,9 +123,10 @@ mod tests {
         for command in [ownership, batch(100, 1)] {
             groups.propose(ID, command, groups.env().clock.now() + WAIT_MAX).await.unwrap();
         }
-        group.requests().count_forwarded(NodeId(3), &batch(100, 1));
+        let writes = |bytes: Bytes| writes_of(&Command::decode(&bytes).unwrap(), bytes.len());
+        group.requests().count_forwarded(NodeId(3), writes(batch(100, 1)));
         // The log of a test node takes no entry of this size.
-        group.requests().count_forwarded(NodeId(4), &batch(1, 10 * LOAD_BYTES_PER_REQUEST));
+        group.requests().count_forwarded(NodeId(4), writes(batch(1, 10 * LOAD_BYTES_PER_REQUEST)));
         group.requests().count_read(10 * LOAD_BYTES_PER_REQUEST);
         groups.get(ID, &data_key(NAMESPACE.id, &[0])).unwrap().value.unwrap();
         let forwarded = BTreeMap::from([(NodeId(3), 100), (NodeId(4), 11)]);

@@ -9,12 +9,13 @@ use tetrarch_model::{GroupId, NodeId, Reply};
 use tetrarch_placement::Feature;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
+use super::forward_batch::Answer;
 use super::leaders::RemoteAttempt;
 use super::local::{LocalExecution, execute_local};
 use super::retry::RoutedRequest;
 use crate::error::ErrorKind;
 use crate::keys::idempotency::large_replies;
-use crate::limits::{FORWARD_MARGIN, IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
+use crate::limits::{IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
 use crate::strict_deadline::ProcessTime;
 use crate::{Context, Coordinator, Lateness};
 
@@ -42,6 +43,8 @@ pub(super) struct Attempt {
     /// The factor of the attempt's time limit. It doubles after each attempt that took long, since a slow
     /// link may need more time for a long value.
     pub(super) patience: u32,
+    /// Whether all nodes take batches of forwarded writes.
+    pub(super) may_batch: bool,
 }
 
 impl Attempt {
@@ -52,7 +55,7 @@ impl Attempt {
         context: &Context,
         routed: &RoutedRequest,
     ) -> AttemptResult {
-        let Self { node, group, epoch, leader, remaining: mut timeout, patience } = self;
+        let Self { node, group, epoch, leader, remaining: mut timeout, patience, .. } = self;
         if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
             // A leader that hangs must not use up the time in which another node could serve the
             // read.
@@ -60,44 +63,72 @@ impl Attempt {
         } else if routed.repeatable {
             timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX * patience);
         }
+        // The local node detects its own failures; but the wait for a proposal that may be repeated is limited too.
+        let deadline = match routed.repeatable {
+            true => context.deadline.min(coordinator.env.clock.now() + timeout),
+            false => context.deadline,
+        };
         if node == coordinator.node {
-            // The local node detects its own failures; but the wait for a proposal that may be
-            // repeated is limited too.
-            let deadline = match routed.repeatable {
-                true => context.deadline.min(coordinator.env.clock.now() + timeout),
-                false => context.deadline,
-            };
             let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
             return classify(routed, execute_local(execution, &routed.request, None).await);
         }
-        let mut expires = None;
-        if context.lateness == Lateness::Refused && routed.request.is_write() {
-            // Boxed, because every request would be larger by this future.
-            expires = match Box::pin(self.expiry(coordinator, context, timeout)).await {
-                Ok(expires) => expires,
-                Err(rejection) => return AttemptResult::Next(rejection),
-            };
-            timeout = timeout.min(context.deadline.since(coordinator.env.clock.now()));
+        let is_repeatable = routed.repeatable || !routed.request.is_write();
+        let mut attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
+        let _under_way = routed.request.is_write().then(|| coordinator.forward_queue.begin());
+        if let GroupRequest::Propose(command) = &routed.request
+            && self.may_batch
+            && context.lateness != Lateness::Refused
+            && coordinator.transport.distance(node).is_none()
+            && let Some(answered) = coordinator.forward_queue.push(attempt, deadline, command)
+        {
+            let stopped =
+                |_| Answer::Failed(ForwardError::Unknown { reason: "the node stops".into() });
+            match answered.await.unwrap_or_else(stopped) {
+                Answer::Applied { index, reply } => {
+                    return classify(routed, Ok(GroupResponse::Applied { index, reply }));
+                }
+                Answer::Failed(error) => return classify(routed, Err(error)),
+                Answer::Alone => attempt.timeout = deadline.since(coordinator.env.clock.now()),
+            }
+            if attempt.timeout.is_zero() {
+                return AttemptResult::Next(ForwardError::TimedOut);
+            }
         }
-        let margin = coordinator.transport.time_limit(&[node], FORWARD_MARGIN, 1);
+        // Boxed, because every request would be larger by this future.
+        classify(
+            routed,
+            Box::pin(self.forward(coordinator, context, &routed.request, attempt)).await,
+        )
+    }
+
+    /// Forwards the request in a call of its own.
+    async fn forward(
+        self,
+        coordinator: &Coordinator,
+        context: &Context,
+        request: &GroupRequest,
+        mut attempt: RemoteAttempt,
+    ) -> Result<GroupResponse, ForwardError> {
+        let mut expires = None;
+        if context.lateness == Lateness::Refused && request.is_write() {
+            expires = Box::pin(self.expiry(coordinator, context, attempt.timeout)).await?;
+            attempt.timeout =
+                attempt.timeout.min(context.deadline.since(coordinator.env.clock.now()));
+        }
         let forwarded = || Forwarded {
-            group,
-            epoch,
-            remaining: timeout.saturating_sub(margin.min(timeout / 4)),
+            group: self.group,
+            epoch: self.epoch,
+            remaining: coordinator.leaders.time_at_receiver(&attempt),
             expires,
             shortcut: None,
             hops: 1,
             request_id: context.request_id.to_string(),
-            request: routed.request.clone(),
+            request: request.clone(),
         };
-        let is_repeatable = routed.repeatable || !routed.request.is_write();
-        let attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
-        let result =
-            match routed.request.is_write() && coordinator.transport.distance(node).is_some() {
-                true => Box::pin(coordinator.forward_distant(attempt, forwarded())).await,
-                false => coordinator.forward(attempt, forwarded().encoded()).await,
-            };
-        classify(routed, result)
+        match request.is_write() && coordinator.transport.distance(self.node).is_some() {
+            true => Box::pin(coordinator.forward_distant(attempt, forwarded())).await,
+            false => coordinator.forward(attempt, forwarded().encoded()).await,
+        }
     }
 
     /// Returns a time of the other node's clock that is not after the deadline; `None` while that node may

@@ -21,7 +21,7 @@ use super::shortcut::Shortcut;
 use crate::Coordinator;
 use crate::etcd::replica::{EtcdAnswer, EtcdRead};
 use crate::limits::{FORWARD_MARGIN, READ_INDEX_WAIT_MAX};
-use crate::metrics::ForwardOutcome;
+use crate::metrics::{ForwardOutcome, ServiceMetrics};
 use crate::rpc_channels::FORWARD;
 use crate::strict_deadline::ProcessTime;
 
@@ -465,26 +465,31 @@ impl Coordinator {
         attempt: RemoteAttempt,
         request: Encoded<Forwarded>,
     ) -> Result<GroupResponse, ForwardError> {
-        let node = attempt.node;
         let call = self.leaders.call(attempt, &FORWARD, request).await;
-        let outcome = match &call {
-            Ok(_) => ForwardOutcome::Answered,
-            Err(PeerError::NotSent { .. } | PeerError::Refused { .. }) => ForwardOutcome::NotSent,
-            Err(PeerError::Unknown { .. }) => ForwardOutcome::Unknown,
-        };
-        self.metrics.count_forward(outcome);
-        match call {
-            Ok(response) => response
-                .decode()
-                .unwrap_or_else(|error| Err(ForwardError::Unknown { reason: error.to_string() })),
-            Err(error @ (PeerError::NotSent { .. } | PeerError::Refused { .. })) => {
-                Err(ForwardError::Stopped { reason: format!("node {node}: {error}") })
-            }
-            Err(PeerError::Unknown { reason }) => {
-                Err(ForwardError::Unknown { reason: format!("node {node}: {reason}") })
-            }
-        }
+        answer_of(&self.metrics, attempt.node, 1, call)?
     }
+}
+
+/// Counts the requests of a call, and returns its answer or what its failure means for them.
+pub(super) fn answer_of<R>(
+    metrics: &ServiceMetrics,
+    node: NodeId,
+    requests: usize,
+    call: Result<Encoded<R>, PeerError>,
+) -> Result<R, ForwardError> {
+    let unknown = |reason| ForwardError::Unknown { reason: format!("node {node}: {reason}") };
+    let (outcome, answer) = match call {
+        Ok(answer) => {
+            (ForwardOutcome::Answered, answer.decode().map_err(|e| unknown(e.to_string())))
+        }
+        Err(PeerError::Unknown { reason }) => (ForwardOutcome::Unknown, Err(unknown(reason))),
+        Err(error @ (PeerError::NotSent { .. } | PeerError::Refused { .. })) => {
+            let reason = format!("node {node}: {error}");
+            (ForwardOutcome::NotSent, Err(ForwardError::Stopped { reason }))
+        }
+    };
+    metrics.count_forwards(outcome, requests);
+    answer
 }
 
 #[cfg(test)]

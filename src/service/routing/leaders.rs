@@ -26,8 +26,8 @@ use tetrarch_runtime::{Env, Moment};
 use super::forward::Forwarded;
 use super::retry::wait_until;
 use crate::limits::{
-    DEPOSED_WAIT_MAX, DEPOSED_WRITE_WAIT_MAX, FORWARD_WATCH_AFTER, LEADER_SEARCH_EVERY,
-    READ_INDEX_WAIT_MAX,
+    DEPOSED_WAIT_MAX, DEPOSED_WRITE_WAIT_MAX, FORWARD_MARGIN, FORWARD_WATCH_AFTER,
+    LEADER_SEARCH_EVERY, READ_INDEX_WAIT_MAX,
 };
 use crate::local_groups::LocalGroups;
 use crate::rpc_channels::FORWARD;
@@ -115,6 +115,12 @@ impl Leaders {
             () = wait_until(self.watch(group), is_new) => {}
             Ok(()) = suspects.changed() => {}
         }
+    }
+
+    /// Returns the time that the other node gets for an attempt, so that its answer arrives in time.
+    pub(super) fn time_at_receiver(&self, attempt: &RemoteAttempt) -> Duration {
+        let margin = self.transport.time_limit(&[attempt.node], FORWARD_MARGIN, 1);
+        attempt.timeout.saturating_sub(margin.min(attempt.timeout / 4))
     }
 
     /// Calls another node, and waits as long as its answer can be expected. Cancel-safe.

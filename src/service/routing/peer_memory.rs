@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use tetrarch_consensus::raft::request_counters::writes_of;
 use tetrarch_model::Command;
-use tetrarch_placement::limits::VALUE_BYTES_MAX;
-use tetrarch_runtime::limits::KEY_BYTES_MAX;
 
 use super::forward::{GroupRequest, GroupResponse};
 use crate::limits::{MEMORY_PEER_WAIT_MAX, MEMORY_UNRESERVED_BYTES, SCAN_PAGE_BYTES_MAX};
 use crate::memory::{MemoryBudget, MemoryExhausted, Purpose, Reservation, command_result_bytes};
-use crate::replica_read::{ReplicaQuery, RowFields};
+use crate::replica_read::ReplicaQuery;
 
 /// The memory of one call of another node.
 #[derive(Debug)]
@@ -24,7 +23,7 @@ pub(crate) struct PeerMemory<'a> {
 }
 
 impl<'a> PeerMemory<'a> {
-    pub(super) const fn new(budget: &'a MemoryBudget) -> Self {
+    pub(crate) const fn new(budget: &'a MemoryBudget) -> Self {
         Self { budget, reservation: None }
     }
 
@@ -66,7 +65,7 @@ impl<'a> PeerMemory<'a> {
     }
 
     /// Returns a response that keeps its memory reserved until it is sent.
-    pub(super) fn hold(self, response: Bytes) -> Bytes {
+    pub(crate) fn hold(self, response: Bytes) -> Bytes {
         if response.len() <= MEMORY_UNRESERVED_BYTES {
             return response;
         }
@@ -77,25 +76,39 @@ impl<'a> PeerMemory<'a> {
     }
 }
 
-/// Returns the bytes of a forwarded write and of its longest reply, or of a page of a partition; 0 for other requests.
-pub(super) fn write_bytes(request: &GroupRequest) -> usize {
-    if matches!(request, GroupRequest::Etcd(read) if !read.query.is_short()) {
-        return SCAN_PAGE_BYTES_MAX;
+/// What a forwarded request needs of the node that executes it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RequestSize {
+    /// The bytes of a write and of its longest reply, or of a page of a partition; 0 for other requests.
+    pub(super) bytes: usize,
+    /// As how many small writes it counts in the load of its group.
+    pub(super) load: u64,
+}
+
+impl RequestSize {
+    /// Returns the size of a command whose encoding has this length.
+    pub(super) fn of(command: &Command, bytes: usize) -> Self {
+        Self { bytes: bytes + command_result_bytes(command), load: writes_of(command, bytes) }
     }
-    let GroupRequest::Propose(encoded) = request else { return 0 };
-    let result = Command::decode(encoded).map(|it| command_result_bytes(&it));
-    encoded.len() + result.unwrap_or(0)
+}
+
+/// Returns the size of a request.
+pub(super) fn request_size(request: &GroupRequest) -> RequestSize {
+    let only = |bytes| RequestSize { bytes, load: 0 };
+    match request {
+        GroupRequest::Etcd(read) if !read.query.is_short() => only(SCAN_PAGE_BYTES_MAX),
+        GroupRequest::Propose(bytes) => {
+            Command::decode(bytes).map_or(only(bytes.len()), |it| RequestSize::of(&it, bytes.len()))
+        }
+        _ => only(0),
+    }
 }
 
 /// Returns the most bytes of the rows that a query reads. A query for changes counts as nothing: it
 /// waits most of the time, and the changes are in memory already.
 pub(super) fn query_bytes(query: &ReplicaQuery) -> usize {
     match query {
-        ReplicaQuery::Page(page) => {
-            let value = if page.fields == RowFields::Keys { 0 } else { VALUE_BYTES_MAX };
-            let row = KEY_BYTES_MAX + value;
-            page.bytes_max.min(SCAN_PAGE_BYTES_MAX).min(page.limit.saturating_mul(row)) + row
-        }
+        ReplicaQuery::Page(page) => page.read_bytes_max(),
         ReplicaQuery::Count(_) => SCAN_PAGE_BYTES_MAX,
         _ => 0,
     }

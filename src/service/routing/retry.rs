@@ -14,6 +14,8 @@
 //! changes that this node cannot see. Relies on `attempt`, and on `rpc_server` on the other node, which
 //! never routes a request.
 
+pub(crate) mod lost_attempt;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +27,7 @@ use crate::limits::{
     FORWARD_MARGIN, READ_ATTEMPT_MAX, RESHARDED_PAUSE, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX,
 };
 use tetrarch_model::{GroupId, NodeId, Reply};
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::Backoff;
 
 use super::attempt::{Attempt, AttemptResult};
@@ -113,22 +115,7 @@ pub(crate) async fn execute_routed(
     router: RequestRouter<'_>,
     mut first: Option<Routed>,
 ) -> Result<GroupResult, ServiceError> {
-    let mut retries = RetryLoop {
-        coordinator,
-        router,
-        context,
-        rotation: ReplicaRotation::default(),
-        backoff: Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX),
-        patience: 1,
-        leader_seen: None,
-        epoch_seen: 0,
-        last: None,
-        uncertain: None,
-        known_index: None,
-        is_first_refusal: true,
-        writes: false,
-        session_index: 0,
-    };
+    let mut retries = RetryLoop::new(coordinator, context, router);
     let error = match retries.run(&mut first).await {
         Ok(result) => return Ok(result),
         Err(error) => retries.mark_uncertain(error),
@@ -141,7 +128,26 @@ pub(crate) async fn execute_routed(
     }
 }
 
-impl RetryLoop<'_> {
+impl<'a> RetryLoop<'a> {
+    fn new(coordinator: &'a Coordinator, context: &'a Context, router: RequestRouter<'a>) -> Self {
+        Self {
+            coordinator,
+            router,
+            context,
+            rotation: ReplicaRotation::default(),
+            backoff: Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX),
+            patience: 1,
+            leader_seen: None,
+            epoch_seen: 0,
+            last: None,
+            uncertain: None,
+            known_index: None,
+            is_first_refusal: true,
+            writes: false,
+            session_index: 0,
+        }
+    }
+
     async fn run(&mut self, current: &mut Option<Routed>) -> Result<GroupResult, ServiceError> {
         loop {
             let Some(newest) = self.coordinator.routing_table() else {
@@ -251,7 +257,8 @@ impl RetryLoop<'_> {
         }
         self.coordinator.check_admission_by(routes, &self.context.admission)?;
         let (epoch, patience) = (self.epoch_seen, self.patience);
-        let attempt = Attempt { node, group, epoch, leader, remaining, patience };
+        let may_batch = routes.catalog.allows(Feature::ForwardBatches);
+        let attempt = Attempt { node, group, epoch, leader, remaining, patience, may_batch };
         let rejection = match attempt.run(self.coordinator, self.context, routed).await {
             AttemptResult::Done(response, reply) => {
                 if leader != Some(node) && self.shows_leader(&routed.request, node) {

@@ -17,7 +17,7 @@ use tetrarch_placement::Feature;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound};
 use super::local::{LocalExecution, execute_local};
-use super::peer_memory::{PeerMemory, query_bytes, write_bytes};
+use super::peer_memory::{PeerMemory, RequestSize, query_bytes, request_size};
 use super::read_index::read_as_follower;
 use super::shortcut::Shortcut;
 use crate::backup::limits::RELAYED_ROW_STREAMS_MAX;
@@ -26,8 +26,8 @@ use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaRes
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
 use crate::rpc_channels::{
-    self, BACKUP_READ, FORWARD, HEALTH_REPORT, PLAIN_STATUS, REPLICA_READ, STATUS, SWITCH_FREEZE,
-    SWITCH_PROGRESS, SWITCH_RECORDS, TIMELINE,
+    self, BACKUP_READ, FIRST_PAGES, FORWARD, FORWARD_BATCH, HEALTH_REPORT, PLAIN_STATUS,
+    REPLICA_READ, STATUS, SWITCH_FREEZE, SWITCH_PROGRESS, SWITCH_RECORDS, TIMELINE,
 };
 use crate::{Context, Service};
 
@@ -64,15 +64,20 @@ impl ServiceRpcServer {
         channel: Channel,
         body: Bytes,
     ) -> Result<Bytes, Rejected> {
-        // The bytes of these two replies hold a reservation of memory.
+        // The bytes of these replies hold a reservation of memory.
         if FORWARD.accepts(channel, &body) {
             return Ok(self.handle(from, FORWARD.decode_request(&body)?).await);
+        }
+        if FIRST_PAGES.accepts(channel, &body) {
+            let request = FIRST_PAGES.decode_request(&body)?;
+            return Ok(Box::pin(self.service.coordinator.serve_first_pages(request)).await);
         }
         if REPLICA_READ.accepts(channel, &body) {
             return Ok(self.replica_read(REPLICA_READ.decode_request(&body)?).await);
         }
         let coordinator = &self.service.coordinator;
         serve_calls!(from, channel, &body, {
+            FORWARD_BATCH(batch) => coordinator.execute_batch(from, batch).await,
             STATUS(()) => self.service.report(),
             PLAIN_STATUS(()) => self.service.report(),
             HEALTH_REPORT(()) => coordinator.health_report(),
@@ -101,13 +106,12 @@ impl ServiceRpcServer {
             group = %forwarded.group,
             request_id = forwarded.request_id.as_str(),
         );
-        if let GroupRequest::Propose(command) = &forwarded.request
-            && !matches!(forwarded.shortcut, Some(Shortcut::Relay(_)))
-        {
-            self.service.coordinator.groups.count_forwarded(forwarded.group, from, command);
+        let RequestSize { bytes, load } = request_size(&forwarded.request);
+        if load > 0 && !matches!(forwarded.shortcut, Some(Shortcut::Relay(_))) {
+            self.service.coordinator.groups.count_forwarded(forwarded.group, from, load);
         }
         let mut memory = PeerMemory::new(self.service.memory());
-        let response = self.execute_within(forwarded, &mut memory).instrument(span).await;
+        let response = self.execute_within(forwarded, bytes, &mut memory).instrument(span).await;
         memory.hold(FORWARD.encode_reply(&response))
     }
 
@@ -116,10 +120,10 @@ impl ServiceRpcServer {
     async fn execute_within(
         &self,
         mut forwarded: Forwarded,
+        mut bytes: usize,
         memory: &mut PeerMemory<'_>,
     ) -> Result<GroupResponse, ForwardError> {
         let clock = &self.service.coordinator.env.clock;
-        let mut bytes = write_bytes(&forwarded.request);
         let deadline = clock.now() + forwarded.remaining;
         loop {
             if bytes > MEMORY_UNRESERVED_BYTES {
@@ -173,7 +177,7 @@ impl ServiceRpcServer {
             let context = Context::new(deadline, forwarded.request_id.as_str());
             let read =
                 read_as_follower(coordinator, forwarded.group, forwarded.epoch, row_read, &context);
-            if let Some(response) = read.await {
+            if let Some(response) = Box::pin(read).await {
                 return Ok(response);
             }
         }

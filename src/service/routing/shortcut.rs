@@ -17,7 +17,7 @@ use tetrarch_placement::Feature;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::leaders::RemoteAttempt;
-use super::peer_memory::write_bytes;
+use super::peer_memory::request_size;
 use crate::Coordinator;
 use crate::keys::idempotency::large_replies;
 use crate::limits::{MEMORY_UNRESERVED_BYTES, RELAY_DISTANCE_DIVISOR};
@@ -53,7 +53,7 @@ impl Coordinator {
             return self.forward(attempt, write.encoded()).await;
         }
         if let Some(voter) = self.near_voter(attempt)
-            && write_bytes(&write.request) <= MEMORY_UNRESERVED_BYTES
+            && request_size(&write.request).bytes <= MEMORY_UNRESERVED_BYTES
         {
             let RemoteAttempt { node: to, is_repeatable, timeout, .. } = attempt;
             let relay =
@@ -100,7 +100,7 @@ impl Coordinator {
         tokio::select! {
             biased;
             Some((reply, index)) = local.wait() => {
-                self.metrics.count_forward(ForwardOutcome::Answered);
+                self.metrics.count_forwards(ForwardOutcome::Answered, 1);
                 Ok(GroupResponse::Applied { index, reply: large_replies::limit(reply)? })
             }
             result = self.forward(attempt, write.encoded()) => result,

@@ -152,7 +152,7 @@ impl LocalGroups for FakeLocalGroups {
         state.held_catalogs.get(&self.node).unwrap_or(&self.world.catalog).subscribe()
     }
 
-    fn count_forwarded(&self, _group: GroupId, _from: NodeId, _command: &Bytes) {}
+    fn count_forwarded(&self, _group: GroupId, _from: NodeId, _writes: u64) {}
 
     async fn placement(&self) -> Option<PlacementReport> {
         self.world.state.lock().placement.clone()

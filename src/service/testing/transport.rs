@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::{LinkState, World};
 use crate::ServiceRpcServer;
 use crate::routing::forward::Forwarded;
-use crate::rpc_channels::{FORWARD, REPLICA_READ};
+use crate::rpc_channels::{FORWARD, FORWARD_BATCH, REPLICA_READ};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Channel, PeerError, PeerStream, Priority, Suspects, Suspicion, Transport};
 use tetrarch_runtime::Moment;
@@ -71,7 +71,7 @@ impl Transport for FakeTransport {
         }
         let (service, link) = {
             let mut state = self.world.state.lock();
-            if channel == FORWARD.number() {
+            if channel == FORWARD.number() || channel == FORWARD_BATCH.number() {
                 state.forwards.push(to);
             }
             state.replica_reads += u64::from(channel == REPLICA_READ.number());

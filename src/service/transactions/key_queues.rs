@@ -172,17 +172,21 @@ fn declined(command: &Command) -> Option<Applied> {
 }
 
 impl LocalExecution<'_> {
+    /// Returns whether earlier commands wait for the keys of a command.
+    pub(crate) fn is_contended(&self, command: &Bytes) -> bool {
+        let (queues, group) = (&self.coordinator.transactions.queues, self.group);
+        queues.count.load(Ordering::Relaxed) > 0
+            && queues.state.lock().groups.contains_key(&group)
+            && self.keys_of(command).is_some_and(|(_, keys)| queues.has_waiter_for(group, &keys))
+    }
+
     /// Proposes a command, and again after the locks that it meets are gone.
     pub(crate) async fn propose_behind_locks(
         &self,
         command: &Bytes,
         memory: Option<&mut PeerMemory<'_>>,
     ) -> Result<Applied, ForwardError> {
-        let Self { coordinator, group, .. } = *self;
-        let queues = &coordinator.transactions.queues;
-        let is_contended = queues.count.load(Ordering::Relaxed) > 0
-            && queues.state.lock().groups.contains_key(&group)
-            && self.keys_of(command).is_some_and(|(_, keys)| queues.has_waiter_for(group, &keys));
+        let is_contended = self.is_contended(command);
         // A batch is large, and one that waits usually meets the locks of another one.
         let looks_first = !is_contended
             && Command::is_batch(command)

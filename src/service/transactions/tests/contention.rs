@@ -294,3 +294,30 @@ async fn batch_is_not_proposed_while_its_keys_are_locked() {
         proposals = proposals_of_batch => assert_eq!(proposals, 0),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn write_that_waits_for_a_lock_holds_up_no_forwarded_batch() {
+    let world = World::new();
+    let (leader, node) = (Node::start(&world, 1), Node::start(&world, 2));
+    let [(home, group), _, (locked, _)] = keys_in_order(&node);
+    let free = format!("{{{locked}}}free");
+    world.silence(Some(group));
+    // The first writes meet the lock, and the second ones their queue.
+    let writes = async |after| {
+        sleep(Duration::from_millis(after)).await;
+        let keys = [&locked, &free].into_iter().cycle().take(12);
+        for result in join_all(keys.map(|key| node.txn(all([add(key, 1)])))).await {
+            result.unwrap();
+        }
+    };
+    let release = async {
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(leader.value(&free).await.unwrap(), "12");
+        assert_eq!(node.service.coordinator.forward_queue.under_way(), 12);
+        assert_eq!(world.forwards().iter().filter(|to| **to == 1).count(), 4 + (1 + 4) + (1 + 6));
+        world.silence(None);
+    };
+    let holder = async { leader.txn(all([add(&locked, 100), add(&home, 1)])).await.unwrap() };
+    tokio::join!(Box::pin(holder), writes(10), writes(20), release);
+    assert_eq!(node.value(&locked).await.unwrap(), "112");
+}

@@ -1,5 +1,6 @@
 //! Many clients order at once from a stock that does not suffice. Each transaction counts a sale in one hot key, and
-//! writes an order to any group. No item is sold twice, and a refused order leaves nothing.
+//! writes an order to any group. No item is sold twice, and a refused order leaves nothing. Plain writes beside
+//! them are forwarded in batches, and meet their locks.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use super::{Feature, Step};
 use crate::simulation::call::Call;
 use crate::simulation::plan::pick;
 use crate::simulation::request::RequestOutcome;
+use crate::simulation::swarm::ledger::Ledger;
 use crate::simulation::swarm::user::{Dataset, Items, User, Verdict, ensure, scan};
 use crate::simulation::world::World;
 
@@ -26,8 +28,9 @@ const CLIENTS: u64 = 14;
 /// The items that are for sale in a step.
 const STOCK: u64 = 7;
 
-#[derive(Default)]
 struct Orders {
+    /// Keys of one group that no transaction locks.
+    visits: Rc<Ledger>,
     /// The acknowledged orders with their times, by the number of their item.
     sales: RefCell<BTreeMap<u64, (String, Duration)>>,
     /// The orders that certainly had no effect.
@@ -37,7 +40,9 @@ struct Orders {
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     user.create(&json!({"name": "orders"})).await?;
     user.decide(&Call::put(SOLD_PATH, "0")).await?;
-    let orders = Rc::new(Orders::default());
+    let visits =
+        Ledger::create(user, json!({"name": "visits", "layout": "ordered"}), "lww").await?;
+    let orders = Rc::new(Orders { visits, sales: RefCell::default(), refused: RefCell::default() });
     user.datasets.borrow_mut().push(Rc::clone(&orders) as _);
     Ok(orders)
 }
@@ -94,6 +99,22 @@ impl Orders {
         Ok(true)
     }
 
+    /// Sends plain writes to a node at one time. Each must get its own answer.
+    async fn write_together(&self, user: &User, node: u64) -> Verdict {
+        let touch = async |is_refused: bool| {
+            let call = match is_refused {
+                true => Call::put(SOLD_PATH, "0").header("if-none-match", "*"),
+                false => Call::patch(SOLD_PATH, &json!({"add": 0})),
+            };
+            let outcome = format!("{:?}", user.try_at(node, &call).await.map(|it| it.status));
+            let wrong = if is_refused { "Ok(2" } else { "precondition_failed" };
+            ensure!(!outcome.contains(wrong), "{call} has the answer of another write: {outcome}");
+            Ok(())
+        };
+        let visits = try_join_all((0..6).map(|_| self.visits.add(user, node, 1)));
+        tokio::try_join!(biased; visits, try_join_all([true, false].map(touch))).map(drop)
+    }
+
     async fn check_snapshot(&self, user: &User) -> Verdict {
         let (began, read) = (user.now(), async |call: &Call| user.decide(call).await);
         let items = scan("/v1/ns/orders/keys?snapshot=1&limit=1000", read).await?;
@@ -137,6 +158,7 @@ impl Feature for Orders {
             if user.rng().bool() {
                 return self.check_snapshot(user).await;
             }
+            self.write_together(user, crowded).await?;
             user.decide(&Call::patch(SOLD_PATH, &json!({"add": 0}))).await.map(drop)
         };
         let (bought, ()) = tokio::try_join!(orders, beside)?;
@@ -145,6 +167,7 @@ impl Feature for Orders {
     }
 
     async fn check(&self, user: &User) -> Verdict {
+        self.visits.check_everywhere(user, "visits").await?;
         self.check_snapshot(user).await
     }
 }
