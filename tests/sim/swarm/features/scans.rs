@@ -1,4 +1,5 @@
-//! The pages of a scan show the view of the first one, at any node and beside writes.
+//! The pages of a scan show the view of the first one, at any node and beside writes. A scan of a tag has all
+//! its keys, also among many deleted ones.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,14 +12,42 @@ use super::{Feature, Step};
 use crate::simulation::call::Call;
 use crate::simulation::plan::pick;
 use crate::simulation::swarm::ledger::Ledger;
-use crate::simulation::swarm::user::{Dataset, RETRY, User, Verdict, scan};
+use crate::simulation::swarm::user::{Dataset, RETRY, User, Verdict, ensure, scan};
+
+/// The keys that share a tag.
+const TAGGED: usize = 3;
+
+/// The keys of a queue: enough for storage to skip the deleted ones on both sides of a job.
+const JOBS: usize = 40;
 
 struct Scans(Rc<Ledger>);
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     let layout = *pick(&mut user.rng(), &["spread", "ordered"]);
     let ledger = Ledger::create(user, json!({"name": "pages", "layout": layout}), "lww").await?;
+    user.create(&json!({"name": "tagged"})).await?;
+    for number in 0..TAGGED {
+        user.decide(&Call::put(&format!("/v1/ns/tagged/keys/%7Bt%7D{number}"), "v")).await?;
+    }
     Ok(Rc::new(Scans(ledger)))
+}
+
+/// Fills a queue and deletes all jobs but one, which a scan must find.
+async fn check_queue(user: &User) -> Verdict {
+    let key = |number| format!("{{q}}{number:02}");
+    let (kept, is_refilled) = (user.rng().usize(..JOBS), user.rng().bool());
+    for is_filled in [true, false].into_iter().skip(usize::from(!is_refilled)) {
+        let write = |number| match is_filled || number == kept {
+            true => json!({"put": key(number), "value": "v"}),
+            false => json!({"delete": key(number)}),
+        };
+        let writes: Vec<_> = (0..JOBS).map(write).collect();
+        user.decide(&Call::post("/v1/ns/tagged/txn", &json!({"then": writes}))).await?;
+    }
+    let read = async |call: &Call| user.decide(call).await;
+    let jobs = scan("/v1/ns/tagged/keys?prefix=%7Bq%7D", read).await?;
+    ensure!(jobs.keys().eq([&key(kept)]), "a queue has {jobs:?} instead of job {kept}");
+    Ok(())
 }
 
 #[async_trait(?Send)]
@@ -32,8 +61,11 @@ impl Feature for Scans {
             self.0.write(user).await?;
             Ok(page)
         };
-        let items = scan("/v1/ns/pages/keys?limit=6", read).await?;
+        let items = scan("/v1/ns/pages/keys?limit=6", &read).await?;
         Dataset::check(&*self.0, &user.world, &items, began..=first_page.get().unwrap())?;
+        let tagged = scan("/v1/ns/tagged/keys?prefix=%7Bt%7D&limit=2", &read).await?;
+        ensure!(tagged.len() == TAGGED, "a scan of a tag has only {tagged:?}");
+        check_queue(user).await?;
         Ok(Step::Done)
     }
 
