@@ -23,7 +23,7 @@ use tetrarch_wire::{self as wire, NDJSON, WatchPoll};
 
 use encoding::EncodedEvent;
 pub(super) use encoding::SharedEvents;
-use sender::{FrameSender, Unsent, body_of};
+use sender::{FrameSender, TooSlow, body_of};
 
 use super::parse::accept::{Accept, Prefer};
 use super::parse::{Query, namespace_path, text_header};
@@ -130,21 +130,16 @@ async fn send_events(
     mut watch: Watch,
     is_sse: bool,
     sender: &FrameSender,
-) -> Result<(), Unsent> {
+) -> Result<(), TooSlow> {
     let memory = state.service.watch_memory();
     if is_sse {
-        sender.send(&[format!("retry: {RETRY_MS}\n\n").as_bytes()]).await?;
+        sender.send(&[format!("retry: {RETRY_MS}\n\n").as_bytes()]).await;
     }
     let mut cursor = watch.cursor();
-    loop {
-        let event = tokio::select! {
-            biased;
-            () = sender.closed() => return Ok(()),
-            event = watch.next() => event,
-        };
-        let Some(event) = event else { return Ok(()) };
+    let mut is_last = false;
+    while !is_last && let Some(event) = watch.next().await {
         let encoded = state.watch_events.encode(&state.service, watch.namespace(), event).await;
-        let is_last = encoded.is_err();
+        is_last = encoded.is_err();
         let encoded = encoded.unwrap_or_else(|_exhausted| EncodedEvent::unavailable(&cursor));
         cursor = Arc::clone(encoded.cursor());
         let [start, id, end] = encoded.json();
@@ -153,6 +148,11 @@ async fn send_events(
         let sse = [b"event: ", kind, b"\nid: ", id, b"\ndata: ", start, id, end, b"\n\n"];
         let line = [start, id, end, b"\n"];
         let parts: &[&[u8]] = if is_sse { &sse } else { &line };
+        if sender.try_send(parts) {
+            // A watch that catches up might otherwise never yield.
+            tokio::task::coop::consume_budget().await;
+            continue;
+        }
         let held_since = Instant::now();
         let release = async {
             watch.release_when_slow().await;
@@ -160,16 +160,14 @@ async fn send_events(
         };
         tokio::select! {
             biased;
-            sent = sender.send(parts) => sent?,
+            () = sender.send(parts) => {}
             () = memory.wanted_back(WatchShare::Events, held_since), if encoded.is_shared() => {
-                return Err(Unsent::TooSlow);
+                return Err(TooSlow);
             }
             never = release => return never,
         }
-        if is_last {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
 #[cfg(test)]

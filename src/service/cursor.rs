@@ -20,6 +20,9 @@ const SCAN: u8 = 0x11;
 const WATCH: u8 = 0x21;
 pub(super) const VERIFY: u8 = 0x61;
 
+/// The bytes that suffice for most cursors, so that their buffer is allocated once.
+const USUAL_BYTES: usize = 128;
+
 /// The cursor is not valid for this request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cursor is not valid for this request: {why}")]
@@ -70,17 +73,22 @@ pub(super) struct DeltaEncodedVector(Vec<(u64, u64)>);
 
 impl From<&Vector> for DeltaEncodedVector {
     fn from(vector: &Vector) -> Self {
-        let mut last = 0;
-        let step = |(group, index): (&GroupId, &u64)| {
-            let step = group.0 - last;
-            last = group.0;
-            (step, *index)
-        };
-        Self(vector.iter().map(step).collect())
+        Self::of_sorted(vector.iter().map(|(group, index)| (*group, *index)))
     }
 }
 
 impl DeltaEncodedVector {
+    /// Encodes the indexes of groups in ascending order.
+    pub(super) fn of_sorted(indexes: impl Iterator<Item = (GroupId, u64)>) -> Self {
+        let mut last = 0;
+        let step = |(group, index): (GroupId, u64)| {
+            let step = group.0.checked_sub(last).expect("the groups are in ascending order");
+            last = group.0;
+            (step, index)
+        };
+        Self(indexes.map(step).collect())
+    }
+
     /// Returns the vector; `None` when the encoding is invalid.
     pub(super) fn vector(&self) -> Option<Vector> {
         let mut last = 0u64;
@@ -168,7 +176,9 @@ pub(super) fn query_hash(parts: &[&[u8]]) -> u64 {
 }
 
 pub(super) fn seal(version: u8, cursor: &impl Serialize) -> String {
-    let bytes = postcard::to_io(cursor, vec![version]);
+    let mut bytes = Vec::with_capacity(USUAL_BYTES);
+    bytes.push(version);
+    let bytes = postcard::to_io(cursor, bytes);
     sealed_text::seal(
         bytes.expect("numbers and bytes are written into memory, which does not fail"),
     )

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt, Stream, StreamExt};
 
+use tetrarch_runtime::WhenWoken;
 use tetrarch_service::{Admission, Service, ServiceError};
 
 use super::unavailable;
@@ -109,11 +110,12 @@ impl Rights {
     /// never taken for the whole.
     fn chunks_until(
         self,
-        mut ended: Shared<BoxFuture<'static, ()>>,
+        ended: Shared<BoxFuture<'static, ()>>,
         body: Body,
     ) -> impl Stream<Item = Result<Bytes, axum::Error>> + use<> {
         let mut chunks = body.into_data_stream();
         async_stream::stream! {
+            let mut ended = WhenWoken::new(ended);
             loop {
                 let chunk = tokio::select! {
                     biased;

@@ -9,7 +9,7 @@
 //! it, or a moment later. Relies on `cursor` being the last field of an event.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -26,6 +26,11 @@ use tetrarch_wire::{self as wire, WatchRow};
 
 /// The text of an event after its cursor.
 const AFTER_CURSOR: &[u8] = b"\"}";
+
+/// The text of every bookmark before its cursor.
+static BOOKMARK: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    before_cursor(&wire::WatchEvent { kind: "bookmark".to_owned(), ..Default::default() }, 0)
+});
 
 /// The encoded changes that watches are sending, or have just sent.
 #[derive(Debug, Default)]
@@ -102,6 +107,7 @@ pub(super) struct EncodedEvent {
 /// The text of an event before its cursor.
 #[derive(Debug)]
 enum Text {
+    Bookmark,
     Own(Vec<u8>),
     Shared(Arc<SharedChange>),
 }
@@ -134,6 +140,7 @@ impl EncodedEvent {
     /// Returns the JSON text: before the cursor, the cursor, and after it.
     pub(super) fn json(&self) -> [&[u8]; 3] {
         let start = match &self.text {
+            Text::Bookmark => &*BOOKMARK,
             Text::Own(text) => text,
             Text::Shared(change) => &change.text.get().expect("it was encoded before").0,
         };
@@ -155,7 +162,7 @@ impl SharedEvents {
                 return Ok(EncodedEvent::plain("synced", None, cursor));
             }
             WatchEvent::Bookmark { cursor } => {
-                return Ok(EncodedEvent::plain("bookmark", None, cursor));
+                return Ok(EncodedEvent { kind: "bookmark", text: Text::Bookmark, cursor });
             }
             WatchEvent::End { reason, cursor } => {
                 return Ok(EncodedEvent::plain("end", Some(reason), cursor));

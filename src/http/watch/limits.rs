@@ -19,3 +19,6 @@ pub(super) const WATCH_FRAME_BYTES: usize = 32 * 1024;
 
 /// The same while the frames of all watches use up their share of the memory budget.
 pub(super) const WATCH_FRAME_BYTES_MIN: usize = 1024;
+
+/// The factor by which a frame grows when a further event does not fit.
+pub(super) const WATCH_FRAME_GROWTH: usize = 4;

@@ -12,7 +12,7 @@ use axum::response::Response;
 use tokio::time::{Instant, timeout_at};
 
 use super::encoding::EncodedEvent;
-use super::sender::{FrameSender, Unsent, body_of};
+use super::sender::{FrameSender, TooSlow, body_of};
 use crate::ApiState;
 use crate::limits::{WATCH_POLL_BYTES, WATCH_POLL_EVENTS};
 use crate::server::error::HttpError;
@@ -53,8 +53,8 @@ pub(super) async fn respond(
         let parts: Vec<&[u8]> = polled.json().flatten().collect();
         tokio::select! {
             biased;
-            sent = sender.send(&parts) => sent,
-            () = memory.wanted_back(WatchShare::Events, Instant::now()) => Err(Unsent::TooSlow),
+            () = sender.send(&parts) => Ok(()),
+            () = memory.wanted_back(WatchShare::Events, Instant::now()) => Err(TooSlow),
         }
     };
     *response.body_mut() = body_of(&state.service, permit, send);

@@ -2,39 +2,59 @@
 //!
 //! Why it exists: a connection keeps what it has taken until its client reads, and does not poll the
 //! body meanwhile. So it gets copies of small parts, and the task, which can stop at any time, holds
-//! the events. Promises: frames are charged to the memory budget until they are sent. Once their
+//! the events. Promises: a frame grows until the connection takes it, so events that are ready together
+//! share one write to the socket. Frames are charged to the memory budget until they are sent. Once their
 //! share is used up, a connection gets one short frame at a time.
 
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot, watch};
+use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::limits::{WATCH_FRAME_BYTES, WATCH_FRAME_BYTES_MIN};
+use super::limits::{WATCH_FRAME_BYTES, WATCH_FRAME_BYTES_MIN, WATCH_FRAME_GROWTH};
 use tetrarch_service::{Place, Service, WatchMemory, WatchReservation, WatchShare};
 
-/// The reason why a body was not sent completely.
+/// The client reads too slowly, and other watches need the memory of its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unsent {
-    /// The client has left.
-    Closed,
-    /// The client reads too slowly, and other watches need the memory of its events.
-    TooSlow,
-}
+pub(super) struct TooSlow;
 
 /// The sending side of a body.
 #[derive(Debug)]
 pub(super) struct FrameSender {
-    frames: mpsc::Sender<Bytes>,
+    outbox: Arc<Outbox>,
     memory: WatchMemory,
-    /// The number of frames that the connection has not sent yet.
-    unsent: Arc<watch::Sender<usize>>,
 }
 
+/// What the task shares with the connection.
+#[derive(Debug, Default)]
+struct Outbox {
+    state: Mutex<OutboxState>,
+    connection: AtomicWaker,
+    /// Notified when a frame was taken or sent.
+    progress: Notify,
+}
+
+#[derive(Debug, Default)]
+struct OutboxState {
+    /// The frame that the connection takes next, and the memory of its capacity.
+    next: Option<(Vec<u8>, WatchReservation)>,
+    /// The number of frames that the connection has taken and not sent yet.
+    unsent: usize,
+    /// Whether the body is complete, once the task has ended.
+    is_complete: Option<bool>,
+}
+
+/// A frame that the connection has taken.
 struct Frame {
     bytes: Vec<u8>,
-    unsent: Arc<watch::Sender<usize>>,
+    outbox: Arc<Outbox>,
     _reserved: WatchReservation,
 }
 
@@ -46,47 +66,110 @@ impl AsRef<[u8]> for Frame {
 
 impl Drop for Frame {
     fn drop(&mut self) {
-        self.unsent.send_modify(|frames| *frames -= 1);
+        self.outbox.state.lock().unsent -= 1;
+        self.outbox.progress.notify_one();
     }
 }
 
-/// Returns the body that a task sends. If the task fails, the body breaks off.
+/// Ends the body when it is dropped, which a panic of the task does too.
+struct BodyEnd {
+    outbox: Arc<Outbox>,
+    is_complete: bool,
+}
+
+impl Drop for BodyEnd {
+    fn drop(&mut self) {
+        self.outbox.state.lock().is_complete = Some(self.is_complete);
+        self.outbox.connection.wake();
+    }
+}
+
+struct WatchBody {
+    outbox: Arc<Outbox>,
+    permit: Option<Place>,
+    _task: AbortOnDropHandle<()>,
+}
+
+impl HttpBody for WatchBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<hyper::body::Frame<Bytes>>>> {
+        let Self { outbox, permit, .. } = self.get_mut();
+        let mut state = outbox.state.lock();
+        if let Some((bytes, reserved)) = state.next.take() {
+            state.unsent += 1;
+            drop(state);
+            outbox.progress.notify_one();
+            let frame = Frame { bytes, outbox: Arc::clone(outbox), _reserved: reserved };
+            return Poll::Ready(Some(Ok(hyper::body::Frame::data(Bytes::from_owner(frame)))));
+        }
+        let Some(is_complete) = state.is_complete else {
+            outbox.connection.register(cx.waker());
+            return Poll::Pending;
+        };
+        let breaks_off = permit.take().is_some() && !is_complete;
+        Poll::Ready(breaks_off.then(|| Err(io::Error::other("the watch was cut off"))))
+    }
+}
+
+/// Returns the body that a task sends. If the task fails, the body breaks off. Dropping the body ends the task.
 pub(super) fn body_of<F>(
     service: &Service,
     permit: Place,
     send: impl FnOnce(FrameSender) -> F,
 ) -> Body
 where
-    F: Future<Output = Result<(), Unsent>> + Send + 'static,
+    F: Future<Output = Result<(), TooSlow>> + Send + 'static,
 {
-    let (frames, mut received) = mpsc::channel(1);
-    let (end, ended) = oneshot::channel();
-    let memory = service.watch_memory().clone();
-    let sending = send(FrameSender { frames, memory, unsent: Arc::default() });
+    let (outbox, memory) = (Arc::<Outbox>::default(), service.watch_memory().clone());
+    let sending = send(FrameSender { outbox: Arc::clone(&outbox), memory });
+    let mut end = BodyEnd { outbox: Arc::clone(&outbox), is_complete: false };
     // The watch itself ends when the node stops, and tells its client.
-    service.env().tasks.spawn_to_end("watch sender", async move {
-        // Without a receiver the client has left.
-        end.send(sending.await).unwrap_or_default();
+    let task = service.env().tasks.spawn_to_end("watch sender", async move {
+        end.is_complete = sending.await.is_ok();
+        drop(end);
     });
-    Body::from_stream(async_stream::stream! {
-        while let Some(frame) = received.recv().await {
-            yield Ok(frame);
-        }
-        drop(permit);
-        if let Err(unsent) = ended.await.unwrap_or(Err(Unsent::Closed)) {
-            yield Err(std::io::Error::other(format!("the watch was cut off: {unsent:?}")));
-        }
-    })
+    Body::new(WatchBody { outbox, permit: Some(permit), _task: AbortOnDropHandle::new(task) })
 }
 
 impl FrameSender {
+    /// Adds all parts to the next frame, if it has room for them. Returns whether it did.
+    pub(super) fn try_send(&self, parts: &[&[u8]]) -> bool {
+        let mut state = self.outbox.state.lock();
+        let (used, capacity) =
+            state.next.as_ref().map_or((0, 0), |(bytes, _)| (bytes.len(), bytes.capacity()));
+        let needed = used + parts.iter().map(|part| part.len()).sum::<usize>();
+        if needed > WATCH_FRAME_BYTES {
+            return false;
+        }
+        if needed > capacity {
+            let capacity = (capacity * WATCH_FRAME_GROWTH).clamp(needed, WATCH_FRAME_BYTES);
+            let Some(reserved) = self.memory.try_reserve(WatchShare::Frames, capacity) else {
+                return false;
+            };
+            let mut bytes = state.next.take().map(|(bytes, _)| bytes).unwrap_or_default();
+            bytes.reserve_exact(capacity - used);
+            state.next = Some((bytes, reserved));
+        }
+        if let Some((bytes, _)) = &mut state.next {
+            parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        }
+        drop(state);
+        self.outbox.connection.wake();
+        true
+    }
+
     /// Sends the parts one after the other. If the future is dropped, only some bytes are sent.
-    pub(super) async fn send(&self, parts: &[&[u8]]) -> Result<(), Unsent> {
+    pub(super) async fn send(&self, parts: &[&[u8]]) {
         let mut remaining: usize = parts.iter().map(|part| part.len()).sum();
         let (mut parts, mut part) = (parts.iter(), &[][..]);
         while remaining > 0 {
-            let place = self.frames.reserve().await.map_err(|_closed| Unsent::Closed)?;
-            let (length, reserved) = self.reserve(remaining).await?;
+            self.wait_until(|state| state.next.is_none()).await;
+            let (length, reserved) = self.reserve(remaining).await;
             let mut bytes = Vec::with_capacity(length);
             while bytes.len() < length {
                 if part.is_empty() {
@@ -97,31 +180,25 @@ impl FrameSender {
                 part = rest;
             }
             remaining -= length;
-            self.unsent.send_modify(|frames| *frames += 1);
-            let unsent = Arc::clone(&self.unsent);
-            place.send(Bytes::from_owner(Frame { bytes, unsent, _reserved: reserved }));
+            self.outbox.state.lock().next = Some((bytes, reserved));
+            self.outbox.connection.wake();
         }
-        Ok(())
     }
 
     /// Returns the length of the next frame, and its memory.
-    async fn reserve(&self, remaining: usize) -> Result<(usize, WatchReservation), Unsent> {
+    async fn reserve(&self, remaining: usize) -> (usize, WatchReservation) {
         let length = remaining.min(WATCH_FRAME_BYTES);
         if let Some(reserved) = self.memory.try_reserve(WatchShare::Frames, length) {
-            return Ok((length, reserved));
+            return (length, reserved);
         }
-        let mut unsent = self.unsent.subscribe();
-        tokio::select! {
-            biased;
-            () = self.closed() => return Err(Unsent::Closed),
-            _ = unsent.wait_for(|frames| *frames == 0) => {}
-        }
+        self.wait_until(|state| state.unsent == 0).await;
         let length = remaining.min(WATCH_FRAME_BYTES_MIN);
-        Ok((length, self.memory.charge(WatchShare::Frames, length)))
+        (length, self.memory.charge(WatchShare::Frames, length))
     }
 
-    /// Completes when the client has left. Cancel-safe.
-    pub(super) async fn closed(&self) {
-        self.frames.closed().await;
+    async fn wait_until(&self, condition: fn(&OutboxState) -> bool) {
+        while !condition(&self.outbox.state.lock()) {
+            self.outbox.progress.notified().await;
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of watches over HTTP.
 
+mod frames;
 mod memory;
 
 use std::time::Duration;

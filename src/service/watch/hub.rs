@@ -63,6 +63,15 @@ pub(crate) struct WatchHub {
     ticking: AtomicBool,
 }
 
+/// Closes the hub when the tasks of the node stop, so that not every watch has to wait for that.
+struct CloseOnDrop(Arc<WatchHub>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
 /// A followed group.
 #[derive(Debug)]
 pub(super) struct FollowedGroup {
@@ -75,6 +84,8 @@ pub(super) struct FollowedGroup {
     pub(super) is_lagging: watch::Sender<bool>,
     /// The number of watches that need the group.
     pub(super) users: AtomicUsize,
+    /// The index at which the minimum epoch of the local replica was last recorded.
+    epoch_noted_at: AtomicU64,
 }
 
 /// The bookmark that all idle watches share.
@@ -158,6 +169,9 @@ impl WatchHub {
     /// Ends all watches, each with its cursor, and refuses new ones.
     pub(crate) fn close(&self) {
         self.closing.cancel();
+        for sender in &self.ticks {
+            sender.send_modify(|_| {});
+        }
     }
 
     /// Registers a watch, unless its user has its share of them.
@@ -202,7 +216,7 @@ impl WatchHub {
         {
             let found = found?;
             if !found.changes.is_empty() {
-                self.reader.note_local_replica(group);
+                self.note_epoch(group, found.upto);
             } else if found.applied <= after {
                 // The follower may have bypassed the replica.
                 return Ok(buffered().ok().filter(|ahead| ahead.upto > after).unwrap_or(found));
@@ -212,12 +226,25 @@ impl WatchHub {
         buffered()
     }
 
+    /// Records the minimum epoch of the local replica for its changes up to an index, once for all watches.
+    fn note_epoch(&self, group: GroupId, up_to: u64) {
+        let followed = self.groups.lock().get(&group).cloned();
+        let noted_at = followed.as_ref().map(|followed| &followed.epoch_noted_at);
+        if noted_at.is_none_or(|at| at.load(Ordering::SeqCst) < up_to)
+            && self.reader.note_local_replica(group).is_some()
+            && let Some(noted_at) = noted_at
+        {
+            noted_at.fetch_max(up_to, Ordering::SeqCst);
+        }
+    }
+
     fn start_ticking(self: &Arc<Self>) {
         if self.ticking.swap(true, Ordering::SeqCst) {
             return;
         }
-        let hub = Arc::clone(self);
+        let closer = CloseOnDrop(Arc::clone(self));
         self.env.tasks.spawn("watch ticks", async move {
+            let hub = &closer.0;
             let phases = u32::try_from(hub.ticks.len()).unwrap_or(1);
             let newest =
                 |catalog: &Option<Arc<Catalog>>| catalog.as_ref().map(|it| it.newest_group());
@@ -397,6 +424,7 @@ impl WatchRegistration {
                 confirmation: Mutex::default(),
                 is_lagging: watch::Sender::new(false),
                 users: AtomicUsize::new(0),
+                epoch_noted_at: AtomicU64::new(0),
             });
             let following = follow(Arc::clone(&self.hub), Arc::clone(&followed));
             self.hub.env.tasks.spawn("watch follower", following);

@@ -65,6 +65,12 @@ impl<T> WatchIndex<T> {
         }
     }
 
+    /// Returns the number of watches with exactly this prefix.
+    pub(super) fn count(&self, namespace: NamespaceId, prefix: &Bytes) -> usize {
+        let watches = self.namespaces.get(&namespace).and_then(|all| all.watches.get(prefix));
+        watches.map_or(0, BTreeMap::len)
+    }
+
     /// Returns whether there are no watches.
     pub(super) fn is_empty(&self) -> bool {
         self.namespaces.is_empty()

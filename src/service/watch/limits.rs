@@ -1,4 +1,4 @@
-//! Limits of the confirmation and of the memory of watches.
+//! Limits of the confirmation, of the pace and of the memory of watches.
 
 use std::time::Duration;
 
@@ -27,3 +27,12 @@ pub(super) const WATCH_SEEK_BYTES: usize = crate::limits::WATCH_READ_BYTES + 102
 /// The timeout of one such read. It is short, so that the client gets bookmarks meanwhile, but
 /// outlasts the waits at a local replica that lags: one for the changes and one for their epoch.
 pub(super) const WATCH_SEEK_ATTEMPT_MAX: Duration = Duration::from_secs(2);
+
+/// The number of watches of one prefix at one node from which their reads are spaced.
+pub(super) const WATCH_PACE_WATCHES_MIN: usize = 32;
+
+/// What each of them adds to the time between two reads: a few times the cost of a write to a socket.
+pub(super) const WATCH_PACE_PER_WATCH: Duration = Duration::from_micros(50);
+
+/// The longest such time.
+pub(super) const WATCH_PACE_MAX: Duration = Duration::from_millis(25);

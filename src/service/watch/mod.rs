@@ -21,6 +21,7 @@ mod hub;
 mod index;
 pub(crate) mod limits;
 mod memory;
+mod pace;
 mod position;
 mod wakeup;
 mod watcher;
@@ -263,7 +264,9 @@ fn start_watch(
         query_context: Arc::clone(&service.query_context),
         registration,
         namespace,
+        prefix,
         notifier,
+        pace: pace::Pace::default(),
         position,
         initial,
         queue: VecDeque::new(),

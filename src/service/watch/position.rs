@@ -122,12 +122,11 @@ impl Position {
 
     /// Returns the cursor of this position.
     pub(super) fn cursor(&self, namespace: &NamespaceGroups) -> WatchCursor {
-        let vector: Vector =
-            namespace.groups.iter().map(|group| (*group, self.of_group(*group))).collect();
+        let indexes = namespace.groups.iter().map(|group| (*group, self.of_group(*group)));
         let parts = self.parts.iter().map(|(group, (index, seq))| (*group, *index, *seq));
         WatchCursor {
             scope: namespace.scope(),
-            at: DeltaEncodedVector::from(&vector),
+            at: DeltaEncodedVector::of_sorted(indexes),
             parts: parts.collect(),
             initial: self.initial.clone(),
         }

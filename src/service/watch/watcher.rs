@@ -39,6 +39,7 @@ use super::handover::Handover;
 use super::hub::{IdleBookmark, WatchHub, WatchRegistration};
 use super::limits::{WATCH_HOLD_MAX, WATCH_SEEK_ATTEMPT_MAX, WATCH_SEEK_BYTES};
 use super::memory::{WatchReservation, WatchShare};
+use super::pace::Pace;
 use super::position::Position;
 use super::{continue_scan, scan_of};
 
@@ -59,7 +60,10 @@ pub struct Watch {
     pub(super) namespace: NamespaceGroups,
     pub(super) filter: Filter,
     pub(super) bounds: (Bytes, Bytes),
+    /// The prefix by which the hub finds the watch.
+    pub(super) prefix: Bytes,
     pub(super) notifier: Arc<ChangeNotifier>,
+    pub(super) pace: Pace,
     pub(super) ticks: watch::Receiver<Option<Arc<IdleBookmark>>>,
     pub(super) position: Position,
     /// The scan of the initial state, until that is delivered.
@@ -100,9 +104,8 @@ enum QueuedKind {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let prefix = self.filter.range.shared_prefix();
         let mut index = self.registration.hub.index.write();
-        index.remove(self.namespace.id, &prefix, self.registration.id);
+        index.remove(self.namespace.id, &self.prefix, self.registration.id);
     }
 }
 
@@ -114,8 +117,7 @@ impl Watch {
             if self.ended {
                 return None;
             }
-            let hub = Arc::clone(&self.registration.hub);
-            if hub.closing.is_cancelled() || hub.env.tasks.is_stopping() {
+            if self.registration.hub.closing.is_cancelled() {
                 return Some(self.end(EndReason::NodeStopping));
             }
             if self.ticks.has_changed().unwrap_or(false) {
@@ -128,7 +130,7 @@ impl Watch {
                 self.position.reach(group, up_to);
             }
             if self.initial.is_some() {
-                if let Some(event) = self.read_initial().await {
+                if let Some(event) = Box::pin(self.read_initial()).await {
                     return Some(event);
                 }
                 continue;
@@ -140,22 +142,27 @@ impl Watch {
                     None => continue,
                 }
             }
+            if self.pace.is_drained && !self.notifier.is_empty() {
+                self.wait_for_turn().await;
+            }
             if let Some((group, entries)) = self.notifier.take(self.last_group) {
                 self.last_group = group;
                 // Other watches may be in the children of its groups already, or still in their parents.
                 if self.namespace.groups.binary_search(&group).is_err() {
                     continue;
                 }
+                let hub = Arc::clone(&self.registration.hub);
                 if let Some(reason) = self.read_changes(&hub, group, entries).await {
                     return Some(self.end(reason));
                 }
                 continue;
             }
+            self.pace.is_drained = true;
+            // The hub also ticks when it closes.
             tokio::select! {
+                biased;
                 () = self.notifier.notified() => {}
                 _ = self.ticks.changed() => { self.ticks.mark_changed(); }
-                () = hub.closing.cancelled() => {}
-                () = hub.env.tasks.stopping() => {}
             }
         }
     }
@@ -326,7 +333,7 @@ impl Watch {
                 row: Some(row),
                 previous: None,
                 initial: true,
-                cursor: Arc::from(""),
+                cursor: Arc::default(),
             };
             self.queue.push_back(Queued { event, kind: QueuedKind::Initial { edge } });
         }
@@ -353,24 +360,24 @@ impl Watch {
         entries: EntryRange,
     ) -> Option<EndReason> {
         let after = self.position.of_group(group).max(entries.first.saturating_sub(1));
-        let (from, to) = self.bounds.clone();
-        let local = hub.read(group, after, &from, &to, WATCH_READ_BYTES);
+        let local = hub.read(group, after, &self.bounds.0, &self.bounds.1, WATCH_READ_BYTES);
         let (changes, up_to, applied) = match local {
             Ok(found) if found.applied >= entries.last || found.upto > after => {
                 (found.changes, found.upto, found.applied)
             }
             // The local history is trimmed, or the local replica lags behind the notification.
-            Ok(_) | Err(HistoryTrimmed { .. }) => match self.seek(hub, group, after, entries).await
-            {
-                Ok(found) => (found.changes, found.upto, found.applied),
-                Err(None) => {
-                    self.reserved = None;
-                    self.notifier.notify(group, entries);
-                    tokio::time::sleep(REPLICA_READ_RETRY).await;
-                    return None;
+            Ok(_) | Err(HistoryTrimmed { .. }) => {
+                match Box::pin(self.seek(hub, group, after, entries)).await {
+                    Ok(found) => (found.changes, found.upto, found.applied),
+                    Err(None) => {
+                        self.reserved = None;
+                        self.notifier.notify(group, entries);
+                        tokio::time::sleep(REPLICA_READ_RETRY).await;
+                        return None;
+                    }
+                    Err(reason) => return reason,
                 }
-                Err(reason) => return reason,
-            },
+            }
         };
         self.seeking_since = None;
         self.read_at = Instant::now();
@@ -469,7 +476,7 @@ impl Watch {
             row: row(&change.after)?,
             previous: if self.filter.previous { row(&change.before)? } else { None },
             initial: false,
-            cursor: Arc::from(""),
+            cursor: Arc::default(),
         }))
     }
 }

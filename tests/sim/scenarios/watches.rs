@@ -191,13 +191,15 @@ pub(super) async fn open(cluster: &Cluster, node: u64, since: &str) -> Result<Bo
     }
 }
 
-/// Returns the next event that is not a bookmark, if there is one within this time.
+/// Returns the next event that is not a bookmark, if there is one within this time. No other may share its frame.
 pub(super) async fn event_within(time: Duration, body: &mut BodyDataStream) -> Option<Value> {
     let next = async {
         loop {
-            let event: Value =
-                serde_json::from_slice(&body.next().await.unwrap().unwrap()).unwrap();
-            if event["type"] != "bookmark" {
+            let frame = body.next().await.unwrap().unwrap();
+            let all = serde_json::Deserializer::from_slice(&frame).into_iter::<Value>();
+            let mut events = all.map(Result::unwrap).filter(|event| event["type"] != "bookmark");
+            if let Some(event) = events.next() {
+                assert_eq!(events.next(), None);
                 return event;
             }
         }

@@ -12,13 +12,13 @@ use tetrarch_runtime::metrics::Metrics;
 use tetrarch_service::testing::World;
 use tetrarch_service::{Service, WatchShare};
 
-struct Node {
-    service: Service,
+pub(super) struct Node {
+    pub(super) service: Service,
     router: HttpService,
 }
 
 impl Node {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (service, options) = (World::new().service(1, true), HttpOptions::default());
         let router = router(service.clone(), &Metrics::default(), axum::Router::new(), options);
         Self { service, router }
@@ -33,21 +33,21 @@ impl Node {
     }
 }
 
-async fn open(node: &Node, query: &str, (name, value): (&str, &str)) -> BodyDataStream {
+pub(super) async fn open(node: &Node, query: &str, (name, value): (&str, &str)) -> BodyDataStream {
     let request = Request::get(format!("{WATCH}?{query}")).header(name, value);
     let response = node.send(request, "").await;
     response.into_body().into_data_stream()
 }
 
-/// Reads an NDJSON stream up to its next change.
-async fn next_change(frames: &mut BodyDataStream) -> Value {
+/// Reads an NDJSON stream up to the frame with its next change.
+pub(super) async fn next_change(frames: &mut BodyDataStream) -> Value {
     loop {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
             line.extend_from_slice(&frames.next().await.unwrap().unwrap());
         }
-        let event: Value = serde_json::from_slice(&line).unwrap();
-        if event["type"] != "bookmark" {
+        let events = serde_json::Deserializer::from_slice(&line).into_iter::<Value>();
+        if let Some(event) = events.map(Result::unwrap).find(|event| event["type"] != "bookmark") {
             return event;
         }
     }
