@@ -6,6 +6,8 @@
 //! connection of a client that reads nothing is closed after a time. Deleting a prefix needs an
 //! explicit confirmation.
 
+mod items;
+
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
@@ -15,17 +17,17 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use serde::Serialize;
 
+use self::items::{JsonItem, JsonPage};
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use tetrarch_service::{
-    CursorRoom, ErrorCode, Item, KeyRange, Place, ReadMode, RowFields, ScanRequest, ScanStream,
-    Session, SessionOrigin,
+    CursorRoom, ErrorCode, KeyRange, Place, ReadMode, RowFields, ScanRequest, ScanStream, Session,
+    SessionOrigin,
 };
 use tetrarch_wire::{
-    ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage,
-    StreamError,
+    ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanPage, StreamError,
 };
 
-use super::keys::envelope::{envelope, json, text_or_64};
+use super::keys::envelope::json;
 use super::parse::accept::Accept;
 use super::parse::{Query, namespace_path, text_header};
 use super::server::error::HttpError;
@@ -105,9 +107,8 @@ pub(super) async fn list(
         service.shorten_cursor(&namespace, request, &mut scanned, room, context()).boxed().await;
     }
     let link = scanned.next.as_ref().and_then(|next| link(&parts, next));
-    let page = ScanPage {
-        items: Some(scanned.items.iter().map(scan_item).collect()),
-        count: None,
+    let page = JsonPage {
+        items: scanned.items.iter().map(JsonItem).collect(),
         next: scanned.next,
         view: with_origin(scanned.view.clone(), service.session_origin()),
     };
@@ -195,23 +196,6 @@ pub(super) fn room_in_link(
     cursor_room(parts, session_bytes + link(parts, "").map_or(0, |link| link.len()))
 }
 
-fn scan_item(item: &Item) -> ScanItem {
-    match item {
-        Item::Folded { prefix } => {
-            let (prefix, prefix64) = text_or_64(prefix);
-            ScanItem::Name(ScanName { prefix, prefix64, ..ScanName::default() })
-        }
-        Item::Key { key, row: None, .. } => {
-            let (key, key64) = text_or_64(key);
-            ScanItem::Name(ScanName { key, key64, ..ScanName::default() })
-        }
-        Item::Key { key, group, row: Some(row) } => {
-            // If only the metadata is requested, the row was read without its value.
-            ScanItem::Row(Box::new(envelope(key, *group, row, true)))
-        }
-    }
-}
-
 /// Appends a value as one line of JSON.
 pub(super) fn line<T: Serialize>(to: &mut Vec<u8>, value: &T) {
     serde_json::to_writer(&mut *to, value).expect("wire types are written into memory");
@@ -243,7 +227,7 @@ fn lines(
                     count += items.len() as u64;
                     let mut text = JsonText::default();
                     for item in items {
-                        text.line(&scan_item(&item));
+                        text.line(&JsonItem(&item));
                     }
                     text.held(&mut memory)
                 }

@@ -69,6 +69,6 @@ pub use rebalance::{
 };
 pub use recovery::OnlyNode;
 pub use resharding::{GroupCount, Lineage, Operation, ReshardCommand, Resharding};
-pub use slots::{SlotTable, ranges, slot_of};
+pub use slots::{SlotTable, ranges, slot_of, tagged_prefix};
 pub use tolerance::{FaultTolerance, GroupVoters, ZoneTolerance, weakest_voters};
 pub use topology::{LinkMode, SiteLink, Topology};

@@ -44,12 +44,20 @@ const SHORT_BYTES: usize = 128;
 /// Returns the part between the first `{` and the next `}` if it is not empty, otherwise the whole
 /// key.
 fn partition_key(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
-    let (_, rest) = key.split_at(open + 1);
-    match rest.iter().position(|&byte| byte == b'}') {
-        None | Some(0) => key,
-        Some(close) => rest.split_at(close).0,
-    }
+    tag_bounds(key).and_then(|(first, close)| key.get(first..close)).unwrap_or(key)
+}
+
+/// Returns a key up to the `}` of its tag, if it has one. In a spread namespace all keys with that
+/// prefix have one slot.
+pub fn tagged_prefix(key: &[u8]) -> Option<&[u8]> {
+    key.get(..=tag_bounds(key)?.1)
+}
+
+/// Returns the positions of the first byte of a tag and of its `}`.
+fn tag_bounds(key: &[u8]) -> Option<(usize, usize)> {
+    let first = key.iter().position(|&byte| byte == b'{')? + 1;
+    let length = key.get(first..)?.iter().position(|&byte| byte == b'}')?;
+    (length > 0).then_some((first, first + length))
 }
 
 /// Returns the slots of groups 1 to `groups`: contiguous ranges of equal size, in order.

@@ -101,6 +101,11 @@ impl QueryContext {
         let wanted = |catalog: &Option<Arc<Catalog>>| {
             catalog.as_ref().is_some_and(|c| c.is_founded() && c.epoch >= epoch)
         };
+        if let known @ Some(catalog) = &*watch.borrow()
+            && wanted(known)
+        {
+            return Ok(Arc::clone(catalog));
+        }
         let timeout = deadline.since(self.env.clock.now());
         let found = tokio::select! {
             found = tokio::time::timeout(timeout, watch.wait_for(wanted)) => {

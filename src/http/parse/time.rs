@@ -4,6 +4,7 @@
 //! one unit of `ms`, `s`, `m` and `h`, which clients of every release read. An instant out of range
 //! is shown as the end of the range, since instants are for people.
 
+use std::ops::Range;
 use std::time::{Duration, UNIX_EPOCH};
 
 use httpdate::HttpDate;
@@ -43,12 +44,32 @@ pub(in super::super) fn duration_text(time: Duration) -> String {
 
 /// Formats milliseconds since 1970 as RFC 3339.
 pub(in super::super) fn rfc3339(ms: u64) -> String {
+    with_rfc3339(ms, str::to_owned)
+}
+
+/// Passes that text to a function, without an allocation.
+pub(in super::super) fn with_rfc3339<T>(ms: u64, read: impl FnOnce(&str) -> T) -> T {
     let ms = ms.min(LAST_SECOND * 1000 + 999);
     let instant = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(ms);
-    let (year, month, day) = (instant.year(), u8::from(instant.month()), instant.day());
+    let (year, month, day) = instant.to_calendar_date();
     // The library's own format of RFC 3339 leaves out trailing zeros of the fraction.
     let (hour, minute, second, part) = instant.to_hms_milli();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{part:03}Z")
+    // `format!` would take longer than all the rest of an envelope.
+    let mut text = *b"0000-00-00T00:00:00.000Z";
+    let mut write = |places: Range<usize>, mut number: u32| {
+        for digit in text.get_mut(places).unwrap_or_default().iter_mut().rev() {
+            *digit += (number % 10) as u8;
+            number /= 10;
+        }
+    };
+    write(0..4, year.unsigned_abs());
+    write(5..7, u8::from(month).into());
+    write(8..10, day.into());
+    write(11..13, hour.into());
+    write(14..16, minute.into());
+    write(17..19, second.into());
+    write(20..23, part.into());
+    read(std::str::from_utf8(&text).expect("digits are UTF-8"))
 }
 
 /// Returns milliseconds since 1970 as an HTTP date, which has whole seconds only.

@@ -118,3 +118,25 @@ async fn a_prefix_is_deleted_only_with_a_confirmation() {
     assert_eq!((answer.status, &answer.body[..]), (200, &br#"{"deleted":2}"#[..]));
     assert_eq!(get(&api, "fields=count").await["count"], 4);
 }
+
+#[tokio::test(start_paused = true)]
+async fn items_have_the_text_of_envelopes() {
+    let api = filled().await;
+    api.request("PUT", "/v1/ns/default/keys/b?ttl=1h", "\"\0\n").await;
+    let mut envelopes = Vec::new();
+    let service = &api.service;
+    let deadline = service.env().clock.now() + std::time::Duration::from_secs(1);
+    let (request, context) =
+        (super::ScanRequest::default(), tetrarch_service::Context::new(deadline, "test"));
+    for item in service.scan("default", request, 10, None, context).await.unwrap().items {
+        let tetrarch_service::Item::Key { key, group, row: Some(row) } = item else {
+            panic!("{item:?}")
+        };
+        envelopes.push(crate::keys::envelope::envelope(&key, group, &row, true));
+    }
+    assert!(envelopes.iter().any(|envelope| envelope.lease.is_some()));
+    let body = api.request("GET", "/v1/ns/default/keys", "").await.body;
+    let mut page: super::ScanPage = serde_json::from_slice(&body).unwrap();
+    page.items = Some(envelopes.into_iter().map(|it| super::ScanItem::Row(Box::new(it))).collect());
+    assert_eq!(body, serde_json::to_string(&page).unwrap());
+}

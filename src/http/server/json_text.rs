@@ -46,6 +46,12 @@ struct Escapes {
 }
 
 impl Formatter for &mut Escapes {
+    fn begin_object<W: ?Sized + Write>(&mut self, writer: &mut W) -> io::Result<()> {
+        // The two quotes of each ETag would otherwise make every long list a packed text.
+        self.count = self.count.saturating_sub(2);
+        CompactFormatter.begin_object(writer)
+    }
+
     fn write_char_escape<W: ?Sized + Write>(
         &mut self,
         writer: &mut W,

@@ -34,6 +34,7 @@ pub(super) struct Links {
     directions: BTreeMap<(NodeId, NodeId), Arc<Link>>,
     /// One for each pair of nodes, the lower id first.
     backlogs: BTreeMap<(NodeId, NodeId), Backlog>,
+    messages_sent: u64,
 }
 
 impl Links {
@@ -93,6 +94,11 @@ impl MemoryNetwork {
         self.link((from, to)).state.lock().bytes_sent
     }
 
+    /// Returns the number of requests, replies and messages of streams between all nodes so far.
+    pub fn messages_sent(&self) -> u64 {
+        self.inner.lock().links.messages_sent
+    }
+
     fn link(&self, direction: (NodeId, NodeId)) -> Arc<Link> {
         Arc::clone(self.inner.lock().links.directions.entry(direction).or_default())
     }
@@ -108,6 +114,7 @@ impl MemoryNetwork {
         traffic: Traffic,
         bytes: usize,
     ) {
+        self.inner.lock().links.messages_sent += 1;
         let link = self.link(direction);
         if link.state.lock().bytes_per_s.is_none() {
             link.state.lock().send(bytes);

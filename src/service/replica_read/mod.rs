@@ -3,12 +3,16 @@
 //! ```text
 //!   scan, watch ---> ReplicaReader ---> serve_query   the local replica
 //!                        '---> REPLICA_READ ---> serve_query   another node's replica
+//!   scan ---> first_pages ---> FIRST_PAGES         several replicas of one node
 //! ```
 //!
 //! Promises: a response is never older than the query requires. A replica whose history is trimmed
 //! too far does not end the search while another one may have it. Relies on the catalog for the
 //! replicas of a group.
 
+mod cover;
+pub(super) mod first_pages;
+pub(super) mod limits;
 mod local_reader;
 pub(super) mod messages;
 pub(super) mod namespace_groups;
@@ -23,8 +27,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
+use crate::limits::SCAN_PAGE_BYTES_MAX;
 use tetrarch_model::GroupId;
+use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Moment;
+use tetrarch_runtime::limits::KEY_BYTES_MAX;
 
 pub use local_reader::LocalReader;
 pub use messages::RowFields;
@@ -116,6 +123,13 @@ pub(super) async fn read_page(
 }
 
 impl PageQuery {
+    /// Returns the most bytes of the rows that the query reads.
+    pub(super) fn read_bytes_max(&self) -> usize {
+        let value = if self.fields == RowFields::Keys { 0 } else { VALUE_BYTES_MAX };
+        let row = KEY_BYTES_MAX + value;
+        self.bytes_max.min(SCAN_PAGE_BYTES_MAX).min(self.limit.saturating_mul(row)) + row
+    }
+
     /// Returns a query for the first key of a range, in a state that has at least this index.
     pub(super) fn of_keys((from, to): (Bytes, Bytes), at_least: u64) -> Self {
         let (limit, bytes_max, fields) = (1, 1, RowFields::Keys);

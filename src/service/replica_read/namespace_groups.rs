@@ -7,6 +7,7 @@ use crate::error::ServiceError;
 use crate::resharding::TagGroups;
 use crate::restore::missing_namespace;
 use crate::routing::route::eventual;
+use crate::scan::KeyRange;
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
 use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of};
 
@@ -25,7 +26,7 @@ pub(crate) struct NamespaceGroups {
     pub(crate) recorded_since: u64,
     /// Whether a transaction may have keys of several of the groups.
     pub(crate) has_intents: bool,
-    /// The only slot of an ordered namespace.
+    /// The only slot of an ordered namespace, or of a tag.
     pub(crate) slot: Option<Slot>,
     pub(crate) tags: TagGroups,
     pub(crate) cluster: u64,
@@ -72,6 +73,16 @@ impl NamespaceGroups {
             cluster: catalog.cluster.0,
             epoch: catalog.epoch,
         }
+    }
+
+    /// Returns the part of a spread namespace that has the keys of a range, if they all have one tag.
+    pub(crate) fn of_tag(&self, catalog: &Catalog, range: &KeyRange) -> Option<Self> {
+        let slot = self.tags.slot(range.tagged_prefix()?);
+        catalog
+            .namespace(&self.name)
+            .filter(|it| it.id == self.id && it.layout == Layout::Spread)?;
+        let group = catalog.group_of(slot)?;
+        Some(Self { groups: vec![group], slot: Some(slot), ..self.clone() })
     }
 
     pub(crate) fn scope(&self) -> CursorScope {

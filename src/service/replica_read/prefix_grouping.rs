@@ -116,7 +116,8 @@ impl<'a> ReplicaPageBuilder<'a> {
 
     /// Adds rows to the page; returns false once it is full.
     fn take(&mut self, rows: Vec<(Bytes, Bytes)>) -> bool {
-        let mut folded_any = false;
+        let (mut folded_any, mut full) = (false, false);
+        self.response.items.reserve(rows.len());
         for (key, row) in rows {
             let folded = self.query.grouping.as_ref().and_then(|grouping| grouping.of(&key));
             let item = match folded {
@@ -129,17 +130,19 @@ impl<'a> ReplicaPageBuilder<'a> {
                 }
                 None => PageItem { key, row: Some(row) },
             };
-            let full = self.response.items.len() >= self.query.limit
+            full = self.response.items.len() >= self.query.limit
                 || (self.bytes >= self.query.bytes_max && !self.response.items.is_empty());
             if full {
-                return false;
+                break;
             }
             self.bytes += item.key.len() + item.row.as_ref().map_or(0, Bytes::len) + ITEM_OVERHEAD;
-            self.edge = edge_after(&item, self.query.reverse);
             self.response.items.push(item);
         }
+        if let Some(last) = self.response.items.last() {
+            self.edge = edge_after(last, self.query.reverse);
+        }
         self.step = if folded_any { ROWS_AFTER_FOLD } else { self.step.saturating_mul(4) };
-        true
+        !full
     }
 
     fn is_past_the_end(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Executes queries of scans and watches on the local replica.
 //!
 //! Promises: a response is never older than the query requires: a replica that lags waits a moment
-//! and then rejects the query. Never forwards a query. Files are read on threads that may block.
+//! and then rejects the query. Never forwards a query. Only short pages are read on an async worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,6 @@ use tetrarch_model::rows::{purged_from_parent_key, split_data_key, split_lock_ke
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, Ownership, Row};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
-use tetrarch_storage::state::HistoryTrimmed;
 
 use super::messages::{
     ChangesQuery, ChangesResponse, PageQuery, PageResponse, ReplicaQuery, ReplicaRejection,
@@ -39,8 +38,7 @@ pub(crate) async fn serve_query(
     let response = match query {
         ReplicaQuery::ReadIndex => {
             groups.barrier(group, deadline).await.map_err(rejection).and_then(|index| {
-                check_activated(&**groups, group)?;
-                check_unsealed(&**groups, group, u64::MAX).map(|()| ReplicaResponse::Index(index))
+                check_in_service(&**groups, group).map(|()| ReplicaResponse::Index(index))
             })
         }
         ReplicaQuery::Page(query) => {
@@ -73,14 +71,40 @@ async fn rows(
     let needed = query.at.unwrap_or(0).max(query.at_least);
     let timeout = REPLICA_READ_LAG_WAIT_MAX.min(deadline.since(env.clock.now()));
     wait_applied(groups, group, needed, timeout).await?;
-    // A linearizable scan has had a read index, which only a group in service gives.
-    let is_of_keys = split_data_key(&query.from).is_some();
+    let groups = Arc::clone(groups);
+    let read = move || {
+        if count {
+            query.fields = RowFields::Keys;
+            query.limit = COUNT_ROWS_MAX;
+            query.bytes_max = SCAN_PAGE_BYTES_MAX;
+        }
+        let mut found = page_now(&*groups, group, query)?;
+        if count {
+            found.items.clear();
+        }
+        Ok(found)
+    };
+    env.tasks.blocking(read).await
+}
+
+/// Reads a page on this thread, without waiting for an index. Storage frees an async worker of its other
+/// tasks before it waits for the disk, so a short page may be read on one.
+pub(super) fn page_now(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    mut query: PageQuery,
+) -> Result<PageResponse, ReplicaRejection> {
     let applied = *groups.applied_watch(group).borrow();
-    if !(is_of_keys && is_filled(&**groups, group, applied)) {
-        check_activated(&**groups, group)?;
+    if applied < query.at.unwrap_or(0).max(query.at_least) {
+        return Err(ReplicaRejection::Behind(applied));
+    }
+    // A linearizable scan has checked that the group is in service.
+    let is_of_keys = split_data_key(&query.from).is_some();
+    if !(is_of_keys && is_filled(groups, group, applied)) {
+        check_activated(groups, group)?;
     }
     // A sealed parent has the keys of the entry before the seal, and that view stays valid when it is retired.
-    let last_view = pending_seal(&**groups, group).and_then(|seal| seal.checked_sub(1));
+    let last_view = pending_seal(groups, group).and_then(|seal| seal.checked_sub(1));
     let frozen = last_view.filter(|last| is_of_keys && query.at.is_none_or(|at| at == *last));
     if frozen.is_some() {
         query.at = None;
@@ -89,49 +113,42 @@ async fn rows(
     let asks_only_for_epoch = query.from.first() == Some(&u8::MAX);
     let namespace =
         split_data_key(&query.from).or_else(|| split_lock_key(&query.from)).map(|(id, _)| id);
-    let here = Arc::clone(groups);
-    let mut found = env
-        .tasks
-        .blocking(move || -> Result<Result<PageResponse, HistoryTrimmed>, ReadError> {
-            if count {
-                query.fields = RowFields::Keys;
-                query.limit = COUNT_ROWS_MAX;
-                query.bytes_max = SCAN_PAGE_BYTES_MAX;
-            }
-            let mut found = page(&query, |page| {
-                if query.from.first() == Some(&tetrarch_model::rows::LEASE) {
-                    return here.granted_leases(group, page);
-                }
-                let mut read = here.page(group, page)?;
-                if let (Ok(page), RowFields::Heads) = (&mut read, query.fields) {
-                    strip_values(&mut page.rows);
-                }
-                Ok(read)
-            })?;
-            if let Ok(response) = &mut found {
-                response.count = response.items.len() as u64;
-                if count {
-                    response.items.clear();
-                }
-            }
-            Ok(found)
-        })
-        .await
-        .map_err(rejection)?
-        .map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
+    let found = page(&query, |page| {
+        if query.from.first() == Some(&tetrarch_model::rows::LEASE) {
+            return groups.granted_leases(group, page);
+        }
+        let mut read = groups.page(group, page)?;
+        if let (Ok(page), RowFields::Heads) = (&mut read, query.fields) {
+            strip_values(&mut page.rows);
+        }
+        Ok(read)
+    });
+    let mut found =
+        found.map_err(rejection)?.map_err(|gone| ReplicaRejection::Gone { floor: gone.floor })?;
+    found.count = found.items.len() as u64;
     // Read after the rows: a namespace that is deleted at this epoch may have lost some of them.
     found.epoch = epoch(groups, group)?;
+    let seal = sealed_at(groups, group);
     if let Some(last) = frozen {
-        if sealed_at(&**groups, group) != Some(last + 1) {
+        if seal != Some(last + 1) {
             return Err(ReplicaRejection::Failed("the group was unsealed meanwhile".to_owned()));
         }
         found.at = last;
     }
     if !asks_only_for_epoch {
-        check_unsealed(&**groups, group, found.at)?;
-        namespace.map_or(Ok(()), |id| check_unpurged(&**groups, group, id))?;
+        check_unsealed(seal, found.at)?;
+        namespace.map_or(Ok(()), |id| check_unpurged(groups, group, seal, id))?;
     }
     Ok(found)
+}
+
+/// Refuses a group that a resharding has sealed, or not yet activated.
+pub(super) fn check_in_service(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+) -> Result<(), ReplicaRejection> {
+    check_activated(groups, group)?;
+    check_unsealed(sealed_at(groups, group), u64::MAX)
 }
 
 /// Refuses a child that may still lack rows of its parents.
@@ -145,14 +162,8 @@ fn check_activated(groups: &dyn LocalGroups, group: GroupId) -> Result<(), Repli
 }
 
 /// Refuses a state of a parent from its seal on: its children may have newer rows.
-fn check_unsealed(
-    groups: &dyn LocalGroups,
-    group: GroupId,
-    at: u64,
-) -> Result<(), ReplicaRejection> {
-    match sealed_at(groups, group).is_some_and(|seal| seal <= at)
-        && !planted::active(Bug::ViewOfSealedParent)
-    {
+fn check_unsealed(seal: Option<u64>, at: u64) -> Result<(), ReplicaRejection> {
+    match seal.is_some_and(|seal| seal <= at) && !planted::active(Bug::ViewOfSealedParent) {
         true => Err(ReplicaRejection::NotOwner),
         false => Ok(()),
     }
@@ -162,9 +173,10 @@ fn check_unsealed(
 fn check_unpurged(
     groups: &dyn LocalGroups,
     group: GroupId,
+    seal: Option<u64>,
     namespace: NamespaceId,
 ) -> Result<(), ReplicaRejection> {
-    let Some(floor) = sealed_at(groups, group) else { return Ok(()) };
+    let Some(floor) = seal else { return Ok(()) };
     match groups.get(group, &purged_from_parent_key(namespace)).map_err(rejection)?.value {
         Some(_) => Err(ReplicaRejection::Gone { floor }),
         None => Ok(()),
@@ -183,7 +195,7 @@ fn strip_values(rows: &mut [(Bytes, Bytes)]) {
     }
 }
 
-fn epoch(groups: &Arc<dyn LocalGroups>, group: GroupId) -> Result<u64, ReplicaRejection> {
+fn epoch(groups: &dyn LocalGroups, group: GroupId) -> Result<u64, ReplicaRejection> {
     let owned = groups.get(group, OWNED_KEY).map_err(rejection)?.value;
     let ownership = owned.map(|bytes| Ownership::decode(&bytes)).transpose();
     let ownership = ownership.map_err(|error| ReplicaRejection::Failed(error.to_string()))?;

@@ -8,6 +8,8 @@
 //! groups there are: without room the merge drops the rows that it needs last, and reads them again in
 //! their turn. Does not promise one instant across groups. Relies on [`ReplicaReader`].
 
+mod first_pages;
+
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -129,8 +131,7 @@ impl MergeScan {
             ScanStart::View(vector) => (vector, true),
         };
         let groups = vector.len().max(1);
-        let chunk = (plan.hint / groups).saturating_add(plan.hint / groups / 4 + 8);
-        let chunk = chunk.min(SCAN_CHUNK_ROWS_MAX);
+        let chunk = share(plan.hint, groups);
         let row = plan.row_bytes();
         let chunk_bytes =
             (SCAN_BUFFER_BYTES / groups).max(SCAN_CHUNK_BYTES_MIN).min(2 * chunk * row);
@@ -424,6 +425,13 @@ impl MergeScan {
             self.update_heap(n);
         }
     }
+}
+
+/// Returns the items to request from each group, so that they most likely include the next `wanted` of all
+/// groups. Keys are hashed to groups, so this is the mean and three standard deviations of a binomial distribution.
+fn share(wanted: usize, groups: usize) -> usize {
+    let mean = (wanted / groups).min(SCAN_CHUNK_ROWS_MAX);
+    (mean + 3 * (mean - mean / groups).isqrt() + 4).min(SCAN_CHUNK_ROWS_MAX)
 }
 
 /// Returns the row key from which a scan continues after an item.

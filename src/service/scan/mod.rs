@@ -17,6 +17,7 @@ pub(crate) mod delete;
 pub(super) mod merge;
 pub(super) mod range;
 mod short_cursor;
+mod start;
 mod stream;
 
 #[cfg(test)]
@@ -24,10 +25,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt};
+use bytes::{Buf, Bytes};
+use futures_util::FutureExt;
 
-use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX};
+use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
 use tetrarch_model::{GroupId, Row, split_data_key};
 use tetrarch_runtime::Moment;
 
@@ -36,7 +37,7 @@ use super::error::{ErrorKind, ServiceError};
 use super::memory::{Purpose, Reservation};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
-use super::replica_read::{PrefixGrouping, RowFields, read_index, scan_error};
+use super::replica_read::{PrefixGrouping, RowFields, scan_error};
 use super::resharding::{TagGroups, across_resharding};
 use super::session::Session;
 use super::{Context, ReadMode, Service};
@@ -140,13 +141,24 @@ impl Service {
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
-            let mut merge = match cursor {
-                Some(text) => scan.resume(text, limit, context.deadline).await?,
-                None => scan.merge(self.scan_start(&scan, context).await?, limit),
-            };
-            let bytes = merge.bytes_max(limit, SCAN_PAGE_BYTES_MAX);
-            let memory = self.reserve_for_scan(bytes, context).await?;
-            let page = scan.page(&mut merge, limit, memory, context.deadline).await?;
+            let (mut merge, mut memory) = self.open_scan(&scan, limit, cursor, context).await?;
+            let (mut items, is_whole) = merge.take_buffered(limit);
+            if !is_whole {
+                let bytes = merge.bytes_max(limit, SCAN_PAGE_BYTES_MAX);
+                if !memory.try_grow_to(bytes) {
+                    // A holder must not wait for more.
+                    items.clear();
+                    merge.rewind();
+                    memory.resize(0);
+                    memory = self.reserve_for_scan(bytes, context).await?;
+                }
+                merge
+                    .complete(&mut items, limit, context.deadline)
+                    .boxed()
+                    .await
+                    .map_err(scan_error)?;
+            }
+            let page = scan.page(&mut merge, items, memory, context.deadline).await?;
             if self.query_context.is_current(&namespace, merge.epoch(), context.deadline).await? {
                 return Ok(page);
             }
@@ -165,7 +177,6 @@ impl Service {
         context: Context,
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
-        let _memory = self.reserve_for_scan(SCAN_PAGE_BYTES_MAX, &context).await?;
         self.read_view(true, &context, || self.count_once(name, &request, &context)).await
     }
 
@@ -179,7 +190,9 @@ impl Service {
         loop {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let scan = Scan { query_context: &self.query_context, namespace: &namespace, request };
-            let start = self.scan_start(&scan, context).await?;
+            let view = self.open_scan(&scan, 0, None, context).await?.0.view();
+            let start = if request.snapshot { ScanStart::View(view) } else { ScanStart::Now(view) };
+            let _memory = self.reserve_for_scan(SCAN_PAGE_BYTES_MAX, context).await?;
             let (counted, epoch) = if request.delimiter.is_some() {
                 scan.count_items(start, context).await?
             } else {
@@ -209,19 +222,6 @@ impl Service {
             }
             tokio::time::sleep(RETRY_PAUSE_FIRST).await;
         }
-    }
-
-    /// Returns the state that a new scan shows.
-    async fn scan_start(
-        &self,
-        scan: &Scan<'_>,
-        context: &Context,
-    ) -> Result<ScanStart, ServiceError> {
-        if !scan.request.snapshot {
-            return scan.min_indexes(context).await.map(ScanStart::Now);
-        }
-        let range = scan.request.range.row_bounds(scan.namespace.id);
-        self.snapshot(scan.namespace, &range, context).boxed().await.map(ScanStart::View)
     }
 
     /// Reserves the memory of a scan; waits for at most half of the remaining time.
@@ -262,20 +262,19 @@ impl Scan<'_> {
     async fn page(
         &self,
         merge: &mut MergeScan,
-        limit: usize,
+        taken: Vec<MergedItem>,
         memory: Reservation,
         deadline: Moment,
     ) -> Result<ScanPage, ServiceError> {
-        let items = merge.take(limit, SCAN_PAGE_BYTES_MAX, deadline).await.map_err(scan_error)?;
         let more = merge.has_more(deadline).await.map_err(scan_error)?;
         let reverse = self.request.reverse;
-        let edge = items.last().filter(|_| more).and_then(|last| edge_of(last, reverse));
+        let edge = taken.last().filter(|_| more).and_then(|last| edge_of(last, reverse));
         let view = merge.view();
         let next = edge.map(|edge| self.cursor(edge, &view).encode());
-        let items = items
-            .into_iter()
-            .map(|merged| item(merged, self.namespace.tags))
-            .collect::<Result<_, _>>()?;
+        let mut items = Vec::with_capacity(taken.len());
+        for merged in taken {
+            items.push(item(merged, self.namespace.tags)?);
+        }
         Ok(ScanPage { items, next, view: view.into_iter().collect(), memory })
     }
 
@@ -336,12 +335,14 @@ impl Scan<'_> {
                     return Err(ErrorKind::Resharded.into());
                 }
                 let catalog = self.query_context.catalog_at(0, deadline).await?;
-                let view = view.filter(|view| self.namespace.covers_any(&catalog, view));
+                let of_tag = self.namespace.of_tag(&catalog, &self.request.range);
+                let mut parts = of_tag.iter().chain([self.namespace]);
+                let view = view.filter(|view| parts.any(|part| part.covers_any(&catalog, view)));
                 let view = view.ok_or_else(|| gone("the groups of the namespace have changed"))?;
                 Ok(self.continue_at(cursor.edge, ScanStart::View(view), hint))
             }
             (None, false) => {
-                let min_indexes = self.namespace.groups.iter().map(|group| (*group, 0)).collect();
+                let min_indexes = self.groups().into_iter().map(|group| (group, 0)).collect();
                 Ok(self.continue_at(cursor.edge, ScanStart::Now(min_indexes), hint))
             }
             _ => {
@@ -359,39 +360,6 @@ impl Scan<'_> {
             view: self.namespace.recorded.then(|| view.into()),
         }
     }
-
-    /// Returns for each group the index that its first page must reflect.
-    pub(super) async fn min_indexes(&self, context: &Context) -> Result<Vector, ServiceError> {
-        let restored = |group| self.namespace.restored.get(&group).copied().unwrap_or(0);
-        let seen = |group: GroupId| context.session.of(group).max(restored(group));
-        let groups = self.namespace.groups.iter().copied();
-        match self.request.read {
-            ReadMode::Linearizable => {}
-            _ => return Ok(groups.map(|group| (group, seen(group))).collect()),
-        }
-        let reader = &self.query_context.reader;
-        let mut responses = futures_util::stream::iter(groups)
-            .map(|group| async move {
-                let index = read_index(reader.as_ref(), group, context.deadline)
-                    .await
-                    .map_err(scan_error)?;
-                if !self.namespace.has_intents {
-                    return Ok((group, index));
-                }
-                let after = self.query_context.index_after_intents(
-                    (group, index),
-                    self.namespace.id,
-                    context,
-                );
-                after.await.map(|index| (group, index))
-            })
-            .buffer_unordered(4 * SCAN_PARALLEL_MAX);
-        let mut min_indexes = Vector::new();
-        while let Some((group, index)) = responses.next().await.transpose()? {
-            min_indexes.insert(group, index.max(seen(group)));
-        }
-        Ok(min_indexes)
-    }
 }
 
 /// Returns the item for a merged row.
@@ -403,7 +371,8 @@ pub(super) fn item(merged: MergedItem, tags: TagGroups) -> Result<Item, ServiceE
     };
     let (_, key) =
         split_data_key(&item.key).ok_or_else(|| broken("a scan found a row that is not a key"))?;
-    let key = item.key.slice_ref(key);
+    let (before, mut key) = (item.key.len() - key.len(), item.key);
+    key.advance(before);
     let Some(bytes) = item.row else { return Ok(Item::Folded { prefix: key }) };
     let group = tags.of_key(&key, group);
     if bytes.is_empty() {

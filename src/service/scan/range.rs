@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use tetrarch_model::{NamespaceId, data_key, end_of_prefix};
+use tetrarch_placement::tagged_prefix;
 
 /// The keys from one on and below another.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,6 +51,12 @@ impl KeyRange {
             return self.from.clone();
         }
         self.from.slice(..shared)
+    }
+
+    /// Returns a prefix of all keys that ends with their tag, if there is one.
+    pub(crate) fn tagged_prefix(&self) -> Option<&[u8]> {
+        let prefix = tagged_prefix(&self.from)?;
+        (*self.to.as_ref()? <= end_of_prefix(prefix)?).then_some(prefix)
     }
 
     /// Returns the lowest possible key, and the first key above the range.
@@ -113,6 +120,23 @@ mod tests {
         #[test]
         fn no_key_lies_between_one_and_the_next(key in short(), other in short()) {
             prop_assert_eq!(other > key, other[..] >= after(&key)[..]);
+        }
+    }
+
+    #[test]
+    fn only_a_complete_tag_of_all_keys_counts() {
+        for (prefix, start, end, tagged) in [
+            ("{a}", "", None, Some("{a}")),
+            ("x}{a}{b}", "", None, Some("x}{a}")),
+            ("{a}", "{a}5", None, Some("{a}")),
+            ("", "{a}1", Some("{a}2"), Some("{a}")),
+            ("", "{a}1", Some("{a~0"), None),
+            ("", "{a}", None, None),
+            ("{a", "{a}", None, None),
+            ("{}{a}", "", None, None),
+        ] {
+            let range = KeyRange::new(prefix.as_bytes(), start.as_bytes(), end.map(str::as_bytes));
+            assert_eq!(range.tagged_prefix(), tagged.map(str::as_bytes), "{range:?}");
         }
     }
 

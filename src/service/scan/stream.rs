@@ -53,9 +53,8 @@ impl Service {
             let namespace = self.query_context.namespace_groups(name, context.deadline).await?;
             let query_context = Arc::clone(&self.query_context);
             let scan = Scan { query_context: &query_context, namespace: &namespace, request };
-            let merge = scan.merge(self.scan_start(&scan, context).await?, usize::MAX);
+            let (merge, memory) = self.open_scan(&scan, usize::MAX, None, context).await?;
             let budget = self.memory().clone();
-            let memory = budget.charge_for(Purpose::Scan, 0);
             let mut stream = ScanStream {
                 query_context,
                 namespace,
@@ -148,7 +147,7 @@ impl ScanStream {
 
     async fn take_items(&mut self, deadline: Moment) -> Result<Portion, ServiceError> {
         let bytes = self.merge.bytes_max(SCAN_LIMIT_MAX, PORTION_BYTES);
-        if !self.memory.try_grow_to(bytes) {
+        if !self.merge.has_all_pages() && !self.memory.try_grow_to(bytes) {
             // A holder must not wait for more.
             self.merge.forget_buffered();
             self.memory.resize(0);

@@ -1,13 +1,15 @@
 //! Reads the open transactions of a group at any of its replicas, for scans and cuts.
 
 use tetrarch_model::rows::{ABORTS_KEY, DECISIONS_KEY, LOCKS_KEY};
-use tetrarch_model::transaction::{Decisions, LockTable, decode_table};
+use tetrarch_model::transaction::{Decisions, LockTable, Locks, decode_table};
 use tetrarch_model::{CodecError, GroupId, NamespaceId};
 
 use crate::error::ServiceError;
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::query_context::QueryContext;
 use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_page, scan_error};
+use crate::routing::forward::ForwardError;
+use crate::routing::local::{LocalExecution, read_rejection};
 use crate::{Context, internal};
 
 impl QueryContext {
@@ -49,10 +51,31 @@ impl QueryContext {
         loop {
             let (table, _, at) = self.open_transactions_of(group, at_least, context).await?;
             let mut earlier = table.locks.iter().filter(|locks| locks.intent <= index);
-            if !earlier.any(|locks| locks.namespace == namespace && !locks.keys.writes.is_empty()) {
+            if !earlier.any(|locks| may_write(locks, namespace)) {
                 return Ok(at);
             }
             at_least = at + 1;
         }
     }
+}
+
+impl LocalExecution<'_> {
+    /// Waits until the local replica has ended its present intents that may write to a namespace.
+    pub(crate) async fn wait_for_writers(
+        &self,
+        namespace: NamespaceId,
+    ) -> Result<(), ForwardError> {
+        let (table, _): (LockTable, u64) =
+            self.coordinator.table(self.group, LOCKS_KEY).map_err(read_rejection)?;
+        for locks in &table.locks {
+            if may_write(locks, namespace) {
+                self.wait_for_intent(locks.intent).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn may_write(locks: &Locks, namespace: NamespaceId) -> bool {
+    locks.namespace == namespace && !locks.keys.writes.is_empty()
 }

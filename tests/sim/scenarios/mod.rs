@@ -29,6 +29,7 @@ mod increments;
 mod leases;
 mod locks;
 mod namespaces;
+mod peer_messages;
 mod reads;
 mod resharding;
 mod round_trips;

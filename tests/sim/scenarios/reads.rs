@@ -20,6 +20,8 @@ fn partitioned_leader_serves_no_stale_read() {
         let node = outage.node;
         let read = cluster.send(node, &Call::get(&path)).await;
         assert!(read.is_none(), "a stale read at node {node}: {read:?}");
+        let scan = cluster.send(node, &Call::get("/v1/ns/default/keys")).await;
+        assert!(scan.is_none(), "a stale read at node {node}: {scan:?}");
         cluster.end(outage);
         assert_eq!(cluster.decide_at(node, &Call::get(&path)).await.text(), "new", "a stale read");
     });
@@ -41,5 +43,9 @@ fn a_follower_in_a_minority_serves_no_stale_read() {
         assert_eq!(cluster.decide_at(majority[0], &Call::put(&path, "new")).await.status, 204);
         let read = cluster.send(minority[1], &Call::get(&path)).await;
         assert!(read.is_none(), "a stale read: {read:?}");
+        for node in minority {
+            let scan = cluster.send(node, &Call::get("/v1/ns/default/keys")).await;
+            assert!(scan.is_none(), "a stale read: {scan:?}");
+        }
     });
 }

@@ -1,0 +1,13 @@
+//! The limits of the first pages of a scan, which are read on an async worker.
+
+/// The most bytes of the first pages of all groups together.
+pub(crate) const FIRST_PAGES_BYTES_MAX: usize = 512 * 1024;
+
+/// The most items of the first pages of all groups together.
+pub(crate) const FIRST_PAGES_ITEMS_MAX: usize = 2_048;
+
+/// The same with a delimiter, where each item may take a seek.
+pub(crate) const FIRST_PAGES_GROUPED_ITEMS_MAX: usize = 256;
+
+/// The most groups whose read index one scan awaits at a time.
+pub(crate) const READ_INDEXES_PARALLEL_MAX: usize = 64;

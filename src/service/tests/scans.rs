@@ -1,0 +1,109 @@
+//! Tests of the first pages of scans, and of scans that need more than those.
+
+use super::*;
+use crate::memory::Purpose;
+use tetrarch_consensus::PendingUpgrade;
+
+/// Returns the leader, and a node without replicas.
+fn start(world: &Arc<World>) -> (Service, Service) {
+    drop([2, 3].map(|node| world.service(node, true)));
+    (world.service(1, true), world.service(9, false))
+}
+
+/// Writes 30 keys, of which every seventh has so many bytes.
+async fn fill(service: &Service, prefix: &str, bytes: usize) -> Vec<Bytes> {
+    let keys: Vec<Bytes> = (0..30).map(|n| format!("{prefix}{n:02}").into()).collect();
+    for (n, key) in keys.iter().enumerate() {
+        let value = vec![7; if n % 7 == 0 { bytes } else { 1 }].into();
+        let op = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
+        service.write("default", key.clone(), op.into(), within(service, 5_000)).await.unwrap();
+    }
+    keys
+}
+
+/// Returns the keys of all pages in ascending order, and the number of groups in the view.
+async fn list(service: &Service, prefix: &str, reverse: bool, limit: usize) -> (Vec<Bytes>, usize) {
+    let (range, read) = (KeyRange::new(prefix.as_bytes(), b"", None), ReadMode::Linearizable);
+    let request = ScanRequest { range, read, reverse, ..ScanRequest::default() };
+    let (mut keys, mut cursor) = (Vec::new(), None::<String>);
+    loop {
+        let context = within(service, 20_000);
+        let page = service
+            .scan("default", request.clone(), limit, cursor.as_deref(), context)
+            .await
+            .unwrap();
+        assert!(page.items.len() == limit || page.next.is_none(), "a page is not full");
+        for item in page.items {
+            let Item::Key { key, .. } = item else { panic!("{item:?}") };
+            keys.insert(if reverse { 0 } else { keys.len() }, key);
+        }
+        cursor = page.next;
+        if cursor.is_none() {
+            return (
+                keys,
+                (1..100).filter(|id| page.view.of(tetrarch_model::GroupId(*id)) > 0).count(),
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_scan_needs_little_memory_and_no_further_request() {
+    let world = World::new();
+    let (leader, origin) = start(&world);
+    let keys = fill(&leader, "k", 1).await;
+    origin.memory().set_limit(limits::MEMORY_BUDGET_BYTES_MIN);
+    let _held = origin.memory().charge_for(Purpose::Scan, 10 << 20);
+    assert_eq!(list(&origin, "k", false, 100).await.0, keys);
+    assert_eq!(world.replica_reads(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_are_full_with_long_values_and_little_memory() {
+    for (prefix, bytes) in [("k", 600_000), ("k", 100_000), ("{a}", 200_000)] {
+        let world = World::new();
+        let (leader, origin) = start(&world);
+        let keys = fill(&leader, prefix, bytes).await;
+        for (budget, reverse) in
+            [(1 << 28, false), (1 << 28, true), (1 << 22, false), (1 << 22, true)]
+        {
+            for service in [&leader, &origin] {
+                service.memory().set_limit(budget);
+                assert_eq!(list(service, "", reverse, 25).await.0, keys);
+                assert_eq!(service.memory().reserved(), 0);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_bypasses_replicas_that_lag_or_hang() {
+    let world = World::new();
+    let (leader, origin) = start(&world);
+    let follower = world.service(2, true);
+    world.hold(2);
+    let keys = fill(&leader, "k", 1).await;
+    assert_eq!(list(&follower, "k", false, 20).await.0, keys);
+    world.release(2);
+    for node in 1..=3 {
+        world.leader.send_replace(Some(NodeId(node % 3 + 1)));
+        world.set_link(node, LinkState::Hangs);
+        assert_eq!(list(&origin, "k", false, 20).await.0, keys);
+        world.set_link(node, LinkState::Open);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tag_is_read_from_one_group_once_all_nodes_know_that() {
+    for is_finalized in [true, false] {
+        let world = World::new();
+        if !is_finalized {
+            world.begin_upgrade(PendingUpgrade::default());
+        }
+        let (leader, origin) = start(&world);
+        let keys = fill(&leader, "{a}", 1).await;
+        let (found, groups) = list(&origin, "{a}", false, 7).await;
+        assert_eq!(found, keys);
+        assert_eq!((groups == 1, world.replica_reads() == 0), (is_finalized, is_finalized));
+    }
+}
