@@ -413,3 +413,24 @@ pub const WRITE_HOLD_CALL_MAX: Duration = Duration::from_millis(200);
 
 /// The age up to which the confirmation of a leader counts: longer than any election takes.
 pub const LEADER_CONFIRMED_LATELY: Duration = Duration::from_secs(10);
+
+/// The longest time for which a lease renewal waits for others.
+pub const RENEWAL_WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// A renewal waits at most for the time that its lease has left, divided by this.
+pub const RENEWAL_LEASE_PART: u32 = 200;
+
+/// A renewal waits at most for the time that its request has left, divided by this.
+pub const RENEWAL_TIMEOUT_PART: u32 = 20;
+
+/// So many renewals wait for no more.
+pub const RENEWAL_BATCH_ENTRIES: usize = 64;
+
+/// Renewals stop waiting when no other arrives for so many of their average gaps.
+pub const RENEWAL_SILENCE_GAPS: u32 = 5;
+
+/// The shortest such time.
+pub const RENEWAL_SILENCE_MIN: Duration = Duration::from_millis(2);
+
+/// After so many batches of one renewal each, renewals no longer wait.
+pub const RENEWAL_ALONE_BATCHES: u32 = 3;

@@ -44,6 +44,8 @@ pub(super) const KEY64_ROUTE: &str = "/v1/ns/{ns}/key";
 pub(super) const KEYS_ROUTE: &str = "/v1/ns/{ns}/keys";
 /// The route of transactions.
 pub(super) const TXN_ROUTE: &str = "/v1/ns/{ns}/txn";
+/// The route of lease renewals.
+pub(super) const RENEW_ROUTE: &str = "/v1/leases/{id}/renew";
 /// The route of batches.
 const BATCH_ROUTE: &str = "/v1/ns/{ns}/batch";
 
@@ -271,6 +273,9 @@ table! {
     "/v1/namespaces/{ns}/restore" => Request {
         delete restores::abort => Need::Cluster, [GROUP, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
+    "/v1/namespaces/{ns}/restore/blocks" => Request {
+        post restores::block => Need::Cluster, [GROUP, NAMESPACE, KEY, BODY; Refused];
+    }
     RESTORES_PATH => Request {
         get restores::list => Need::User, [];
         post restores::begin => Need::Cluster, [GROUP, BODY, CATALOG, RESTORE; NamespaceNotEmpty];
@@ -293,7 +298,7 @@ table! {
         delete leases::end => Need::Lease, [GROUP, LEASE, IDEMPOTENCY];
     }
     "/v1/leases/{id}/keys" => Request { get lists::lease_keys => Need::Body, [GROUP, LEASE; InvalidCursor]; }
-    "/v1/leases/{id}/renew" => Request { post leases::renew => Need::Lease, [GROUP, LEASE]; }
+    RENEW_ROUTE => Request { post leases::renew => Need::Lease, [GROUP, LEASE]; }
     LIMITS_PATH => Request { get limits_endpoint::limits => Need::Status, []; }
     OPENAPI_PATH => Request { get openapi::openapi => Need::Nothing, []; }
     CLUSTER_PATH => Request { get admin::cluster => Need::Status, []; }

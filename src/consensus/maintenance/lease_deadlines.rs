@@ -127,6 +127,11 @@ impl LeaseDeadlines {
         Some(stated.or(held.map(|held| held.due)).map_or(ttl, |due| due.since(time).min(ttl)))
     }
 
+    /// Returns how long a lease still lived at the newest update, if it has a deadline here.
+    pub fn time_left(&self, id: LeaseId) -> Option<Duration> {
+        Some(self.held(id)?.due.since(self.time?))
+    }
+
     /// Returns the shortest ttl of the leases that this group owns, in milliseconds.
     pub fn shortest_ttl_ms(&self) -> Option<u64> {
         self.ttls.keys().next().copied()

@@ -146,9 +146,6 @@ pub struct Group {
     state_users: TaskTracker,
     staleness: StalenessTracker,
     leader: KnownLeader,
-    /// When the group's leases end, as counted by the maintenance driver; see
-    /// `maintenance::lease_deadlines`.
-    deadlines: SharedLeaseDeadlines,
     /// Deleted namespaces of which the group no longer holds any data; see
     /// `maintenance::namespace_purge`.
     purged_namespaces: Mutex<BTreeSet<NamespaceId>>,
@@ -229,7 +226,6 @@ impl Group {
             staleness: StalenessTracker::default(),
             raft,
             leader,
-            deadlines: SharedLeaseDeadlines::default(),
             purged_namespaces: Mutex::default(),
             env: env.clone(),
             closing,
@@ -330,7 +326,7 @@ impl Group {
 
     /// When the group's leases end, as counted by the maintenance driver.
     pub(crate) fn deadlines(&self) -> &SharedLeaseDeadlines {
-        &self.deadlines
+        &self.proposals.deadlines
     }
 
     /// Returns the deleted namespaces of which the group is known to hold no data, for good.

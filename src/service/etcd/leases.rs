@@ -138,9 +138,34 @@ impl EtcdNamespace {
         id: i64,
         context: &Context,
     ) -> Result<(u64, Option<Duration>), EtcdError> {
-        let (revision, native) = self.find(id, context).await?;
-        let Some(native) = native else { return Ok((revision, None)) };
         let context = self.service.with_gained_rights(context.clone());
+        // An id names a native lease until that ends, so a successful renewal confirms what any replica says.
+        if let Some(known) = self.read_here(self.home(), &Wanted::Leases(vec![id]), &context).await
+            && let Some(&(_, native)) = known.leases.first()
+        {
+            match unless_ended(self.service.lease_renew(native, context.clone()).await) {
+                Ok(Some(lease)) => {
+                    // The group has made this node learn of a deletion of the namespace.
+                    self.entry(&*self.service.coordinator.wait_for_catalog(&context).await?)?;
+                    return Ok((known.state.revision, Some(lease.ttl)));
+                }
+                Err(error) if error.error_code() != ErrorCode::Forbidden => {
+                    return Err(error.into());
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+        Box::pin(self.renew_newest(id, context)).await
+    }
+
+    /// Renews the lease that an id names in the newest state.
+    async fn renew_newest(
+        &self,
+        id: i64,
+        context: Context,
+    ) -> Result<(u64, Option<Duration>), EtcdError> {
+        let (revision, native) = self.find(id, &context).await?;
+        let Some(native) = native else { return Ok((revision, None)) };
         let mut renewed = self.service.lease_renew(native, context.clone()).await;
         if renewed.as_ref().is_err_and(|error| error.error_code() == ErrorCode::Forbidden) {
             let context = self.service.with_newest_rights(context).await;

@@ -236,11 +236,7 @@ impl EtcdNamespace {
             if is_linearizable { self.read_as_follower(slot, wanted, context).await } else { None };
         let router = |routes: &RoutingTable| {
             let group = routes.group(slot).ok_or_else(crate::no_catalog)?;
-            let seen = match freshness {
-                Freshness::AtLeast(known, index) if known == group => index,
-                _ => 0,
-            };
-            let min_index = seen.max(routes.catalog.restores.min_index(self.id, group));
+            let min_index = self.min_index(routes, group, freshness);
             let read = EtcdRead {
                 query: self.query_by(routes, slot, wanted)?,
                 is_linearizable,
@@ -264,6 +260,35 @@ impl EtcdNamespace {
         self.service.check_admission(&context.admission)?;
         self.record_seen(group, found.index);
         Ok((found.answer?, Freshness::AtLeast(group, found.index)))
+    }
+
+    /// Executes a serializable query on the local replica, if there is one that need not catch up first.
+    pub(super) async fn read_here(
+        &self,
+        slot: Slot,
+        wanted: &Wanted,
+        context: &Context,
+    ) -> Option<Answer> {
+        let coordinator = &self.service.coordinator;
+        let routes = coordinator.routing_table()?;
+        let (group, epoch, deadline) =
+            (routes.group(slot)?, routes.catalog.epoch, context.deadline);
+        let query = self.query_by(&routes, slot, wanted).ok()?;
+        let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
+        let min_index = self.min_index(&routes, group, self.serializable(slot));
+        execution.check_partition(&query, false).ok().filter(|index| *index >= min_index)?;
+        let found = execution.etcd_answer(&query, false).await.ok()?;
+        self.record_seen(group, found.index);
+        found.answer.ok()
+    }
+
+    /// Returns the lowest index of a group that a query may reflect.
+    fn min_index(&self, routes: &RoutingTable, group: GroupId, freshness: Freshness) -> u64 {
+        let seen = match freshness {
+            Freshness::AtLeast(known, index) if known == group => index,
+            _ => 0,
+        };
+        seen.max(routes.catalog.restores.min_index(self.id, group))
     }
 
     /// Executes a linearizable query on the local replica, if there is one that follows and keeps up.

@@ -193,3 +193,30 @@ fn ttl_ends_although_all_nodes_crash_again_and_again() {
         panic!("the key outlives its ttl");
     });
 }
+
+#[test]
+fn concurrent_renewals_share_rounds() {
+    const RENEWALS: u64 = 60;
+    run(async |cluster| {
+        cluster.wait_for_preferred_leaders().await;
+        let grant = Call::post("/v1/leases", &json!({"ttl": "10m"}));
+        let lease = cluster.expect(201, &grant).await.json();
+        let path = format!("/v1/leases/{}/renew", lease["id"].as_str().unwrap());
+        let renewal = Call::post(&path, &json!({}));
+        let rounds = async || {
+            let of = |node| cluster.metric(node, "tetrarch_proposal_batch_entries_count");
+            join_all(cluster.nodes().map(of)).await.into_iter().flatten().sum::<u64>()
+        };
+        let renew = async |number: u64| {
+            // The first few arrive together, the others 10 ms apart.
+            sleep(Duration::from_millis(10 * number.saturating_sub(4))).await;
+            cluster.expect(200, &renewal).await;
+        };
+        // The leader computes the deadline of the lease meanwhile.
+        sleep(TTL).await;
+        let before = rounds().await;
+        join_all((0..RENEWALS).map(renew)).await;
+        let used = rounds().await - before;
+        assert!((1..=RENEWALS / 3).contains(&used), "{used} rounds");
+    });
+}

@@ -1,7 +1,5 @@
 //! Tests which commands are admitted, when a batch may be submitted, and how long a busy group pauses, in virtual time.
 
-use std::time::Duration;
-
 use futures_util::poll;
 use tokio::time::{Instant, advance};
 

@@ -185,3 +185,18 @@ async fn listing_and_revoking_need_permissions_for_the_attached_keys() {
         assert_eq!(namespace.leases(&reader).await.unwrap().1, [6]);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn renewal_takes_one_forward_and_trusts_no_outdated_replica() {
+    let leader = TestEtcd::new(Layout::Etcd).await;
+    let (follower, context) = (leader.node(2, true).await, &leader.context());
+    let renew = async |id| follower.namespace.renew(id, context).await.unwrap().1;
+    leader.namespace.grant(1, 60, context).await.unwrap();
+    let before = leader.world.forwards().len();
+    assert_eq!(renew(1).await, Some(Duration::from_secs(60)));
+    assert_eq!(leader.world.forwards().len(), before + 1);
+    leader.world.hold(2);
+    leader.namespace.revoke(1, context).await.unwrap();
+    leader.namespace.grant(1, 30, context).await.unwrap();
+    assert_eq!(renew(1).await, Some(Duration::from_secs(30)), "the id names another lease now");
+}

@@ -4,6 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -75,11 +76,12 @@ impl Leases {
             }
             return Ok(Step::Done);
         }
-        if choice < 4
-            && attempt(user, "lease/keepalive", id)
-                .await
-                .is_ok_and(|it| number(&it["result"], "TTL") > 0)
-        {
+        // Concurrent renewals wait for each other at the leader.
+        let renew = async || {
+            let renewed = attempt(user, "lease/keepalive", id.clone()).await;
+            renewed.is_ok_and(|it| number(&it["result"], "TTL") > 0)
+        };
+        if choice < 4 && join_all((0..choice).map(|_| renew())).await.contains(&true) {
             lease.until = sent + TTL;
         }
         let found = read(user, &key, 0).await?;
