@@ -6,8 +6,8 @@
 
 use crate::scenarios::run_in_child;
 use crate::simulation::child::RunSpec;
-use crate::simulation::plan::{FaultKind, Mix};
-use crate::simulation::swarm::features::{ETCD_LARGE, HOT_KEYS};
+use crate::simulation::plan::{FaultKind, Mix, Plan};
+use crate::simulation::swarm::features::{ETCD_LARGE, HOT_KEYS, SITES};
 use crate::simulation::sweep::Sweep;
 
 /// The number of seeds that may detect a bug.
@@ -198,6 +198,11 @@ fn feature_finds(
     is_needed: fn(&FaultKind) -> bool,
     message: &str,
 ) {
+    plans_find(feature, bug, |plan| plan.faults.iter().any(|it| is_needed(&it.kind)), message);
+}
+
+/// Does the same with the runs of a feature whose plans suit the bug.
+fn plans_find(feature: &str, bug: &'static str, suits: impl Fn(&Plan) -> bool, message: &str) {
     let sweep = Sweep { mix: Mix::Swarm, ..Sweep::new(crate::command) };
     let specs = (1..).map(|seed| RunSpec { bug: Some(bug), ..sweep.spec(seed) }).filter(|spec| {
         let plan = spec.plan();
@@ -206,7 +211,7 @@ fn feature_finds(
         !is_slow
             && !plan.features.contains(&ETCD_LARGE)
             && plan.features.contains(&feature)
-            && plan.faults.iter().any(|it| is_needed(&it.kind))
+            && suits(&plan)
     });
     let found = specs.zip(0..SEEDS_OF_A_BUG).any(|(spec, _)| {
         let violation = sweep.one(&spec).violation.unwrap_or_else(|| "not found".to_owned());
@@ -269,7 +274,9 @@ fn swarm_finds_wrong_conditions_in_a_batch() {
 
 #[test]
 fn swarm_finds_swapped_answers_of_forwarded_writes() {
-    feature_finds(HOT_KEYS, "batch-answers-swapped", |_| true, "the answer of another write");
+    // Only near nodes forward batches.
+    let is_near = |plan: &Plan| plan.delay.1.as_millis() <= 2 && !plan.features.contains(&SITES);
+    plans_find(HOT_KEYS, "batch-answers-swapped", is_near, "the answer of another write");
 }
 
 #[test]
