@@ -25,6 +25,7 @@ use super::records::Record;
 use super::source::{Source, SourceArgs};
 use super::{CommandError, ConnectionArgs};
 use crate::limits;
+use tetrarch_client::limits::{CLIENT_BATCH_BYTES_MAX, CLIENT_BATCH_OPS_MAX};
 use tetrarch_runtime::Env;
 
 #[derive(Debug, Args)]
@@ -39,7 +40,7 @@ pub(super) struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     source: SourceArgs,
-    /// Concurrent requests, each with up to 64 records.
+    /// Concurrent requests, each with up to 1,024 records.
     #[arg(long, default_value_t = 8)]
     concurrency: usize,
     /// Appends each acknowledged key with a hash of its value to this journal.
@@ -107,7 +108,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
     let mut workers = Vec::new();
     let mut tasks = Vec::new();
     for _ in 0..args.concurrency {
-        let (sender, receiver) = mpsc::channel(limits::IMPORT_BATCH_RECORDS);
+        let (sender, receiver) = mpsc::channel(limits::IMPORT_QUEUE_RECORDS);
         workers.push(sender);
         tasks.push(env.tasks.spawn_to_end("import", work(Arc::clone(&import), receiver)));
     }
@@ -156,17 +157,51 @@ fn read(import: &Import, mut records: Source, done: &Acked, workers: &[mpsc::Sen
     }
 }
 
+/// The records of a worker's next request.
+#[derive(Default)]
+struct Portion {
+    records: Vec<Record>,
+    bytes: usize,
+}
+
+impl Portion {
+    fn is_full(&self) -> bool {
+        let has_few = self.records.len() < limits::IMPORT_QUEUE_RECORDS;
+        let bytes_max = if has_few { CLIENT_BATCH_BYTES_MAX } else { limits::IMPORT_REQUEST_BYTES };
+        self.records.len() >= CLIENT_BATCH_OPS_MAX || self.bytes >= bytes_max
+    }
+
+    fn add(&mut self, record: Record) {
+        self.bytes += record.key.len() + record.value.len();
+        self.records.push(record);
+    }
+}
+
+/// Writes records in their order. Those that arrive during a request form the next one.
 async fn work(import: Arc<Import>, mut records: mpsc::Receiver<Record>) {
-    let mut portion = Vec::new();
+    let mut next = Portion::default();
     loop {
-        let received = tokio::select! {
-            biased;
-            received = records.recv_many(&mut portion, limits::IMPORT_BATCH_RECORDS) => received,
-            () = import.is_over.cancelled() => 0,
-        };
-        if received == 0 {
-            return;
+        if next.records.is_empty() {
+            let received = tokio::select! {
+                biased;
+                received = records.recv() => received,
+                () = import.is_over.cancelled() => None,
+            };
+            let Some(record) = received else { return };
+            next.add(record);
         }
-        import.write(std::mem::take(&mut portion)).await;
+        while !next.is_full()
+            && let Ok(record) = records.try_recv()
+        {
+            next.add(record);
+        }
+        let mut writing = std::pin::pin!(import.write(std::mem::take(&mut next).records));
+        loop {
+            tokio::select! {
+                biased;
+                Some(record) = records.recv(), if !next.is_full() => next.add(record),
+                () = &mut writing => break,
+            }
+        }
     }
 }

@@ -16,9 +16,12 @@ pub const IMPORT_RECORD_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// Maximum concurrent requests of an import, export or verification.
 pub const IMPORT_CONCURRENCY_MAX: usize = 1_024;
 
-/// Records that one worker of an import holds and sends at a time: with values of 1 MiB and 8
-/// workers this limits memory to a GiB.
-pub const IMPORT_BATCH_RECORDS: usize = 64;
+/// Records that wait for one worker of an import, beside its present and its next request.
+pub const IMPORT_QUEUE_RECORDS: usize = 64;
+
+/// Bytes up to which a request of an import takes more records than that. A slow link must carry all concurrent
+/// requests within their timeout.
+pub const IMPORT_REQUEST_BYTES: usize = 128 * 1024;
 
 /// How long an import reads its input before it prints that nothing is written yet.
 pub const IMPORT_SURVEY_QUIET: Duration = Duration::from_secs(2);
