@@ -23,6 +23,13 @@ use super::restore::{damaged, read_rows};
 /// Operations by the id that their namespace has in the backup.
 pub(super) type Ops = BTreeMap<NamespaceId, Vec<BatchOp>>;
 
+/// A key of a backup, with the TTL that it gets.
+pub(super) struct SavedKey {
+    pub(super) key: Bytes,
+    pub(super) row: Row,
+    pub(super) ttl_ms: Option<u64>,
+}
+
 /// Returns the operations that write the keys of a chunk, for the wanted namespaces.
 pub(super) async fn key_ops(
     repository: &Repository,
@@ -30,7 +37,20 @@ pub(super) async fn key_ops(
     leases: &LeaseTimes,
     is_wanted: impl Fn(NamespaceId) -> bool,
 ) -> Result<Ops, BackupError> {
-    let mut ops = Ops::new();
+    let puts =
+        |keys: Vec<SavedKey>| keys.iter().map(|it| put(&it.key, &it.row, it.ttl_ms)).collect();
+    let all = saved_keys(repository, chunk, leases, is_wanted).await?;
+    Ok(all.into_iter().map(|(namespace, keys)| (namespace, puts(keys))).collect())
+}
+
+/// Returns the keys of a chunk, for the wanted namespaces.
+pub(super) async fn saved_keys(
+    repository: &Repository,
+    chunk: &Chunk,
+    leases: &LeaseTimes,
+    is_wanted: impl Fn(NamespaceId) -> bool,
+) -> Result<BTreeMap<NamespaceId, Vec<SavedKey>>, BackupError> {
+    let mut keys = BTreeMap::<_, Vec<_>>::new();
     for (row_key, value) in read_rows(repository, chunk).await? {
         let found = rows::split_data_key(&row_key).filter(|(namespace, _)| is_wanted(*namespace));
         let Some((namespace, key)) = found else { continue };
@@ -38,11 +58,15 @@ pub(super) async fn key_ops(
         let ttl_ms = row.lease.map(|lease| leases.get(lease)).transpose()?;
         // Without its lease the key was deleted while the backup was made.
         if ttl_ms != Some(None) {
-            let ttl = ttl_ms.flatten().and_then(|ms| leases.ttl(ms));
-            ops.entry(namespace).or_default().push(put(key, &row, ttl));
+            let ttl_ms = ttl_ms.flatten().and_then(|ms| leases.ttl_ms(ms));
+            keys.entry(namespace).or_default().push(SavedKey {
+                key: row_key.slice_ref(key),
+                row,
+                ttl_ms,
+            });
         }
     }
-    Ok(ops)
+    Ok(keys)
 }
 
 /// Returns the operations that make the changes of a chunk, for the wanted namespaces.
@@ -75,19 +99,19 @@ fn change(key: &[u8], row: Option<&Row>, leases: &LeaseTimes) -> Result<BatchOp,
         // Another unknown lease ended before it was read, and with it all its keys.
         let ttl_ms = leases.get(lease)?.or_else(|| lease.is_own().then_some(UNKNOWN_TTL_MS));
         if let Some(ttl_ms) = ttl_ms {
-            return Ok(put(key, row, leases.ttl(ttl_ms)));
+            return Ok(put(key, row, leases.ttl_ms(ttl_ms)));
         }
     }
     let op = Op { delete64: Some(URL_SAFE_NO_PAD.encode(key)), ..Op::default() };
     Ok(BatchOp { op, ..BatchOp::default() })
 }
 
-fn put(key: &[u8], row: &Row, ttl: Option<String>) -> BatchOp {
+fn put(key: &[u8], row: &Row, ttl_ms: Option<u64>) -> BatchOp {
     let op = Op {
         put64: Some(URL_SAFE_NO_PAD.encode(key)),
         value64: Some(STANDARD.encode(&row.value)),
         content_type: row.content_type.clone(),
-        ttl,
+        ttl: ttl_ms.map(|ms| format!("{ms}ms")),
         ..Op::default()
     };
     BatchOp { op, ..BatchOp::default() }

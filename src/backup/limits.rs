@@ -30,7 +30,7 @@ pub const STORE_TIME_WANTED: Duration = Duration::from_secs(10);
 /// Chunks that a check reads at the same time.
 pub const READ_PARALLEL_MAX: usize = 8;
 
-/// Chunks that a restore writes into the cluster at the same time.
+/// Requests with which a restore writes into the cluster at the same time.
 pub const RESTORE_PARALLEL_MAX: usize = 4;
 
 /// Bytes of disk that a restore needs for each byte of a row: the row is in a checkpoint, and in the log or
@@ -45,6 +45,21 @@ pub const RESTORE_TTL_FACTOR_MAX: u64 = 5;
 
 /// Operations that a restore sends in one try.
 pub const RESTORE_BATCH_OPS_MAX: usize = 1_024;
+
+/// Bytes of a block that a restore sends, unless one key alone has more.
+pub const RESTORE_BLOCK_BYTES: usize = 1024 * 1024;
+
+/// Failures lower that limit down to this one.
+pub const RESTORE_BLOCK_BYTES_MIN: usize = 8 * 1024;
+
+/// After a block that takes less time, the next ones may be twice as large.
+pub const RESTORE_BLOCK_QUICK: Duration = Duration::from_secs(2);
+
+/// Bytes of the chunks that share their blocks, unless one alone has more.
+pub const RESTORE_JOINED_BYTES_MAX: u64 = 2 * 1024 * 1024;
+
+/// The number of such chunks.
+pub const RESTORE_JOINED_CHUNKS_MAX: usize = 16;
 
 /// Time after which a restore records its progress in the cluster.
 pub const RESTORE_RECORD_EVERY: Duration = Duration::from_secs(2);

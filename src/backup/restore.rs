@@ -12,6 +12,7 @@
 //! A cluster of release 0.2.0, or one whose upgrade is not finalized, cannot close namespaces. There a
 //! restore is a series of ordinary writes, and fails if a client has created one of its keys first.
 
+mod blocks;
 pub(super) mod capacity;
 pub(super) mod etcd;
 pub(super) mod leases;

@@ -1,5 +1,6 @@
 //! The requests with which `tetrarch backup restore` closes, fills and opens namespaces.
 
+use bytes::Bytes;
 use reqwest::Method;
 
 use super::call::{Call, Idempotency, Repeat};
@@ -80,6 +81,20 @@ impl Client {
             self.call(call.json(&portion)).await?;
         }
         Ok(())
+    }
+
+    /// Writes a block of sorted keys. `alias` is the name of the namespace after the `prefix` of the run. A block
+    /// that may have been written is not sent again, since a late attempt could undo a later write. An empty one
+    /// tests whether the cluster takes blocks.
+    ///
+    /// # Errors
+    ///
+    /// 404 when another run has taken over, or the node has an older release; 409 until the upgrade is finalized.
+    pub async fn restore_block(&self, alias: &str, block: Bytes) -> Result<(), ClientError> {
+        let path = format!("{NAMESPACES_PATH}/{}/restore/blocks", segment(alias));
+        let repeat = if block.is_empty() { Repeat::Free } else { Repeat::IfSure };
+        let call = self.restore_call(Method::POST, path, repeat).body(block);
+        self.call(call.header("content-type", "application/octet-stream")).await.map(drop)
     }
 
     /// Opens all namespaces of a run for other clients.

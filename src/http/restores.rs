@@ -1,6 +1,7 @@
-//! Restores of namespaces: list, begin, record progress, finish, abort.
+//! Restores of namespaces: list, begin, write keys, record progress, finish, abort.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::extract::Request;
 use axum::http::StatusCode;
@@ -11,10 +12,13 @@ use bytes::Bytes;
 
 use crate::limits::{ADMIN_BODY_BYTES_MAX, RESTORE_BODY_BYTES_MAX, RESTORE_KEYS_BYTES_MAX};
 use tetrarch_model::etcd::{GrantKind, KeyValue};
+use tetrarch_model::limits::{BLOCK_BYTES_MAX, BLOCK_ROWS_MAX};
+use tetrarch_model::load::{BlockRow, BlockRows};
 use tetrarch_placement::Feature;
 use tetrarch_placement::restore::{
     RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
 };
+use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::NamespaceRequest;
 use tetrarch_service::etcd::EtcdError;
 use tetrarch_service::{ErrorKind, ServiceError};
@@ -22,8 +26,8 @@ use tetrarch_wire as wire;
 
 use super::keys::envelope::json;
 use super::namespaces::{name_without_query, parse_create};
-use super::parse::refuse_query;
-use super::server::body::read_json_and_bytes;
+use super::parse::{media_type, refuse_query};
+use super::server::body::{read_body, read_json_and_bytes};
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext, idempotency};
 
@@ -98,6 +102,45 @@ pub(super) async fn advance(
     let progress = by_name(advance.namespaces.into_iter().map(parse_progress))?;
     state.service.advance_restore(run, progress, &request_ctx.context()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Writes a block of sorted keys into a namespace that a restore run fills.
+#[utoipa::path(post, path = "/v1/namespaces/{ns}/restore/blocks", operation_id = "restore_block",
+    tag = "namespaces",
+    request_body(content = Vec<u8>, content_type = "application/octet-stream", description = "The block"),
+    responses((status = 204, description = "All keys are written")))]
+pub(super) async fn block(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, body) = request.into_parts();
+    let alias = name_without_query(&mut parts).await?;
+    let block = read_body(&parts, body, BLOCK_BYTES_MAX as u64, request_ctx, state).await?;
+    let rows = parse_block(&block)?;
+    state.service.restore_block(&alias, &rows, &request_ctx.context()).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+fn parse_block(block: &[u8]) -> Result<Vec<BlockRow<'_>>, HttpError> {
+    let (mut rows, mut checked_type) = (Vec::new(), "");
+    for row in BlockRows::of(block) {
+        let row = row.map_err(|error| HttpError::invalid(error.to_string()))?;
+        if rows.len() == BLOCK_ROWS_MAX {
+            return Err(HttpError::invalid(format!("a block has at most {BLOCK_ROWS_MAX} keys")));
+        }
+        if !row.content_type.is_empty() && row.content_type != checked_type {
+            checked_type = media_type(row.content_type)?;
+        }
+        if row.ttl_ms > 0
+            && !(LEASE_TTL_MIN..=LEASE_TTL_MAX).contains(&Duration::from_millis(row.ttl_ms))
+        {
+            let (min, max) = (LEASE_TTL_MIN.as_millis(), LEASE_TTL_MAX.as_millis());
+            return Err(HttpError::invalid(format!("a ttl is between {min} and {max} ms")));
+        }
+        rows.push(row);
+    }
+    Ok(rows)
 }
 
 /// Writes keys and leases into a namespace with the layout `etcd` or `kubernetes`.

@@ -22,6 +22,7 @@
 //! Relies on the caller to apply every index once and in order, each with the effects of the
 //! earlier ones visible, and to call [`MetadataCache::flush`] before the applied index advances.
 
+mod effects;
 mod etcd;
 pub mod idempotency;
 pub mod inherited;
@@ -29,6 +30,7 @@ mod key;
 mod lease;
 mod lease_clock;
 mod lease_reserve;
+mod load;
 mod lock;
 mod maintenance;
 pub(crate) mod metadata_cache;
@@ -212,6 +214,7 @@ pub fn apply(
             Ok(batch.finish(reply))
         }
         Command::Inherited(change) => inherited::apply(view, change),
+        Command::HistoryGap => Ok(load::note_gap(index)),
         Command::LastBackup(last) => Ok(last.store()),
         Command::Catalog(_) => Err(ApplyError::NotHere),
     }
@@ -286,6 +289,9 @@ fn apply_request(
             }
             Reply::Many(replies)
         }
+        Action::KeyedMany(space, ops, keys) => {
+            records::write_many(&mut batch, command, space, ops, keys)?
+        }
         Action::Txn(space, txn) => Reply::Txn(txn::run(&mut batch, space, txn, result_bytes_max)?),
         Action::Lease(op) => Reply::Lease(lease::run(&mut batch, op)?),
         Action::Lock(space, op) => Reply::Lock(lock::run(&mut batch, space, op)?),
@@ -295,6 +301,7 @@ fn apply_request(
             Reply::TxnStatus(transaction::batch::run(&mut batch, command, space, asked)?)
         }
         Action::Etcd(asked) => Reply::Etcd(etcd::run(&mut batch, asked)?),
+        Action::Load(space, asked) => return load::run(batch, space, asked),
         Action::Note(_, bytes) => Reply::Note(bytes.clone()),
         Action::Catalog(_) => return Err(ApplyError::NotHere),
     };
@@ -351,7 +358,7 @@ fn owns_all(owned: &Ownership, action: &Action) -> bool {
     let owns = |slot: Slot| owned.owns(slot);
     match action {
         Action::Key(_, op) => owns(op.slot),
-        Action::Many(_, ops) => ops.iter().all(|op| owns(op.slot)),
+        Action::Many(_, ops) | Action::KeyedMany(_, ops, _) => ops.iter().all(|op| owns(op.slot)),
         Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => {
             action.txns().all(|(_, txn)| {
                 txn.compare.iter().all(|compare| owns(compare.slot))
@@ -361,6 +368,7 @@ fn owns_all(owned: &Ownership, action: &Action) -> bool {
         Action::Lease(op) => owns(op.id().slot()),
         Action::Lock(_, op) => owns(op.slot()),
         Action::Etcd(asked) => owns(asked.partition.slot),
+        Action::Load(_, asked) => asked.slots.iter().copied().all(owns),
         Action::Note(slot, _) => owns(*slot),
         Action::Catalog(_) => false,
     }

@@ -21,6 +21,7 @@ mod last_backup;
 pub mod lease;
 pub mod lease_clock;
 pub mod limits;
+pub mod load;
 pub mod lock;
 mod min_format;
 pub mod number;
@@ -45,7 +46,8 @@ pub use apply::{
 };
 pub use codec::CodecError;
 pub use command::{
-    Action, Command, Maintenance, Ownership, Request, RequestRules, RequestV2, ScopedIdempotencyKey,
+    Action, Command, Maintenance, Ownership, Request, RequestRules, RequestV2,
+    ScopedIdempotencyKey, WriteKey,
 };
 pub use id::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
 pub use last_backup::LastBackup;

@@ -183,3 +183,9 @@ pub const ETCD_DELETION_VALUE_PART: usize = 16;
 
 /// Most ranges that a transaction leaves to further entries: each key is compared with them.
 pub const ETCD_DELETION_SPANS_MAX: usize = 128;
+
+/// Most bytes of a block that a restore sends: room for the longest row.
+pub const BLOCK_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// Most rows of such a block.
+pub const BLOCK_ROWS_MAX: usize = 16_384;

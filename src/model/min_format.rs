@@ -20,7 +20,7 @@ impl Command {
             Self::RequestV2(asked) if asked.rules.has_lease_reserve => 4,
             Self::RequestV2(asked) => asked.request.action.min_format().max(3),
             Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
-            Self::IndexTtls(_) => 4,
+            Self::IndexTtls(_) | Self::HistoryGap => 4,
             Self::Reshard(step) => step.min_format(),
         }
     }
@@ -49,7 +49,11 @@ impl Action {
             Self::Etcd(asked) => asked.op.min_format(),
             Self::Prepare(_, asked) => asked.part.txn.min_format().max(3),
             Self::Commit(_, asked) => asked.part.txn.min_format().max(3),
-            Self::Note(..) | Self::Batch(..) | Self::Lease(LeaseOp::RevokeCounted { .. }) => 4,
+            Self::Note(..)
+            | Self::KeyedMany(..)
+            | Self::Load(..)
+            | Self::Batch(..)
+            | Self::Lease(LeaseOp::RevokeCounted { .. }) => 4,
         }
     }
 }

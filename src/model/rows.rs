@@ -19,6 +19,7 @@
 //! | `0x0a` | imports of a child in a resharding | |
 //! | `0x0b` | summary of the TTL index | |
 //! | `0x0c` | durations of the copies that have filled a child | |
+//! | `0x0d` | index before which the history lacks restored keys | |
 //! | `0x10` | data | namespace 8, key |
 //! | `0x11` | usage of a namespace | namespace 8 |
 //! | `0x12` | lock | namespace 8, name |
@@ -88,6 +89,9 @@ pub const TTL_SUMMARY_KEY: &[u8] = &[0x0b];
 
 /// Row key of the [`MovedRow::CopyTime`](super::reshard::MovedRow::CopyTime) of each parent.
 pub const COPY_TIMES_KEY: &[u8] = &[0x0c];
+
+/// The row with the index before which the history lacks restored keys.
+pub const HISTORY_GAP_KEY: &[u8] = &[0x0d];
 
 /// Kind byte of users' keys.
 pub const DATA: u8 = 0x10;

@@ -244,8 +244,14 @@ impl Footprint {
                 let keys = asked.members.iter().flat_map(|member| &member.idempotency_key);
                 all.writes.extend(keys.map(KeyHash::of_record));
             }
+            Action::Load(space, load) => {
+                all.writes
+                    .extend(load.rows().flatten().map(|(_, row)| KeyHash::of(space.id, row.key)));
+            }
             Action::Key(space, op) => all.add_write(space.id, op),
-            Action::Many(space, ops) => ops.iter().for_each(|op| all.add_write(space.id, op)),
+            Action::Many(space, ops) | Action::KeyedMany(space, ops, _) => {
+                ops.iter().for_each(|op| all.add_write(space.id, op));
+            }
             Action::Lease(LeaseOp::Revoke { id } | LeaseOp::RevokeCounted { id, .. }) => {
                 all.writes.push(KeyHash::of_lease(*id));
             }

@@ -18,7 +18,8 @@ use bytes::Bytes;
 
 use tetrarch_consensus::ReadError;
 use tetrarch_model::etcd::Partition;
-use tetrarch_model::rows::{DATA, ETCD_PARTITION, kind_rows, lease_key};
+use tetrarch_model::load::history_gap;
+use tetrarch_model::rows::{DATA, ETCD_PARTITION, HISTORY_GAP_KEY, kind_rows, lease_key};
 use tetrarch_model::{GroupId, NodeId, Row};
 use tetrarch_placement::RejectionCode;
 use tetrarch_storage::checkpoint::{ChangePage, CheckpointRows, KeyChange, RowStream};
@@ -118,7 +119,11 @@ impl Service {
         let mut page = ChangePage { group: group.0, last: found.upto, changes };
         let groups = Arc::clone(&self.coordinator.groups);
         // There may be a lease for each change, and rows that are not in memory.
-        self.env().tasks.blocking(move || add_leases(&*groups, &mut page).map(|()| page)).await
+        let complete = move || {
+            check_no_gap(&*groups, group, after)?;
+            add_leases(&*groups, &mut page).map(|()| page)
+        };
+        self.env().tasks.blocking(complete).await
     }
 
     /// Returns the rows of the local replica of a group.
@@ -158,6 +163,20 @@ impl Service {
         };
         coordinator.groups.wait_applied(group, index, context.deadline).await.map_err(failed)
     }
+}
+
+/// Fails if the changes after an index lack the keys of a finished restore. The caller has read the changes before,
+/// so that they cannot reach beyond a gap that this check misses.
+fn check_no_gap(groups: &dyn LocalGroups, group: GroupId, after: u64) -> Result<(), ServiceError> {
+    let unreadable = |error: &dyn fmt::Display| internal(group, &error.to_string());
+    let row = groups.get(group, HISTORY_GAP_KEY).map_err(|error| unreadable(&error))?.value;
+    let gap = history_gap(row.as_ref()).map_err(|error| unreadable(&error))?;
+    if after < gap {
+        return Err(changes_gone(format!(
+            "the changes of group {group} before index {gap} lack the keys of a restore: read all rows again"
+        )));
+    }
+    Ok(())
 }
 
 /// Adds the leases of changed keys that the group owns. Without them it is not known how long the keys

@@ -11,6 +11,9 @@
 //! Relies on the catalog for the state ([`tetrarch_placement::restore`]), on `epoch_fence`, and on
 //! the write fence of eventual shards.
 
+mod limits;
+mod load;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -170,6 +173,7 @@ impl Service {
         context: &Context,
     ) -> Result<(), ServiceError> {
         let catalog = self.restores(context).await?;
+        self.note_history_gaps(&catalog, run, context).await?;
         let reader = self.query_context.reader.as_ref();
         let indexes = stream::iter(groups_with_keys(&catalog))
             .map(|group| async move {

@@ -9,7 +9,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions, ReadMode};
 use tetrarch::runtime::Env;
-use tetrarch_backup::{BackupError, Place, Repository, Restored, Selection, Wanted};
+use tetrarch_backup::{
+    Archive, Archived, BackupError, CutPolicy, Place, Repository, Restored, Selection, Source,
+    Wanted,
+};
 use tetrarch_testkit::disk::Tmpfs;
 use tetrarch_testkit::fault_proxy::{Action, FaultProxy, Filter, Side};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -225,44 +228,78 @@ async fn restore_can_be_given_up_and_its_advice_works() {
     assert_eq!(value_of(&client, "visits", "home").await.as_deref(), Some("5"));
 }
 
-/// What a proxy has done with the first batch of a restore.
+#[tokio::test(flavor = "multi_thread")]
+async fn archive_goes_on_during_a_restore_and_then_has_its_keys() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let [dir, archived] = ["old", "new"].map(|name| root.path().join(name).display().to_string());
+    let old = Cluster::start(&Shape { groups: Some(4), ..Shape::one_node() }).await;
+    write_all(&client(&old.url(1)), "first").await;
+    run(&old.url(1), &["backup", "create", &dir]).await;
+    let new = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
+    let at = new.url(1);
+    run(&at, &["backup", "create", &archived]).await;
+    let repository = Repository::open(&Place::parse(OsStr::new(&archived)).unwrap()).unwrap();
+    let step = async || {
+        let (client, cut_policy) = (client(&at), CutPolicy::Required);
+        let source = Source {
+            client,
+            bytes_per_second: None,
+            cut_policy,
+            progress: &|_, _| {},
+            warn: &|_| {},
+        };
+        let stored = Box::pin(Archive::step(None, &repository, source, &Env::system())).await;
+        matches!(stored.unwrap().1, Archived::Backup(_))
+    };
+    step().await;
+    interrupt(&dir, &at, "keys").await;
+    assert!(!step().await, "a closed namespace needs no new backup");
+    restore(&dir, &at, &|_| {}).await.unwrap();
+    assert_eq!((step().await, step().await), (true, false), "one new backup");
+    let empty = Cluster::start(&Shape::one_node()).await;
+    assert_eq!(restore(&archived, &empty.url(1), &|_| {}).await.unwrap().counts.keys, KEYS);
+}
+
+/// What a proxy has done with the first block of a restore.
 #[derive(Default)]
-struct LateBatch {
-    held: Option<String>,
+struct LateBlock {
+    held: Option<Vec<u8>>,
     is_delivered: bool,
 }
 
-/// Answers the first batch with 504, and delivers it just before the restore finishes.
+/// Answers the first block with 504, and delivers it just before the restore finishes.
 #[derive(Clone)]
-struct BatchDelay {
+struct BlockDelay {
     node: String,
-    late: Arc<Mutex<LateBatch>>,
-    /// The part of a batch that this connection has received.
-    batch: Vec<u8>,
+    late: Arc<Mutex<LateBlock>>,
+    /// The part of a block that this connection has received.
+    block: Vec<u8>,
 }
 
-impl Filter for BatchDelay {
+impl Filter for BlockDelay {
     async fn filter(&mut self, from: Side, chunk: Vec<u8>) -> Action {
-        if from == Side::Client && (!self.batch.is_empty() || begins_post(&chunk, "/batch")) {
-            self.batch.extend(chunk);
-            if !is_whole_request(&self.batch) {
+        if from == Side::Client && (!self.block.is_empty() || begins_post(&chunk, "/blocks")) {
+            self.block.extend(chunk);
+            if !is_whole_request(&self.block) {
                 return Action::Forward(Vec::new());
             }
-            let (batch, mut late) = (std::mem::take(&mut self.batch), self.late.lock().unwrap());
-            if late.held.is_some() {
-                return Action::Forward(batch);
+            let (block, mut late) = (std::mem::take(&mut self.block), self.late.lock().unwrap());
+            // An empty block only tests whether the node takes blocks.
+            if late.held.is_some() || block.ends_with(b"\r\n\r\n") {
+                return Action::Forward(block);
             }
-            late.held = Some(String::from_utf8(batch).unwrap());
+            late.held = Some(block);
             let reply =
                 "HTTP/1.1 504 Gateway Timeout\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
             return Action::ReplyAndClose(reply.into());
         }
         if begins_post(&chunk, "/finish") {
             let held = self.late.lock().unwrap().held.clone().unwrap();
-            let held = held.replacen("\r\n", "\r\nconnection: close\r\n", 1);
+            let (line, rest) = held.split_at(held.iter().position(|byte| *byte == b'\r').unwrap());
+            let held = [line, b"\r\nconnection: close", rest].concat();
             let (mut node, mut response) =
                 (TcpStream::connect(&self.node).await.unwrap(), Vec::new());
-            node.write_all(held.as_bytes()).await.unwrap();
+            node.write_all(&held).await.unwrap();
             node.read_to_end(&mut response).await.unwrap();
             self.late.lock().unwrap().is_delivered = response.starts_with(b"HTTP/1.1 ");
         }
@@ -281,18 +318,18 @@ fn is_whole_request(bytes: &[u8]) -> bool {
     let text = str::from_utf8(bytes).unwrap_or_default();
     let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-    length.expect("a batch has a length").parse() == Ok(body.len())
+    length.unwrap_or("0").parse() == Ok(body.len())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn late_batch_of_a_restore_undoes_no_later_change() {
+async fn late_block_of_a_restore_undoes_no_later_change() {
     let location = TempDir::with_prefix("tetrarch-test-").unwrap();
     let dir = location.path().display().to_string();
     archive(&filled().await.url(1), &dir).await;
     let new = Cluster::start(&Shape::one_node()).await;
-    let late = Arc::<Mutex<LateBatch>>::default();
+    let late = Arc::<Mutex<LateBlock>>::default();
     let filter =
-        BatchDelay { node: new.node(1).address(), late: Arc::clone(&late), batch: Vec::new() };
+        BlockDelay { node: new.node(1).address(), late: Arc::clone(&late), block: Vec::new() };
     let proxy = FaultProxy::start(move |_| (filter.node.clone(), filter.clone())).await.unwrap();
     let restored = restore(&dir, &proxy.url(), &|_| {}).await.unwrap();
     assert!(late.lock().unwrap().is_delivered);

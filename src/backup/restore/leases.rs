@@ -118,13 +118,13 @@ impl LeaseTimes {
         Ok(())
     }
 
-    /// Returns the `ttl` for a key with this time left. A lease of etcd's API may be longer than a TTL can be, and
+    /// Returns the TTL for a key with this time left. A lease of etcd's API may be longer than a TTL can be, and
     /// its key must not expire early.
-    pub(crate) fn ttl(&self, left_ms: u64) -> Option<String> {
+    pub(crate) fn ttl_ms(&self, left_ms: u64) -> Option<u64> {
         let ms = u128::from(left_ms).max(LEASE_TTL_MIN.as_millis());
         let fits = ms <= LEASE_TTL_MAX.as_millis();
         self.has_dropped_ttl.fetch_or(!fits, Ordering::Relaxed);
-        fits.then(|| format!("{ms}ms"))
+        u64::try_from(ms).ok().filter(|_| fits)
     }
 
     /// Returns the time of a lease; `None` if the backup does not have the lease.
@@ -153,8 +153,8 @@ mod tests {
     #[test]
     fn time_beyond_the_longest_ttl_is_dropped_and_noted() {
         let times = LeaseTimes::new(1);
-        let ttl = |ms| (times.ttl(ms), times.has_dropped_ttl.load(Ordering::Relaxed));
-        assert_eq!([5_000, u64::MAX].map(ttl), [(Some("5000ms".to_owned()), false), (None, true)]);
+        let ttl = |ms| (times.ttl_ms(ms), times.has_dropped_ttl.load(Ordering::Relaxed));
+        assert_eq!([5_000, u64::MAX].map(ttl), [(Some(5_000), false), (None, true)]);
     }
 
     #[test]

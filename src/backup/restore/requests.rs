@@ -13,6 +13,7 @@ use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{ImportView, RestoreAdvance, RestoreKeys};
 
+use super::blocks::Blocks;
 use super::leases::LeaseTimes;
 use super::steps::{self, Step};
 use super::targets::Target;
@@ -69,8 +70,27 @@ impl Requests<'_> {
         }
     }
 
-    /// Writes a chunk into the namespaces that lack it.
-    pub(super) async fn step<'s>(
+    /// Writes chunks into the namespaces that lack them. Their keys go into `blocks`, if it is given.
+    pub(super) async fn steps<'s>(
+        &self,
+        steps: &[Step<'s>],
+        blocks: Option<&Blocks<'_>>,
+        (native, of_etcd): (&Destinations, &Destinations),
+        leases: &LeaseTimes,
+    ) -> Result<Vec<(Step<'s>, Written)>, BackupError> {
+        let (none, mut done) = (Destinations::new(), Vec::new());
+        let in_batches = if blocks.is_some() { &none } else { native };
+        for step in steps {
+            done.push(self.step(*step, in_batches, of_etcd, leases).await?);
+        }
+        if let Some(blocks) = blocks {
+            blocks.write(&mut done, native, leases).await?;
+        }
+        Ok(done)
+    }
+
+    /// Writes a chunk without blocks.
+    async fn step<'s>(
         &self,
         step: Step<'s>,
         destinations: &Destinations,
@@ -277,7 +297,7 @@ impl Requests<'_> {
 }
 
 /// Returns the name of a namespace without the `~RUN.` by which a restore addresses it.
-fn name_of(alias: &str) -> &str {
+pub(super) fn name_of(alias: &str) -> &str {
     alias.strip_prefix('~').and_then(|rest| rest.split_once('.')).map_or(alias, |(_, name)| name)
 }
 

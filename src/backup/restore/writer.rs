@@ -16,8 +16,9 @@ use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Env;
 
 use super::Part;
+use super::blocks::{Blocks, joined};
 use super::leases::LeaseTimes;
-use super::requests::{Requests, Written, destinations};
+use super::requests::{Destinations, Requests, Written, destinations};
 use super::steps::{self, Step};
 use super::targets::Target;
 use crate::error::BackupError;
@@ -108,12 +109,7 @@ impl<'a> Writer<'a> {
             return Ok(Stop::Complete);
         };
         let requests = self.requests;
-        let of_kind = |is_etcd| {
-            destinations(
-                targets.iter().map(|target| &**target).filter(|target| target.is_etcd() == is_etcd),
-            )
-        };
-        let (native, of_etcd) = (of_kind(false), of_kind(true));
+        let (native, of_etcd) = (of_kind(&targets, false), of_kind(&targets, true));
         let steps = || steps::rounds(manifest).into_iter().flatten();
         if steps().all(|step| step.number < first) {
             self.bytes += steps().map(|step| step.chunk.bytes).sum::<u64>();
@@ -123,6 +119,7 @@ impl<'a> Writer<'a> {
             Some((of, leases)) if of == part => leases,
             _ => LeaseTimes::read(requests.repository, manifest).await?,
         };
+        let blocks = Blocks::if_supported(requests, &native).await?;
         let (mut next, mut recorded) = (first, (first, requests.env.clock.now()));
         // The steps that are done while an earlier one is not.
         let mut early = BTreeMap::new();
@@ -131,9 +128,13 @@ impl<'a> Writer<'a> {
             let (done, missing) = round.split_at(round.partition_point(|step| step.number < first));
             self.bytes += done.iter().map(|step| step.chunk.bytes).sum::<u64>();
             let last = missing.last().map_or(0, |step| step.number);
-            let mut running = stream::iter(missing)
-                .map(|step| requests.step(*step, &native, &of_etcd, &leases))
-                .buffer_unordered(RESTORE_PARALLEL_MAX);
+            let blocks = blocks.as_ref().filter(|_| missing.iter().all(|step| !step.has_changes));
+            let parts = blocks.map_or_else(|| missing.chunks(1).collect(), |_| joined(missing));
+            let mut running = stream::iter(parts)
+                .map(|steps| requests.steps(steps, blocks, (&native, &of_etcd), &leases))
+                .buffer_unordered(RESTORE_PARALLEL_MAX)
+                .map_ok(|done| stream::iter(done).map(Ok::<_, BackupError>))
+                .try_flatten();
             while let Some((step, written)) = running.try_next().await? {
                 self.bytes += step.chunk.bytes;
                 self.skipped += written.skipped;
@@ -200,6 +201,11 @@ impl<'a> Writer<'a> {
         }
         if self.skipped > 0 { Err(BackupError::Skipped(self.skipped)) } else { Ok(()) }
     }
+}
+
+/// Returns the destinations with a layout of etcd's API, or the others.
+fn of_kind(targets: &[&mut Target<'_>], is_etcd: bool) -> Destinations {
+    destinations(targets.iter().map(|it| &**it).filter(|it| it.is_etcd() == is_etcd))
 }
 
 /// Adds a complete step to the progress of a namespace, unless an earlier run has.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use bytes::Bytes;
 
 use super::limits::{TTL_CREDIT_MAX, TTL_WORK_PER_CREDIT};
-use tetrarch_model::{Command, KeyExpiry};
+use tetrarch_model::{Action, Command, KeyExpiry};
 
 /// The credit of a group that is not behind.
 const UNLIMITED: i64 = i64::MAX;
@@ -57,6 +57,9 @@ impl TtlThrottle {
 
 fn keys_with_ttl(command: &Bytes) -> i64 {
     let Ok(command) = Command::decode(command) else { return 0 };
+    if let Some(Action::Load(_, load)) = command.request().map(|request| &request.action) {
+        return load.rows().flatten().map(|(_, row)| i64::from(row.ttl_ms > 0)).sum();
+    }
     let writes = command.request().into_iter().flat_map(|request| request.action.writes());
     writes
         .map(|op| i64::from(matches!(op.op.expiry(), KeyExpiry::Ttl(_) | KeyExpiry::KeepOrTtl(_))))
@@ -67,7 +70,7 @@ fn keys_with_ttl(command: &Bytes) -> i64 {
 mod tests {
     use super::*;
     use tetrarch_model::{
-        Action, KeyOp, NamespaceId, NamespaceSpec, Precondition, Request, ReturnRow, Slot, WriteOp,
+        KeyOp, NamespaceId, NamespaceSpec, Precondition, Request, ReturnRow, Slot, WriteOp,
     };
 
     fn puts(expiry: KeyExpiry) -> Bytes {

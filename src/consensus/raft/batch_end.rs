@@ -1,4 +1,4 @@
-//! Tells the short entries that change megabytes of rows. A replica that catches up must not apply hundreds of them
+//! Tells the entries that change thousands of rows. A replica that catches up must not apply hundreds of them
 //! in one batch, since only whole batches leave the memory.
 
 use bytes::Bytes;
@@ -16,7 +16,8 @@ const ACTION_TAG: (usize, &[u8]) = (5, &[8]);
 
 /// Returns whether an entry is the last one of its batch.
 pub(super) fn ends_batch(entry: &Entry) -> bool {
-    matches!(&entry.payload, EntryPayload::Normal(payload) if continues_deletion(&payload.0))
+    matches!(&entry.payload, EntryPayload::Normal(payload)
+        if continues_deletion(&payload.0) || Command::is_load(&payload.0))
 }
 
 /// Decodes only short commands of etcd's API.

@@ -58,9 +58,13 @@ impl HoldScope {
             Some(Action::Lease(LeaseOp::Revoke { .. } | LeaseOp::RevokeCounted { .. })) => {
                 has_leases
             }
-            Some(Action::Key(space, _) | Action::Many(space, _) | Action::Batch(space, _)) => {
-                space.id == id
-            }
+            Some(
+                Action::Key(space, _)
+                | Action::Many(space, _)
+                | Action::KeyedMany(space, ..)
+                | Action::Batch(space, _)
+                | Action::Load(space, _),
+            ) => space.id == id,
             Some(Action::Etcd(asked)) => asked.partition.namespace == id,
             Some(action) => action.txn().is_some_and(|(space, _)| space.id == id),
         }

@@ -128,6 +128,7 @@ const DECISIONS: [(Who, &[&str]); 8] = [
             "begin_restore",
             "advance_restore",
             "restore_keys",
+            "restore_block",
             "finish_restore",
             "abort_restore",
             "get_digest",
@@ -354,12 +355,12 @@ async fn eventual_write_result_needs_read_right() {
     };
     let requests = async || {
         let token = ("authorization", "Bearer other");
-        let show = ("prefer", "return=representation");
+        let (show, minimal) = (("prefer", "return=representation"), ("prefer", "return=minimal"));
         let uri = "/v1/ns/f/keys/k";
         let put = api.with("PUT", uri, &[token], "1").await.status;
         let shown = api.with("PUT", uri, &[token, show], "1").await.status;
         let line = "{\"patch\":\"k\",\"add\":1}\n";
-        let batch = api.with("POST", "/v1/ns/e/batch", &[token], line).await;
+        let batch = api.with("POST", "/v1/ns/e/batch", &[token, minimal], line).await;
         let text = String::from_utf8(batch.body.to_vec()).unwrap();
         let first: serde_json::Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
         (put < 300, shown < 300, first["status"].as_u64().unwrap() < 300)

@@ -20,13 +20,20 @@ pub fn rows_to_prefetch(command: &Command) -> Vec<Bytes> {
     {
         rows.push(records::row_key(key, user.as_deref()));
     }
+    if let (Command::RequestV2(RequestV2 { user, .. }), Action::KeyedMany(_, _, keys)) =
+        (command, &request.action)
+    {
+        rows.extend(keys.iter().map(|key| records::row_key(&key.scoped, user.as_deref())));
+    }
     rows
 }
 
 fn data_rows(action: &Action) -> Vec<Bytes> {
     match action {
         Action::Key(space, op) => vec![data_key(space.id, &op.key)],
-        Action::Many(space, ops) => ops.iter().map(|op| data_key(space.id, &op.key)).collect(),
+        Action::Many(space, ops) | Action::KeyedMany(space, ops, _) => {
+            ops.iter().map(|op| data_key(space.id, &op.key)).collect()
+        }
         Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => action
             .txns()
             .flat_map(|(space, txn)| txn.keys().map(|key| data_key(space.id, key)))
@@ -50,6 +57,11 @@ fn data_rows(action: &Action) -> Vec<Bytes> {
                 | EtcdOp::ContinueDeletion => Vec::new(),
             }
         }
-        Action::Catalog(_) | Action::Lease(_) | Action::Lock(..) | Action::Note(..) => Vec::new(),
+        // The keys of a restore are new.
+        Action::Load(..)
+        | Action::Catalog(_)
+        | Action::Lease(_)
+        | Action::Lock(..)
+        | Action::Note(..) => Vec::new(),
     }
 }

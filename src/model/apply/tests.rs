@@ -5,6 +5,7 @@ mod bounds;
 mod floors;
 mod lease_reserve;
 mod leases;
+mod load;
 mod model;
 mod prefetch;
 mod scenarios;

@@ -10,6 +10,7 @@
 
 mod deletions;
 mod intents;
+mod keyed_writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,9 +25,9 @@ use tetrarch_model::etcd::{EtcdOp, EtcdRequest, PartitionId, Step};
 use tetrarch_model::floor::{IndexOffset, etag_floor};
 use tetrarch_model::{
     Action, Command, Compare, KeyExpiry, KeyOp, KeyReply, LeaseId, LeaseOp, LeaseRow, LockOp,
-    Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Request,
-    RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp, end_of_prefix,
-    records, rows,
+    Maintenance, MetadataCache, NamespaceId, NamespaceSpec, Ownership, Precondition, Reply,
+    Request, RequestV2, ReturnRow, RowTest, ScopedIdempotencyKey, Txn, TxnOp, WriteOp,
+    end_of_prefix, records, rows,
 };
 use tetrarch_storage::StorageError;
 
@@ -68,7 +69,7 @@ impl<'a> Replay<'a> {
         index: u64,
         bytes: Bytes,
     ) -> Result<Option<Bytes>, StorageError> {
-        let command = Command::decode(&bytes).map_err(invalid)?;
+        let command = load_as_puts(Command::decode(&bytes).map_err(invalid)?)?;
         self.follow_deletions(&command)?;
         match command {
             Command::Maintenance(ref work) => self.note_expiry(work)?,
@@ -105,7 +106,8 @@ impl<'a> Replay<'a> {
             return Ok(Some(bytes));
         }
         let admission = self.admission(request).max(self.numbering(index, &command)?);
-        let targets = self.targets(&request.action, admission)?;
+        let mut targets = self.targets(&request.action, admission)?;
+        self.check_write_keys(&command, &mut targets)?;
         self.note_doubts(request.action.writes(), &targets);
         if targets.values().any(|certainty| *certainty != Known) {
             self.unsettled.extend(id);
@@ -157,15 +159,13 @@ impl<'a> Replay<'a> {
             Action::Key(space, op) => {
                 targets.insert(rows::data_key(space.id, &op.key), self.write(space, op));
             }
-            Action::Many(space, ops) => {
+            Action::Many(space, ops) | Action::KeyedMany(space, ops, _) => {
                 let mut rest = Known;
                 for op in ops {
                     let (key, certainty) =
                         (rows::data_key(space.id, &op.key), self.write(space, op));
                     targets.insert(key.clone(), certainty.max(rest));
-                    // The quota, the ids of leases and the size of the reply link it to later writes.
-                    let is_linked = space.quota.is_some() || has_ttl(op) || returns_row(op);
-                    if is_linked && (certainty != Known || !self.doubts.is_known(&key)) {
+                    if is_linked(space, op) && (certainty != Known || !self.doubts.is_known(&key)) {
                         rest = Uncertain;
                     }
                 }
@@ -203,7 +203,7 @@ impl<'a> Replay<'a> {
                 targets.insert(key, certainty);
             }
             Action::Etcd(asked) => targets = self.etcd_targets(asked)?,
-            Action::Catalog(_) | Action::Note(..) | Action::Batch(..) => {}
+            Action::Catalog(_) | Action::Note(..) | Action::Load(..) | Action::Batch(..) => {}
         }
         targets.values_mut().for_each(|certainty| *certainty = least.max(*certainty));
         Ok(targets)
@@ -328,10 +328,21 @@ impl<'a> Replay<'a> {
         let outcome = outcome.map_err(invalid)?;
         let mut changed: Vec<Bytes> = outcome.effects.into_iter().map(|it| it.key).collect();
         let action = command.request().map(|request| &request.action);
-        if let Some(action @ (Action::Key(space, _) | Action::Many(space, _))) = action {
+        if let Some(
+            action
+            @ (Action::Key(space, _) | Action::Many(space, _) | Action::KeyedMany(space, ..)),
+        ) = action
+        {
+            let is_deleted = |reply: &KeyReply| matches!(reply, KeyReply::Deleted { .. });
+            let are_deleted: Vec<bool> = match &outcome.reply {
+                Reply::KeyedMany(all) => all
+                    .iter()
+                    .map(|it| matches!(Reply::decode(it), Ok(Reply::Key(it)) if is_deleted(&it)))
+                    .collect(),
+                reply => reply.key_replies().iter().map(is_deleted).collect(),
+            };
             // The delete of a lost key has no effect here, but the key is known to be absent.
-            let replies = action.writes().zip(outcome.reply.key_replies());
-            let deleted = replies.filter(|(_, reply)| matches!(reply, KeyReply::Deleted { .. }));
+            let deleted = action.writes().zip(are_deleted).filter(|(_, is_deleted)| *is_deleted);
             changed.extend(deleted.map(|(op, _)| rows::data_key(space.id, &op.key)));
         }
         for key in changed {
@@ -377,6 +388,16 @@ impl<'a> Replay<'a> {
     }
 }
 
+/// Replaces the block of a restore with the puts that have the same effect.
+fn load_as_puts(mut command: Command) -> Result<Command, StorageError> {
+    if let Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) = &mut command
+        && let Action::Load(space, load) = &request.action
+    {
+        request.action = Action::Many(*space, load.ops().map_err(invalid)?);
+    }
+    Ok(command)
+}
+
 /// Returns a command without the writes that depend on a lost row; `None` if nothing is left.
 fn without_lost(mut command: Command, targets: &Targets) -> Option<Command> {
     if targets.values().all(|certainty| *certainty != Lost) {
@@ -386,11 +407,23 @@ fn without_lost(mut command: Command, targets: &Targets) -> Option<Command> {
     else {
         return None;
     };
-    let Action::Many(space, ops) = &mut request.action else { return None };
-    ops.retain(|op| targets.get(&rows::data_key(space.id, &op.key)) != Some(&Lost));
+    let is_kept = |id, op: &KeyOp| targets.get(&rows::data_key(id, &op.key)) != Some(&Lost);
+    match &mut request.action {
+        Action::Many(space, ops) => ops.retain(|op| is_kept(space.id, op)),
+        Action::KeyedMany(space, ops, keys) => {
+            let all = std::mem::take(ops).into_iter().zip(std::mem::take(keys));
+            (*ops, *keys) = all.filter(|(op, _)| is_kept(space.id, op)).unzip();
+        }
+        _ => return None,
+    }
     // Its record would have the reply to another request.
     request.idempotency_key = None;
     Some(command)
+}
+
+/// Returns whether the quota, the ids of leases or the size of the reply link a write to the later ones of its entry.
+fn is_linked(space: &NamespaceSpec, op: &KeyOp) -> bool {
+    space.quota.is_some() || has_ttl(op) || returns_row(op)
 }
 
 const fn has_ttl(op: &KeyOp) -> bool {

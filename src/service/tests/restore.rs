@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::*;
 use crate::eventual::{EventualScanRequest, EventualWrite};
 use tetrarch_model::eventual::{Actor, DataType, KeyChange, Vector};
+use tetrarch_model::load::BlockRow;
 use tetrarch_peer::MemoryNetwork;
 use tetrarch_placement::restore::{
     RestoreCommand, RestoreProgress, RestoreSource, RestoreTarget, RestoredCopies, restore_alias,
@@ -106,6 +107,30 @@ async fn earlier_run_cannot_write_through_a_stale_catalog() {
     let second = begin(&service, "default", None).await.unwrap();
     assert_eq!(put_as(&stale, first).await.unwrap_err().outcome(), Outcome::NotApplied);
     assert!(is_put(&put_as(&service, second).await.unwrap(), false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_present_run_writes_blocks() {
+    let world = World::new();
+    let (service, stale) = (world.service(1, true), world.service(2, true));
+    let load = async |service: &Service, name: &str, value: &str| {
+        let row = BlockRow { key: b"k", value: value.as_bytes(), ..BlockRow::default() };
+        service.restore_block(name, &[row], &within(service, 1_000)).await
+    };
+    assert_eq!(load(&service, "default", "open").await.unwrap_err().code(), "invalid");
+    let first = restore_alias(begin(&service, "default", None).await.unwrap(), "default");
+    load(&stale, &first, "first").await.unwrap();
+    world.hold_catalog(2);
+    let run = begin(&service, "default", None).await.unwrap();
+    let second = restore_alias(run, "default");
+    load(&service, &second, "second").await.unwrap();
+    assert_eq!(load(&stale, &first, "late").await.unwrap_err().outcome(), Outcome::NotApplied);
+    finish(&service, run, "default", None).await;
+    assert_eq!(load(&service, &second, "late").await.unwrap_err().code(), "namespace_not_found");
+    assert_eq!(
+        get(&service, ReadMode::Linearizable, 500).await.unwrap().row.unwrap().value,
+        "second"
+    );
 }
 
 #[tokio::test(start_paused = true)]

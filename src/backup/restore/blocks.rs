@@ -1,0 +1,145 @@
+//! Sends the keys of a backup in sorted binary blocks, which the cluster stores without history.
+//!
+//! Why chunks are joined: the keys of a block spread over all groups, and each group should get a large log entry.
+//! Promises: the caller learns of each failed try, whose block may still arrive.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use tetrarch_model::limits::BLOCK_ROWS_MAX;
+use tetrarch_model::load::{BlockRow, encode_block};
+
+use super::failed;
+use super::leases::LeaseTimes;
+use super::requests::{Destinations, Requests, Written, is_transient, name_of};
+use super::steps::Step;
+use crate::apply::{SavedKey, saved_keys};
+use crate::error::BackupError;
+use crate::limits::{
+    RESTORE_BLOCK_BYTES, RESTORE_BLOCK_BYTES_MIN, RESTORE_BLOCK_QUICK, RESTORE_JOINED_BYTES_MAX,
+    RESTORE_JOINED_CHUNKS_MAX, WRITE_PAUSE, WRITE_TRIES,
+};
+
+/// Sends the blocks of one run.
+pub(super) struct Blocks<'a> {
+    requests: Requests<'a>,
+    /// The present limit of a block. A failure halves it, since the link may be too slow.
+    bytes_max: Cell<usize>,
+}
+
+impl<'a> Blocks<'a> {
+    /// Returns `None` if the cluster refuses an empty block: it has an older release, or its upgrade is not
+    /// finalized. Batches then meet any other cause again.
+    pub(super) async fn if_supported(
+        requests: Requests<'a>,
+        destinations: &Destinations,
+    ) -> Result<Option<Self>, BackupError> {
+        let Some((alias, _)) = requests.run.and(destinations.values().next()) else {
+            return Ok(None);
+        };
+        let mut tries = 1;
+        while let Err(error) = requests.client.restore_block(alias, Bytes::new()).await {
+            if !is_transient(&error) {
+                return Ok(None);
+            }
+            if tries == WRITE_TRIES {
+                return Err(failed(cannot_write(alias))(error));
+            }
+            tries += 1;
+            tokio::time::sleep(WRITE_PAUSE).await;
+        }
+        Ok(Some(Self { requests, bytes_max: Cell::new(RESTORE_BLOCK_BYTES) }))
+    }
+
+    /// Writes the keys of steps into the namespaces that lack them, and notes that in each step.
+    pub(super) async fn write(
+        &self,
+        steps: &mut [(Step<'_>, Written)],
+        destinations: &Destinations,
+        leases: &LeaseTimes,
+    ) -> Result<(), BackupError> {
+        let mut all = BTreeMap::<_, Vec<SavedKey>>::new();
+        for (step, written) in &mut *steps {
+            let is_wanted =
+                |id| destinations.get(&id).is_some_and(|(_, first)| *first <= step.number);
+            for (id, keys) in
+                saved_keys(self.requests.repository, step.chunk, leases, is_wanted).await?
+            {
+                written.ops.insert(id, keys.len() as u64);
+                all.entry(id).or_default().extend(keys);
+            }
+        }
+        for (id, keys) in &all {
+            let Some((alias, _)) = destinations.get(id) else { continue };
+            let mut rows: Vec<_> = keys.iter().map(row_of).collect();
+            // The chunks may be of several groups.
+            rows.sort_by_key(|row| row.key);
+            rows.dedup_by_key(|row| row.key);
+            if self.send(alias, &rows).await? {
+                steps.iter_mut().for_each(|(_, written)| written.has_failed_try = true);
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes sorted rows; returns whether a try has failed.
+    async fn send(&self, alias: &str, mut open: &[BlockRow<'_>]) -> Result<bool, BackupError> {
+        let Requests { client, env, .. } = self.requests;
+        let (mut tries, mut has_failed_try) = (1, false);
+        while !open.is_empty() {
+            let bytes_max = self.bytes_max.get();
+            let sizes = open.iter().take(BLOCK_ROWS_MAX).map(|row| row.bytes() as u64);
+            let (sent, rest) = open.split_at(fitting(sizes, bytes_max as u64));
+            let (block, began) = (encode_block(sent.iter().copied()), env.clock.now());
+            let bytes: usize = sent.iter().map(BlockRow::bytes).sum();
+            match client.restore_block(alias, block).await {
+                Ok(()) => {
+                    (open, tries) = (rest, 1);
+                    if env.clock.now().since(began) < RESTORE_BLOCK_QUICK {
+                        self.bytes_max.update(|max| max.max(2 * bytes).min(RESTORE_BLOCK_BYTES));
+                    }
+                }
+                Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
+                    (tries, has_failed_try) = (tries + 1, true);
+                    self.bytes_max
+                        .update(|max| max.min(bytes_max / 2).max(RESTORE_BLOCK_BYTES_MIN));
+                    tokio::time::sleep(WRITE_PAUSE).await;
+                }
+                Err(error) => return Err(failed(cannot_write(alias))(error)),
+            }
+        }
+        Ok(has_failed_try)
+    }
+}
+
+fn cannot_write(alias: &str) -> String {
+    format!("cannot write into the namespace {}", name_of(alias))
+}
+
+fn row_of(saved: &SavedKey) -> BlockRow<'_> {
+    BlockRow {
+        key: &saved.key,
+        value: &saved.row.value,
+        content_type: saved.row.content_type.as_deref().unwrap_or_default(),
+        ttl_ms: saved.ttl_ms.unwrap_or(0),
+    }
+}
+
+/// Divides steps into those that share their blocks.
+pub(super) fn joined<'s, 'm>(mut steps: &'s [Step<'m>]) -> Vec<&'s [Step<'m>]> {
+    let mut all = Vec::new();
+    while !steps.is_empty() {
+        let sizes = steps.iter().take(RESTORE_JOINED_CHUNKS_MAX).map(|step| step.chunk.bytes);
+        let (first, rest) = steps.split_at(fitting(sizes, RESTORE_JOINED_BYTES_MAX));
+        all.push(first);
+        steps = rest;
+    }
+    all
+}
+
+/// Returns how many of the first items fit into a limit together, but at least one.
+fn fitting(sizes: impl Iterator<Item = u64>, limit: u64) -> usize {
+    sizes.scan(limit, |left, size| left.checked_sub(size).map(|rest| *left = rest)).count().max(1)
+}
