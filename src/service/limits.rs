@@ -140,9 +140,11 @@ pub const BATCH_ENTRY_BYTES_MAX: usize = 256 * 1024;
 /// no request that a node has accepted lives longer.
 pub const BATCH_UNCERTAIN_KEY_MAX: Duration = REQUEST_TIMEOUT_MAX;
 
-/// The most operations of a batch with an idempotency key that are in progress at a time in one
-/// group.
-pub const BATCH_IDEMPOTENT_PARALLEL_MAX: usize = 128;
+/// The most log entries of a portion that are in progress at a time in one group.
+pub const BATCH_ENTRIES_PARALLEL_MAX: usize = 8;
+
+/// The same for its reads, and for its writes that need an entry of their own.
+pub const BATCH_SINGLES_PARALLEL_MAX: usize = 128;
 
 /// The most linearizable reads of one group that wait at a node for the read index of the leader;
 /// one more is forwarded to the leader.

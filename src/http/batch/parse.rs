@@ -107,7 +107,9 @@ pub(super) fn plain(text: &Bytes) -> Option<(Option<String>, KeyStep)> {
     if !text.trim_ascii_start().starts_with(b"{") {
         return None;
     }
-    let PlainLine { id, put, delete, get, value } = serde_json::from_slice(text).ok()?;
+    // One check of the whole line is cheaper than one of each string.
+    let line = std::str::from_utf8(text).ok()?;
+    let PlainLine { id, put, delete, get, value } = serde_json::from_str(line).ok()?;
     let shared = |Text(part): Text<'_>| match part {
         Cow::Borrowed(part) => text.slice_ref(part.as_bytes()),
         Cow::Owned(part) => Bytes::from(part),

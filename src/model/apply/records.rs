@@ -4,6 +4,7 @@
 //!   record        namespace, key, user -> index, slot, fingerprint, the reply unless it is large
 //!   large reply   namespace, index     -> the reply; the oldest of the namespace are removed early
 //!   list          32 log indexes       -> their records, for the expiry
+//!   further keys  log index            -> the other records of an entry that has made several
 //! ```
 //!
 //! Promises: a record stays until a leader has determined that it has expired
@@ -18,6 +19,7 @@
 //! memory.
 
 mod format;
+mod many;
 mod moved;
 mod removal;
 mod reserve;
@@ -25,11 +27,13 @@ mod reserve;
 use bytes::Bytes;
 
 use self::format::{
-    GroupCounts, ListEntry, Record, RecordId, StoredReply, large_reply_key, list_key,
+    GroupCounts, ListEntry, Record, RecordId, StoredReply, further_keys_key, large_reply_key,
+    list_key,
 };
 use super::write_batch::EntryWriteBatch;
 use super::{ApplyError, MetadataCache, Outcome, View, idempotency};
 use crate::command::{Command, Ownership, Request, RequestV2, ScopedIdempotencyKey};
+use crate::id::Slot;
 use crate::limits::{
     NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, RECORD_LIST_INDEXES, RECORD_REPLY_BYTES_MAX,
     RECORD_USERS_MAX, REJECTION_REASON_BYTES_MAX,
@@ -41,6 +45,7 @@ use crate::txn_outcome::StoredPart;
 
 pub(super) use format::{CountsCache, displaced_hash};
 pub use format::{GROUP_COUNTS_KEY, stored_count};
+pub(super) use many::write_many;
 pub(super) use moved::{convert, expired, export, import, raise_expired};
 pub(super) use removal::{expire, oldest, purge};
 
@@ -58,19 +63,34 @@ pub fn check(
     let Some(Request { idempotency_key: Some(key), epoch, .. }) = command.request() else {
         return Ok(None);
     };
-    let counts = *metadata.records.group(view)?;
     let Command::RequestV2(asked) = command else {
-        if counts.has_records() {
+        if metadata.records.group(view)?.has_records() {
             // The upgrade is finalized, and the sender will learn that from a newer catalog.
             return Ok(Some(Reply::NotOwner { epoch: epoch.saturating_add(1) }));
         }
         return idempotency::lookup(view, key);
     };
+    check_key(metadata, view, asked, key, asked.quoted_key.as_ref())
+}
+
+/// Does what [`check`] does for one key of a request, with its form in quotes.
+///
+/// # Errors
+///
+/// When the rows cannot be read.
+pub fn check_key(
+    metadata: &mut MetadataCache,
+    view: &dyn View,
+    asked: &RequestV2,
+    key: &ScopedIdempotencyKey,
+    quoted: Option<&Bytes>,
+) -> Result<Option<Reply>, ApplyError> {
+    let counts = *metadata.records.group(view)?;
     if let Some(reply) = find(view, &counts, asked, key)? {
         return Ok(Some(reply));
     }
     if metadata.totals(view)?.once_records > 0
-        && let Some(reply) = find_version_1(view, asked, key)?
+        && let Some(reply) = find_version_1(view, quoted, key)?
     {
         return Ok(Some(reply));
     }
@@ -96,7 +116,7 @@ fn find(
     key: &ScopedIdempotencyKey,
 ) -> Result<Option<Reply>, ApplyError> {
     let id = RecordId::of(key, asked.user.as_deref());
-    let own = view.get(&id.row_key())?;
+    let own = id.with_row_key(|row_key| view.get(row_key))?;
     let displaced = |id: RecordId| match counts.newest_imported > counts.expired {
         true => view.get(&id.displaced(key.fingerprint).row_key()),
         false => Ok(None),
@@ -151,10 +171,10 @@ fn find(
 
 fn find_version_1(
     view: &dyn View,
-    asked: &RequestV2,
+    quoted: Option<&Bytes>,
     key: &ScopedIdempotencyKey,
 ) -> Result<Option<Reply>, ApplyError> {
-    if let Some(quoted) = asked.quoted_key.clone()
+    if let Some(quoted) = quoted.cloned()
         && let Some(reply) =
             idempotency::lookup(view, &ScopedIdempotencyKey { key: quoted, ..*key })?
     {
@@ -255,10 +275,22 @@ pub(super) fn retain(
 ) -> Result<(), ApplyError> {
     let Some(Request { idempotency_key: Some(key), .. }) = command.request() else { return Ok(()) };
     let Command::RequestV2(asked) = command else { return idempotency::retain(batch, key, reply) };
+    let entry = put_record(batch, asked, (key, asked.slot), reply, &reply.encode())?;
+    reserve::count(batch, asked, key.space)?;
+    add_to_list(batch, entry, Vec::new())
+}
+
+/// Stores a record with a reply, whose encoding is `bytes`, and counts it for its namespace.
+fn put_record(
+    batch: &mut EntryWriteBatch<'_>,
+    asked: &RequestV2,
+    (key, slot): (&ScopedIdempotencyKey, Slot),
+    reply: &Reply,
+    bytes: &Bytes,
+) -> Result<ListEntry, ApplyError> {
     let (index, id) = (batch.index, RecordId::of(key, asked.user.as_deref()));
-    let record =
-        Record { index, slot: asked.slot, fingerprint: key.fingerprint, reply: StoredReply::Here };
-    let (bytes, results) = (reply.encode(), reply.key_replies());
+    let record = Record { index, slot, fingerprint: key.fingerprint, reply: StoredReply::Here };
+    let results = reply.key_replies();
     let mut large_bytes = 0;
     // Only rows make a reply large, so a rejection is always in its record.
     if bytes.len() > RECORD_REPLY_BYTES_MAX && results.iter().any(|result| result.row().is_some()) {
@@ -266,29 +298,36 @@ pub(super) fn retain(
         removal::make_room(batch, key.space, large_bytes)?;
         let reply = StoredReply::Large { changed: results.iter().any(KeyReply::is_change) };
         batch.put(id.row_key(), Some(Record { reply, ..record }.encode(&[])));
-        batch.put(large_reply_key(key.space, index), Some(bytes));
+        batch.put(large_reply_key(key.space, index), Some(bytes.clone()));
     } else {
-        batch.put(id.row_key(), Some(record.encode(&bytes)));
+        batch.put(id.row_key(), Some(record.encode(bytes)));
     }
-    reserve::count(batch, asked, key.space)?;
-    add_to_list(batch, &ListEntry { index, id, large_bytes })
+    let counts = batch.metadata.records.namespace(batch.view, key.space)?;
+    counts.records += 1;
+    counts.large_replies += u64::from(large_bytes > 0);
+    counts.large_bytes += large_bytes;
+    Ok(ListEntry { index, id, large_bytes, has_further_keys: false })
 }
 
-/// Adds a record to the list of its index, and to the counts.
-fn add_to_list(batch: &mut EntryWriteBatch<'_>, entry: &ListEntry) -> Result<(), ApplyError> {
+/// Adds the last record of a log entry, and the keys of its other ones, to the list and to the group's counts.
+fn add_to_list(
+    batch: &mut EntryWriteBatch<'_>,
+    last: ListEntry,
+    further_keys: Vec<[u8; 16]>,
+) -> Result<(), ApplyError> {
+    let entry = ListEntry { has_further_keys: !further_keys.is_empty(), ..last };
     let (view, list) = (batch.view, list_key(entry.index));
     let counts = batch.metadata.records.group(view)?;
     let is_begun = counts.has_records()
         && counts.newest() / RECORD_LIST_INDEXES == entry.index / RECORD_LIST_INDEXES;
-    counts.records += 1;
+    counts.records += 1 + further_keys.len() as u64;
     match entry.id.user {
         Some(_) => counts.newest_with_user = entry.index,
         None => counts.newest_without_user = entry.index,
     }
-    let counts = batch.metadata.records.namespace(view, entry.id.namespace)?;
-    counts.records += 1;
-    counts.large_replies += u64::from(entry.large_bytes > 0);
-    counts.large_bytes += entry.large_bytes;
+    if entry.has_further_keys {
+        batch.put(further_keys_key(entry.index), Some(further_keys.into_flattened().into()));
+    }
     let before = if is_begun { view.get(&list)? } else { None };
     batch.put(list, Some(entry.append_to(before.as_deref())));
     Ok(())

@@ -395,3 +395,23 @@ fn an_older_replica_fills_only_keys_that_were_not_written_again() {
     let said = LostKeys::of_group(&catalog, GROUP, &doubts).unwrap().to_string();
     assert!(said.ends_with("\"e\" may have the older values of node 7, from index 2"), "{said}");
 }
+
+#[test]
+fn retry_of_a_keyed_write_that_was_left_out_is_left_out_too() {
+    let catalog = catalog(Layout::Spread);
+    let (space, context) = (space(&catalog), Context { catalog: Some(&catalog), wall_ms: 0 });
+    let (replica, lost) = five_keys(&catalog, "1");
+    let write = |name: u8| {
+        let op = key_op(&[name], Precondition::None, append());
+        let scoped =
+            ScopedIdempotencyKey { space: space.id, key: op.key.clone(), fingerprint: [1; 16] };
+        (op, tetrarch_model::WriteKey { scoped, quoted: None })
+    };
+    let (ops, keys) = b"abe".map(write).into_iter().unzip();
+    let batch = intents::version_2(Action::KeyedMany(space, ops, keys));
+    let set = Action::Key(space, key_op(b"b", Precondition::None, put("2", KeyExpiry::None)));
+    let log = [(3, batch.clone()), (4, Command::Request(request(set))), (5, batch)];
+    let mut doubts = replica.salvage(context, &lost, &log);
+    finish(replica.rows(), context, &mut doubts).unwrap();
+    assert_eq!(values(&replica), ["a=1+", "b=2", "e=1+"]);
+}

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ops -> by group (in parallel) -> stages (one after the other): no key twice in a stage
-//!          stage -> writes: one entry, or with an idempotency key one entry each; gets in parallel
+//!          stage -> in parallel: entries of many writes, writes that need their own entry, gets
 //! ```
 //!
 //! Promises: operations on the same key are executed in the order given. Every operation has its
@@ -23,19 +23,18 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::limits::{
-    BATCH_ENTRY_BYTES_MAX, BATCH_ENTRY_OPS_MAX, BATCH_IDEMPOTENT_PARALLEL_MAX, BATCH_PORTION,
-    BATCH_UNCERTAIN_KEY_MAX,
-};
+use crate::limits::{BATCH_PORTION, BATCH_SINGLES_PARALLEL_MAX, BATCH_UNCERTAIN_KEY_MAX};
 use tetrarch_model::{
-    Action, Command, GroupId, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request, Slot, WriteOp,
+    Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
+    Slot, WriteOp,
 };
-use tetrarch_placement::{NamespaceEntry, slot_of};
+use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
 use tetrarch_runtime::clock::Moment;
 
+use self::entries::returns_value;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::memory::ReadAllowance;
-use crate::request::{BatchOp, Context, KeyRequest, ReadMode, Step};
+use crate::request::{BatchOp, Context, IdempotencyKey, KeyRequest, ReadMode, Step};
 use crate::response::{BatchOpResult, BatchResult, ReadResult};
 use crate::routing::route::RoutingTable;
 use crate::{Service, check_key};
@@ -114,9 +113,11 @@ impl Batch {
         };
         let mut results: Vec<Option<BatchResult>> = vec![None; count];
         let mut groups: BTreeMap<GroupId, Vec<IndexedOp>> = BTreeMap::new();
+        // Operations are large, so lists that grow step by step would copy much.
+        let list = || Vec::with_capacity(count.min(2 * count / routes.catalog.groups.len().max(1)));
         for (at, op) in ops.into_iter().enumerate() {
             match group_of(&routes, entry, &op.step.key) {
-                Ok(group) => groups.entry(group).or_default().push(IndexedOp::new(at, op)),
+                Ok(group) => groups.entry(group).or_insert_with(list).push(IndexedOp::new(at, op)),
                 Err(error) => {
                     if let Some(result) = results.get_mut(at) {
                         *result = Some(Err(error));
@@ -124,9 +125,7 @@ impl Batch {
                 }
             }
         }
-        let groups = groups
-            .into_values()
-            .map(|ops| self.run_group(ops, routes.catalog.newest_group(), &context));
+        let groups = groups.into_values().map(|ops| self.run_group(ops, &routes, &context));
         for (at, result) in join_all(groups).await.into_iter().flatten() {
             if let Some(slot) = results.get_mut(at) {
                 *slot = Some(result);
@@ -146,15 +145,15 @@ impl Batch {
     async fn run_group(
         &self,
         ops: Vec<IndexedOp>,
-        newest: GroupId,
+        routes: &RoutingTable,
         context: &Context,
     ) -> Vec<IndexedResult> {
-        let mut results = Vec::with_capacity(ops.len());
+        let mut results = Vec::new();
         for mut stage in stages(ops) {
             let held = self.take_blocked(&mut stage);
             results.extend(held.into_iter().map(|op| (op.at, Err(blocked_by_unknown_outcome()))));
             let keys: Vec<(usize, u64)> = stage.iter().map(|op| (op.at, op.key_hash)).collect();
-            let done = self.run_stage(stage, newest, context).await;
+            let done = self.run_stage(stage, routes, context).await;
             for (at, result) in &done {
                 let unknown = result.as_ref().is_err_and(|e| e.outcome() == Outcome::Unknown);
                 if unknown && let Some((_, key)) = keys.iter().find(|(known, _)| known == at) {
@@ -162,7 +161,7 @@ impl Batch {
                     self.uncertain_keys.lock().insert(*key, until);
                 }
             }
-            results.extend(done);
+            append(&mut results, done);
         }
         results
     }
@@ -181,27 +180,29 @@ impl Batch {
     async fn run_stage(
         &self,
         stage: Vec<IndexedOp>,
-        newest: GroupId,
+        routes: &RoutingTable,
         context: &Context,
     ) -> Vec<IndexedResult> {
-        let mut writes = Vec::new();
-        let mut gets = Vec::new();
+        let (mut writes, mut singles, mut gets) =
+            (Vec::with_capacity(stage.len()), Vec::new(), Vec::new());
         for IndexedOp { at, op: BatchOp { number, step, earlier }, .. } in stage {
             match step.step {
                 Step::Write(request) => {
-                    writes.push(IndexedWrite { at, number, key: step.key, request, earlier });
+                    let is_single =
+                        context.idempotency_key.is_some() && needs_own_entry(routes, &request);
+                    let list = if is_single { &mut singles } else { &mut writes };
+                    list.push(IndexedWrite { at, number, key: step.key, request, earlier });
                 }
-                Step::Get => gets.push(self.get(at, number, step.key, context)),
+                Step::Get => gets.push((at, number, step.key)),
             }
         }
-        let writes = async {
-            match &context.idempotency_key {
-                Some(_) => self.write_each(writes, context).await,
-                None => self.write_all(writes, newest, context).await,
-            }
-        };
-        let (mut results, read) = tokio::join!(writes, join_all(gets));
-        results.extend(read);
+        let gets = stream::iter(gets).map(|(at, number, key)| self.get(at, number, key, context));
+        let (mut results, written, read) = tokio::join!(
+            self.write_all(writes, routes, context),
+            self.write_each(singles, context),
+            gets.buffer_unordered(BATCH_SINGLES_PARALLEL_MAX).collect::<Vec<_>>(),
+        );
+        results.extend(written.into_iter().chain(read));
         results
     }
 
@@ -220,14 +221,10 @@ impl Batch {
         (at, result)
     }
 
-    /// Writes each operation in an entry of its own, for a request with an idempotency key: a
-    /// repetition finds each write again, however it is divided.
+    /// Writes each operation in an entry of its own.
     async fn write_each(&self, writes: Vec<IndexedWrite>, context: &Context) -> Vec<IndexedResult> {
         let each = writes.into_iter().map(|write| async move {
-            let mut context = context.clone();
-            context.idempotency_key = context.idempotency_key.map(|idempotency_key| {
-                idempotency_key.part("op", write.number).of_content(&content(&write))
-            });
+            let context = write.context(context);
             let written =
                 self.service.write(&self.namespace, write.key, write.request, context).await;
             let result = written.map(|written| BatchOpResult {
@@ -239,8 +236,21 @@ impl Batch {
             });
             (write.at, result)
         });
-        stream::iter(each).buffer_unordered(BATCH_IDEMPOTENT_PARALLEL_MAX).collect().await
+        stream::iter(each).buffer_unordered(BATCH_SINGLES_PARALLEL_MAX).collect().await
     }
+}
+
+/// Returns whether a write with an idempotency key cannot share its log entry. An entry stores one large reply and
+/// has one budget for patches, and the check of a lease may have to read the record of the write.
+fn needs_own_entry(routes: &RoutingTable, request: &KeyRequest) -> bool {
+    !routes.catalog.allows(Feature::KeyedBatches)
+        || returns_value(request)
+        || matches!(request.op.expiry(), KeyExpiry::Lease(_))
+}
+
+/// Adds results to others. The first ones, which often are all, are not copied.
+fn append(results: &mut Vec<IndexedResult>, more: Vec<IndexedResult>) {
+    if results.is_empty() { *results = more } else { results.extend(more) }
 }
 
 fn group_of(
@@ -260,6 +270,20 @@ struct IndexedWrite {
     key: Bytes,
     request: KeyRequest,
     earlier: Option<WriteOp>,
+}
+
+impl IndexedWrite {
+    /// Derives the idempotency key of the write from that of its request.
+    fn idempotency_key(&self, of_request: &IdempotencyKey) -> IdempotencyKey {
+        of_request.part("op", self.number).of_content(&content(self))
+    }
+
+    /// Returns the context of the write as a request of its own.
+    fn context(&self, of_request: &Context) -> Context {
+        let idempotency_key =
+            of_request.idempotency_key.as_ref().map(|key| self.idempotency_key(key));
+        Context { idempotency_key, ..of_request.clone() }
+    }
 }
 
 fn blocked_by_unknown_outcome() -> ServiceError {
@@ -293,64 +317,26 @@ pub(crate) fn content_of(key: &Bytes, request: &KeyRequest, earlier: Option<&Wri
     Command::Request(request).encode()
 }
 
-/// Divides operations into stages: in order, no key twice in a stage, and each stage small enough
-/// for one entry.
+/// Divides operations into stages: the nth operation on a key is in the nth stage.
 fn stages(ops: Vec<IndexedOp>) -> Vec<Vec<IndexedOp>> {
-    if is_one_stage(&ops) {
-        return vec![ops];
-    }
-    let mut stages: Vec<BatchStage> = Vec::new();
-    // For each key the first stage that its next operation may join: the one after its last.
-    let mut after: BTreeMap<u64, usize> = BTreeMap::new();
-    // No operation joins a full stage or one before it, which keeps the search short.
-    let mut open = 0;
-    for op in ops {
-        let bytes = op_size(&op.op);
-        let mut stage = after.get(&op.key_hash).copied().unwrap_or(0).max(open);
-        while stages.get(stage).is_some_and(|stage| !stage.takes(bytes)) {
-            stage += 1;
-            open = open.max(stage);
-        }
-        after.insert(op.key_hash, stage + 1);
-        if stages.len() <= stage {
-            stages.resize_with(stage + 1, BatchStage::default);
-        }
-        if let Some(stage) = stages.get_mut(stage) {
-            stage.bytes += bytes;
-            stage.ops.push(op);
-        }
-    }
-    stages.into_iter().map(|stage| stage.ops).collect()
-}
-
-/// Returns whether the operations are one stage as they are, as most are.
-fn is_one_stage(ops: &[IndexedOp]) -> bool {
     let mut keys: Vec<u64> = ops.iter().map(|op| op.key_hash).collect();
     keys.sort_unstable();
-    (1..=BATCH_ENTRY_OPS_MAX).contains(&ops.len())
-        && ops.iter().map(|op| op_size(&op.op)).sum::<usize>() <= BATCH_ENTRY_BYTES_MAX
-        && keys.is_sorted_by(|a, b| a < b)
-}
-
-#[derive(Default)]
-struct BatchStage {
-    ops: Vec<IndexedOp>,
-    bytes: usize,
-}
-
-impl BatchStage {
-    fn takes(&self, bytes: usize) -> bool {
-        self.ops.is_empty()
-            || (self.ops.len() < BATCH_ENTRY_OPS_MAX && self.bytes + bytes <= BATCH_ENTRY_BYTES_MAX)
+    if !ops.is_empty() && keys.is_sorted_by(|a, b| a < b) {
+        return vec![ops];
     }
-}
-
-fn op_size(op: &BatchOp) -> usize {
-    let value = match &op.step.step {
-        Step::Write(write) => write.op.bytes(),
-        Step::Get => 0,
-    };
-    op.step.key.len() + value
+    // Few keys occur twice, so only these are counted.
+    let repeated = keys.chunk_by(u64::eq).filter_map(|equal| equal.get(1));
+    let mut counts: BTreeMap<u64, usize> = repeated.map(|key| (*key, 0)).collect();
+    let mut stages: Vec<Vec<IndexedOp>> = Vec::new();
+    for op in ops {
+        let earlier =
+            counts.get_mut(&op.key_hash).map_or(0, |count| std::mem::replace(count, *count + 1));
+        match stages.get_mut(earlier) {
+            Some(stage) => stage.push(op),
+            None => stages.push(vec![op]),
+        }
+    }
+    stages
 }
 
 #[cfg(test)]

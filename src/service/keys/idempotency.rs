@@ -53,9 +53,7 @@ impl IdempotencyKey {
             hashed.extend_from_slice(what.as_bytes());
             hashed.push(0);
             hashed.extend_from_slice(&number.to_be_bytes());
-            let mut key = vec![DERIVED];
-            key.extend_from_slice(&xxh3_128(&hashed).to_be_bytes());
-            Bytes::from(key)
+            Bytes::from([&[DERIVED][..], &xxh3_128(&hashed).to_be_bytes()].concat())
         };
         let (key, quoted) = (derived(&self.key), self.quoted.as_ref().map(derived));
         Self { key, fingerprint: self.fingerprint, quoted, user: self.user.clone() }
@@ -63,9 +61,7 @@ impl IdempotencyKey {
 
     /// Returns this key with a fingerprint that includes the content.
     pub(crate) fn of_content(mut self, content: &[u8]) -> Self {
-        let mut hashed = self.fingerprint.to_vec();
-        hashed.extend_from_slice(content);
-        self.fingerprint = xxh3_128(&hashed).to_be_bytes();
+        self.fingerprint = xxh3_128(&[&self.fingerprint, content].concat()).to_be_bytes();
         self
     }
 
@@ -144,10 +140,12 @@ impl Coordinator {
             && floor == 0
             && !is_history_full
             && matches!(&action, Action::Key(_, op) if !(has_lease_reserve && op.op.sets_expiry()));
+        // Such writes have keys of their own, and take only the user from this one.
+        let own_key = idempotency_key.filter(|_| !matches!(action, Action::KeyedMany(..)));
         let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
-            idempotency_key: idempotency_key.map(|key| key.scoped(scope)),
+            idempotency_key: own_key.map(|key| key.scoped(scope)),
             action,
         };
         if is_plain || !routes.catalog.allows(Feature::RequestsV2) {
@@ -161,7 +159,7 @@ impl Coordinator {
             user: idempotency_key.and_then(|key| key.user.clone()),
             slot: slot_of_target(target),
             known_index: group.map_or(0, |(group, _)| self.known_index(group)),
-            quoted_key: idempotency_key.and_then(|key| key.quoted.clone()),
+            quoted_key: own_key.and_then(|key| key.quoted.clone()),
             floor,
             rules: RequestRules { is_history_full, has_lease_reserve },
         });

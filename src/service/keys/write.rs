@@ -44,6 +44,18 @@ impl GroupResult {
         let (GroupResponse::Applied { index, .. }, Some(reply)) = (response, reply) else {
             return Err(internal(group, "a write got the response of a read"));
         };
+        ProposalResult::new(group, by, index, reply)
+    }
+}
+
+impl ProposalResult {
+    /// Returns the result for the reply of the log entry at `index`.
+    pub(crate) fn new(
+        group: GroupId,
+        by: NodeId,
+        index: u64,
+        reply: Reply,
+    ) -> Result<Self, ServiceError> {
         match reply {
             Reply::IdempotencyMismatch => {
                 Err(ServiceError::from(ErrorKind::IdempotencyMismatch).with_group(group, Some(by)))
@@ -53,14 +65,12 @@ impl GroupResult {
                 Err(not_kept(Some(changed)).with_group(group, Some(by)))
             }
             Reply::Replayed { index, reply } => {
-                Ok(ProposalResult { group, by, index, reply: *reply, replayed: true })
+                Ok(Self { group, by, index, reply: *reply, replayed: true })
             }
-            reply => Ok(ProposalResult { group, by, index, reply, replayed: false }),
+            reply => Ok(Self { group, by, index, reply, replayed: false }),
         }
     }
-}
 
-impl ProposalResult {
     pub(crate) fn unexpected(&self) -> ServiceError {
         internal(self.group, &format!("a request got an unexpected reply: {:?}", self.reply))
     }

@@ -62,7 +62,7 @@ pub(crate) fn command_result_bytes(command: &Command) -> usize {
     let of_steps = |steps: &[TxnOp]| steps.iter().map(of_step).sum::<usize>();
     let bytes = match &request.action {
         Action::Key(_, op) => of_op(op),
-        Action::Many(_, ops) => ops.iter().map(of_op).sum(),
+        Action::Many(_, ops) | Action::KeyedMany(_, ops, _) => ops.iter().map(of_op).sum(),
         Action::Etcd(asked) => asked.op.result_bytes_max(),
         action => {
             action.txn().map_or(0, |(_, txn)| of_steps(&txn.then).max(of_steps(&txn.or_else)))

@@ -283,6 +283,26 @@ fn splits_and_merges_keep_the_result_of_a_transaction() {
 }
 
 #[test]
+fn lines_of_a_batch_keep_their_records_in_splits_and_merges() {
+    run_with(Plan { groups: 1, ..plan() }, async |cluster| {
+        for (earlier, groups) in [(0, 1), (8, 3), (16, 2)] {
+            if earlier > 0 {
+                order(cluster, groups).await;
+                wait_for_groups(cluster, groups).await;
+            }
+            let line = |at| json!({"patch": format!("line-{at}"), "add": 1}).to_string();
+            let lines: Vec<String> = (0..earlier + 8).map(line).collect();
+            let call = Call::new(Method::POST, "/v1/ns/default/batch", &lines.join("\n"))
+                .header("content-type", "application/x-ndjson")
+                .header("idempotency-key", "load");
+            let done = cluster.expect(200, &call).await.text();
+            let counts = ["replayed", r#""value":"1""#].map(|it| done.matches(it).count());
+            assert_eq!(counts, [earlier, lines.len()], "{done}");
+        }
+    });
+}
+
+#[test]
 fn a_batch_that_waits_for_a_split_is_divided_again() {
     run_with(Plan { groups: 1, ..plan() }, async |cluster| {
         order(cluster, 4).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::features::{self, ETCD_LARGE, HOT_KEYS, SITES, access};
+use super::features::{self, BATCHES, ETCD_LARGE, HOT_KEYS, LARGE_KEYS, SITES, access};
 use crate::simulation::plan::{Fault, FaultKind, FileKind, Mix, Plan, Target, pick};
 use crate::simulation::sites::Sites;
 
@@ -31,7 +31,8 @@ pub fn plan(seed: u64) -> Plan {
             .iter()
             .map(|it| it.0)
             .filter(|it| {
-                ![FULL_DISKS, access::NAME, SITES, HOT_KEYS, ETCD_LARGE].contains(it)
+                ![FULL_DISKS, access::NAME, SITES, HOT_KEYS, ETCD_LARGE, BATCHES, LARGE_KEYS]
+                    .contains(it)
                     && rng.f64() < share
             })
             .collect(),
@@ -78,6 +79,12 @@ pub fn plan(seed: u64) -> Plan {
         (plan.checkpoint_after_bytes, plan.memtable_bytes) = (1 << 20, 1 << 20);
         // Smaller segments, which no user can configure, would divide each portion of a resharding into many imports.
         plan.segment_bytes = 9 << 20;
+    }
+    if rng.f64() < share {
+        plan.features.push(BATCHES);
+    }
+    if rng.u8(0..6) == 0 {
+        plan.features.push(LARGE_KEYS);
     }
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan

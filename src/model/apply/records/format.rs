@@ -52,8 +52,17 @@ impl RecordId {
     }
 
     pub(super) fn row_key(&self) -> Bytes {
-        let user = self.user.as_ref().map_or(&[][..], |user| user);
-        [&[RECORD][..], &self.namespace.0.to_be_bytes(), &self.key, user].concat().into()
+        self.with_row_key(Bytes::copy_from_slice)
+    }
+
+    /// Passes the row key to a function, without an allocation.
+    pub(super) fn with_row_key<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        let mut row_key = [RECORD; 33];
+        row_key[1..9].copy_from_slice(&self.namespace.0.to_be_bytes());
+        row_key[9..25].copy_from_slice(&self.key);
+        let Some(user) = &self.user else { return read(&row_key[..25]) };
+        row_key[25..].copy_from_slice(user);
+        read(&row_key)
     }
 }
 
@@ -114,6 +123,15 @@ pub(super) fn list_key(index: u64) -> Bytes {
     numbered(RECORD_LIST, index / RECORD_LIST_INDEXES, &[])
 }
 
+/// Returns the key of the row with the further [`RecordId::key`]s of a log entry, which is after all lists. In the
+/// list itself they would be copied again by each later entry.
+pub(super) fn further_keys_key(index: u64) -> Bytes {
+    numbered(RECORD_LIST, u64::MAX, &index.to_be_bytes())
+}
+
+/// The version of a list entry that has further keys. Needs catalog format 4.
+const FURTHER_KEYS_VERSION: u8 = 2;
+
 /// A record in a list. The row of a list is its entries one after the other, oldest first.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct ListEntry {
@@ -121,17 +139,38 @@ pub(super) struct ListEntry {
     pub(super) id: RecordId,
     /// The length of the large reply; 0 if the reply is in the record.
     pub(super) large_bytes: u64,
+    /// Whether the log entry has made further records, of the same namespace and user, and with small replies.
+    #[serde(skip)]
+    pub(super) has_further_keys: bool,
 }
 
 impl ListEntry {
+    const fn version(has_further_keys: bool) -> u8 {
+        if has_further_keys { FURTHER_KEYS_VERSION } else { codec::VERSION }
+    }
+
     /// Returns a list with this entry at its end.
     pub(super) fn append_to(&self, list: Option<&[u8]>) -> Bytes {
-        [list.unwrap_or_default(), &codec::seal(self, &[])].concat().into()
+        let entry = codec::seal_as(Self::version(self.has_further_keys), self);
+        [list.unwrap_or_default(), &entry].concat().into()
     }
 
     /// Returns the first entry of a list, and the rest of the list.
     pub(super) fn split_first(list: &Bytes) -> Result<(Self, Bytes), CodecError> {
-        codec::open(WHAT_LIST, list)
+        let has_further_keys = list.first() == Some(&FURTHER_KEYS_VERSION);
+        let (entry, rest) = codec::open_as(Self::version(has_further_keys), WHAT_LIST, list)?;
+        Ok((Self { has_further_keys, ..entry }, rest))
+    }
+
+    /// Returns the further records of the log entry.
+    pub(super) fn further(&self, view: &dyn View) -> Result<Vec<Self>, ApplyError> {
+        let row = view.get(&further_keys_key(self.index))?.unwrap_or_default();
+        let (keys @ [_, ..], []) = row.as_chunks::<16>() else {
+            let reason = format!("the keys of entry {} have {} bytes", self.index, row.len());
+            return Err(CodecError::Malformed { what: WHAT_LIST, reason }.into());
+        };
+        let small = Self { large_bytes: 0, has_further_keys: false, ..*self };
+        Ok(keys.iter().map(|&key| Self { id: RecordId { key, ..self.id }, ..small }).collect())
     }
 }
 

@@ -120,7 +120,8 @@ pub(in crate::apply) fn import(
         }) = index;
         batch.metadata.records.namespace(view, id.namespace)?.records += 1;
         batch.put(id.row_key(), Some(row.clone()));
-        added.extend_from_slice(&ListEntry { index, id, large_bytes: 0 }.append_to(None));
+        let entry = ListEntry { index, id, large_bytes: 0, has_further_keys: false };
+        added.extend_from_slice(&entry.append_to(None));
     }
     if !added.is_empty() {
         let before = batch.get(&list_key(index))?.unwrap_or_default();

@@ -6,7 +6,9 @@
 
 use bytes::Bytes;
 
-use super::format::{CountsCache, ListEntry, NamespaceCounts, large_reply_key, list_key};
+use super::format::{
+    CountsCache, ListEntry, NamespaceCounts, further_keys_key, large_reply_key, list_key,
+};
 use crate::apply::write_batch::EntryWriteBatch;
 use crate::apply::{ApplyError, View};
 use crate::id::NamespaceId;
@@ -34,7 +36,7 @@ pub(in crate::apply) fn expire(
     let lists = batch.view.scan(&from, &to, RECORD_LISTS_AT_ONCE)?;
     let (mut more, before) = (lists.len() == RECORD_LISTS_AT_ONCE, counts.records);
     for (key, mut list) in lists {
-        // The lists of a resharding have many records for each index.
+        // A resharding and a batch make many records for each index.
         if before - counts.records >= RECORD_LISTS_AT_ONCE as u64 * RECORD_LIST_INDEXES {
             more = true;
             break;
@@ -43,6 +45,13 @@ pub(in crate::apply) fn expire(
             let (entry, rest) = ListEntry::split_first(&list)?;
             if entry.index > up_to {
                 break;
+            }
+            if entry.has_further_keys {
+                for further in entry.further(batch.view)? {
+                    remove(batch, &further)?;
+                    counts.records -= 1;
+                }
+                batch.put(further_keys_key(entry.index), None);
             }
             remove(batch, &entry)?;
             (counts.records, counts.expired, list) = (counts.records - 1, entry.index, rest);

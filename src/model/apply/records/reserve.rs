@@ -48,21 +48,21 @@ pub(super) fn admits(
     Ok(held + used < NAMESPACE_RECORDS_RESERVE)
 }
 
-/// Counts the record that a request is about to get, if it is beyond the limit.
+/// Counts the record that a request has just got, if it is beyond the limit. Returns whether it is.
 pub(super) fn count(
     batch: &mut EntryWriteBatch<'_>,
     asked: &RequestV2,
     namespace: NamespaceId,
-) -> Result<(), ApplyError> {
+) -> Result<bool, ApplyError> {
     let records = batch.metadata.records.namespace(batch.view, namespace)?.records;
-    if records < NAMESPACE_RECORDS_MIN || records < records_max(batch.owned()?) {
-        return Ok(());
+    if records <= NAMESPACE_RECORDS_MIN || records <= records_max(batch.owned()?) {
+        return Ok(false);
     }
-    let Some(key) = row_key(asked) else { return Ok(()) };
+    let Some(key) = row_key(asked) else { return Ok(true) };
     let expired = batch.metadata.records.group(batch.view)?.expired;
     let mut taken =
         read(batch.view, &key, expired)?.unwrap_or(Taken { first_index: batch.index, records: 0 });
     taken.records += 1;
     batch.put(key, Some(codec::seal(&taken, &[])));
-    Ok(())
+    Ok(true)
 }

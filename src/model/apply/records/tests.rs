@@ -1,5 +1,7 @@
 //! Tests of idempotency records of version 2, and of the size of results.
 
+mod many;
+
 use super::*;
 use crate::apply::maintenance::namespace_has_rows;
 use crate::apply::tests::{Group, on, own, put, request, request_once, slot, spread};

@@ -14,7 +14,7 @@ fn part(id: TxnId, tested: u8, written: KeyOp) -> TxnPart {
     TxnPart { id, coordinator: NodeId(1), txn, positions: [vec![0], Vec::new()] }
 }
 
-fn version_2(action: Action) -> Command {
+pub(super) fn version_2(action: Action) -> Command {
     let (request, user, quoted_key) = (request(action), None, None);
     let (known_index, floor, rules) = (0, 0, tetrarch_model::RequestRules::default());
     Command::RequestV2(RequestV2 {

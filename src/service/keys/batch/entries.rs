@@ -1,198 +1,334 @@
-//! Writes the operations of a batch without an idempotency key, in one log entry for each group.
+//! Writes the operations of a stage in few log entries, which are proposed together.
 //!
-//! Promises: writes that a resharding has kept from their group are divided again among the new groups.
+//! Promises: writes that a resharding has kept from their group are divided again among the new groups. Writes with
+//! idempotency keys are proposed again after a lost response, also to the new groups. From then on only its record
+//! decides a write, and every other error is an unknown outcome.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
+use futures_util::{FutureExt, StreamExt, stream};
 
 use tetrarch_model::limits::RESULT_BYTES_MAX;
-use tetrarch_model::{Action, GroupId, KeyOp, KeyReply, Patch, Reply, ReturnRow, WriteOp};
+use tetrarch_model::{
+    Action, GroupId, KeyExpiry, KeyOp, KeyReply, Patch, Reply, ReturnRow, ScopedIdempotencyKey,
+    WriteKey, WriteOp,
+};
 use tetrarch_placement::Feature;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
 
-use super::{Batch, IndexedResult, IndexedWrite, group_of};
+use super::{Batch, IndexedResult, IndexedWrite, append, group_of};
 use crate::error::{ErrorKind, ServiceError};
+use crate::internal;
+use crate::keys::idempotency::repeats::refusal;
 use crate::keys::write::{ProposalResult, check_reply};
-use crate::request::{Context, KeyRequest};
+use crate::limits::{BATCH_ENTRIES_PARALLEL_MAX, BATCH_ENTRY_BYTES_MAX, BATCH_ENTRY_OPS_MAX};
+use crate::request::{Context, IdempotencyKey, KeyRequest};
 use crate::resharding::TagGroups;
-use crate::response::{BatchOpResult, BatchResult};
-use crate::routing::retry::{Routed, RoutedRequest, execute_routed};
+use crate::response::BatchOpResult;
+use crate::routing::retry::lost_attempt::{LostAttempt, execute_after};
+use crate::routing::retry::{Routed, RoutedRequest};
 use crate::routing::route::{RoutingTable, Target};
 
-/// The replies to the writes of one log entry.
-struct EntryResult {
-    group: GroupId,
-    index: u64,
-    replayed: bool,
-    replies: Vec<KeyReply>,
-}
-
-impl EntryResult {
-    fn result(&self, namespace: &str, tag_group: GroupId, reply: KeyReply) -> BatchResult {
-        let Self { group, index, replayed, .. } = *self;
-        let reply = check_reply(namespace, tag_group, reply)
-            .map_err(|error| error.with_group(group, None).with_replayed(replayed))?;
-        Ok(BatchOpResult { reply, group, tag_group, index, replayed })
-    }
+/// The writes of one log entry, until each has a result.
+struct EntryWriter<'a> {
+    batch: &'a Batch,
+    context: &'a Context,
+    /// An attempt that may have made the writes without a result.
+    lost: Option<LostAttempt>,
+    results: Vec<IndexedResult>,
 }
 
 impl Batch {
-    /// Writes all operations in one entry, except those that this node rejects, for a request
-    /// without an idempotency key. Large results need several entries. `newest` is the newest group of the
-    /// catalog by which the writes belong to one group.
+    /// Writes operations on different keys, which belong to one group by the table `grouped`.
     pub(super) async fn write_all(
         &self,
         writes: Vec<IndexedWrite>,
-        newest: GroupId,
+        grouped: &RoutingTable,
         context: &Context,
     ) -> Vec<IndexedResult> {
+        let deletes = |write: &&IndexedWrite| matches!(write.request.op, WriteOp::Delete);
+        // A full disk takes an entry that only deletes.
+        let (deletions, others): (Vec<_>, Vec<_>) =
+            writes.iter().partition(|write| context.idempotency_key.is_some() && deletes(write));
+        let mut all = Vec::new();
+        for writes in [&deletions, &others].into_iter().filter(|writes| !writes.is_empty()) {
+            // The size of a deletion or a patch says nothing of the values that its entry holds in memory.
+            let is_heavy =
+                writes.iter().any(|write| deletes(write) || returns_value(&write.request));
+            let parallel = if is_heavy { 1 } else { BATCH_ENTRIES_PARALLEL_MAX };
+            let write = |writes| self.write_entry(writes, grouped, context, None);
+            let entries: Vec<_> = entries(writes).into_iter().map(write).collect();
+            all.push(stream::iter(entries).buffer_unordered(parallel).concat().boxed());
+        }
+        let mut results = Vec::new();
+        join_all(all).await.into_iter().for_each(|more| append(&mut results, more));
+        results
+    }
+
+    /// Boxed, because the future is recursive.
+    fn write_entry<'a>(
+        &'a self,
+        writes: &'a [&'a IndexedWrite],
+        grouped: &'a RoutingTable,
+        context: &'a Context,
+        lost: Option<LostAttempt>,
+    ) -> BoxFuture<'a, Vec<IndexedResult>> {
+        Box::pin(async move {
+            let results = Vec::with_capacity(writes.len());
+            let mut writer = EntryWriter { batch: self, context, lost, results };
+            writer.write(writes, grouped).await;
+            writer.results
+        })
+    }
+
+    /// Fails unless the writes of one group by an earlier table still belong to one group.
+    fn check_grouping(
+        &self,
+        routes: &RoutingTable,
+        grouped: &RoutingTable,
+    ) -> Result<(), ServiceError> {
+        if planted::active(Bug::BatchNotRegrouped) {
+            return Ok(());
+        }
+        if routes.namespace(&self.namespace)?.id != grouped.namespace(&self.namespace)?.id {
+            return Err(ErrorKind::Resharded.into());
+        }
+        routes.check_same_groups(grouped)
+    }
+
+    fn key_op(&self, routes: &RoutingTable, write: &IndexedWrite) -> Result<KeyOp, ServiceError> {
+        Ok(self.service.coordinator.key_op(routes, &self.namespace, &write.key, &write.request)?.1)
+    }
+
+    /// Returns the proposal of writes, which the group takes as `ops`.
+    fn route(
+        &self,
+        routes: &RoutingTable,
+        writes: &[&IndexedWrite],
+        ops: Vec<KeyOp>,
+        context: &Context,
+    ) -> Result<RoutedRequest, ServiceError> {
         let coordinator = &self.service.coordinator;
-        let routes = match coordinator.linearizable_routing_table(&self.namespace, context).await {
-            Ok(routes) => routes,
-            Err(error) => {
-                return writes.into_iter().map(|write| (write.at, Err(error.clone()))).collect();
+        let entry = routes.writable(&self.namespace)?;
+        let target = Target::Slot(ops.first().map(|op| op.slot).ok_or_else(crate::no_catalog)?);
+        let spec = coordinator.namespace_spec(routes, entry);
+        let action = match &context.idempotency_key {
+            None => Action::Many(spec, ops),
+            Some(of_request) => {
+                let key_of = |write: &&IndexedWrite| {
+                    let IdempotencyKey { key, fingerprint, quoted, .. } =
+                        write.idempotency_key(of_request);
+                    WriteKey {
+                        scoped: ScopedIdempotencyKey { space: entry.id, key, fingerprint },
+                        quoted,
+                    }
+                };
+                Action::KeyedMany(spec, ops, writes.iter().map(key_of).collect())
             }
         };
-        if routes.catalog.newest_group() != newest && !planted::active(Bug::BatchNotRegrouped) {
-            return self.write_again(writes, context).await;
+        coordinator.proposal(routes, target, entry.id, action, context.key_of_user().as_ref())
+    }
+}
+
+impl EntryWriter<'_> {
+    /// Writes all operations in one entry, except those that this node rejects. Large results need several entries.
+    async fn write(&mut self, writes: &[&IndexedWrite], grouped: &RoutingTable) {
+        let Self { batch, context, .. } = *self;
+        let Some(routes) = self.routing_table(writes).await else { return };
+        if batch.check_grouping(&routes, grouped).is_err() {
+            return self.regroup(writes).await;
         }
-        let mut results = Vec::with_capacity(writes.len());
-        let mut admitted = Vec::with_capacity(writes.len());
-        let mut ops = Vec::with_capacity(writes.len());
-        for write in writes {
-            match self.check_write(&routes, &write, context).await {
-                Ok(op) => {
-                    ops.push(op);
-                    admitted.push(write);
-                }
-                Err(error) => results.push((write.at, Err(error))),
-            }
-        }
+        let (admitted, mut ops) = self.admit(&routes, writes).await;
         let mut open = admitted.as_slice();
         while !open.is_empty() {
             let writes = first_entry(&routes, open);
             // The later entries, which are rare, are routed from their writes.
             let first = Some(std::mem::take(&mut ops)).filter(|ops| ops.len() == writes.len());
-            let first = first.and_then(|ops| self.route(&routes, ops).ok());
+            let first = first.and_then(|ops| batch.route(&routes, writes, ops, context).ok());
             let first = first.map(|routed| (Arc::clone(&routes), routed));
-            let before = results.len();
-            match self.propose(writes, &routes, first, context).await {
-                Ok(mut entry) => {
-                    let tags = routes
-                        .namespace(&self.namespace)
-                        .map(|it| TagGroups::of(&routes.catalog, it))
-                        .ok();
-                    for (write, reply) in writes.iter().zip(std::mem::take(&mut entry.replies)) {
-                        let tag_group =
-                            tags.map_or(entry.group, |tags| tags.of_key(&write.key, entry.group));
-                        let result = entry.result(&self.namespace, tag_group, reply);
-                        let result = result.map_err(|error| coordinator.add_quota_usage(error));
-                        results.push((write.at, result));
-                    }
-                }
+            let before = self.results.len();
+            match self.propose(writes, &routes, first).await {
+                Ok(entry) => self.add_results(writes, &routes, entry),
                 Err(ServiceError { kind: ErrorKind::Resharded, .. }) => {
-                    let rest = admitted.split_off(admitted.len() - open.len());
-                    results.extend(self.write_again(rest, context).await);
-                    break;
+                    return self.regroup(open).await;
                 }
-                Err(error) => {
-                    results.extend(writes.iter().map(|write| (write.at, Err(error.clone()))));
-                }
+                Err(error) => self.fail(writes, error),
             }
-            open = open.get(results.len() - before..).unwrap_or_default();
+            open = open.get(self.results.len() - before..).unwrap_or_default();
         }
-        results
+    }
+
+    /// Returns the present table, or gives the writes the reason why there is none.
+    async fn routing_table(&mut self, writes: &[&IndexedWrite]) -> Option<Arc<RoutingTable>> {
+        let Batch { service, namespace, .. } = self.batch;
+        let routes = service.coordinator.linearizable_routing_table(namespace, self.context).await;
+        routes.map_err(|error| self.fail(writes, error)).ok()
+    }
+
+    /// Gives writes an error that does not come from their records.
+    fn fail(&mut self, writes: &[&IndexedWrite], mut error: ServiceError) {
+        if let Some(LostAttempt { reason, .. }) = &self.lost {
+            error.kind = ErrorKind::OutcomeUnknown { reason: reason.clone() };
+        }
+        self.results.extend(writes.iter().map(|write| (write.at, Err(error.clone()))));
     }
 
     /// Divides writes among the present groups, and writes them.
-    fn write_again<'a>(
-        &'a self,
-        writes: Vec<IndexedWrite>,
-        context: &'a Context,
-    ) -> BoxFuture<'a, Vec<IndexedResult>> {
-        Box::pin(async move {
-            let routes = self.service.coordinator.routing_table();
-            let mut groups: BTreeMap<Option<GroupId>, Vec<IndexedWrite>> = BTreeMap::new();
-            for write in writes {
-                let of = |routes: &RoutingTable| {
-                    group_of(routes, routes.namespace(&self.namespace).ok()?, &write.key).ok()
-                };
-                groups.entry(routes.as_deref().and_then(of)).or_default().push(write);
-            }
-            let newest = routes.map_or(GroupId::SYSTEM, |routes| routes.catalog.newest_group());
-            let all = groups.into_values().map(|writes| self.write_all(writes, newest, context));
-            join_all(all).await.into_iter().flatten().collect()
-        })
+    async fn regroup(&mut self, writes: &[&IndexedWrite]) {
+        let Some(routes) = self.routing_table(writes).await else { return };
+        let entry = routes.namespace(&self.batch.namespace).ok();
+        let mut groups: BTreeMap<Option<GroupId>, Vec<&IndexedWrite>> = BTreeMap::new();
+        for write in writes {
+            let group = entry.and_then(|entry| group_of(&routes, entry, &write.key).ok());
+            groups.entry(group).or_default().push(write);
+        }
+        let mut all = Vec::new();
+        for writes in groups.values() {
+            all.push(self.batch.write_entry(writes, &routes, self.context, self.lost.clone()));
+        }
+        self.results.extend(join_all(all).await.into_iter().flatten());
     }
 
-    /// Returns a write as its group takes it, or why this node rejects it.
-    async fn check_write(
-        &self,
+    /// Returns the writes that this node does not reject, also as their group takes them.
+    async fn admit<'w>(
+        &mut self,
         routes: &RoutingTable,
-        write: &IndexedWrite,
-        context: &Context,
-    ) -> Result<KeyOp, ServiceError> {
-        let IndexedWrite { key, request, .. } = write;
-        self.service.check_remote_lease(routes, &self.namespace, key, &request.op, context).await?;
-        Ok(self.service.coordinator.key_op(routes, &self.namespace, key, request)?.1)
+        writes: &[&'w IndexedWrite],
+    ) -> (Vec<&'w IndexedWrite>, Vec<KeyOp>) {
+        let Self { batch: batch @ Batch { service, namespace, .. }, context, .. } = *self;
+        let entry = routes.namespace(namespace).ok();
+        let switched = entry.filter(|it| it.switch.is_some() && context.idempotency_key.is_some());
+        let (mut admitted, mut ops) =
+            (Vec::with_capacity(writes.len()), Vec::with_capacity(writes.len()));
+        for &write in writes {
+            let IndexedWrite { key, request: KeyRequest { op, .. }, .. } = write;
+            let mut checked = switched.map_or(Ok(()), |entry| {
+                service.coordinator.check_inherited(entry, &write.context(context))
+            });
+            if checked.is_ok() && matches!(op.expiry(), KeyExpiry::Lease(_)) {
+                checked = service.check_remote_lease(routes, namespace, key, op, context).await;
+            }
+            match checked.and_then(|()| batch.key_op(routes, write)) {
+                Ok(op) => {
+                    ops.push(op);
+                    admitted.push(write);
+                }
+                Err(error) => self.fail(&[write], error),
+            }
+        }
+        (admitted, ops)
     }
 
-    /// Proposes writes, which `first` may have routed already. The group makes at least the first.
+    /// Proposes writes, which `first` may have routed already.
     async fn propose(
-        &self,
-        writes: &[IndexedWrite],
+        &mut self,
+        writes: &[&IndexedWrite],
         checked: &RoutingTable,
         first: Option<Routed>,
-        context: &Context,
-    ) -> Result<EntryResult, ServiceError> {
-        let coordinator = &self.service.coordinator;
+    ) -> Result<ProposalResult, ServiceError> {
+        let Self { batch, context, .. } = *self;
         let router = |routes: &RoutingTable| {
-            if !planted::active(Bug::BatchNotRegrouped) {
-                routes.check_same_groups(checked)?;
-            }
-            let mut ops = Vec::with_capacity(writes.len());
-            for write in writes {
-                ops.push(
-                    coordinator.key_op(routes, &self.namespace, &write.key, &write.request)?.1,
-                );
-            }
-            self.route(routes, ops)
+            batch.check_grouping(routes, checked)?;
+            let ops = writes.iter().map(|write| batch.key_op(routes, write));
+            batch.route(routes, writes, ops.collect::<Result<_, _>>()?, context)
         };
-        let result =
-            execute_routed(coordinator, context, &router, first).await?.proposal_result()?;
-        let ProposalResult { group, index, replayed, .. } = result;
-        match result.reply {
-            Reply::Many(replies) if (1..=writes.len()).contains(&replies.len()) => {
-                Ok(EntryResult { group, index, replayed, replies })
-            }
-            _ => Err(result.unexpected()),
-        }
+        let coordinator = &batch.service.coordinator;
+        execute_after(coordinator, context, &router, first, &mut self.lost).await?.proposal_result()
     }
 
-    fn route(&self, routes: &RoutingTable, ops: Vec<KeyOp>) -> Result<RoutedRequest, ServiceError> {
-        let coordinator = &self.service.coordinator;
-        let entry = routes.writable(&self.namespace)?;
-        let slot = ops.first().map(|op| op.slot).ok_or_else(crate::no_catalog)?;
-        let action = Action::Many(coordinator.namespace_spec(routes, entry), ops);
-        coordinator.proposal(routes, Target::Slot(slot), entry.id, action, None)
+    /// Adds the results of the first writes. The others must be proposed again.
+    fn add_results(
+        &mut self,
+        writes: &[&IndexedWrite],
+        routes: &RoutingTable,
+        entry: ProposalResult,
+    ) {
+        let Batch { service, namespace, .. } = self.batch;
+        let ProposalResult { group, by, index, .. } = entry;
+        let tags = routes.namespace(namespace).map(|it| TagGroups::of(&routes.catalog, it)).ok();
+        let result_of = |write: &IndexedWrite, reply: KeyReply, index, replayed| {
+            let tag_group = tags.map_or(group, |tags| tags.of_key(&write.key, group));
+            let reply = check_reply(namespace, tag_group, reply).map_err(|error| {
+                service
+                    .coordinator
+                    .add_quota_usage(error)
+                    .with_group(group, None)
+                    .with_replayed(replayed)
+            })?;
+            Ok(BatchOpResult { reply, group, tag_group, index, replayed })
+        };
+        let replies = match entry.reply {
+            Reply::Many(replies) if (1..=writes.len()).contains(&replies.len()) => {
+                for (write, reply) in writes.iter().zip(replies) {
+                    self.results.push((write.at, result_of(write, reply, index, false)));
+                }
+                return;
+            }
+            Reply::KeyedMany(replies) if (1..=writes.len()).contains(&replies.len()) => replies,
+            _ => return self.fail(writes, entry.unexpected()),
+        };
+        for (&write, reply) in writes.iter().zip(&replies) {
+            let reply = match Reply::decode(reply) {
+                // The entry has made no write, and the next one names a newer index.
+                Ok(Reply::RecordsExpired) if self.lost.is_none() => return,
+                Ok(reply) => reply,
+                Err(error) => {
+                    self.fail(&[write], internal(group, &error.to_string()));
+                    continue;
+                }
+            };
+            if let Some(kind) = refusal(&reply, self.lost.is_some()) {
+                self.fail(&[write], ServiceError::from(kind).with_group(group, Some(by)));
+                continue;
+            }
+            let result =
+                ProposalResult::new(group, by, index, reply).and_then(|own| match own.reply {
+                    Reply::Key(reply) => result_of(write, reply, own.index, own.replayed),
+                    _ => Err(own.unexpected()),
+                });
+            self.results.push((write.at, result));
+        }
+    }
+}
+
+/// Divides writes into those of each log entry.
+fn entries<'a>(mut writes: &'a [&'a IndexedWrite]) -> Vec<&'a [&'a IndexedWrite]> {
+    let mut entries = Vec::new();
+    while !writes.is_empty() {
+        let mut bytes = 0;
+        let fitting = writes.iter().take(BATCH_ENTRY_OPS_MAX).take_while(|write| {
+            bytes += write.key.len() + write.request.op.bytes();
+            bytes <= BATCH_ENTRY_BYTES_MAX
+        });
+        let (entry, rest) = writes.split_at(fitting.count().max(1));
+        entries.push(entry);
+        writes = rest;
+    }
+    entries
+}
+
+/// Returns whether the result of a write may have a value of unknown length.
+pub(super) fn returns_value(request: &KeyRequest) -> bool {
+    match &request.op {
+        WriteOp::Patch { patch } | WriteOp::PatchWithExpiry { patch, .. } => {
+            !matches!(patch, Patch::Number(_))
+        }
+        WriteOp::Put { .. } | WriteOp::Delete => request.return_row != ReturnRow::Nothing,
     }
 }
 
 /// Returns the writes for one entry. Until the upgrade is finalized the group does not limit the size
 /// of its reply, so only a few of them may return a value of unknown length.
-fn first_entry<'a>(routes: &RoutingTable, writes: &'a [IndexedWrite]) -> &'a [IndexedWrite] {
+fn first_entry<'a>(
+    routes: &RoutingTable,
+    writes: &'a [&'a IndexedWrite],
+) -> &'a [&'a IndexedWrite] {
     if routes.catalog.allows(Feature::RequestsV2) {
         return writes;
     }
-    let returns_value = |request: &KeyRequest| match &request.op {
-        WriteOp::Patch { patch } | WriteOp::PatchWithExpiry { patch, .. } => {
-            !matches!(patch, Patch::Number(_))
-        }
-        WriteOp::Put { .. } | WriteOp::Delete => request.return_row != ReturnRow::Nothing,
-    };
     let mut large = writes.iter().enumerate().filter(|(_, write)| returns_value(&write.request));
     large.nth(RESULT_BYTES_MAX / VALUE_BYTES_MAX).map_or(writes, |(at, _)| writes.split_at(at).0)
 }

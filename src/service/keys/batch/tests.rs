@@ -26,18 +26,6 @@ fn stages_have_unique_keys_in_order() {
 }
 
 #[test]
-fn full_stages_keep_the_order_of_a_key() {
-    let keys: Vec<String> = (0..BATCH_ENTRY_OPS_MAX * 2).map(|n| n.to_string()).collect();
-    let mut keys: Vec<&str> = keys.iter().map(String::as_str).collect();
-    keys.push("0");
-    let stages = stage_indexes(&keys);
-    assert!(stages.iter().all(|stage| stage.len() <= BATCH_ENTRY_OPS_MAX));
-    let stage_of = |at| stages.iter().position(|stage| stage.contains(&at)).unwrap();
-    assert!(stage_of(keys.len() - 1) > stage_of(0));
-    assert_eq!(stages.iter().map(Vec::len).sum::<usize>(), keys.len(), "nothing is lost");
-}
-
-#[test]
 fn different_operations_have_different_content() {
     let write = |key: &'static str, value: &'static str| IndexedWrite {
         at: 0,
@@ -46,7 +34,7 @@ fn different_operations_have_different_content() {
         request: KeyRequest::from(WriteOp::Put {
             value: Bytes::from_static(value.as_bytes()),
             content_type: None,
-            expiry: tetrarch_model::KeyExpiry::None,
+            expiry: KeyExpiry::None,
         }),
         earlier: None,
     };

@@ -116,27 +116,10 @@ impl Coordinator {
             return Ok(Some(result));
         };
         self.learn_index(result.group, *index);
-        let kind = match reply {
-            Reply::RecordsExpired if !is_uncertain => return Ok(None),
-            Reply::RecordsFull { limit } => {
-                let reason = format!(
-                    "the namespace has {limit} idempotency records in this group, and each is kept for 15 minutes: \
-                     retry the request later"
-                );
-                ErrorKind::Overloaded { reason }
-            }
-            Reply::SeveralRecords => {
-                let reason = "several users have made this request with this Idempotency-Key, and it \
-                              was not executed again: repeat it with the token of its first attempt";
-                ErrorKind::OutcomeUnknown { reason: reason.to_owned() }
-            }
-            _ if is_uncertain && (*reply == Reply::RecordsExpired || reply.is_over_quota()) => {
-                ErrorKind::OutcomeUnknown {
-                    reason: "the group has no record of the request".into(),
-                }
-            }
-            _ => return Ok(Some(result)),
-        };
+        if *reply == Reply::RecordsExpired && !is_uncertain {
+            return Ok(None);
+        }
+        let Some(kind) = refusal(reply, is_uncertain) else { return Ok(Some(result)) };
         Err(ServiceError::from(kind).with_group(result.group, Some(result.node)))
     }
 
@@ -194,4 +177,26 @@ impl Coordinator {
         }
         .boxed()
     }
+}
+
+/// Returns the error for a reply that neither comes from the record of a write nor has left one.
+pub(crate) fn refusal(reply: &Reply, is_uncertain: bool) -> Option<ErrorKind> {
+    Some(match reply {
+        Reply::RecordsFull { limit } => {
+            let reason = format!(
+                "the namespace has {limit} idempotency records in this group, and each is kept for 15 minutes: \
+                 retry the request later"
+            );
+            ErrorKind::Overloaded { reason }
+        }
+        Reply::SeveralRecords => {
+            let reason = "several users have made this request with this Idempotency-Key, and it \
+                          was not executed again: repeat it with the token of its first attempt";
+            ErrorKind::OutcomeUnknown { reason: reason.to_owned() }
+        }
+        _ if is_uncertain && (*reply == Reply::RecordsExpired || reply.is_over_quota()) => {
+            ErrorKind::OutcomeUnknown { reason: "the group has no record of the request".into() }
+        }
+        _ => return None,
+    })
 }

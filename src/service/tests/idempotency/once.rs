@@ -1,6 +1,8 @@
 //! Tests that a write takes effect once: beside other traffic, for several users, across an upgrade.
 //! And that large results get the same answer at every node.
 
+mod batches;
+
 use std::sync::Arc;
 
 use super::*;

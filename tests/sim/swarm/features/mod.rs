@@ -2,12 +2,14 @@
 
 pub mod access;
 mod backups;
+mod batches;
 mod etcd;
 mod etcd_large;
 mod eventual;
 mod exports;
 mod full_disks;
 mod hot_keys;
+mod large_keys;
 mod locks;
 mod resharding;
 mod scans;
@@ -30,8 +32,12 @@ use super::user::{User, Verdict};
 pub const SITES: &str = "sites";
 /// The feature with contended transactions.
 pub const HOT_KEYS: &str = "hot_keys";
+/// The feature with retried batches.
+pub const BATCHES: &str = "batches";
 /// The feature with the most data, which is rare and excludes some others.
 pub const ETCD_LARGE: &str = "etcd_large";
+/// The feature with large sets and maps, which is rare.
+pub const LARGE_KEYS: &str = "large_keys";
 
 type SetUp = fn(&User) -> LocalBoxFuture<'_, Verdict<Rc<dyn Feature>>>;
 
@@ -59,7 +65,9 @@ pub const ALL: &[(&str, SetUp)] = features![
     full_disks,
     sites,
     hot_keys,
-    etcd_large
+    batches,
+    etcd_large,
+    large_keys
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

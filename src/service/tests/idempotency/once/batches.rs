@@ -1,0 +1,112 @@
+//! Tests that the lines of a batch with an idempotency key share log entries, and take effect once.
+
+use std::ops::Range;
+
+use super::*;
+use crate::response::BatchResult;
+
+/// Returns puts in the group of `k`.
+fn puts(lines: Range<u64>, value_bytes: usize) -> Vec<BatchOp> {
+    let value = vec![b'x'; value_bytes].into();
+    let op = WriteOp::Put { value, content_type: None, expiry: KeyExpiry::None };
+    lines
+        .map(|n| BatchOp::new(n, step(&format!("{n}{{k}}"), Step::Write(op.clone().into()))))
+        .collect()
+}
+
+async fn run(service: &Service, ops: Vec<BatchOp>) -> Vec<BatchResult> {
+    service.batch("default").run(ops, keyed(service, "load")).await
+}
+
+fn replays(results: Vec<BatchResult>) -> Vec<bool> {
+    results.into_iter().map(|result| result.unwrap().replayed).collect()
+}
+
+/// Runs a batch at node 2, and loses the responses to so many entries, which must be proposed together.
+async fn run_with_lost_responses(
+    world: &Arc<World>,
+    (ops, entries): (Vec<BatchOp>, u64),
+    meanwhile: impl AsyncFnOnce(&Service),
+) -> Vec<BatchResult> {
+    let (leader, service) = (world.service(1, true), world.service(2, true));
+    world.set_link(1, LinkState::NoResponse);
+    let mut results = Box::pin(run(&service, ops));
+    assert!(tokio::time::timeout(Duration::from_millis(20), &mut results).await.is_err());
+    assert_eq!(world.proposals(), entries);
+    meanwhile(&leader).await;
+    world.set_link(1, LinkState::Open);
+    results.await
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_share_entries_which_are_proposed_together() {
+    for load in [(puts(0..300, 1), 3), (puts(0..4, 100_000), 2)] {
+        let results = run_with_lost_responses(&World::new(), load, async |_| {}).await;
+        assert!(!replays(results).contains(&false));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_are_not_repeated_after_their_records_have_expired() {
+    let results = run_with_lost_responses(&World::new(), (puts(0..3, 1), 1), expire).await;
+    assert!(results.into_iter().all(|result| result.unwrap_err().outcome() == Outcome::Unknown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_attempt_is_remembered_when_lines_are_regrouped() {
+    for (has_expired, expected) in [(false, Ok(true)), (true, Err(Outcome::Unknown))] {
+        let world = World::new();
+        let meanwhile = async |leader: &Service| {
+            if has_expired {
+                expire(leader).await;
+            }
+            let own = get(leader, ReadMode::Linearizable, 1_000).await.unwrap().group;
+            world.edit_catalog(|catalog| {
+                let other = catalog.groups.remove(&GroupId(own.0 % 2 + 1)).unwrap();
+                catalog.groups.insert(GroupId(99), other);
+                catalog.epoch += 1;
+            });
+        };
+        for result in run_with_lost_responses(&world, (puts(0..3, 1), 1), meanwhile).await {
+            assert_eq!(result.map(|it| it.replayed).map_err(|it| it.outcome()), expected);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_knows_only_an_old_index_still_writes_lines() {
+    let world = World::new();
+    let (leader, service) = (world.service(1, true), world.service(2, false));
+    write(&leader, keyed(&leader, "a")).await.unwrap();
+    expire(&leader).await;
+    run(&leader, puts(0..1, 1)).await;
+    assert_eq!(replays(run(&service, puts(0..3, 1)).await), [true, false, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_from_before_finalization_are_found() {
+    let world = World::new();
+    world.begin_upgrade(PendingUpgrade::default());
+    let service = world.service(1, true);
+    run(&service, puts(1..3, 1)).await;
+    assert_eq!(world.proposals(), 2);
+    service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+    let before = world.proposals();
+    assert_eq!(replays(run(&service, puts(0..4, 1)).await), [false, true, true, false]);
+    assert_eq!(world.proposals(), before + 1);
+    let changed = run(&service, puts(3..5, 2)).await;
+    assert_eq!(changed[0].as_ref().unwrap_err().code(), "idempotency_mismatch");
+    assert!(changed[1].is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lines_belong_to_their_user() {
+    let service = World::new().service(1, true);
+    for (user, is_retry) in [("ann", false), ("bob", false), ("ann", true)] {
+        let context = by(user, keyed(&service, "load"));
+        assert_eq!(
+            replays(service.batch("default").run(puts(0..2, 1), context).await),
+            [is_retry; 2]
+        );
+    }
+}
