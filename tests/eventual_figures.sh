@@ -4,6 +4,7 @@
 # on. The figures are in docs/reference/benchmarks.md.
 #   tests/eventual_figures.sh [keys [writes]]
 # `keys`: of each namespace whose memory and disk are measured; `writes`: missed by the node that was away.
+# It begins with the CPU for large keys and after deletions; ONLY_CPU=1 ends after that.
 # Fails if a request, or the convergence of a namespace, takes more than LIMIT seconds (600).
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -60,6 +61,67 @@ puts() { # from, to: NDJSON with values of 128 bytes
 load() { # namespace, from, to
   puts "$2" "$3" | curl -fs -o /dev/null -T - -X POST -H 'Content-Type: application/x-ndjson' -H 'Expect:' "$(at 1)/v1/ns/$1/batch"
 }
+
+cpu() { # microseconds that the nodes have used
+  for i in 1 2 3; do cat "/proc/$(node "$i")/stat"; done |
+    awk -v hz="$(getconf CLK_TCK)" '{ s += $14 + $15 } END { printf "%.0f", s * 1e6 / hz }'
+}
+batch() { # namespace; lines from the input
+  curl -fs -T - -X POST -H 'Content-Type: application/x-ndjson' -H 'Expect:' -H 'Prefer: return=minimal' \
+    -H 'Request-Timeout: 60s' "$(at 1)/v1/ns/$1/batch" | tail -1 | grep -q '"failed":0'
+}
+additions() { # type, from, to, names a line: the members of patches
+  awk -v t="$1" -v a="$2" -v b="$3" -v n="$4" 'BEGIN { for (; a < b; a += n) {
+    printf (t == "set" ? "\"set_add\":[" : "\"fields\":{")
+    for (i = a; i < a + n; i++) printf "%s\"%d\"%s", (i > a ? "," : ""), i, (t == "set" ? "" : ":{\"put\":1}")
+    print (t == "set" ? "]" : "}") } }'
+}
+as_batch() { sed "s/.*/{\"patch\":\"$2\",&}/" | batch "$1"; } # namespace, key; members from the input
+as_requests() { # the same
+  sed "s|.*|next\nfail\nurl $(at 1)/v1/ns/$1/keys/$2\nrequest PATCH\nheader Prefer:return=minimal\nheader Content-Type:application/kv-op+json\ndata {&}|" |
+    tail -n +2 | curl -s --fail-early -K - >/dev/null
+}
+first_keys() { seq "$1" | sed "s|.*|url $(at 1)/v1/ns/queue/keys?limit=1|" | curl -fs --fail-early -K - >/dev/null; }
+cost() { # label, operations, command
+  local before
+  before=$(cpu)
+  "${@:3}"
+  printf '%-52s %8d\n' "$1" $((($(cpu) - before) / $2))
+}
+
+patches=${PATCHES:-1500}
+scans=$((4 * patches))
+echo "== CPU of 3 nodes an operation, in microseconds; patches with Prefer: return=minimal"
+start 3
+for type in set map; do
+  make "$type" "$type"
+  additions "$type" 0 10 10 | as_batch "$type" 10
+  additions "$type" 0 90000 10000 | as_batch "$type" 90000
+  settle "$type"
+  from=90000
+  for how in requests batch; do
+    # The small key gets one name again and again, so that it stays small.
+    seq "$patches" | sed "s/.*/$(additions "$type" 0 1 1)/" |
+      cost "add to a $type of 10, $how" "$patches" "as_$how" "$type" 10
+    additions "$type" "$from" $((from + patches)) 1 |
+      cost "add to a $type of 90,000, $how" "$patches" "as_$how" "$type" 90000
+    from=$((from + patches))
+  done
+done
+make queue lww
+load queue 0 31000
+settle queue
+cost "first key" "$scans" first_keys "$scans"
+pid=$(node 3)
+kill -STOP "$pid"
+seq -f '{"delete":"key-%08g"}' 0 29999 | batch queue
+cost "first key after 30,000 deletions, a node away" "$scans" first_keys "$scans"
+kill -CONT "$pid"
+for _ in $(seq "$limit"); do [ "$(metric 1 tetrarch_eventual_open_removals)" != 0 ] || break; sleep 1; done
+settle queue
+cost "first key after 30,000 deletions" "$scans" first_keys "$scans"
+stop
+[ -z "${ONLY_CPU:-}" ] || exit 0
 
 echo "== memory and disk a key, 3 nodes, $keys keys of 12 bytes with values of 128, at node 2"
 printf '%-8s %18s %18s\n' type 'memory in all, B' 'disk beyond, B'

@@ -8,7 +8,7 @@ pub const EVENTUAL_QUEUE_MAX: usize = 4_096;
 /// Commands in one batch; they share one sync.
 pub const EVENTUAL_BATCH_MAX: usize = 1_000;
 
-/// Bytes of the commands in one batch: its memory, beside the rows that it changes.
+/// Bytes of the commands or records in one batch: its memory, beside the rows that it changes.
 pub const EVENTUAL_BATCH_BYTES: usize = 1024 * 1024;
 
 /// Age up to which log entries are kept, in milliseconds. A node that was away for longer gains
@@ -188,3 +188,15 @@ pub const SESSION_ACTORS_UNTRIMMED_MAX: usize = 32;
 
 /// How long a removal waits for the end of a state sync that has brought a newer version of its key.
 pub const SYNC_WRITE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Cells that one part of the deletion of a large set or map removes. Other writes wait meanwhile.
+pub const DELETION_PART_CELLS: usize = 4_096;
+
+/// Memory for the summaries of a shard's large maps: about 10,000 with short keys.
+pub const MAP_SUMMARIES_BYTES_MAX: usize = 1024 * 1024;
+
+/// Ranges of removed cells that a shard remembers for its scans. Each takes two row keys.
+pub const REMOVED_RANGES_MAX: usize = 64;
+
+/// The factor by which the steps of a scan grow, up to [`SHARD_SCAN_ROWS`].
+pub const SHARD_SCAN_GROWTH: usize = 8;

@@ -48,6 +48,7 @@ use tetrarch_wire::{BatchEnd, BatchLine, BatchResult, NDJSON};
 
 use super::access::check_known;
 use super::idempotency;
+use super::parse::accept::Prefer;
 use super::parse::{content_type, namespace_path, refuse_query};
 use super::server::error::HttpError;
 use super::server::json_text::JsonText;
@@ -97,6 +98,7 @@ pub(super) async fn batch(
     let (env, budget) = (state.service.env(), state.service.memory().clone());
     let limits = ChunkLimits::new(&budget, backend.view_bytes_max());
     let mut lines = LineReader::new(backend.mode(), body, BATCH_STALL_MAX, &env.tasks, limits);
+    lines.is_minimal = Prefer::of(&parts.headers).is_ok_and(|prefer| prefer.minimal);
     // The number of a line identifies its operation. The coordinator compares the operation itself.
     let idempotency_key = idempotency::key_of(&parts, &[])?;
     let context = request_ctx.context_with_idempotency(idempotency_key.clone());

@@ -11,6 +11,7 @@ use tetrarch::model::eventual::{
 };
 
 use super::first_sync::Goals;
+use super::large_keys::LargeKeys;
 use super::replica::{CellKey, Replica};
 use super::rules::BrokenRule;
 use super::verdict::{Verdict, check};
@@ -20,6 +21,7 @@ use super::writes::{self, type_of};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     pub ops: u64,
+    pub parts: u64,
     pub syncs: u64,
     pub cuts: u64,
     pub crashes: u64,
@@ -49,6 +51,8 @@ pub struct World {
     drift_ms: u64,
     /// Whether replicas track removals, each from a time of its own.
     tracks_removals: bool,
+    /// By replica, if the history has large keys.
+    large_keys: Option<BTreeMap<usize, LargeKeys>>,
     now: u64,
     rng: fastrand::Rng,
     broken: BrokenRule,
@@ -81,6 +85,7 @@ impl World {
             knew: BTreeMap::new(),
             added: BTreeMap::new(),
             tracks_removals: broken.tracks_removals(seed),
+            large_keys: broken.has_large_keys(seed).then(BTreeMap::new),
             clash: false,
             finals: BTreeSet::new(),
             counts: Counts::default(),
@@ -156,11 +161,16 @@ impl World {
             return;
         }
         let number = self.ops.len() as u64;
-        let write = writes::draw(&mut self.rng, number, &self.seen);
+        let mut write = writes::draw(&mut self.rng, number, &self.seen);
         let wall = self.wall(at);
-        let ty = type_of(&write.key);
         self.replicas[at].tracks_removals = self.tracks_removals && wall > 25;
-        let op = match self.replicas[at].write(ty, &write, wall) {
+        let part = self.large_keys.as_mut().and_then(|all| {
+            let large = all.entry(at).or_default();
+            large.before_write(&mut self.replicas[at], &mut write, &mut self.rng, wall)
+        });
+        self.counts.parts += u64::from(part.is_some());
+        let ty = type_of(&write.key);
+        let op = match part.map_or_else(|| self.replicas[at].write(ty, &write, wall), Ok) {
             Ok(op) => op,
             Err(error) => {
                 assert!(matches!(error, LocalError::Refused(_)), "rows in memory can be read");

@@ -12,6 +12,7 @@
 
 mod first_sync;
 mod history;
+mod large_keys;
 mod reference;
 mod replica;
 mod rules;

@@ -66,6 +66,8 @@ pub struct Replica {
 impl CellReader for State {
     type Error = std::convert::Infallible;
 
+    const SMALL_CELLS_MAX: usize = usize::MAX;
+
     fn cell(&self, key: &[u8], field: &Field) -> Result<Option<Cell>, Self::Error> {
         Ok(self.cells.get(key).and_then(|fields| fields.get(field)).cloned())
     }

@@ -83,6 +83,11 @@ impl BrokenRule {
         matches!(self, Self::Nothing | Self::HoldsEarly) && !seed.is_multiple_of(4)
     }
 
+    /// Returns whether a history treats its sets and maps as large ones.
+    pub const fn has_large_keys(self, seed: u64) -> bool {
+        matches!(self, Self::Nothing) && seed % 3 == 1
+    }
+
     /// Returns whether there are operations that remove unknown ones.
     pub const fn takes_uncovered(self) -> bool {
         self.takes_gaps() || matches!(self, Self::RemovesAboveVector)

@@ -57,6 +57,7 @@ fn add(total: &mut Total, seed: u64, verdict: Verdict, counts: &Counts) {
     let sum = &mut total.counts;
     for (sum, more) in [
         (&mut sum.ops, counts.ops),
+        (&mut sum.parts, counts.parts),
         (&mut sum.syncs, counts.syncs),
         (&mut sum.cuts, counts.cuts),
         (&mut sum.crashes, counts.crashes),

@@ -24,6 +24,8 @@ pub(crate) type CommitCallback = Box<dyn FnOnce(&Result<Arc<Vector>, ShardStoppe
 pub(crate) struct CommitBatch {
     pub(crate) writes: WriteBatch,
     pub(crate) entries: Vec<Entry>,
+    /// The bytes of the entries.
+    pub(crate) bytes: usize,
     pub(crate) answers: Vec<CommitCallback>,
     next: u64,
     entry_bytes_max: usize,
@@ -38,6 +40,7 @@ impl CommitBatch {
         Self {
             writes,
             entries: Vec::new(),
+            bytes: 0,
             answers: Vec::new(),
             next,
             entry_bytes_max,
@@ -67,6 +70,7 @@ impl CommitBatch {
     }
 
     fn push(&mut self, bytes: Bytes) {
+        self.bytes += bytes.len();
         self.entries.push(Entry { index: self.next, bytes });
         self.next += 1;
     }

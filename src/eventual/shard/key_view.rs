@@ -12,7 +12,7 @@ use super::Shard;
 use super::rows::after;
 use super::types::ReadError;
 use super::write_batch::decode_cell;
-use crate::limits::{KEY_CELLS_MAX, SHARD_SCAN_ROWS, WRITE_VIEW_BYTES_MAX};
+use crate::limits::{KEY_CELLS_MAX, SHARD_SCAN_GROWTH, SHARD_SCAN_ROWS, WRITE_VIEW_BYTES_MAX};
 use tetrarch_model::eventual::{
     Cell, DataType, Field, KeyView, Vector, ViewBuilder, ViewSize, read, rows,
 };
@@ -30,21 +30,31 @@ pub(super) const fn has_many_cells(data_type: DataType) -> bool {
 pub(super) fn visit_cells(
     scan: ScanRows<'_>,
     key: &[u8],
+    visit: impl FnMut(Field, Cell) -> bool,
+) -> Result<bool, ReadError> {
+    visit_rows(scan, rows::key_cells(key), SHARD_SCAN_ROWS, visit)
+}
+
+/// Does the same for a range of rows, of which it first reads `step`.
+pub(super) fn visit_rows(
+    scan: ScanRows<'_>,
+    mut range: Range<Bytes>,
+    mut step: usize,
     mut visit: impl FnMut(Field, Cell) -> bool,
 ) -> Result<bool, ReadError> {
-    let mut range = rows::key_cells(key);
     loop {
-        let found = scan(&range, SHARD_SCAN_ROWS)?;
+        let found = scan(&range, step)?;
         for (row, value) in &found {
             let (_, field, cell) = decode_cell(row, value)?;
             if !visit(field, cell) {
                 return Ok(false);
             }
         }
-        let Some((last, _)) = found.last().filter(|_| found.len() >= SHARD_SCAN_ROWS) else {
+        let Some((last, _)) = found.last().filter(|_| found.len() >= step) else {
             return Ok(true);
         };
         range.start = after(last);
+        step = (step * SHARD_SCAN_GROWTH).min(SHARD_SCAN_ROWS);
     }
 }
 

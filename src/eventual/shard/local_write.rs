@@ -1,16 +1,48 @@
-//! Admits the write of a client, and passes it to the worker.
+//! The write of a client: admits it, passes it to the worker, and makes its operation there.
+//!
+//! The deletion of a set or a map that is too large for one operation takes several steps. Each is admitted
+//! and flushed by itself, so other writes go on between them. Promises: after the first part, no error
+//! says that the deletion had no effect.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
-use super::types::{ShardWriteResult, WriteError, WriteRequest};
-use super::worker::ShardCommand;
+use super::commit_batch::CommitBatch;
+use super::key_view::view_of_write;
+use super::rows::IdempotencyRow;
+use super::types::{ReadError, ShardWriteResult, WriteError, WriteRequest};
+use super::worker::{ShardCommand, ShardWorker};
 use super::{QueuedBytes, Shard, stopped};
-use crate::limits::{EVENTUAL_QUEUE_BYTES, SYNC_WRITE_WAIT_MAX};
-use tetrarch_model::eventual::OpRejection;
+use crate::limits::{DELETION_PART_CELLS, EVENTUAL_QUEUE_BYTES, SYNC_WRITE_WAIT_MAX};
+use tetrarch_model::eventual::{
+    CellReader, DataType, DeletionPart, Field, KeyWrite, LocalError, OpOrigin, OpRejection,
+    PartLimits, Record, deletion_part, encode_op, local,
+};
 use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
+
+/// A write, or the rest of a deletion in parts.
+#[derive(Clone, Debug)]
+pub(crate) struct WriteStep {
+    pub(super) request: WriteRequest,
+    /// The path at which a deletion continues.
+    resume_at: Option<Vec<Bytes>>,
+}
+
+/// The result of a step.
+#[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "nearly all results are of the large variant")]
+pub(crate) enum Progress {
+    /// The write is made.
+    Done(ShardWriteResult),
+    /// The cells before this path are deleted.
+    DeletedTo(Vec<Bytes>),
+}
+
+/// The result of a step for its client. A [`ReadError`] around it stops the shard.
+type StepResult = Result<Progress, WriteError>;
 
 impl Shard {
     /// Makes a write; returns when it is flushed and visible. One that removes versions from an unfinished state
@@ -20,20 +52,32 @@ impl Shard {
     ///
     /// See [`WriteError`].
     pub async fn write(&self, request: WriteRequest) -> Result<ShardWriteResult, WriteError> {
-        let result = self.write_once(request.clone()).await;
+        let mut step = WriteStep { request, resume_at: None };
+        loop {
+            match self.write_step(&step).await {
+                Ok(Progress::Done(result)) => return Ok(result),
+                Ok(Progress::DeletedTo(path)) => step.resume_at = Some(path),
+                Err(error) if step.resume_at.is_none() => return Err(error),
+                Err(error) => return Err(WriteError::PartlyDeleted { reason: error.to_string() }),
+            }
+        }
+    }
+
+    async fn write_step(&self, step: &WriteStep) -> StepResult {
+        let result = self.write_once(step).await;
         if !matches!(result, Err(WriteError::Refused(OpRejection::Incomplete))) {
             return result;
         }
         let awaited = self.inner.live.read().local_head.partial_sync.clone();
         let now = self.inner.env.clock.now();
         // The other half is for the write.
-        let wait = (request.deadline.since(now) / 2).min(SYNC_WRITE_WAIT_MAX);
+        let wait = (step.request.deadline.since(now) / 2).min(SYNC_WRITE_WAIT_MAX);
         self.wait_for(&awaited, now + wait).await;
-        self.write_once(request).await
+        self.write_once(step).await
     }
 
-    async fn write_once(&self, request: WriteRequest) -> Result<ShardWriteResult, WriteError> {
-        let inner = &*self.inner;
+    async fn write_once(&self, step: &WriteStep) -> StepResult {
+        let (inner, request) = (&*self.inner, &step.request);
         let deadline = request.deadline;
         let bytes = request.bytes();
         let waiting = QueuedBytes { sum: Arc::clone(&inner.waiting), bytes };
@@ -47,7 +91,7 @@ impl Shard {
             return Err(if is_full { WriteError::DiskFull } else { WriteError::Overloaded });
         }
         let (answer, answered) = oneshot::channel();
-        let command = ShardCommand::Write(Box::new(request), answer, waiting);
+        let command = ShardCommand::Write(Box::new(step.clone()), answer, waiting);
         match inner.queue.try_send(command) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => {
@@ -63,5 +107,144 @@ impl Shard {
             Ok(Err(_gone)) => Err(WriteError::TimeUp),
             Err(_elapsed) => Err(WriteError::TimeUp),
         }
+    }
+}
+
+impl ShardWorker {
+    /// Adds the operation of a step to the batch.
+    pub(super) fn write(
+        &mut self,
+        WriteStep { request, resume_at }: WriteStep,
+        batch: &mut CommitBatch,
+    ) -> Result<StepResult, ReadError> {
+        if self.inner.env.clock.now() >= request.deadline {
+            return Ok(Err(WriteError::TimeUp));
+        }
+        let WriteRequest { key, change, context, idempotency_key, return_view, .. } = request;
+        if let Some((hash, body)) = idempotency_key {
+            match batch.writes.check_idempotency(hash, body)? {
+                Ok(None) => {}
+                Ok(Some(IdempotencyRow { dot, hlc, .. })) => {
+                    let shown = self.key_after_write(batch, &key, return_view)?;
+                    let result = ShardWriteResult { dot, hlc, replayed: true, ..shown };
+                    return Ok(Ok(Progress::Done(result)));
+                }
+                Err(error) => return Ok(Err(error)),
+            }
+        }
+        if let Err(error) = batch.writes.check_write(&self.inner.settings.read(), &key) {
+            return Ok(Err(error));
+        }
+        let value_bytes_max = self.inner.settings.read().limits.value_bytes_max;
+        let write = KeyWrite { key, change, context, idempotency_key, value_bytes_max };
+        if let Some(from) = resume_at
+            && let Some(result) = self.delete_part(&write, &from, batch)?
+        {
+            return Ok(result);
+        }
+        let result = self.write_whole(&write, return_view, batch)?;
+        if let Err(WriteError::TooLarge { .. } | WriteError::Refused(OpRejection::TooMany { .. })) =
+            &result
+        {
+            return Ok(self.delete_part(&write, &[], batch)?.unwrap_or(result));
+        }
+        Ok(result)
+    }
+
+    /// Makes a write as one operation.
+    fn write_whole(
+        &mut self,
+        write: &KeyWrite,
+        return_view: bool,
+        batch: &mut CommitBatch,
+    ) -> Result<StepResult, ReadError> {
+        let origin = self.origin(batch);
+        let mut kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, write) {
+            Ok(kind) => kind,
+            Err(error) => return refusal(error),
+        };
+        self.limit_open_removals(&mut kind);
+        let op = self.own_op(batch, kind);
+        let (bytes, max) = (encode_op(&op).len(), self.inner.log.released_entry_bytes_max());
+        if bytes > max {
+            // The dot was never used; the next operation gets it.
+            self.last_counter -= 1;
+            let (bytes, max) = (bytes as u64, max as u64);
+            return Ok(Err(WriteError::TooLarge { what: "the whole operation", bytes, max }));
+        }
+        let (dot, hlc) = (op.dot, op.hlc);
+        batch.record(&Record::Op(op))?;
+        let shown = self.key_after_write(batch, &write.key, return_view)?;
+        Ok(Ok(Progress::Done(ShardWriteResult { dot, hlc, ..shown })))
+    }
+
+    /// Makes the part of a deletion that begins at a path; returns `None` if there is no such part.
+    fn delete_part(
+        &mut self,
+        write: &KeyWrite,
+        from: &[Bytes],
+        batch: &mut CommitBatch,
+    ) -> Result<Option<StepResult>, ReadError> {
+        // The other half is room for the dot, the time and the markers of the key.
+        let bytes = self.inner.log.released_entry_bytes_max() / 2;
+        let limits = PartLimits { cells: DELETION_PART_CELLS, bytes };
+        let (data_type, origin) = (self.inner.shard_rows.data_type, self.origin(batch));
+        match deletion_part(data_type, &batch.writes, origin, write, from, limits) {
+            Ok(None) => Ok(None),
+            Ok(Some(DeletionPart { kind, next })) => {
+                let op = self.own_op(batch, kind);
+                batch.record(&Record::Op(op))?;
+                Ok(Some(Ok(Progress::DeletedTo(next))))
+            }
+            Err(error) => refusal(error).map(Some),
+        }
+    }
+
+    /// Chooses the actor of the next operation, and returns it with what this node has applied.
+    fn origin<'a>(&mut self, batch: &'a CommitBatch) -> OpOrigin<'a> {
+        let head = &batch.writes.head;
+        let actor = self.choose_actor(&head.vector);
+        let ack = head.stability_acks.get(&self.inner.shard_rows.member);
+        let settings = self.inner.settings.read();
+        let can_confirm = self.confirmed_members == Some(settings.members.version);
+        OpOrigin {
+            observed: ack.filter(|_| can_confirm).map(|ack| &ack.vector),
+            tracks_removals: settings.tracks_removals,
+            is_syncing: batch.writes.is_syncing(),
+            ..OpOrigin::new(actor, &head.vector)
+        }
+    }
+
+    /// Returns a result that describes the key as it is in the write batch.
+    fn key_after_write(
+        &self,
+        batch: &CommitBatch,
+        key: &[u8],
+        show: bool,
+    ) -> Result<ShardWriteResult, ReadError> {
+        let data_type = self.inner.shard_rows.data_type;
+        let siblings = match data_type {
+            DataType::Lww | DataType::Mv => batch.writes.cell(key, &Field::default())?,
+            DataType::Counter | DataType::Set | DataType::Map => None,
+        };
+        let after = match show {
+            true => view_of_write(&|range, max| batch.writes.scan(range, max), data_type, key)?,
+            false => None,
+        };
+        Ok(ShardWriteResult {
+            dot: Default::default(),
+            hlc: Default::default(),
+            replayed: false,
+            vector: Arc::default(),
+            siblings: siblings.map_or(0, |cell| cell.live.len()),
+            after,
+        })
+    }
+}
+
+fn refusal(error: LocalError<ReadError>) -> Result<StepResult, ReadError> {
+    match error {
+        LocalError::Refused(rejection) => Ok(Err(rejection.into())),
+        LocalError::View(error) => Err(error),
     }
 }

@@ -92,6 +92,9 @@ impl WriteBatch {
         let before = old.map_or(&none, |old| &old.removed_unseen);
         let after = cell.as_ref().map_or(&none, |cell| &cell.removed_unseen);
         self.delta.count_removed(location, before, after);
+        if let Some(summaries) = &self.map_summaries {
+            summaries.lock().update(location, old, cell.as_ref());
+        }
         let value = cell.as_ref().map(Cell::encode);
         if let (Some(cell), Some(bytes)) = (&cell, &value) {
             self.delta.count_cell(true, row.len() + bytes.len(), location, cell);

@@ -19,11 +19,13 @@ pub(crate) mod log_positions;
 pub(crate) mod log_reader;
 pub(crate) mod log_trim;
 pub(crate) mod loss_records;
+mod map_summaries;
 pub mod offline;
 pub(crate) mod open;
 pub(crate) mod origins;
 pub(crate) mod read;
 mod removals;
+mod removed_ranges;
 pub mod replica_state;
 mod resumption;
 pub(crate) mod row_page;
@@ -56,6 +58,7 @@ use tetrarch_model::eventual::{
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
 use tetrarch_runtime::{Env, Moment, Tasks};
+use tetrarch_storage::DiskRwLock;
 use tetrarch_storage::log::Log;
 use types::{
     Digest, LogStart, PeerVector, ReadError, ReceiveResult, ShardStopped, SyncHeads, WriteRequest,
@@ -143,7 +146,9 @@ pub(crate) struct ShardInner {
     /// When a member was last removed, as far as this run knows.
     pub(super) removed_at: Mutex<Moment>,
     /// Locked before the storage's own locks, and held as long as they are.
-    pub(super) live: RwLock<VisibleState>,
+    pub(super) live: DiskRwLock<VisibleState>,
+    /// Locked after `live`.
+    removed_ranges: Mutex<removed_ranges::RemovedRanges>,
     pub(super) actor: Mutex<Actor>,
     resumption: Mutex<Option<resumption::Resumption>>,
     pub(super) log_positions: Mutex<LogPositions>,

@@ -32,7 +32,7 @@ use tetrarch_runtime::Env;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::checkpoint::Applied;
 use tetrarch_storage::log::{EncodedLogId, Entry, GroupState, Log, OfflineLog};
-use tetrarch_storage::{GroupId, State, StorageError};
+use tetrarch_storage::{DiskRwLock, GroupId, State, StorageError};
 
 /// The parts from which a shard is opened.
 #[derive(Clone, Debug)]
@@ -91,7 +91,6 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
     let mut log_positions = LogPositions::new(log_start);
     log_positions.record(index, &vector);
     let (queue, commands) = mpsc::channel(EVENTUAL_QUEUE_MAX);
-    let (is_news, may_settle) = (true, true);
     let live = VisibleState {
         head,
         local_head,
@@ -100,8 +99,8 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         accepted,
         digests,
         index,
-        needs_ack: is_news,
-        check_stability: may_settle,
+        needs_ack: true,
+        check_stability: true,
     };
     let inner = Arc::new(ShardInner {
         namespace,
@@ -112,9 +111,10 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         stored_epoch,
         members_since: AtomicU64::new(settings.epoch),
         settings: RwLock::new(settings),
-        live: RwLock::new(live),
+        live: DiskRwLock::new(live),
         actor: Mutex::new(actor),
         resumption: Mutex::new(resumption),
+        removed_ranges: Mutex::default(),
         log_holds: Mutex::default(),
         removed_at: Mutex::default(),
         log_positions: Mutex::new(log_positions),

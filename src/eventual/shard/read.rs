@@ -4,12 +4,13 @@
 //! A page of keys contains at least what its vector
 //! covers. A scan from page to page skips no key that exists throughout.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Shard;
-use super::key_view::{has_many_cells, visit_cells};
+use super::key_view::{has_many_cells, visit_cells, visit_rows};
 use super::rows::{LossPointer, after};
 use super::state_sync::lost_record;
 use super::types::{
@@ -19,7 +20,7 @@ use super::types::{
 use super::write_batch::{decode_cell, is_ranked};
 use crate::limits::{
     CONFLICT_PAGE_BYTES, PAGE_KEY_ROWS_MAX, SHARD_LOOK_ROWS, SHARD_PAGE_ROWS_MAX, SHARD_SCAN_BYTES,
-    SHARD_SCAN_ROWS,
+    SHARD_SCAN_GROWTH, SHARD_SCAN_ROWS,
 };
 use tetrarch_model::eventual::fate::{fate, losses};
 use tetrarch_model::eventual::{
@@ -29,6 +30,9 @@ use tetrarch_model::eventual::{
 use tetrarch_runtime::Moment;
 use tetrarch_storage::state::Page;
 
+/// Rows, and whether their range has more.
+pub(super) type Rows = (Vec<(Bytes, Bytes)>, bool);
+
 impl Shard {
     /// Returns whether a key holds a value. It reads only as many rows as it needs.
     ///
@@ -36,19 +40,9 @@ impl Shard {
     ///
     /// When the rows cannot be read.
     pub fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
-        let mut range = rows::key_cells(key);
-        loop {
-            let found = self.inner.shard_rows.scan(&range, SHARD_LOOK_ROWS)?;
-            for (row, value) in &found {
-                if !decode_cell(row, value)?.2.live.is_empty() {
-                    return Ok(true);
-                }
-            }
-            let Some((last, _)) = found.last().filter(|_| found.len() >= SHARD_LOOK_ROWS) else {
-                return Ok(false);
-            };
-            range.start = after(last);
-        }
+        let scan = |range: &_, limit| self.inner.shard_rows.scan(range, limit);
+        let is_removed = |_, cell: Cell| cell.live.is_empty();
+        Ok(!visit_rows(&scan, rows::key_cells(key), SHARD_LOOK_ROWS, is_removed)?)
     }
 
     /// Returns a page of keys.
@@ -81,9 +75,8 @@ impl Shard {
     ) -> Result<KeyPage, ReadError> {
         let vector = self.vector();
         let mut from = rows::cells_from(&request.from);
-        let end =
+        let mut to =
             request.to.as_ref().map_or_else(|| rows::all_cells().end, |to| rows::cells_from(to));
-        let mut to = end;
         let mut page = KeyPageBuilder {
             request,
             data_type: self.data_type(),
@@ -94,8 +87,11 @@ impl Shard {
             size: ViewSize::default(),
         };
         let mut looked = 0;
+        let mut step = request.limit.saturating_add(1).clamp(SHARD_LOOK_ROWS, SHARD_SCAN_ROWS);
         loop {
-            let mut rows = self.rows(&from, &to, request.reverse)?;
+            let mut rows =
+                self.rows_after_removed(from.clone()..to.clone(), request.reverse, step)?;
+            step = (step * SHARD_SCAN_GROWTH).min(SHARD_SCAN_ROWS);
             let Some((last, _)) = rows.0.last() else {
                 page.close();
                 return Ok(page.done(vector, false));
@@ -138,20 +134,22 @@ impl Shard {
         }
     }
 
-    /// Returns some rows of a range, in order or in reverse, and whether there are more.
-    #[allow(clippy::type_complexity, reason = "rows as the state gives them")]
-    fn rows(
+    /// Returns some rows of a range, in order or in reverse.
+    pub(super) fn rows_up_to(
         &self,
-        from: &Bytes,
-        to: &Bytes,
+        range: &Range<Bytes>,
         reverse: bool,
-    ) -> Result<(Vec<(Bytes, Bytes)>, bool), ReadError> {
+        limit: usize,
+    ) -> Result<Rows, ReadError> {
+        if range.is_empty() {
+            return Ok((Vec::new(), false));
+        }
         let page = Page {
-            from: from.clone(),
-            to: Some(to.clone()),
+            from: range.start.clone(),
+            to: Some(range.end.clone()),
             reverse,
             at: None,
-            limit: SHARD_SCAN_ROWS,
+            limit,
             bytes_max: SHARD_SCAN_BYTES,
             keys_only: false,
         };
@@ -248,7 +246,8 @@ impl Shard {
             let mut page = ConflictPage::default();
             let (mut looked, mut bytes) = (0, 0);
             loop {
-                let (found, more) = shard.rows(&from, &all.end, false)?;
+                let (found, more) =
+                    shard.rows_up_to(&(from..all.end.clone()), false, SHARD_SCAN_ROWS)?;
                 for (row, value) in &found {
                     looked += 1;
                     let lost = LostRecord::decode(value)?;
@@ -287,7 +286,7 @@ impl Shard {
         // A set or a map, and its deletions that are not recorded as lost. Their cell comes first.
         let mut deleted = (Bytes::new(), 0);
         loop {
-            let (found, more) = self.rows(&range.start, &range.end, false)?;
+            let (found, more) = self.rows_up_to(&range, false, SHARD_SCAN_ROWS)?;
             for (row, value) in &found {
                 let (key, field, cell) = decode_cell(row, value)?;
                 let ranked = is_ranked(shard_rows.data_type, &field);

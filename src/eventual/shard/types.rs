@@ -1,7 +1,7 @@
 //! Requests to a shard, and its results.
 //!
 //! Streams and the coordinator use these types and need not know how a shard works. Promises: an
-//! error says what its reader may conclude; only `TimeUp` leaves open whether a write was made.
+//! error says what its reader may conclude; only `TimeUp` and `PartlyDeleted` allow an effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ pub struct ShardWriteResult {
     pub after: Option<KeyView>,
 }
 
-/// Why a write was not made. After `TimeUp` alone it may have been made, or may still be.
+/// Why a write was not made. Only after `TimeUp` and `PartlyDeleted` may it have an effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
     /// The write is invalid for this data type, or for the key's present content.
@@ -118,6 +118,12 @@ pub enum WriteError {
     /// The deadline has passed; the write may have been made or not.
     #[error("no answer in time; the write may have been made")]
     TimeUp,
+    /// The deletion of a large set or map has ended after some of its parts.
+    #[error("the key is deleted at least in part, and a retry deletes the rest: {reason}")]
+    PartlyDeleted {
+        /// Why the next part has failed.
+        reason: String,
+    },
     /// The shard is closed, or has failed.
     #[error("{0}")]
     Stopped(#[from] ShardStopped),

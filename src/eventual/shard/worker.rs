@@ -14,22 +14,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::actors::{is_applicable, latest_actor, next_actor};
 use super::commit_batch::{CommitBatch, CommitCallback};
-use super::key_view::view_of_write;
-use super::rows::IdempotencyRow;
+use super::local_write::{Progress, WriteStep};
+use super::map_summaries::MapSummaries;
 use super::state_sync::ReceivedPage;
-use super::types::{
-    ReadError, ReceiveResult, ShardStopped, ShardWriteResult, WriteError, WriteRequest,
-};
+use super::types::{ReadError, ReceiveResult, ShardStopped, WriteError};
 use super::write_batch::{SealedBatch, WriteBatch, content_bytes};
 use super::{QueuedBytes, ShardInner, stopped};
 use crate::limits::{EVENTUAL_BATCH_BYTES, EVENTUAL_BATCH_MAX, MAX_DRIFT_MS};
 use tetrarch_model::eventual::{
-    Actor, CellChange, CellReader, DataType, Field, FieldEdit, HybridClock, KeyChange, KeyWrite,
-    LocalError, Op, OpKind, OpOrigin, Record, StateSyncDone, Vector, WriteFence, encode_op, local,
+    Actor, CellChange, DataType, FieldEdit, HybridClock, KeyChange, Op, OpKind, Record,
+    StateSyncDone, Vector, WriteFence,
 };
 use tetrarch_runtime::{Moment, causes};
 use tetrarch_storage::StorageError;
@@ -40,7 +39,7 @@ use tetrarch_storage::log::Entry;
 #[derive(Debug)]
 pub(crate) enum ShardCommand {
     /// A client's write.
-    Write(Box<WriteRequest>, oneshot::Sender<Result<ShardWriteResult, WriteError>>, QueuedBytes),
+    Write(Box<WriteStep>, oneshot::Sender<Result<Progress, WriteError>>, QueuedBytes),
     /// Operations of other nodes.
     Receive(Vec<Op>, oneshot::Sender<Result<ReceiveResult, ShardStopped>>),
     /// A page of a state sync, to be merged from a row on. The answer is the row at which to
@@ -57,7 +56,7 @@ pub(crate) enum ShardCommand {
 impl ShardCommand {
     fn bytes(&self) -> usize {
         match self {
-            Self::Write(request, _, _) => request.key.len() + change_bytes(&request.change),
+            Self::Write(step, _, _) => step.request.key.len() + change_bytes(&step.request.change),
             Self::Receive(ops, _) => ops.iter().map(op_bytes).sum(),
             Self::Merge(..) | Self::Tick => EVENTUAL_BATCH_BYTES,
             Self::FinishStateSync(..) | Self::FenceWrites(..) => 0,
@@ -111,6 +110,7 @@ pub(crate) struct ShardWorker {
     pub(crate) stability_scan_from: Option<Bytes>,
     /// The version of the member list under which this node's stability acks confirm losses.
     pub(crate) confirmed_members: Option<u64>,
+    map_summaries: Option<Arc<Mutex<MapSummaries>>>,
 }
 
 impl ShardWorker {
@@ -122,6 +122,7 @@ impl ShardWorker {
         let mut clock = HybridClock::new(stamp, MAX_DRIFT_MS);
         clock.observe(seen, inner.time_ms());
         Self {
+            map_summaries: (inner.shard_rows.data_type == DataType::Map).then(Arc::default),
             inner,
             queue,
             clock,
@@ -173,7 +174,9 @@ impl ShardWorker {
             if let Err(error) = self.handle(command, &mut batch) {
                 return self.fail(batch, &error.reason);
             }
-            let is_full = bytes >= EVENTUAL_BATCH_BYTES || count >= EVENTUAL_BATCH_MAX;
+            // The command of a deletion is short, but its record names all cells of the key.
+            let is_full =
+                batch.bytes.max(bytes) >= EVENTUAL_BATCH_BYTES || count >= EVENTUAL_BATCH_MAX;
             next = if is_full { None } else { self.queue.try_recv().ok() };
         }
         match self.commit(batch).await {
@@ -203,6 +206,7 @@ impl ShardWorker {
         let (head, local_head) = (live.head.clone(), live.local_head.clone());
         let mut writes = WriteBatch::new(self.inner.shard_rows.clone(), head, local_head);
         writes.retention = retention;
+        writes.map_summaries.clone_from(&self.map_summaries);
         CommitBatch::new(writes, live.index + 1, self.inner.log.released_entry_bytes_max())
     }
 
@@ -210,13 +214,16 @@ impl ShardWorker {
         // A command after a check for final losses may have made more of them final.
         batch.is_settled = false;
         match command {
-            ShardCommand::Write(request, answer, _waiting) => {
-                let result = self.write(*request, batch)?;
+            ShardCommand::Write(step, answer, _waiting) => {
+                let result = self.write(*step, batch)?;
                 batch.answers.push(Box::new(move |shown| {
-                    let result = result.and_then(|mut wrote| {
+                    let result = result.and_then(|mut progress| {
                         // The record may be on disk, and then the next start applies it.
-                        wrote.vector = shown.as_ref().map_err(|_stop| WriteError::TimeUp)?.clone();
-                        Ok(wrote)
+                        let vector = shown.as_ref().map_err(|_stop| WriteError::TimeUp)?;
+                        if let Progress::Done(wrote) = &mut progress {
+                            wrote.vector = Arc::clone(vector);
+                        }
+                        Ok(progress)
                     });
                     drop(answer.send(result));
                 }));
@@ -307,88 +314,6 @@ impl ShardWorker {
         Op { dot, hlc: self.clock.tick(self.inner.time_ms()), kind }
     }
 
-    fn write(
-        &mut self,
-        request: WriteRequest,
-        batch: &mut CommitBatch,
-    ) -> Result<Result<ShardWriteResult, WriteError>, ReadError> {
-        if self.inner.env.clock.now() >= request.deadline {
-            return Ok(Err(WriteError::TimeUp));
-        }
-        let WriteRequest { key, change, context, idempotency_key, return_view, .. } = request;
-        if let Some((hash, body)) = idempotency_key {
-            match batch.writes.check_idempotency(hash, body)? {
-                Ok(None) => {}
-                Ok(Some(IdempotencyRow { dot, hlc, .. })) => {
-                    let shown = self.key_after_write(batch, &key, return_view)?;
-                    return Ok(Ok(ShardWriteResult { dot, hlc, replayed: true, ..shown }));
-                }
-                Err(error) => return Ok(Err(error)),
-            }
-        }
-        if let Err(error) = batch.writes.check_write(&self.inner.settings.read(), &key) {
-            return Ok(Err(error));
-        }
-        let value_bytes_max = self.inner.settings.read().limits.value_bytes_max;
-        let write = KeyWrite { key, change, context, idempotency_key, value_bytes_max };
-        let actor = self.choose_actor(&batch.writes.head.vector);
-        let head = &batch.writes.head;
-        let ack = head.stability_acks.get(&self.inner.shard_rows.member);
-        let can_confirm =
-            self.confirmed_members == Some(self.inner.settings.read().members.version);
-        let observed = ack.filter(|_| can_confirm).map(|ack| &ack.vector);
-        let origin = OpOrigin {
-            observed,
-            tracks_removals: self.inner.settings.read().tracks_removals,
-            is_syncing: batch.writes.is_syncing(),
-            ..OpOrigin::new(actor, &head.vector)
-        };
-        let mut kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, &write) {
-            Ok(kind) => kind,
-            Err(LocalError::Refused(refusal)) => return Ok(Err(refusal.into())),
-            Err(LocalError::View(error)) => return Err(error),
-        };
-        self.limit_open_removals(&mut kind);
-        let op = self.own_op(batch, kind);
-        let (bytes, max) = (encode_op(&op).len(), self.inner.log.released_entry_bytes_max());
-        if bytes > max {
-            // The dot was never used; the next operation gets it.
-            self.last_counter -= 1;
-            let (bytes, max) = (bytes as u64, max as u64);
-            return Ok(Err(WriteError::TooLarge { what: "the whole operation", bytes, max }));
-        }
-        let (dot, hlc) = (op.dot, op.hlc);
-        batch.record(&Record::Op(op))?;
-        let shown = self.key_after_write(batch, &write.key, return_view)?;
-        Ok(Ok(ShardWriteResult { dot, hlc, ..shown }))
-    }
-
-    /// Returns a result that describes the key as it is in the write batch.
-    fn key_after_write(
-        &self,
-        batch: &CommitBatch,
-        key: &[u8],
-        show: bool,
-    ) -> Result<ShardWriteResult, ReadError> {
-        let data_type = self.inner.shard_rows.data_type;
-        let siblings = match data_type {
-            DataType::Lww | DataType::Mv => batch.writes.cell(key, &Field::default())?,
-            DataType::Counter | DataType::Set | DataType::Map => None,
-        };
-        let after = match show {
-            true => view_of_write(&|range, max| batch.writes.scan(range, max), data_type, key)?,
-            false => None,
-        };
-        Ok(ShardWriteResult {
-            dot: Default::default(),
-            hlc: Default::default(),
-            replayed: false,
-            vector: Arc::default(),
-            siblings: siblings.map_or(0, |cell| cell.live.len()),
-            after,
-        })
-    }
-
     // --- the end of a batch ---------------------------------------------------------------------
 
     /// Flushes a batch, makes it visible, and answers its commands.
@@ -445,6 +370,7 @@ impl ShardWorker {
         let SealedBatch { effects, head, local_head, delta, is_news, ops, accepted, .. } = sealed;
         let vector = Arc::new(head.vector.clone());
         let mut live = inner.live.write();
+        inner.removed_ranges.lock().cut_out(&effects);
         let applied = inner.shard_rows.state.apply(inner.shard_rows.group, |applying| {
             applying.put_effects(last, effects);
             applying.set_applied(Applied { index: last, metadata: Bytes::new() });

@@ -11,18 +11,22 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::digests::DigestDelta;
 use super::idempotency::Retention;
+use super::key_view::visit_rows;
+use super::map_summaries::MapSummaries;
 use super::rows::{self as own_rows, Duplicate, IdempotencyRow, LocalHead, LossPointer};
 use super::types::ReadError;
-use crate::limits::SHARD_SCAN_ROWS;
+use crate::limits::{SHARD_LOOK_ROWS, SHARD_SCAN_ROWS};
 use tetrarch_model::eventual::fate::{StabilityAck, record_ack};
 use tetrarch_model::eventual::{
-    Cell, CellReader, Content, DataType, Dot, Field, FieldKind, Head, Member, Op, OpKind, Record,
-    apply, rows,
+    Cell, CellReader, Content, DataType, Dot, Field, FieldKind, Head, MapSummary, Member, Op,
+    OpKind, Record, apply, rows,
 };
 use tetrarch_storage::{Effect, GroupId, State, StorageError};
 
@@ -93,6 +97,8 @@ pub(crate) struct WriteBatch {
     pub(crate) local_head: LocalHead,
     /// Which idempotency records expire.
     pub(crate) retention: Retention,
+    /// The summaries of the worker, if the batch is its own and the keys are maps.
+    pub(super) map_summaries: Option<Arc<Mutex<MapSummaries>>>,
     /// The duplicates that were found.
     pub(crate) duplicates: Vec<Duplicate>,
     /// The changes of digests and statistics.
@@ -119,6 +125,7 @@ impl WriteBatch {
             ops: 0,
             accepted: None,
             retention: Retention::default(),
+            map_summaries: None,
             duplicates: Vec::new(),
         }
     }
@@ -303,10 +310,31 @@ impl CellReader for WriteBatch {
         let found = self.scan(&rows::key_cells(key), usize::MAX)?;
         found.iter().map(|(row, value)| decode_cell(row, value).map(|(_, f, c)| (f, c))).collect()
     }
+
+    fn visit_cells(
+        &self,
+        _key: &[u8],
+        rows: Range<Bytes>,
+        visit: impl FnMut(Field, Cell) -> bool,
+    ) -> Result<bool, ReadError> {
+        visit_rows(&|range, limit| self.scan(range, limit), rows, SHARD_LOOK_ROWS, visit)
+    }
+
+    fn summary(&self, key: &[u8]) -> Option<MapSummary> {
+        self.map_summaries.as_ref()?.lock().get(key)
+    }
+
+    fn keep_summary(&self, key: &[u8], summary: MapSummary) {
+        if let Some(summaries) = &self.map_summaries {
+            summaries.lock().insert(key, summary);
+        }
+    }
 }
 
 /// Decodes the key, field and cell of a row.
 pub(crate) fn decode_cell(row: &[u8], value: &Bytes) -> Result<(Bytes, Field, Cell), ReadError> {
+    #[cfg(test)]
+    crate::tests::CELLS_SCANNED.with(|count| count.set(count.get() + 1));
     let (key, field) = rows::split_cell_key(row)
         .ok_or_else(|| ReadError { reason: "the key of a cell's row is malformed".to_owned() })?;
     Ok((key, field, Cell::decode(value)?))

@@ -9,6 +9,7 @@ mod clocks;
 mod crash;
 mod exchange;
 mod idempotency;
+mod large_keys;
 mod losses;
 mod registry;
 mod removals;
@@ -42,6 +43,11 @@ use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 
 /// A day in 2026, so that ages can be computed.
 const START: Duration = Duration::from_secs(1_780_000_000);
+
+thread_local! {
+    /// The cells that scans have decoded on this thread.
+    pub(crate) static CELLS_SCANNED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
 
 /// A node's disk and identity, which all of its runs share.
 #[derive(Clone)]

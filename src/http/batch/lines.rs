@@ -77,8 +77,8 @@ impl ParsedOp {
             Self::Eventual(_, EventualBatchStep::Get) => &[Right::Read],
             Self::Eventual(_, EventualBatchStep::Write(write, _)) => match &write.change {
                 KeyChange::Delete => &[Right::Delete],
-                _ if write.return_view => &[Right::Read, Right::Write],
-                _ => &[Right::Write],
+                KeyChange::Put { .. } => &[Right::Write],
+                _ => &[Right::Read, Right::Write],
             },
         }
     }
@@ -152,6 +152,8 @@ pub(super) struct LineReader {
     pub(super) limits: ChunkLimits,
     /// The idempotency records from before a mode switch, if the batch may have some.
     pub(super) inherited: Option<InheritedLines>,
+    /// Whether the results of patches in an eventual namespace omit the value.
+    pub(super) is_minimal: bool,
     /// A line that did not fit into the chunk, and begins the next one.
     carried: Option<SizedLine>,
     /// The memory of the line at the start of the buffer, if it is long.
@@ -180,6 +182,7 @@ impl LineReader {
             chunk: BatchChunk::default(),
             limits,
             inherited: None,
+            is_minimal: false,
             carried: None,
             long_line: None,
             parsing: None,
@@ -322,7 +325,11 @@ impl LineReader {
             return Ok(());
         }
         let earlier = || earlier_result(self.inherited.as_ref()?, self.mode, self.number, &text);
-        let (id, step) = refusal.or_else(earlier).unwrap_or_else(|| parse_line(self.mode, &text));
+        let (id, mut step) =
+            refusal.or_else(earlier).unwrap_or_else(|| parse_line(self.mode, &text));
+        if let Ok(ParsedOp::Eventual(_, EventualBatchStep::Write(write, _))) = &mut step {
+            write.return_view &= !self.is_minimal;
+        }
         let bytes = text.len() + step.as_ref().map_or(0, names_bytes);
         if let Some(memory) = &mut memory {
             memory.resize(BODY_COPIES * bytes);

@@ -145,17 +145,22 @@ pub(in super::super) async fn patch(
     let change = kind.parse_within(&eventual.state, &eventual.request_ctx, &body, parse).await?;
     let context =
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let write = EventualWrite { change, seen, return_view: true, ack };
+    let is_minimal = Prefer::of(&parts.headers).is_ok_and(|prefer| prefer.minimal);
+    let write = EventualWrite { change, seen, return_view: !is_minimal, ack };
     let memory = eventual.reserve_view(&write).await?;
     let mut result = eventual.namespace.write(key.clone(), write, &context).await?;
     let memory = result.memory.take().or(memory);
-    let response = match &result.result.after {
+    let mut response = match &result.result.after {
         Some(after) => {
             let form = accept.form(render::kind(after));
             render::response(&key, eventual.namespace.id(), after, form)
         }
         None => empty(),
     };
+    if is_minimal {
+        let applied = HeaderValue::from_static("return=minimal");
+        response.headers_mut().insert("preference-applied", applied);
+    }
     Ok(eventual.write_response(hold(&eventual.state, response, memory), &result))
 }
 

@@ -26,6 +26,8 @@ pub(super) const LEASE: Parameter =
     header("KV-Lease").describe("The lease to attach the key to.").pattern(LEASE_PATTERN);
 pub(super) const PREFER: Parameter =
     header("Prefer").describe("`return=representation`: returns the new value.").max(255);
+pub(super) const PREFER_MINIMAL: Parameter = PREFER
+    .describe("Eventual namespaces: with `return=minimal`, a patch does not return the new value.");
 pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
     .describe("Allows the client to retry the request without applying it twice.")
     .min(1)

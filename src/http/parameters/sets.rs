@@ -53,7 +53,9 @@ sets! {
         headers::IDEMPOTENCY_KEY,
         headers::TRIED_ELSEWHERE,
         headers::CONTEXT,
+        headers::PREFER_MINIMAL,
     ];
+    BATCH for "batch" => [headers::IDEMPOTENCY_KEY, headers::PREFER_MINIMAL];
     TXN for "txn" => [query::SINGLE_GROUP, headers::IDEMPOTENCY_KEY];
     SCAN for "scan" => [
         query::PREFIX,
@@ -142,7 +144,7 @@ sets! {
     // The handler ignores other parameters.
     READYZ for "readyz" => [query::SERVES];
     IDEMPOTENT for
-        "batch", "acquire_lock", "grant_lease", "end_lease", "create_namespace",
+        "acquire_lock", "grant_lease", "end_lease", "create_namespace",
         "change_namespace", "delete_namespace", "begin_switch", "cancel_switch", "finish_restore",
         "abort_restore", "add_node", "replace_node", "remove_node", "cancel_removal", "move_replica",
         "finalize_upgrade", "change_settings", "set_name", "set_groups", "require_auth", "open_auth",

@@ -16,9 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::cell::{Cell, Content};
+use super::cell_reader::CellReader;
+use super::deletion::delete_all;
 use super::make_op::{OpBuilder, bounded, element, unsupported};
+use super::map_summary::ELEMENT_BYTES;
 use super::op::{Field, FieldKind};
-use super::request::{DataType, FieldChange, FieldEdit, KeyChange, OpRejection};
+use super::patch_reader::PatchReader;
+use super::request::{DataType, FieldChange, FieldEdit, KeyChange, LocalError, OpRejection};
 use crate::eventual::limits::OP_CELLS_MAX;
 use crate::json::Json;
 
@@ -55,25 +59,16 @@ impl NodeKind {
 }
 
 impl DocumentTree {
-    /// Builds the tree from the cells of a document.
-    pub(super) fn of(cells: Vec<(Field, Cell)>) -> Self {
-        let mut root = Self::default();
-        for (mut field, cell) in cells {
-            let own = if field.kind == FieldKind::Element { field.path.pop() } else { None };
-            let mut at = &mut root;
-            for name in field.path {
-                at = at.children.entry(name).or_default();
-            }
-            match (field.kind, own) {
-                (FieldKind::Exists, _) => at.exists = Some(cell),
-                (FieldKind::Register, _) => at.register = Some(cell),
-                (FieldKind::Counter, _) => at.counter = Some(cell),
-                (FieldKind::Element, own) => {
-                    at.elements.insert(own.unwrap_or_default(), cell);
-                }
-            }
+    /// Adds a cell of the document.
+    pub(super) fn insert(&mut self, mut field: Field, cell: Cell) {
+        let own = if field.kind == FieldKind::Element { field.path.pop() } else { None };
+        let at = field.path.into_iter().fold(self, |at, name| at.children.entry(name).or_default());
+        match field.kind {
+            FieldKind::Exists => at.exists = Some(cell),
+            FieldKind::Register => at.register = Some(cell),
+            FieldKind::Counter => at.counter = Some(cell),
+            FieldKind::Element => drop(at.elements.insert(own.unwrap_or_default(), cell)),
         }
-        root
     }
 
     fn shape(&self) -> NodeKind {
@@ -96,18 +91,8 @@ impl DocumentTree {
         path.iter().try_fold(self, |at, name| at.children.get(name))
     }
 
-    /// Estimates the written length of this node in bytes.
-    fn bytes(&self) -> usize {
-        let value = self.register.as_ref().and_then(value).map_or(0, |value| value.len());
-        let elements = self.elements.iter().filter(|(_, cell)| is_live(Some(cell)));
-        let elements: usize = elements.map(|(name, _)| name.len() + 3).sum();
-        let children = self.children.iter().filter(|(_, child)| child.shape() != NodeKind::Missing);
-        let children = children.map(|(name, child)| name.len() + 4 + child.bytes());
-        value + elements + children.sum::<usize>()
-    }
-
     /// Removes everything in this node.
-    fn clear(&self, path: &[Bytes], builder: &mut OpBuilder<'_>) {
+    pub(super) fn clear(&self, path: &[Bytes], builder: &mut OpBuilder<'_>) {
         let cells = [
             (FieldKind::Exists, &self.exists),
             (FieldKind::Register, &self.register),
@@ -133,43 +118,52 @@ impl DocumentTree {
     }
 }
 
-/// Adds the requested change of the document in these cells to the operation.
-pub(super) fn change(
-    cells: Vec<(Field, Cell)>,
+/// Adds the requested change of a document to the operation.
+pub(super) fn change<V: CellReader>(
+    view: &V,
     builder: &mut OpBuilder<'_>,
-) -> Result<(), OpRejection> {
-    let tree = DocumentTree::of(cells);
+) -> Result<(), LocalError<V::Error>> {
     let write = builder.write;
-    let added = match &write.change {
+    let new_reader = || PatchReader::new(view, &write.key).map_err(LocalError::View);
+    let (reader, added) = match &write.change {
         KeyChange::Put { value, .. } => {
             let document = object(value, builder)?;
+            let mut tree = DocumentTree::default();
+            for (field, cell) in view.cells_of(&write.key).map_err(LocalError::View)? {
+                tree.insert(field, cell);
+            }
             tree.clear(&[], builder);
             put(&mut Vec::new(), Some(&tree), &Json::Object(document), builder)?;
             return Ok(());
         }
-        KeyChange::Delete => {
-            tree.clear(&[], builder);
-            return Ok(());
-        }
+        KeyChange::Delete => return delete_all(view, builder),
         KeyChange::Merge(patch) => {
-            let patch_members = object(patch, builder)?;
-            merge(&mut Vec::new(), Some(&tree), &patch_members, builder)?;
-            patch.len()
+            let members = object(patch, builder)?;
+            let mut reader = new_reader()?;
+            reader.read_for_merge(&mut Vec::new(), &members).map_err(LocalError::View)?;
+            merge(&mut Vec::new(), Some(&reader.tree), &members, builder)?;
+            (reader, patch.len())
         }
         KeyChange::Fields(fields) => {
             one_each(fields)?;
-            let mut bytes = 0;
+            let (mut reader, mut bytes) = (new_reader()?, 0);
             for change in fields {
-                bytes += edit(&tree, change, builder)?;
+                bounded(&change.path)?;
+                reader.read_for_edit(change).map_err(LocalError::View)?;
+                bytes += edit(&reader.tree, change, builder)?;
             }
-            bytes
+            (reader, bytes)
         }
         KeyChange::Add(_) | KeyChange::SetEdit { .. } => {
-            return Err(unsupported(DataType::Map, "put a JSON object, or patch its fields"));
+            return Err(unsupported(DataType::Map, "put a JSON object, or patch its fields").into());
         }
     };
     // A patch that only removes is accepted at any size.
-    if builder.puts() { builder.fits("document", tree.bytes() + added) } else { Ok(()) }
+    if builder.puts() {
+        let fits = |bytes: usize| builder.fits("document", bytes + added);
+        fits(reader.bytes(|bytes| fits(bytes).is_ok()).map_err(LocalError::View)?)?;
+    }
+    Ok(())
 }
 
 /// Puts a value where everything has been removed.
@@ -239,7 +233,6 @@ fn edit(
     change: &FieldChange,
     builder: &mut OpBuilder<'_>,
 ) -> Result<usize, OpRejection> {
-    bounded(&change.path)?;
     let here = tree.at(&change.path);
     if change.edit == FieldEdit::Delete {
         clear(&change.path, here, builder);
@@ -281,7 +274,7 @@ fn edit(
             for name in add {
                 builder.present(&element(&change.path, name)?, known(name));
             }
-            Ok(add.iter().map(|name| name.len() + 3).sum())
+            Ok(add.iter().map(|name| name.len() + ELEMENT_BYTES).sum())
         }
         FieldEdit::Delete => Ok(0),
     }

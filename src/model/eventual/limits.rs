@@ -17,9 +17,15 @@ pub const CONTEXT_DOTS_MAX: usize = 4096;
 pub const OPAQUE_TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// Most cells that one operation changes: it is one record of the log and one batch of rows. A
-/// larger set has to be removed in parts.
+/// larger set or map is deleted in parts.
 pub const OP_CELLS_MAX: usize = 16_384;
 
 /// Longest element of a set, and longest path to a field with all of its names: row keys contain
 /// both.
 pub const FIELD_BYTES_MAX: usize = 1024;
+
+/// Most cells of a map that a patch reads whole: that costs no more than looking up its fields.
+pub const SMALL_MAP_CELLS_MAX: usize = 15;
+
+/// Most sets that the summary of a map names. A change of another one reads all of its elements.
+pub const SUMMARY_SETS_MAX: usize = 32;

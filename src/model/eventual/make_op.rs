@@ -21,6 +21,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::cell::{Cell, Content};
+use super::cell_reader::CellReader;
+use super::deletion::delete_all;
 use super::document;
 use super::dot::Dot;
 use super::op::{CellChange, Field, FieldKind, OpKind, Put, Removed};
@@ -30,26 +32,6 @@ use crate::eventual::limits::{FIELD_BYTES_MAX, OP_CELLS_MAX, SIBLINGS_BYTES_MAX,
 use crate::json::Json;
 use crate::limits::JSON_DEPTH_MAX;
 use tetrarch_runtime::planted::{self, Bug};
-
-/// Read access to the cells that a write may change.
-pub trait CellReader {
-    /// The error of a failed read.
-    type Error;
-
-    /// Returns one cell.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be read.
-    fn cell(&self, key: &[u8], field: &Field) -> Result<Option<Cell>, Self::Error>;
-
-    /// Returns all cells of a key, in the order of fields.
-    ///
-    /// # Errors
-    ///
-    /// When they cannot be read.
-    fn cells_of(&self, key: &[u8]) -> Result<Vec<(Field, Cell)>, Self::Error>;
-}
 
 /// Returns the operation for a write. It may change nothing, for example when the element to be
 /// removed does not exist.
@@ -68,14 +50,9 @@ pub fn local<V: CellReader>(
         DataType::Lww | DataType::Mv => register(ty, view, &mut builder)?,
         DataType::Counter => counter(view, &mut builder)?,
         DataType::Set => set(view, &mut builder)?,
-        DataType::Map => {
-            let cells = view.cells_of(&write.key).map_err(LocalError::View)?;
-            document::change(cells, &mut builder)?;
-        }
+        DataType::Map => document::change(view, &mut builder)?,
     }
-    builder.check()?;
-    builder.track_removals(ty, view).map_err(LocalError::View)?;
-    Ok(builder.into_op())
+    builder.finish(ty, view)
 }
 
 /// An operation under construction.
@@ -92,7 +69,7 @@ pub(super) struct OpBuilder<'a> {
 }
 
 impl<'a> OpBuilder<'a> {
-    fn new(origin: OpOrigin<'a>, write: &'a KeyWrite) -> Self {
+    pub(super) fn new(origin: OpOrigin<'a>, write: &'a KeyWrite) -> Self {
         let (changes, markers) = (BTreeMap::new(), BTreeMap::new());
         Self { origin, write, changes, incomplete: BTreeSet::new(), markers }
     }
@@ -161,13 +138,26 @@ impl<'a> OpBuilder<'a> {
         Ok(())
     }
 
-    fn into_op(self) -> OpKind {
+    /// Returns the operation, or rejects it.
+    pub(super) fn finish<V: CellReader>(
+        mut self,
+        ty: DataType,
+        view: &V,
+    ) -> Result<OpKind, LocalError<V::Error>> {
+        self.check()?;
+        self.track_removals(ty, view).map_err(LocalError::View)?;
         let with_field = |(field, change)| CellChange { field, ..change };
-        OpKind::Write {
+        Ok(OpKind::Write {
             key: self.write.key.clone(),
             changes: self.changes.into_iter().map(with_field).collect(),
             idempotency_key: self.write.idempotency_key,
-        }
+        })
+    }
+
+    /// Drops the changes from a field on.
+    pub(super) fn end_before(&mut self, field: &Field) {
+        self.changes.split_off(field);
+        self.incomplete.split_off(field);
     }
 
     fn change(&mut self, field: &Field) -> &mut CellChange {
@@ -391,11 +381,7 @@ fn set<V: CellReader>(view: &V, builder: &mut OpBuilder<'_>) -> Result<(), Local
                 builder.present(field, cell.as_ref());
             }
         }
-        KeyChange::Delete => {
-            for (field, cell) in view.cells_of(&write.key).map_err(LocalError::View)? {
-                builder.remove(&field, &cell, |_| true);
-            }
-        }
+        KeyChange::Delete => delete_all(view, builder)?,
         _ => return Err(unsupported(DataType::Set, "add and remove elements, or put all").into()),
     }
     Ok(())

@@ -19,7 +19,9 @@
 
 pub mod apply;
 pub mod cell;
+mod cell_reader;
 pub mod clock;
+mod deletion;
 pub mod digest;
 mod document;
 pub mod dot;
@@ -27,8 +29,10 @@ pub mod fate;
 pub mod identity;
 pub mod limits;
 pub mod make_op;
+mod map_summary;
 pub mod merge;
 pub mod op;
+mod patch_reader;
 pub mod read;
 pub mod record;
 pub mod removal;
@@ -42,13 +46,16 @@ mod view_builder;
 
 pub use apply::apply;
 pub use cell::{Cell, Content, RemovedUnseen, Version};
+pub use cell_reader::CellReader;
 pub use clock::HybridClock;
+pub use deletion::{DeletionPart, PartLimits, deletion_part};
 pub use dot::{Actor, Dot, Hlc, Vector};
 pub use fate::{
     Fate, Loss, LostRecord, Member, Members, StabilityAck, can_acknowledge, fate, record_ack,
     stable, stable_losses,
 };
-pub use make_op::{CellReader, local};
+pub use make_op::local;
+pub use map_summary::MapSummary;
 pub use merge::{drop_recorded, merge_cell};
 pub use op::{CellChange, Field, FieldKind, Op, OpKind, Put, Removed};
 pub use read::{KeyContent, KeyView, Sibling, read};

@@ -18,10 +18,11 @@
 //! caller to track removals only when no member runs that release.
 
 use super::cell::{Cell, Content, RemovedUnseen, Version};
+use super::cell_reader::CellReader;
 use super::dot::{Actor, Dot, Hlc, Vector};
 use super::fate::{Loss, Member, Members};
-use super::make_op::CellReader;
 use super::op::{CellChange, Field, FieldKind, Removed};
+use super::rows::key_cells;
 
 impl Content {
     /// The content of a removal's marker, and of its record as lost. No element is ever removed unseen,
@@ -83,9 +84,12 @@ pub fn survivor<V: CellReader>(
     if !cell.live.is_empty() || *field != Field::whole_key() {
         return Ok(cell.winner().map(|(dot, _)| dot));
     }
-    let cells = view.cells_of(key)?;
-    let winners = cells.iter().filter_map(|(_, cell)| cell.winner());
-    Ok(winners.map(|(dot, version)| (version.hlc, dot)).max().map(|(_, dot)| dot))
+    let mut latest = None;
+    view.visit_cells(key, key_cells(key), |_, cell| {
+        latest = latest.max(cell.winner().map(|(dot, version)| (version.hlc, dot)));
+        true
+    })?;
+    Ok(latest.map(|(_, dot)| dot))
 }
 
 /// The open removals of a cell whose fate can no longer change.

@@ -110,6 +110,17 @@ pub fn key_cells(key: &[u8]) -> Range<Bytes> {
     key_rows(CELL, key)
 }
 
+/// Returns the range of the cells of a key whose paths begin with these names.
+pub fn path_cells(key: &[u8], path: &[Bytes]) -> Range<Bytes> {
+    let mut from = vec![CELL];
+    push_key(&mut from, key);
+    for name in path {
+        push_key(&mut from, name);
+    }
+    let to = successor(&from);
+    from.into()..to
+}
+
 /// Returns the range of all cells.
 pub fn all_cells() -> Range<Bytes> {
     Bytes::from_static(&[CELL])..Bytes::from_static(&[CELL + 1])
@@ -315,6 +326,8 @@ mod tests {
             prop_assert_eq!(key_cells(&a).contains(&cell), a == b);
             prop_assert_eq!(prefix_cells(&a).contains(&cell), b.starts_with(&a));
             prop_assert_eq!(cells_from(&a) <= cell, a <= b);
+            let path = [Bytes::from(a.clone())];
+            prop_assert_eq!(path_cells(&b, &path).contains(&cell), field.path.starts_with(&path));
             prop_assert!(all_cells().contains(&cell));
             let lost = lost_at_key(&b, &field, dot);
             prop_assert_eq!(key_lost(&a).contains(&lost), a == b);

@@ -289,3 +289,14 @@ fn writes_above_the_limits_are_refused() {
     let many = KeyChange::SetEdit { add: vec![Bytes::new(); 20_000], remove: Vec::new() };
     assert_eq!(a.write(DataType::Set, many).unwrap_err().code(), "too_many_fields");
 }
+
+#[test]
+fn length_of_a_map_counts_each_name_once() {
+    let (mut a, mut b) = (Replica::new(1), Replica::new(2));
+    a.write(DataType::Map, put(r#"{"o":{"x":{"y":12}},"v":3}"#)).unwrap();
+    let elements = FieldEdit::SetEdit { add: vec!["x".into(), "z".into()], remove: Vec::new() };
+    b.write(DataType::Map, field_edits(&[("o", elements.clone()), ("s", elements)])).unwrap();
+    a.merge(&b);
+    let Ok(summary) = MapSummary::measure(&a, b"", |_, _| {});
+    assert_eq!(summary.bytes, 5 * r#""o":,"#.len() + 4 * r#""x","#.len() + "123".len());
+}

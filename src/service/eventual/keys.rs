@@ -111,7 +111,7 @@ impl EventualNamespace {
         }
     }
 
-    /// Writes a key. Dropping the future does not cancel the write.
+    /// Writes a key. Dropping the future does not cancel the write, but ends a deletion in parts.
     ///
     /// # Errors
     ///
@@ -306,7 +306,9 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         | WriteError::Unlinked
         | WriteError::Leaving
         | WriteError::Stopped(_) => ErrorKind::Unavailable { reason },
-        WriteError::TimeUp => ErrorKind::OutcomeUnknown { reason },
+        WriteError::TimeUp | WriteError::PartlyDeleted { .. } => {
+            ErrorKind::OutcomeUnknown { reason }
+        }
     };
     kind.into()
 }

@@ -54,7 +54,7 @@ async fn writes_that_return_a_large_set_stay_within_the_budget() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_set_without_memory_is_not_read_but_listed_and_reduced() {
+async fn a_set_without_memory_is_not_read_but_listed_and_deleted() {
     let (api, budget, _) = node_with_large_set().await;
     budget.set_limit(3 * MIB);
     assert_overloaded(&api.request("GET", SET, "").await);
@@ -67,16 +67,26 @@ async fn a_set_without_memory_is_not_read_but_listed_and_reduced() {
     let count = api.request("GET", &format!("{ALL}?fields=count"), "").await;
     assert_eq!(lines(&count)[0]["count"], 3);
 
-    // A delete names all elements, and must fit into a log entry.
     let (prefix, confirm) = (format!("{ALL}?prefix=l"), [("kv-confirm", "prefix")]);
-    assert_eq!(api.with("DELETE", &prefix, &confirm, "").await.status, 413);
-    assert_eq!(api.request("DELETE", SET, "").await.status, 413);
-    let elements: Vec<String> = (1..2_000).map(|number| format!("{number:01000}")).collect();
-    for part in elements.chunks(250) {
-        let removed = api.with("PATCH", SET, &OP, json!({"set_remove": part}).to_string()).await;
-        assert!(matches!(removed.status, 200 | 204), "{}", removed.status);
-    }
     assert_eq!(lines(&api.with("DELETE", &prefix, &confirm, "").await)[0]["deleted"], 1);
+    assert_eq!(api.request("GET", SET, "").await.status, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_minimal_patch_returns_its_receipt_and_no_value() {
+    let (api, _) = small_node("set").await;
+    let minimal = ("prefer", "return=minimal");
+    let alone = api.with("PATCH", SET, &[OP[0], minimal], r#"{"set_add":["a"]}"#).await;
+    assert_eq!(alone.status, 204);
+    assert_eq!(alone.header("preference-applied"), "return=minimal");
+    assert!(alone.body.is_empty() && !alone.header("kv-receipt").is_empty());
+    let batch = "{\"patch\":\"large\",\"set_add\":[\"b\"]}\n{\"get\":\"large\"}";
+    let results = lines(&api.with("POST", BATCH, &[minimal], batch).await);
+    assert_eq!(results[0]["status"], 204);
+    assert!(results[0]["value"].is_null() && results[0]["receipt"].is_string());
+    assert_eq!(results[1]["value"], r#"["a","b"]"#);
+    let other = api.with("PATCH", SET, &[OP[0], ("prefer", "wait=x")], r#"{"set_add":[]}"#).await;
+    assert_eq!(other.status, 200);
 }
 
 #[tokio::test(start_paused = true)]

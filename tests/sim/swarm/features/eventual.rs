@@ -54,6 +54,17 @@ async fn later_write_wins(user: &User, first: u64, second: u64) -> Verdict {
     .await
 }
 
+/// Waits until all replicas of a namespace are equal.
+pub async fn converges(user: &User, namespace: &str) -> Verdict {
+    let call = Call::get(&format!("/v1/ns/{namespace}/convergence"));
+    user.until_ok(async || {
+        let report = user.try_at(user.node(), &call).await?.json();
+        ensure!(report["state"] == "converged", "{namespace} does not converge: {report}");
+        Ok(())
+    })
+    .await
+}
+
 #[async_trait(?Send)]
 impl Feature for Eventual {
     fn pause(&self, user: &User) -> Duration {
@@ -81,15 +92,7 @@ impl Feature for Eventual {
             let second = members.iter().find(|id| *id != first).unwrap_or(first);
             later_write_wins(user, *first, *second).await?;
         }
-        for namespace in [self.0.data_type, "contested"] {
-            let call = Call::get(&format!("/v1/ns/{namespace}/convergence"));
-            user.until_ok(async || {
-                let report = user.try_at(user.node(), &call).await?.json();
-                ensure!(report["state"] == "converged", "{namespace} does not converge: {report}");
-                Ok(())
-            })
-            .await?;
-        }
-        Ok(())
+        converges(user, self.0.data_type).await?;
+        converges(user, "contested").await
     }
 }
