@@ -260,35 +260,37 @@ async fn archive_goes_on_during_a_restore_and_then_has_its_keys() {
     assert_eq!(restore(&archived, &empty.url(1), &|_| {}).await.unwrap().counts.keys, KEYS);
 }
 
-/// What a proxy has done with the first block of a restore.
+/// What a proxy has done with the first write of a restore.
 #[derive(Default)]
-struct LateBlock {
+struct LateWrite {
     held: Option<Vec<u8>>,
-    is_delivered: bool,
+    is_refused: bool,
 }
 
-/// Answers the first block with 504, and delivers it just before the restore finishes.
+/// Answers the first write with 504, and delivers it just before the restore finishes.
 #[derive(Clone)]
-struct BlockDelay {
+struct WriteDelay {
     node: String,
-    late: Arc<Mutex<LateBlock>>,
-    /// The part of a block that this connection has received.
-    block: Vec<u8>,
+    /// The end of the path of the writes.
+    path_end: &'static str,
+    late: Arc<Mutex<LateWrite>>,
+    /// The part of a write that this connection has received.
+    write: Vec<u8>,
 }
 
-impl Filter for BlockDelay {
+impl Filter for WriteDelay {
     async fn filter(&mut self, from: Side, chunk: Vec<u8>) -> Action {
-        if from == Side::Client && (!self.block.is_empty() || begins_post(&chunk, "/blocks")) {
-            self.block.extend(chunk);
-            if !is_whole_request(&self.block) {
+        if from == Side::Client && (!self.write.is_empty() || begins_post(&chunk, self.path_end)) {
+            self.write.extend(chunk);
+            if !is_whole_request(&self.write) {
                 return Action::Forward(Vec::new());
             }
-            let (block, mut late) = (std::mem::take(&mut self.block), self.late.lock().unwrap());
+            let (write, mut late) = (std::mem::take(&mut self.write), self.late.lock().unwrap());
             // An empty block only tests whether the node takes blocks.
-            if late.held.is_some() || block.ends_with(b"\r\n\r\n") {
-                return Action::Forward(block);
+            if late.held.is_some() || write.ends_with(b"\r\n\r\n") {
+                return Action::Forward(write);
             }
-            late.held = Some(block);
+            late.held = Some(write);
             let reply =
                 "HTTP/1.1 504 Gateway Timeout\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
             return Action::ReplyAndClose(reply.into());
@@ -301,7 +303,7 @@ impl Filter for BlockDelay {
                 (TcpStream::connect(&self.node).await.unwrap(), Vec::new());
             node.write_all(&held).await.unwrap();
             node.read_to_end(&mut response).await.unwrap();
-            self.late.lock().unwrap().is_delivered = response.starts_with(b"HTTP/1.1 ");
+            self.late.lock().unwrap().is_refused = response.starts_with(b"HTTP/1.1 404");
         }
         Action::Forward(chunk)
     }
@@ -315,24 +317,34 @@ fn begins_post(chunk: &[u8], path_end: &str) -> bool {
 }
 
 fn is_whole_request(bytes: &[u8]) -> bool {
-    let text = str::from_utf8(bytes).unwrap_or_default();
-    let Some((head, body)) = text.split_once("\r\n\r\n") else { return false };
+    let text = String::from_utf8_lossy(bytes);
+    let Some((head, _)) = text.split_once("\r\n\r\n") else { return false };
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-    length.unwrap_or("0").parse() == Ok(body.len())
+    length.unwrap_or("0").parse() == Ok(bytes.len() - head.len() - 4)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn late_block_of_a_restore_undoes_no_later_change() {
+async fn late_write_of_a_restore_undoes_no_later_change() {
     let location = TempDir::with_prefix("tetrarch-test-").unwrap();
     let dir = location.path().display().to_string();
     archive(&filled().await.url(1), &dir).await;
+    for path_end in ["/blocks", "/batch"] {
+        restore_with_late_write(&dir, path_end).await;
+    }
+}
+
+async fn restore_with_late_write(dir: &str, path_end: &'static str) {
     let new = Cluster::start(&Shape::one_node()).await;
-    let late = Arc::<Mutex<LateBlock>>::default();
-    let filter =
-        BlockDelay { node: new.node(1).address(), late: Arc::clone(&late), block: Vec::new() };
+    let late = Arc::<Mutex<LateWrite>>::default();
+    let filter = WriteDelay {
+        node: new.node(1).address(),
+        late: Arc::clone(&late),
+        path_end,
+        write: Vec::new(),
+    };
     let proxy = FaultProxy::start(move |_| (filter.node.clone(), filter.clone())).await.unwrap();
-    let restored = restore(&dir, &proxy.url(), &|_| {}).await.unwrap();
-    assert!(late.lock().unwrap().is_delivered);
+    let restored = restore(dir, &proxy.url(), &|_| {}).await.unwrap();
+    assert!(late.lock().unwrap().is_refused);
     assert_eq!((restored.counts.keys, restored.continued.len()), (KEYS, 0));
     let client = client(&new.url(1));
     assert_eq!(value_of(&client, "visits", "home").await.as_deref(), Some("5"));
