@@ -12,6 +12,7 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use super::driver::total_cpu_us;
 use super::phase_result::PhaseResult;
 use super::{LoadConnection, LoadConnections, on_threads};
 use crate::arrivals::start_before;
@@ -151,6 +152,7 @@ impl TransferLoad {
     pub(crate) async fn run(
         self,
         connections: Arc<dyn LoadConnections>,
+        pids: &[u32],
         env: &Env,
     ) -> Result<TransferResult, String> {
         let driver = Arc::new(TransferDriver {
@@ -162,8 +164,17 @@ impl TransferLoad {
             result: Mutex::default(),
         });
         let shared = Arc::clone(&driver);
-        on_threads(env, driver.load.callers, move |number| Arc::clone(&shared).work(number)).await;
+        let work =
+            on_threads(env, driver.load.callers, move |number| Arc::clone(&shared).work(number));
+        let cpu_us = async {
+            sleep(driver.load.warmup).await;
+            let before = total_cpu_us(pids)?;
+            sleep(driver.load.duration).await;
+            total_cpu_us(pids)?.checked_sub(before)
+        };
+        let (_, cpu_us) = tokio::join!(work, cpu_us);
         let mut result = std::mem::take(&mut *driver.result.lock());
+        result.phase.cpu_us = cpu_us;
         result.phase.seconds = driver.load.duration.as_secs_f64();
         result.phase.wrong = driver.ledger.audit(&*driver.connections).await?;
         result.checked = driver.ledger.0.lock().len() as u64;

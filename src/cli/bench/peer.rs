@@ -18,7 +18,7 @@ use super::{command_line, duration, finish, note_debug_build, stopped};
 use tetrarch_bench::fast_load::tetrarch::HTTP2_BY_DEFAULT;
 use tetrarch_bench::limits;
 use tetrarch_bench::results::FILE;
-use tetrarch_bench::suites::etcd::clusters::{EtcdApi, GROUPS};
+use tetrarch_bench::suites::etcd::clusters::EtcdApi;
 use tetrarch_bench::suites::etcd::settings::{ComparisonPhase, ComparisonSettings};
 use tetrarch_bench::suites::etcd::table::{PeerReport, Row, Spread};
 use tetrarch_bench::suites::etcd::{Settings, begin, compare};
@@ -79,9 +79,12 @@ pub(crate) struct EtcdArgs {
     keys: Option<u64>,
     #[command(flatten)]
     values: ValueSize,
+    /// The number of nodes of each store.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
+    nodes: u64,
     /// The number of Raft groups in the Tetrarch cluster [default: one per node].
-    #[arg(long, default_value_t = GROUPS)]
-    groups: u64,
+    #[arg(long)]
+    groups: Option<u64>,
     /// The groups of the second measurement of idle nodes; 0 skips it [default: 1000; 0 with
     /// --quick].
     #[arg(long)]
@@ -94,8 +97,8 @@ pub(crate) struct EtcdArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_value_t = HTTP2_BY_DEFAULT, default_missing_value = "true", action = ArgAction::Set)]
     http2: bool,
-    /// Only these phases: idle, single, put, open, get, batch, transfer, fill, kill, stop, no-replica, quiesced
-    /// [default: all].
+    /// Only these phases: idle, single, put, open, get, batch, transfer, scan, page, renew, lock, watch, fill, kill,
+    /// stop, no-replica, quiesced [default: all].
     #[arg(long, value_delimiter = ',', value_parser = phase)]
     phases: Vec<ComparisonPhase>,
     /// The output directory; pairs that it already contains are kept and not measured again.
@@ -201,7 +204,7 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
     if !(least..=max).contains(&keys) {
         return Err(CommandError::usage(format!("--keys must be from {least} to {max}")));
     }
-    if pairs == 0 || !(args.rate > 0.0 && args.rate.is_finite()) || args.groups == 0 {
+    if pairs == 0 || !(args.rate > 0.0 && args.rate.is_finite()) || args.groups == Some(0) {
         return Err(CommandError::usage("--pairs, --rate and --groups must be above 0"));
     }
     let (least, max) = (32, limits::BENCH_VALUE_BYTES_MAX);
@@ -216,7 +219,8 @@ fn settings(args: EtcdArgs) -> Result<(Settings, bool), CommandError> {
         rate: args.rate,
         keys,
         value_bytes: args.values.value_size,
-        groups: args.groups,
+        nodes: Some(args.nodes),
+        groups: args.groups.unwrap_or(args.nodes),
         many_groups,
         pinned: args.pinned,
         http2: args.http2,

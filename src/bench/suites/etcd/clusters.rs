@@ -1,4 +1,4 @@
-//! The two clusters of a comparison with etcd, behind one trait: three local nodes of each store.
+//! The two clusters of a comparison with etcd, behind one trait: local nodes of each store.
 //!
 //! Promises: both run as child processes on the same disk with their default settings, and sync
 //! every acknowledged write; both are killed when they are dropped, and leave no data when they are
@@ -13,6 +13,7 @@ use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::application_clients::{self, Called, Clients};
 use super::failover_gap::NodeFault;
 use crate::fast_load::LoadConnections;
 use crate::fast_load::tetrarch::{ClientBehaviour, TetrarchConnections};
@@ -27,7 +28,7 @@ use tetrarch_local_cluster::{Protection, pause_process};
 use tetrarch_runtime::{Env, Moment};
 use tetrarch_wire::{ClusterView, GroupView};
 
-/// The number of nodes of each cluster.
+/// The usual number of nodes of each cluster.
 pub(crate) const NODES: u64 = 3;
 
 /// The number of groups of the measured clusters: the server's default, one a node.
@@ -70,6 +71,9 @@ pub(crate) trait StoreCluster: Send + Sync {
     /// Creates connections, of which the one with the number `site - 1` uses only that site.
     async fn site_connections(&self) -> Result<Arc<dyn LoadConnections>, String>;
 
+    /// Creates clients for scans, leases, locks and watches.
+    async fn application_clients(&self, count: usize) -> Called<Clients>;
+
     /// Returns the site that fails: one that leads.
     async fn victim(&self) -> Result<u64, String>;
 
@@ -111,18 +115,6 @@ pub(crate) fn options(root: PathBuf, groups: u64) -> test_cluster::TestClusterOp
 impl TetrarchCluster {
     /// Starts the nodes. Pinned clients send all requests to the node of their site, which forwards
     /// them to the leaders; others send them directly to the leaders, as the typed client does.
-    pub(crate) async fn start(
-        root: PathBuf,
-        groups: u64,
-        behaviour: ClientBehaviour,
-        protection: Protection,
-        env: &Env,
-    ) -> Result<Self, String> {
-        let options = test_cluster::TestClusterOptions { protection, ..options(root, groups) };
-        Self::with_options(options, behaviour, env).await
-    }
-
-    /// Starts nodes with these options.
     pub(crate) async fn with_options(
         options: test_cluster::TestClusterOptions,
         behaviour: ClientBehaviour,
@@ -243,6 +235,10 @@ impl StoreCluster for TetrarchCluster {
 
     async fn site_connections(&self) -> Result<Arc<dyn LoadConnections>, String> {
         self.connect(ClientBehaviour { pinned: true, ..self.behaviour }).await
+    }
+
+    async fn application_clients(&self, count: usize) -> Called<Clients> {
+        application_clients::of_tetrarch(self.all.endpoints(), count)
     }
 
     async fn victim(&self) -> Result<u64, String> {

@@ -54,7 +54,8 @@ impl Bench<'_> {
         let measure = async |fault, situation| {
             let root = self.settings.root.join(format!("tetrarch-{pair}-faults"));
             // Groups have three replicas.
-            let nodes = NODES + u64::from(situation == Situation::NoReplica);
+            let nodes =
+                conditions.nodes().max(NODES + u64::from(situation == Situation::NoReplica));
             let options = TestClusterOptions { nodes, ..options(root, conditions.groups) };
             let behaviour = ClientBehaviour { http2: conditions.http2, ..Default::default() };
             let cluster = TetrarchCluster::with_options(options, behaviour, self.env).await?;
@@ -90,8 +91,13 @@ impl Bench<'_> {
         let (settings, conditions) = (self.settings, &self.settings.conditions);
         if conditions.includes(ComparisonPhase::Stop) {
             let root = settings.root.join(format!("etcd-{pair}-faults"));
-            let cluster =
-                EtcdCluster::start(&settings.program, NODES, root, conditions.api, self.env);
+            let cluster = EtcdCluster::start(
+                &settings.program,
+                conditions.nodes(),
+                root,
+                conditions.api,
+                self.env,
+            );
             let cluster = Box::new(cluster.await?);
             let gaps = self.last_gaps(name, cluster, NodeFault::Stop, Situation::Busy).await?;
             (measured.gap_led_stop, measured.waiting.stop) = (gaps.led, gaps.waiting);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clusters::StoreCluster;
+use super::clusters::{NODES, StoreCluster};
 use super::settings::ComparisonPhase;
 use super::table::{Measured, PeerReport, Transfers};
 use super::{BATCH, BATCHES, Bench, CONNECTIONS};
@@ -34,13 +34,17 @@ impl LoadPhases<'_> {
         Ok(self.phase_on(self.cluster.connections(load.callers()).await?, load, report).await)
     }
 
-    /// Returns the operations per second of plain clients; `None` for a store without them.
-    async fn plain(&self, puts: u64, report: &mut PeerReport) -> Result<Option<f64>, String> {
+    /// Measures plain clients; `None` for a store without them.
+    async fn plain(
+        &self,
+        puts: u64,
+        report: &mut PeerReport,
+    ) -> Result<Option<PhaseResult>, String> {
         let Some(connections) = self.cluster.plain_connections().await? else { return Ok(None) };
         self.bench.report_step(format!("{}: {CONNECTIONS} plain clients", self.name));
         let duration = self.bench.settings.conditions.duration;
         let load = Load::Closed { callers: CONNECTIONS, puts, duration };
-        Ok(Some(self.phase_on(connections, load, report).await.per_second()))
+        Ok(Some(self.phase_on(connections, load, report).await))
     }
 
     async fn phase_on(
@@ -65,7 +69,8 @@ impl LoadPhases<'_> {
         }
     }
 
-    pub(super) async fn run(
+    /// Measures the phases whose requests have one key.
+    async fn single_key_phases(
         &self,
         measured: &mut Measured,
         report: &mut PeerReport,
@@ -82,6 +87,7 @@ impl LoadPhases<'_> {
             let single =
                 self.phase(Load::Closed { callers: 1, puts: 100, duration }, report).await?;
             measured.put_alone = Some(single.quantile_ms(0.5));
+            measured.record_cpu("PUT, 1 client", single.cpu_us_per_op());
         }
         if includes(ComparisonPhase::Put) {
             report_step(format!("{CONNECTIONS} writers"));
@@ -91,15 +97,20 @@ impl LoadPhases<'_> {
                 .phase(Load::Closed { callers: CONNECTIONS, puts: 100, duration }, report)
                 .await?;
             measured.put_per_s = Some(put.per_second());
-            measured.put_cpu_us = put.cpu_us_per_op();
+            // The row of this field names three nodes.
+            measured.put_cpu_us = put.cpu_us_per_op().filter(|_| conditions.nodes() == NODES);
             measured.put_own_us = put.own_us_per_op();
-            measured.plain_put_per_s = self.plain(100, report).await?;
+            let plain = self.plain(100, report).await?;
+            measured.plain_put_per_s = plain.as_ref().map(PhaseResult::per_second);
+            measured.record_cpu("PUT", put.cpu_us_per_op());
+            measured.record_cpu("PUT, plain clients", plain.unwrap_or(put).cpu_us_per_op());
         }
         if includes(ComparisonPhase::Open) {
             report_step(format!("{} writes a second", conditions.rate));
             let open = Load::Open { callers: CONNECTIONS, rate: conditions.rate, duration };
             let open = self.phase(open, report).await?;
             measured.put_p99_at_rate = Some(open.quantile_ms(0.99));
+            measured.record_cpu("PUT at a fixed rate", open.cpu_us_per_op());
         }
         if includes(ComparisonPhase::Get) {
             report_step(format!("{CONNECTIONS} readers"));
@@ -110,8 +121,23 @@ impl LoadPhases<'_> {
                 .await?;
             measured.get_per_s = Some(get.per_second());
             measured.get_own_us = get.own_us_per_op();
-            measured.plain_get_per_s = self.plain(0, report).await?;
+            let plain = self.plain(0, report).await?;
+            measured.plain_get_per_s = plain.as_ref().map(PhaseResult::per_second);
+            measured.record_cpu("GET", get.cpu_us_per_op());
+            measured.record_cpu("GET, plain clients", plain.unwrap_or(get).cpu_us_per_op());
         }
+        Ok(())
+    }
+
+    pub(super) async fn run(
+        &self,
+        measured: &mut Measured,
+        report: &mut PeerReport,
+    ) -> Result<(), String> {
+        let conditions = &self.bench.settings.conditions;
+        let (duration, includes) = (conditions.duration, |phase| conditions.includes(phase));
+        let report_step = |text: String| self.bench.report_step(format!("{}: {text}", self.name));
+        self.single_key_phases(measured, report).await?;
         if includes(ComparisonPhase::Batch) {
             let size = self
                 .cluster
@@ -125,14 +151,17 @@ impl LoadPhases<'_> {
                 let batches =
                     self.phase(Load::Batches { callers: BATCHES, size, duration }, report).await?;
                 measured.batch_per_s = Some(batches.per_second());
+                measured.record_cpu("batched write", batches.cpu_us_per_op());
             }
         }
         if includes(ComparisonPhase::Transfer) {
             self.compare_transfers(measured, report).await?;
         }
+        Box::pin(self.application_phases(measured)).await?;
         if includes(ComparisonPhase::Fill) {
             report_step("filling".to_owned());
-            self.phase(Load::Fill { callers: CONNECTIONS, size: 1 }, report).await?;
+            let fill = self.phase(Load::Fill { callers: CONNECTIONS, size: 1 }, report).await?;
+            measured.record_cpu("PUT of a new key", fill.cpu_us_per_op());
             let rss = ResourceCounters::read(&[], self.pids).await.rss_kib.into_iter().max();
             #[allow(clippy::cast_precision_loss, reason = "a figure for display needs no more")]
             let mib = rss.map(|kib| kib as f64 / 1_024.0);
@@ -153,6 +182,8 @@ impl LoadPhases<'_> {
         }
         self.bench.report_step(format!("{}: transfers", self.name));
         measured.checked_transfers = self.transfers(false, report).await?;
+        measured.record_cpu("real transfer", measured.checked_transfers.cpu_us);
+        measured.record_cpu("real transfer, hot keys", measured.checked_transfers.hot_cpu_us);
         measured.transfers = match connections.can_add() {
             true => measured.checked_transfers,
             false => self.transfers(true, report).await?,
@@ -184,6 +215,8 @@ impl LoadPhases<'_> {
             hot_per_s: Some(hot.phase.per_second()),
             hot_tries: hot.tries_per_transfer(),
             hot_longest_ms: Some(hot.phase.quantile_ms(1.0)),
+            cpu_us: many.phase.cpu_us_per_op(),
+            hot_cpu_us: hot.phase.cpu_us_per_op(),
             hot_failed: Some(ratio(hot.phase.failed(), 1)),
         })
     }
@@ -194,7 +227,7 @@ impl LoadPhases<'_> {
         report: &mut PeerReport,
     ) -> Result<TransferResult, String> {
         let connections = self.cluster.connections(load.callers).await?;
-        let result = load.run(connections, self.bench.env).await?;
+        let result = load.run(connections, self.pids, self.bench.env).await?;
         report.checked += result.checked;
         self.note_failures(&result.phase, report);
         Ok(result)

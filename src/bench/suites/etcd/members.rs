@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
+use super::application_clients::{self, Called, Clients};
 use super::clusters::{EtcdApi, KeyPlacement, NODES, POLL_PAUSE, StoreCluster, pause};
 use super::failover_gap::NodeFault;
 use crate::etcd_callers::EtcdConnections;
@@ -165,6 +166,10 @@ impl StoreCluster for EtcdCluster {
 
     async fn pids(&self) -> Vec<u32> {
         self.children.iter().filter_map(Child::id).collect()
+    }
+
+    async fn application_clients(&self, count: usize) -> Called<Clients> {
+        application_clients::of_etcd(&self.urls, count, &self.env).await
     }
 
     async fn victim(&self) -> Result<u64, String> {

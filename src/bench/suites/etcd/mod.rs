@@ -1,8 +1,9 @@
-//! Compares Tetrarch with etcd: the same load on three local nodes of each, in turn.
+//! Compares Tetrarch with etcd: the same load on local nodes of each, in turn.
 //!
 //! ```text
 //!   pair 1: Tetrarch, etcd | pair 2: Tetrarch, etcd | ...
-//!   each: idle | 1 writer | 256 writers | open load | 256 readers | batches | fill | verify | kill -9
+//!   each: idle | 1 writer | 256 writers | open load | 256 readers | batches | transfers
+//!         | scans | renewals | locks | watches | fill | verify | kill -9
 //!   then new nodes for each further fault
 //! ```
 //!
@@ -15,7 +16,10 @@
 //! settings continues after it. Relies on: [`clusters`] for the two clusters, [`crate::fast_load`]
 //! for the load.
 
+mod application_clients;
+mod application_phases;
 pub mod clusters;
+pub mod costs;
 mod failover_gap;
 mod fault_phases;
 mod load_phases;
@@ -28,7 +32,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use self::clusters::{EtcdApi, NODES, StoreCluster, TetrarchCluster};
+use self::clusters::{EtcdApi, StoreCluster, TetrarchCluster, options};
 use self::load_phases::LoadPhases;
 use self::members::EtcdCluster;
 use self::settings::{ComparisonPhase, ComparisonSettings};
@@ -41,7 +45,8 @@ use crate::progress::{Progress, ProgressEvent};
 use crate::resource_usage;
 use crate::results::FILE;
 use crate::results_file::{ResultsFileError, read_report, write_report};
-use tetrarch_local_cluster::{Protection, processors_of_node};
+use crate::test_cluster::TestClusterOptions;
+use tetrarch_local_cluster::processors_of_node;
 use tetrarch_runtime::Env;
 
 /// The number of connections of the heaviest phases, over all nodes.
@@ -166,7 +171,7 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
             format!(
                 "Each node of both stores uses {} CPU cores (GOMAXPROCS, \
                  TETRARCH_WORKER_THREADS).",
-                processors_of_node(NODES)
+                processors_of_node(load.nodes())
             ),
             "The load generator runs on the same machine as the nodes, and competes with them for CPU."
                 .to_owned(),
@@ -177,6 +182,7 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
             ),
             "Plain clients have an HTTP/1.1 connection each, to any node. They are compared with etcd's gRPC clients too."
                 .to_owned(),
+            "Scans, renewals, locks and watches use plain clients. CPU is that of all nodes together.".to_owned(),
             fault_phases::remark(),
             "No PUT carries an idempotency key: etcd has none.".to_owned(),
             "A transfer adds to two numbers, which etcd cannot do. In the rows of real transfers its clients read, compare \
@@ -186,7 +192,8 @@ fn empty_report(settings: &Settings, env: &Env) -> PeerReport {
                  {BENCH_PEER_TXN_OPS_MAX} by default."
             ),
             format!(
-                "{} keys of {} bytes, {} groups, {} s per phase.",
+                "{} nodes, {} keys of {} bytes, {} groups, {} s per phase.",
+                load.nodes(),
                 load.keys,
                 load.value_bytes,
                 load.groups,
@@ -217,7 +224,8 @@ impl Bench<'_> {
             // Without idempotency keys, since etcd's calls have none either.
             let behaviour =
                 ClientBehaviour { pinned: load.pinned, idempotency_keys: false, http2: load.http2 };
-            TetrarchCluster::start(root, groups, behaviour, Protection::default(), self.env)
+            let options = TestClusterOptions { nodes: load.nodes(), ..options(root, groups) };
+            TetrarchCluster::with_options(options, behaviour, self.env)
         };
         let cluster = Box::new(start(load.groups).await?);
         let mut measured = self.measure(&name, cluster, report).await?;
@@ -235,9 +243,9 @@ impl Bench<'_> {
         let name = format!("pair {pair}, etcd");
         self.report_step(format!("{name}: starting"));
         let root = self.settings.root.join(format!("etcd-{pair}"));
-        let api = self.settings.conditions.api;
+        let (api, nodes) = (self.settings.conditions.api, self.settings.conditions.nodes());
         let cluster =
-            EtcdCluster::start(&self.settings.program, NODES, root, api, self.env).await?;
+            EtcdCluster::start(&self.settings.program, nodes, root, api, self.env).await?;
         let api_name = match api {
             EtcdApi::Grpc => "gRPC",
             EtcdApi::Json => "JSON gateway",
@@ -373,6 +381,7 @@ mod tests {
             (ComparisonSettings { rate: 3_333.0, ..same.clone() }, "rate"),
             (ComparisonSettings { keys: 9, ..same.clone() }, "keys"),
             (ComparisonSettings { value_bytes: 9, ..same.clone() }, "values"),
+            (ComparisonSettings { nodes: Some(9), ..same.clone() }, "number of nodes"),
             (ComparisonSettings { groups: 9, ..same.clone() }, "number of groups"),
             (ComparisonSettings { many_groups: 9, ..same.clone() }, "many groups"),
             (ComparisonSettings { pinned: true, ..same.clone() }, "leaders"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::clusters::EtcdApi;
+use super::clusters::{EtcdApi, NODES};
 use crate::results_file::near;
 
 /// A phase of the comparison.
@@ -28,6 +28,16 @@ pub enum ComparisonPhase {
     Batch,
     /// Transactions that change two keys.
     Transfer,
+    /// Scans of a few keys.
+    Scan,
+    /// Pages of a long scan.
+    Page,
+    /// Lease renewals.
+    Renew,
+    /// A contended lock.
+    Lock,
+    /// Many watchers, idle and with events.
+    Watch,
     /// All keys, and the memory that they need.
     Fill,
     /// A node is killed.
@@ -43,7 +53,7 @@ pub enum ComparisonPhase {
 
 impl ComparisonPhase {
     /// All phases, in their order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 17] = [
         Self::Idle,
         Self::Single,
         Self::Put,
@@ -51,6 +61,11 @@ impl ComparisonPhase {
         Self::Get,
         Self::Batch,
         Self::Transfer,
+        Self::Scan,
+        Self::Page,
+        Self::Renew,
+        Self::Lock,
+        Self::Watch,
         Self::Fill,
         Self::Kill,
         Self::Stop,
@@ -68,6 +83,11 @@ impl ComparisonPhase {
             Self::Get => "get",
             Self::Batch => "batch",
             Self::Transfer => "transfer",
+            Self::Scan => "scan",
+            Self::Page => "page",
+            Self::Renew => "renew",
+            Self::Lock => "lock",
+            Self::Watch => "watch",
             Self::Fill => "fill",
             Self::Kill => "kill",
             Self::Stop => "stop",
@@ -93,6 +113,8 @@ pub struct ComparisonSettings {
     pub keys: u64,
     /// The length of a value.
     pub value_bytes: usize,
+    /// The number of nodes of each cluster; three if absent.
+    pub nodes: Option<u64>,
     /// The number of groups of the Tetrarch cluster.
     pub groups: u64,
     /// The number of groups for the second measurement of idle nodes; 0 for none.
@@ -107,6 +129,11 @@ pub struct ComparisonSettings {
 }
 
 impl ComparisonSettings {
+    /// Returns the number of nodes of each cluster.
+    pub(super) fn nodes(&self) -> u64 {
+        self.nodes.unwrap_or(NODES)
+    }
+
     /// Returns whether a phase is selected.
     pub(super) fn includes(&self, phase: ComparisonPhase) -> bool {
         self.phases.contains(&phase)
@@ -120,6 +147,7 @@ impl ComparisonSettings {
             (near(self.rate, other.rate), "rate"),
             (self.keys == other.keys, "number of keys"),
             (self.value_bytes == other.value_bytes, "size of values"),
+            (self.nodes() == other.nodes(), "number of nodes"),
             (self.groups == other.groups, "number of groups"),
             (self.many_groups == other.many_groups, "number of many groups"),
             (self.pinned == other.pinned, "way to the leaders"),

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::costs::{Cost, cost_rows};
 use super::settings::ComparisonSettings;
 use crate::results::{Build, Machine};
 use crate::results_file::ResultsFile;
@@ -106,7 +107,7 @@ pub struct Row {
 }
 
 /// The results of both clusters, measured one after the other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pair {
     /// The results of Tetrarch.
@@ -116,7 +117,7 @@ pub struct Pair {
 }
 
 /// The results of one cluster in one pair.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Measured {
     /// The CPU load of idle nodes, in percent of a core.
@@ -162,6 +163,10 @@ pub struct Measured {
     pub transfers: Transfers,
     /// The same with checked balances; for etcd, by read, compare and retry.
     pub checked_transfers: Transfers,
+    /// The CPU load of nodes with idle watchers, in percent of a core.
+    pub idle_watchers: Option<f64>,
+    /// The CPU time, rate and latency of each load.
+    pub costs: Vec<Cost>,
 }
 
 /// The figures of transactions that change two keys.
@@ -182,6 +187,10 @@ pub struct Transfers {
     pub hot_failed: Option<f64>,
     /// The tries for one that succeeded.
     pub hot_tries: Option<f64>,
+    /// The CPU time of the nodes for a transfer with many accounts, in microseconds.
+    pub cpu_us: Option<f64>,
+    /// The same with few accounts.
+    pub hot_cpu_us: Option<f64>,
 }
 
 /// The longest gap of waiting clients after each fault, in milliseconds.
@@ -309,6 +318,7 @@ pub(super) fn table(pairs: &[Pair], rate: f64) -> Vec<Row> {
     ]);
     rows.extend(plain_rows(pairs));
     rows.extend(checked_transfer_rows(pairs));
+    rows.extend(cost_rows(pairs));
     rows
 }
 
@@ -324,7 +334,7 @@ fn checked_transfer_rows(pairs: &[Pair]) -> [Row; 7] {
         ("hot keys: failed", "transfers", |m| m.checked_transfers.hot_failed),
     ];
     rows.map(|(what, unit, metric)| {
-        row(pairs, &format!("real transfers, {what}"), unit, metric, metric, Threshold::Unjudged)
+        unjudged_row(pairs, &format!("real transfers, {what}"), unit, metric)
     })
 }
 
@@ -337,12 +347,22 @@ fn plain_rows(pairs: &[Pair]) -> [Row; 2] {
     ]
 }
 
+/// Returns the row of a figure that both stores have, without a requirement.
+pub(super) fn unjudged_row(
+    pairs: &[Pair],
+    what: &str,
+    unit: &str,
+    metric: impl Fn(&Measured) -> Option<f64>,
+) -> Row {
+    row(pairs, what, unit, &metric, &metric, Threshold::Unjudged)
+}
+
 fn row(
     pairs: &[Pair],
     what: &str,
     unit: &str,
-    ours: MetricReader,
-    peer: MetricReader,
+    ours: impl Fn(&Measured) -> Option<f64>,
+    peer: impl Fn(&Measured) -> Option<f64>,
     threshold: Threshold,
 ) -> Row {
     let our_values = Spread::of(pairs.iter().map(|pair| ours(&pair.ours)).collect());

@@ -200,7 +200,7 @@ impl<'a> Sites<'a> {
             duration,
             is_blind: false,
         };
-        let result = load.run(Arc::clone(&self.connections), self.env).await?.phase;
+        let result = load.run(Arc::clone(&self.connections), &[], self.env).await?.phase;
         all_right(result.wrong)?;
         let counts = &result.operations;
         let figures = [
