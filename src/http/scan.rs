@@ -112,7 +112,9 @@ pub(super) async fn list(
         next: scanned.next,
         view: with_origin(scanned.view.clone(), service.session_origin()),
     };
-    let mut response = hold(state, json(StatusCode::OK, &page), Some(scanned.memory));
+    let response = JsonText::with_capacity(page.usual_bytes()).response(&page);
+    let mut response = hold(state, response, Some(scanned.memory));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     if let Some(link) = link {
         response.headers_mut().insert(header::LINK, link);
     }

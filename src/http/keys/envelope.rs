@@ -116,7 +116,7 @@ pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
 
 /// Creates a JSON response with the given media type.
 pub(crate) fn json_as<T: Serialize>(kind: &'static str, status: StatusCode, body: &T) -> Response {
-    let mut response = JsonText::response(body);
+    let mut response = JsonText::with_capacity(128).response(body);
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response

@@ -22,6 +22,19 @@ pub(super) struct JsonPage<'a> {
     pub(super) view: String,
 }
 
+impl JsonPage<'_> {
+    /// Returns about how long the text is.
+    pub(super) fn usual_bytes(&self) -> usize {
+        // Beside its key and value, an item has the names of its fields, and a row its metadata.
+        let of_item = |item: &JsonItem<'_>| match item.0 {
+            Item::Key { key, row: Some(row), .. } => key.len() + row.value.len() + 192,
+            Item::Key { key: name, .. } | Item::Folded { prefix: name } => name.len() + 16,
+        };
+        let rest = self.next.as_ref().map_or(0, String::len) + self.view.len() + 32;
+        self.items.iter().map(of_item).sum::<usize>() + rest
+    }
+}
+
 /// An item.
 pub(super) struct JsonItem<'a>(pub(super) &'a Item);
 

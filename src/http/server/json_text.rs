@@ -83,11 +83,10 @@ impl JsonText {
         Self { packed: Vec::with_capacity(bytes), escapes: Escapes::default() }
     }
 
-    /// Returns a response whose body is the value, without headers.
-    pub(crate) fn response(value: &impl Serialize) -> Response {
-        let mut text = Self::with_capacity(128);
-        text.write(value);
-        let pieces = text.pieces(Bytes::from);
+    /// Appends a value, and returns a response whose body is the text, without headers.
+    pub(crate) fn response(mut self, value: &impl Serialize) -> Response {
+        self.write(value);
+        let pieces = self.pieces(Bytes::from);
         if pieces.saved == 0 {
             return Response::new(Body::from(pieces.packed));
         }

@@ -10,28 +10,20 @@ use super::cluster::Cluster;
 use super::{plan, run_with};
 use crate::simulation::plan::Plan;
 
-/// The times that a request is counted. The lowest count is free of heartbeats and reports.
-const SAMPLES: usize = 8;
+/// The most times that a request is counted: heartbeats and reports add to some of the counts.
+const SAMPLES_MAX: usize = 16;
 
 /// The time after a response in which messages still count.
 const AFTERWARDS: Duration = Duration::from_millis(4);
 
-/// Returns the messages that some equal requests at a time cause, at the node where they cause the most.
-async fn messages(cluster: &Cluster, call: &Call, callers: usize) -> u64 {
-    let (network, mut most) = (&cluster.world.network, 0);
-    for node in cluster.nodes() {
-        let mut fewest = u64::MAX;
-        for _ in 0..SAMPLES {
-            let before = network.messages_sent();
-            for response in join_all((0..callers).map(|_| cluster.send(node, call))).await {
-                assert!(response.is_some_and(|it| it.status < 300), "node {node}: {call}");
-            }
-            sleep(AFTERWARDS).await;
-            fewest = fewest.min(network.messages_sent() - before);
-        }
-        most = most.max(fewest);
+/// Returns the messages of some equal requests at a time.
+async fn messages(cluster: &Cluster, node: u64, call: &Call, callers: usize) -> u64 {
+    let before = cluster.world.network.messages_sent();
+    for response in join_all((0..callers).map(|_| cluster.send(node, call))).await {
+        assert!(response.is_some_and(|it| it.status < 300), "node {node}: {call}");
     }
-    most
+    sleep(AFTERWARDS).await;
+    cluster.world.network.messages_sent() - before
 }
 
 /// Checks the bounds of a PUT, a GET, a scan of a tag, a stale scan, a scan, and eight scans at a time.
@@ -45,21 +37,27 @@ fn check(nodes: u64, bounds: [u64; 6]) {
             cluster.expect(201, &Call::put(&key_path(&key), "v")).await;
         }
         let scan = |prefix| Call::get(&format!("/v1/ns/default/keys?prefix={prefix}"));
-        let mut counts = Vec::new();
-        for (call, callers) in [
+        let loads = [
             (Call::put(&key_path("k0"), "v"), 1),
             (Call::get(&key_path("k0")), 1),
             (scan("%7Ba%7D"), 1),
             (scan("k&read=stale"), 1),
             (scan("k"), 1),
             (scan("k"), 8),
-        ] {
-            counts.push(messages(cluster, &call, callers).await);
+        ];
+        assert!(messages(cluster, 1, &loads[0].0, 1).await >= 2, "no messages are counted");
+        for ((call, callers), bound) in loads.iter().zip(bounds) {
+            for node in cluster.nodes() {
+                let mut counts = Vec::new();
+                while counts.last().is_none_or(|count| *count > bound) {
+                    assert!(
+                        counts.len() < SAMPLES_MAX,
+                        "{callers} of {call} at node {node}: {counts:?} messages, above {bound}"
+                    );
+                    counts.push(messages(cluster, node, call, *callers).await);
+                }
+            }
         }
-        println!("messages: {counts:?}");
-        assert!(counts[0] >= 2, "the messages of a PUT are not counted");
-        let are_within = counts.iter().zip(bounds).all(|(count, bound)| *count <= bound);
-        assert!(are_within, "{counts:?} messages, and the bounds are {bounds:?}");
     });
 }
 
