@@ -140,6 +140,9 @@ pub const WORKER_LOCK_WAIT_MAX: Duration = Duration::from_millis(10);
 /// Steps of a page after which an async worker hands over its tasks.
 pub const WORKER_PAGE_STEPS_MAX: usize = 8;
 
+/// Most chunks of a history that an async worker searches for a page, and may have to sort: about a millisecond.
+pub const WORKER_PAGE_CHUNKS_MAX: usize = 4;
+
 /// Fewest rows of a batch that are prefetched. Smaller batches, such as a single PUT, make no probe.
 pub const PREFETCH_KEYS_MIN: usize = 4;
 

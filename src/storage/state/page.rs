@@ -26,7 +26,8 @@ use super::{Inner, State};
 use crate::blocking::off_worker;
 use crate::changed_row::Layered;
 use crate::limits::{
-    PAGE_CHANGES_MAX, PAGE_STEP_BYTES, PAGE_STEP_ROWS, PAGE_STEPS_MAX, WORKER_PAGE_STEPS_MAX,
+    PAGE_CHANGES_MAX, PAGE_STEP_BYTES, PAGE_STEP_ROWS, PAGE_STEPS_MAX, WORKER_PAGE_CHUNKS_MAX,
+    WORKER_PAGE_STEPS_MAX,
 };
 use crate::window::Window;
 use crate::{Checkpoint, GroupId, StorageError};
@@ -298,7 +299,11 @@ impl Inner {
         };
         let mut rows: BTreeMap<Bytes, Option<Bytes>> = found.into_iter().collect();
         let stored = changed.stored.clone();
-        let (before, shorter) = match (changed.overlay(at, limits.changes, seen), stored) {
+        // The search grows with the age of the index, however short the page is.
+        let is_long = stored.is_some() || changed.chunks.len() > WORKER_PAGE_CHUNKS_MAX;
+        let search = || changed.overlay(at, limits.changes, seen);
+        let overlay = if is_long { off_worker(search) } else { search() };
+        let (before, shorter) = match (overlay, stored) {
             (Err(error), Some(stored)) => return self.lose_history(&stored, error).map(Err),
             (overlay, _) => overlay?,
         };
