@@ -165,10 +165,10 @@ struct Portion {
 }
 
 impl Portion {
-    fn is_full(&self) -> bool {
+    fn is_full(&self, records_max: usize) -> bool {
         let has_few = self.records.len() < limits::IMPORT_QUEUE_RECORDS;
         let bytes_max = if has_few { CLIENT_BATCH_BYTES_MAX } else { limits::IMPORT_REQUEST_BYTES };
-        self.records.len() >= CLIENT_BATCH_OPS_MAX || self.bytes >= bytes_max
+        self.records.len() >= records_max || self.bytes >= bytes_max
     }
 
     fn add(&mut self, record: Record) {
@@ -177,9 +177,16 @@ impl Portion {
     }
 }
 
+/// Returns the most records of a request after one that has `sent` so many. A slow cluster gets few, so that it
+/// answers within the timeout.
+fn records_after(sent: usize, took: Duration) -> usize {
+    let wanted = if took < limits::IMPORT_REQUEST_TIME { sent * 2 } else { sent / 2 };
+    wanted.clamp(limits::IMPORT_QUEUE_RECORDS, CLIENT_BATCH_OPS_MAX)
+}
+
 /// Writes records in their order. Those that arrive during a request form the next one.
 async fn work(import: Arc<Import>, mut records: mpsc::Receiver<Record>) {
-    let mut next = Portion::default();
+    let (mut next, mut records_max) = (Portion::default(), limits::IMPORT_QUEUE_RECORDS);
     loop {
         if next.records.is_empty() {
             let received = tokio::select! {
@@ -190,18 +197,31 @@ async fn work(import: Arc<Import>, mut records: mpsc::Receiver<Record>) {
             let Some(record) = received else { return };
             next.add(record);
         }
-        while !next.is_full()
+        while !next.is_full(records_max)
             && let Ok(record) = records.try_recv()
         {
             next.add(record);
         }
+        let (sent, began) = (next.records.len(), import.env.clock.now());
         let mut writing = std::pin::pin!(import.write(std::mem::take(&mut next).records));
         loop {
             tokio::select! {
                 biased;
-                Some(record) = records.recv(), if !next.is_full() => next.add(record),
+                Some(record) = records.recv(), if !next.is_full(records_max) => next.add(record),
                 () = &mut writing => break,
             }
         }
+        records_max = records_after(sent, import.env.clock.now().since(began));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_grow_only_while_the_cluster_is_fast() {
+        let after = |ms| [1, 256, 1024].map(|sent| records_after(sent, Duration::from_millis(ms)));
+        assert_eq!((after(10), after(2_000)), ([64, 512, 1024], [64, 128, 512]));
     }
 }

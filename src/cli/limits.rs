@@ -23,6 +23,9 @@ pub const IMPORT_QUEUE_RECORDS: usize = 64;
 /// requests within their timeout.
 pub const IMPORT_REQUEST_BYTES: usize = 128 * 1024;
 
+/// The requests of an import grow while they take less time than this, and otherwise shrink.
+pub const IMPORT_REQUEST_TIME: Duration = Duration::from_millis(500);
+
 /// How long an import reads its input before it prints that nothing is written yet.
 pub const IMPORT_SURVEY_QUIET: Duration = Duration::from_secs(2);
 
