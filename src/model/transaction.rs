@@ -220,6 +220,10 @@ impl Footprint {
             Some(Request { action: Action::Commit(_, asked), .. }) if asked.vote.is_none() => {
                 Self::default()
             }
+            // Its locked writes are left out, and then wait alone.
+            Some(Request { action: Action::KeyedMany(_, ops, _), .. }) if ops.len() > 1 => {
+                Self::default()
+            }
             request => request.map(Self::of).unwrap_or_default(),
         };
         // From catalog format 4 on there are batches, whose members get all their records only when they finish.
@@ -272,7 +276,7 @@ impl Footprint {
         all
     }
 
-    fn add_write(&mut self, namespace: NamespaceId, op: &KeyOp) {
+    pub(crate) fn add_write(&mut self, namespace: NamespaceId, op: &KeyOp) {
         self.writes.push(KeyHash::of(namespace, &op.key));
         if let KeyExpiry::Lease(id) = op.op.expiry() {
             self.reads.push(KeyHash::of_lease(id));

@@ -37,6 +37,8 @@ pub(super) fn is_blocked(
     let table = metadata.locks.get(view)?;
     let is_exempt = match command.request().map(|request| &request.action) {
         _ if table.locks.is_empty() => true,
+        // Each write is checked after its record.
+        Some(Action::KeyedMany(..)) => true,
         Some(Action::Prepare(_, asked)) => {
             table.locks.iter().any(|locks| locks.id == asked.part.id)
         }

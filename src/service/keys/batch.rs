@@ -23,12 +23,14 @@ use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::limits::{BATCH_PORTION, BATCH_SINGLES_PARALLEL_MAX, BATCH_UNCERTAIN_KEY_MAX};
+use crate::limits::{
+    BATCH_ENTRY_OPS_MAX, BATCH_PORTION, BATCH_SINGLES_PARALLEL_MAX, BATCH_UNCERTAIN_KEY_MAX,
+};
 use tetrarch_model::{
     Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
     Slot, WriteOp,
 };
-use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
+use tetrarch_placement::{Feature, Layout, NamespaceEntry, slot_of};
 use tetrarch_runtime::clock::Moment;
 
 use self::entries::returns_value;
@@ -141,6 +143,11 @@ impl Batch {
         self.service.missing_majority(error.error_code(), error.group)
     }
 
+    /// Returns whether revisions show the order of writes on different keys.
+    fn is_ordered(&self, routes: &RoutingTable) -> bool {
+        routes.namespace(&self.namespace).is_ok_and(|entry| entry.layout == Layout::Ordered)
+    }
+
     /// Runs the operations of one group, one stage after the other.
     async fn run_group(
         &self,
@@ -149,7 +156,8 @@ impl Batch {
         context: &Context,
     ) -> Vec<IndexedResult> {
         let mut results = Vec::new();
-        for mut stage in stages(ops) {
+        let all = if self.is_ordered(routes) { short_stages(ops) } else { stages(ops) };
+        for mut stage in all {
             let held = self.take_blocked(&mut stage);
             results.extend(held.into_iter().map(|op| (op.at, Err(blocked_by_unknown_outcome()))));
             let keys: Vec<(usize, u64)> = stage.iter().map(|op| (op.at, op.key_hash)).collect();
@@ -194,6 +202,15 @@ impl Batch {
                     list.push(IndexedWrite { at, number, key: step.key, request, earlier });
                 }
                 Step::Get => gets.push((at, number, step.key)),
+            }
+        }
+        if context.idempotency_key.is_some() && self.is_ordered(routes) {
+            // Writes of different kinds cannot share an entry, and only single ones are proposed in their order.
+            let deletions =
+                writes.iter().filter(|write| write.request.op == WriteOp::Delete).count();
+            if !singles.is_empty() || (1..writes.len()).contains(&deletions) {
+                singles.append(&mut writes);
+                singles.sort_by_key(|write| write.at);
             }
         }
         let gets = stream::iter(gets).map(|(at, number, key)| self.get(at, number, key, context));
@@ -315,6 +332,12 @@ pub(crate) fn content_of(key: &Bytes, request: &KeyRequest, earlier: Option<&Wri
     let request =
         Request { epoch: 0, at_ms: 0, idempotency_key: None, action: Action::Key(spec, op) };
     Command::Request(request).encode()
+}
+
+/// As [`stages`], for the operations of one entry at a time, so that a repeated key stays near its line.
+fn short_stages(ops: Vec<IndexedOp>) -> Vec<Vec<IndexedOp>> {
+    let (parts, mut ops) = (ops.len().div_ceil(BATCH_ENTRY_OPS_MAX), ops.into_iter());
+    (0..parts).flat_map(|_| stages(ops.by_ref().take(BATCH_ENTRY_OPS_MAX).collect())).collect()
 }
 
 /// Divides operations into stages: the nth operation on a key is in the nth stage.

@@ -12,9 +12,10 @@ use crate::command::{Command, WriteKey};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::op::{KeyOp, NamespaceSpec};
 use crate::reply::Reply;
+use crate::transaction::Footprint;
 use tetrarch_runtime::planted::{self, Bug};
 
-/// Makes the writes that have no record yet.
+/// Makes the writes that have no record yet, and whose keys are not locked.
 pub(in crate::apply) fn write_many(
     batch: &mut EntryWriteBatch<'_>,
     command: &Command,
@@ -32,8 +33,14 @@ pub(in crate::apply) fn write_many(
         if reply_bytes > RESULT_BYTES_MAX / 2 || id.with_row_key(|key| batch.is_changed(key)) {
             break;
         }
-        let found = check_key(batch.metadata, batch.view, asked, scoped, quoted.as_ref())?
+        let mut found = check_key(batch.metadata, batch.view, asked, scoped, quoted.as_ref())?
             .filter(|_| !(planted::active(Bug::CounterDoubled) && op.op.patch().is_some()));
+        if found.is_none() && is_locked(batch, space, op)? {
+            if ops.len() == 1 {
+                return Ok(Reply::Locked);
+            }
+            found = Some(Reply::Locked);
+        }
         let is_new = found.is_none();
         let mut reply = match found {
             Some(reply) => reply,
@@ -57,4 +64,18 @@ pub(in crate::apply) fn write_many(
         add_to_list(batch, last, further_keys)?;
     }
     Ok(Reply::KeyedMany(replies))
+}
+
+fn is_locked(
+    batch: &mut EntryWriteBatch<'_>,
+    space: &NamespaceSpec,
+    op: &KeyOp,
+) -> Result<bool, ApplyError> {
+    let table = batch.metadata.locks.get(batch.view)?;
+    if table.locks.is_empty() {
+        return Ok(false);
+    }
+    let mut keys = Footprint::default();
+    keys.add_write(space.id, op);
+    Ok(table.blocks(&keys))
 }

@@ -216,3 +216,22 @@ fn only_commands_of_transactions_hold_locks() {
         }
     }
 }
+
+#[test]
+fn lock_holds_up_only_the_new_keyed_writes_of_its_key() {
+    let mut group = Group::new();
+    let keyed = |lines: &[(usize, &'static str)]| {
+        let write = |&(line, key): &(usize, &'static str)| {
+            (add(key), crate::WriteKey { scoped: key_of(line), quoted: None })
+        };
+        let (ops, keys) = lines.iter().map(write).unzip();
+        command(None, Action::KeyedMany(spread(), ops, keys))
+    };
+    group.run(&keyed(&[(10, "a")]));
+    verdicts(&mut group, &batch(["a", "b"].map(add).map(only), None));
+    let reply = group.run(&keyed(&[(10, "a"), (11, "b"), (12, "c")]));
+    let Reply::KeyedMany(replies) = reply else { panic!("{reply:?}") };
+    let replies: Vec<_> = replies.iter().map(|reply| Reply::decode(reply).unwrap()).collect();
+    assert!(matches!(replies[..], [Reply::Replayed { .. }, Reply::Locked, Reply::Key(_)]));
+    assert_eq!(group.run(&keyed(&[(11, "b")])), Reply::Locked);
+}

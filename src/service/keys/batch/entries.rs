@@ -58,7 +58,8 @@ impl Batch {
             // The size of a deletion or a patch says nothing of the values that its entry holds in memory.
             let is_heavy =
                 writes.iter().any(|write| deletes(write) || returns_value(&write.request));
-            let parallel = if is_heavy { 1 } else { BATCH_ENTRIES_PARALLEL_MAX };
+            let parallel =
+                if is_heavy || self.is_ordered(grouped) { 1 } else { BATCH_ENTRIES_PARALLEL_MAX };
             let write = |writes| self.write_entry(writes, grouped, context, None);
             let entries: Vec<_> = entries(writes).into_iter().map(write).collect();
             all.push(stream::iter(entries).buffer_unordered(parallel).concat().boxed());
@@ -142,22 +143,30 @@ impl EntryWriter<'_> {
             return self.regroup(writes).await;
         }
         let (admitted, mut ops) = self.admit(&routes, writes).await;
-        let mut open = admitted.as_slice();
+        let (mut open, mut writes_max) = (admitted.as_slice(), BATCH_ENTRY_OPS_MAX);
         while !open.is_empty() {
-            let writes = first_entry(&routes, open);
+            let writes = first_entry(&routes, open.get(..writes_max).unwrap_or(open));
             // The later entries, which are rare, are routed from their writes.
             let first = Some(std::mem::take(&mut ops)).filter(|ops| ops.len() == writes.len());
             let first = first.and_then(|ops| batch.route(&routes, writes, ops, context).ok());
             let first = first.map(|routed| (Arc::clone(&routes), routed));
             let before = self.results.len();
             match self.propose(writes, &routes, first).await {
-                Ok(entry) => self.add_results(writes, &routes, entry),
+                Ok(entry) => {
+                    let locked = self.add_results(writes, &routes, entry);
+                    self.write_parts(locked.chunks(1).collect(), &routes).await;
+                }
                 Err(ServiceError { kind: ErrorKind::Resharded, .. }) => {
                     return self.regroup(open).await;
                 }
                 Err(error) => self.fail(writes, error),
             }
-            open = open.get(self.results.len() - before..).unwrap_or_default();
+            let done = self.results.len() - before;
+            open = open.get(done..).unwrap_or_default();
+            // A group that takes few writes at a time must not get all the others with each entry.
+            if done > 0 {
+                writes_max = 2 * done;
+            }
         }
     }
 
@@ -185,9 +194,15 @@ impl EntryWriter<'_> {
             let group = entry.and_then(|entry| group_of(&routes, entry, &write.key).ok());
             groups.entry(group).or_default().push(write);
         }
+        let parts = groups.values().map(Vec::as_slice).collect();
+        self.write_parts(parts, &routes).await;
+    }
+
+    /// Writes each part in an entry of its own.
+    async fn write_parts(&mut self, parts: Vec<&[&IndexedWrite]>, routes: &RoutingTable) {
         let mut all = Vec::new();
-        for writes in groups.values() {
-            all.push(self.batch.write_entry(writes, &routes, self.context, self.lost.clone()));
+        for writes in parts {
+            all.push(self.batch.write_entry(writes, routes, self.context, self.lost.clone()));
         }
         self.results.extend(join_all(all).await.into_iter().flatten());
     }
@@ -239,13 +254,14 @@ impl EntryWriter<'_> {
         execute_after(coordinator, context, &router, first, &mut self.lost).await?.proposal_result()
     }
 
-    /// Adds the results of the first writes. The others must be proposed again.
-    fn add_results(
+    /// Adds the results of the first writes, and returns those among them whose keys are locked. The later ones must
+    /// be proposed again.
+    fn add_results<'w>(
         &mut self,
-        writes: &[&IndexedWrite],
+        writes: &[&'w IndexedWrite],
         routes: &RoutingTable,
         entry: ProposalResult,
-    ) {
+    ) -> Vec<&'w IndexedWrite> {
         let Batch { service, namespace, .. } = self.batch;
         let ProposalResult { group, by, index, .. } = entry;
         let tags = routes.namespace(namespace).map(|it| TagGroups::of(&routes.catalog, it)).ok();
@@ -265,15 +281,23 @@ impl EntryWriter<'_> {
                 for (write, reply) in writes.iter().zip(replies) {
                     self.results.push((write.at, result_of(write, reply, index, false)));
                 }
-                return;
+                return Vec::new();
             }
             Reply::KeyedMany(replies) if (1..=writes.len()).contains(&replies.len()) => replies,
-            _ => return self.fail(writes, entry.unexpected()),
+            _ => {
+                self.fail(writes, entry.unexpected());
+                return Vec::new();
+            }
         };
+        let mut locked = Vec::new();
         for (&write, reply) in writes.iter().zip(&replies) {
             let reply = match Reply::decode(reply) {
                 // The entry has made no write, and the next one names a newer index.
-                Ok(Reply::RecordsExpired) if self.lost.is_none() => return,
+                Ok(Reply::RecordsExpired) if self.lost.is_none() => break,
+                Ok(Reply::Locked) => {
+                    locked.push(write);
+                    continue;
+                }
                 Ok(reply) => reply,
                 Err(error) => {
                     self.fail(&[write], internal(group, &error.to_string()));
@@ -291,6 +315,7 @@ impl EntryWriter<'_> {
                 });
             self.results.push((write.at, result));
         }
+        locked
     }
 }
 

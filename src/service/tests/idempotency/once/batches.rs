@@ -110,3 +110,14 @@ async fn lines_belong_to_their_user() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn ordered_namespace_gets_lines_of_all_kinds_in_their_order() {
+    let world = World::new();
+    let service = world.service(1, true);
+    world.edit_catalog(|it| it.namespaces.get_mut("default").unwrap().layout = Layout::Ordered);
+    let mut ops = puts(0..300, 1);
+    ops[5].step.step = Step::Write(append());
+    ops[200].step = step("0{k}", Step::Write(WriteOp::Delete.into()));
+    assert!(run(&service, ops).await.into_iter().map(|result| result.unwrap().index).is_sorted());
+}
