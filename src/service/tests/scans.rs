@@ -39,10 +39,7 @@ async fn list(service: &Service, prefix: &str, reverse: bool, limit: usize) -> (
         }
         cursor = page.next;
         if cursor.is_none() {
-            return (
-                keys,
-                (1..100).filter(|id| page.view.of(tetrarch_model::GroupId(*id)) > 0).count(),
-            );
+            return (keys, (1..100).filter(|id| page.view.of(GroupId(*id)) > 0).count());
         }
     }
 }
