@@ -48,10 +48,6 @@ const ALLOWED: &[(&[&str], &str)] = &[
          next leader is asked",
     ),
     (
-        &["openraft::raft::api::management", "must first commit the leader's own blank log"],
-        "Raft refuses a change of members until a new leader has committed an entry; the change is retried",
-    ),
-    (
         &["openraft::", "raft stopped"],
         "Raft's message about a request to a group that has ended normally: a node that stops as planned \
          waits only a second for requests without a quorum",

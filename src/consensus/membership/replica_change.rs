@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{ChangeMembers, EmptyNode};
 
 use super::node_report;
 use super::replica_moves::{MoveReply, is_settled};
@@ -218,10 +217,10 @@ pub(super) async fn add_learner(
     if must_ask && prepared.await.is_none() {
         return not_prepared(node);
     }
-    let add = group.raft().add_learner(node.0, EmptyNode {}, false);
+    let add = group.add_learner(node);
     match tokio::time::timeout(CATALOG_PROPOSE_MAX, add).await {
-        Ok(Ok(_)) => pending(format!("node {node} receives the group's data")),
-        Ok(Err(error)) => pending(error.to_string()),
+        Ok(Ok(())) => pending(format!("node {node} receives the group's data")),
+        Ok(Err(error)) => pending(error),
         Err(_elapsed) => pending(format!("no quorum has confirmed yet that node {node} is added")),
     }
 }
@@ -247,10 +246,10 @@ pub(super) async fn remove_learners(group: &Group, learners: &BTreeSet<NodeId>) 
         return false;
     }
     let ids = learners.iter().map(|node| node.0).collect();
-    let remove = group.raft().change_membership(ChangeMembers::RemoveNodes(ids), true);
+    let remove = group.remove_learners(ids);
     // A group without a quorum must not hold up the others.
     match tokio::time::timeout(CATALOG_PROPOSE_MAX, remove).await {
-        Ok(Ok(_)) => {}
+        Ok(Ok(())) => {}
         Ok(Err(error)) => {
             tracing::info!(group = %group.id(), %error, "cannot remove learners, retrying");
         }
@@ -323,7 +322,7 @@ mod tests {
         group.raft().initialize(BTreeSet::from([1])).await.unwrap();
         let wait = group.raft().wait(Some(WAIT_MAX));
         wait.applied_index_at_least(Some(1), "an entry of its own").await.unwrap();
-        group.raft().add_learner(2, EmptyNode {}, false).await.unwrap();
+        group.add_learner(NodeId(2)).await.unwrap();
         let known = |node: NodeId| group.match_index(node).is_some();
         wait.metrics(|_| known(NodeId(2)), "the learner has entries").await.unwrap();
         // The leader sends nothing more to this replica, and so nothing to the next one.

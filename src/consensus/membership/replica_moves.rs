@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::EmptyNode;
 use openraft::async_runtime::watch::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
@@ -82,20 +81,18 @@ pub(crate) async fn step(groups: &Groups, asked: &ReplicaMove) -> MoveReply {
         MoveStep::Done => pending("this node's catalog is behind".to_owned()),
         MoveStep::RecordMoved => MoveReply::Done,
         MoveStep::WaitCaughtUp => pending("the new replica is catching up".to_owned()),
-        MoveStep::AddLearner => {
-            match group.raft().add_learner(asked.to.0, EmptyNode {}, false).await {
-                Ok(_) => pending("learner added".to_owned()),
-                Err(error) => pending(error.to_string()),
-            }
-        }
+        MoveStep::AddLearner => match group.add_learner(asked.to).await {
+            Ok(()) => pending("learner added".to_owned()),
+            Err(error) => pending(error),
+        },
         MoveStep::ChangeMembership => {
             let Some(wanted) = asked.voters_after(&catalog) else {
                 return pending("this node's catalog is behind".to_owned());
             };
             let wanted: BTreeSet<u64> = wanted.into_iter().map(|node| node.0).collect();
-            match group.raft().change_membership(wanted, false).await {
-                Ok(_) => pending("membership changed".to_owned()),
-                Err(error) => pending(error.to_string()),
+            match group.change_voters(wanted, false).await {
+                Ok(()) => pending("membership changed".to_owned()),
+                Err(error) => pending(error),
             }
         }
     }
@@ -200,12 +197,12 @@ async fn add_learners(system: &Group, catalog: &Catalog) -> bool {
         if wants && !is_member {
             is_complete = false;
             system.quiesce_state().ensure_awake().await;
-            let add = system.raft().add_learner(node.0, EmptyNode {}, false);
+            let add = system.add_learner(*node);
             let Ok(added) = tokio::time::timeout(CATALOG_PROPOSE_MAX, add).await else {
                 return false;
             };
             match added {
-                Ok(_) => tracing::info!(%node, "node added to the learners of the system group"),
+                Ok(()) => tracing::info!(%node, "node added to the learners of the system group"),
                 Err(error) => {
                     tracing::info!(
                         %node,

@@ -6,6 +6,7 @@
 
 mod leader_transfer;
 mod leader_watch;
+mod members;
 mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,6 @@
 //! that out, and measures how long the next one may take. All limits grow with the round-trip time.
 //! Proposals are released also where the transfer is cancelled.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -73,18 +72,6 @@ impl Group {
     /// Returns whether a leadership transfer or a change of the voters is running.
     pub(crate) fn is_transferring(&self) -> bool {
         self.transfer_lock.try_lock().is_err()
-    }
-
-    /// Changes the voters. No leadership is transferred meanwhile, since the target might lose its
-    /// vote.
-    pub(crate) async fn change_voters(
-        &self,
-        voters: BTreeSet<u64>,
-        keep_others: bool,
-    ) -> Result<(), String> {
-        let _no_transfer = self.transfer_lock.lock().await;
-        let changed = self.raft.change_membership(voters, keep_others).await;
-        changed.map(drop).map_err(|error| error.to_string())
     }
 
     /// Transfers leadership to the fit voter that lacks the fewest entries, for a planned stop.
