@@ -165,6 +165,8 @@ impl Driver {
     }
 
     async fn begin(&self, catalog: &Catalog, plan: ReshardPlan) -> Result<(), String> {
+        let hosts = plan.children.iter().flat_map(|child| &child.replicas).copied().collect();
+        messages::check_started(&self.groups, hosts).await?;
         let deadline = self.now() + CALL_MAX;
         let probes =
             plan.parents.keys().map(|parent| step(&self.groups, *parent, Reshard::Probe, deadline));

@@ -2,17 +2,20 @@
 //!
 //! Promises: every request may be repeated. None waits for a node that is suspected.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::copier::{self, CopyOrder, CopyStatus};
 use super::limits::{CALL_MAX, RETRY_FIRST, RETRY_MAX};
 use crate::ProposeError;
+use crate::membership::node_report::answer_prepared;
 use crate::raft::groups::Groups;
-use crate::rpc_channels::{RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE};
+use crate::rpc_channels::{REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE};
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{Command, GroupId, NodeId, Reply};
 use tetrarch_peer::CallChannel;
@@ -174,6 +177,25 @@ pub(super) async fn step(
     }
 }
 
+/// Fails if one of these nodes has not opened its replicas since its start. It opens new ones only after them, which
+/// may take longer than an import waits. Nodes that do not answer are left to the plan.
+pub(super) async fn check_started(groups: &Groups, nodes: BTreeSet<NodeId>) -> Result<(), String> {
+    let checks = nodes.into_iter().map(|node| async move {
+        // Every catalog has at least this epoch.
+        let (group, epoch) = (GroupId::SYSTEM, 1);
+        let prepared = if node == groups.node() {
+            Ok(answer_prepared(groups, group, epoch))
+        } else {
+            ask(groups, node, &REPLICA_READY, &(group, epoch)).await
+        };
+        match prepared {
+            Ok(None) => Err(format!("node {node} is still opening its replicas")),
+            Ok(Some(_)) | Err(_) => Ok(()),
+        }
+    });
+    join_all(checks).await.into_iter().collect()
+}
+
 /// Gives an order to a copier, and returns its status.
 pub(super) async fn copy(
     groups: &Arc<Groups>,
@@ -198,4 +220,30 @@ pub async fn progress(groups: &Arc<Groups>) -> Option<ReshardProgress> {
 /// Returns what the driver does, if it runs at this node.
 pub(crate) fn progress_here(groups: &Groups) -> Option<ReshardProgress> {
     groups.reshard_tasks.progress.lock().clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{test_env, test_node};
+    use tetrarch_peer::MemoryNetwork;
+
+    #[tokio::test(start_paused = true)]
+    async fn resharding_waits_for_nodes_that_open_their_replicas() {
+        let (network, nodes) = (MemoryNetwork::new(1), [NodeId(1), NodeId(2)]);
+        let started = nodes.map(|node| {
+            let (config, rpc_server) = test_node(&network, node, test_env());
+            let groups = Arc::new(Groups::new(config).unwrap());
+            rpc_server.open(Arc::clone(&groups));
+            (groups, rpc_server)
+        });
+        let driver = &started[0].0;
+        for (groups, _) in &started {
+            groups.open(GroupId::SYSTEM).await.unwrap();
+            let reason = format!("node {} is still opening its replicas", groups.node());
+            assert_eq!(check_started(driver, nodes.into()).await, Err(reason));
+            groups.set_reconciled_epoch(1);
+        }
+        assert_eq!(check_started(driver, nodes.into()).await, Ok(()));
+    }
 }
