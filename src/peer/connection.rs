@@ -249,9 +249,9 @@ impl Connection {
         self.round_trips.lock().median()
     }
 
-    /// Returns the shortest round-trip time of the latest pings.
-    pub(super) fn shortest_round_trip(&self) -> Option<Duration> {
-        self.round_trips.lock().shortest()
+    /// Returns the shortest and the longest round-trip time of the latest pings.
+    pub(super) fn round_trip_range(&self) -> Option<(Duration, Duration)> {
+        self.round_trips.lock().range()
     }
 
     /// Tells the peer that this node stops, from the end that accepted the connection.

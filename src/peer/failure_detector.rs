@@ -199,9 +199,10 @@ impl ObservedNode {
         let connection = self.connection.upgrade();
         if let Some(round_trip) = connection.as_ref().and_then(|it| it.round_trip()) {
             self.observations.round_trip = Some(round_trip);
+        }
+        if let Some(range) = connection.as_ref().and_then(|it| it.round_trip_range()) {
             let shortest = &mut self.observations.shortest_round_trip;
-            let measured = connection.as_ref().and_then(|it| it.shortest_round_trip());
-            *shortest = measured.map(|measured| lag.shortest(*shortest, measured));
+            *shortest = Some(lag.shortest(*shortest, range));
         }
         let (has_read, has_written) = (self.reads.have_grown(), self.writes.have_grown());
         if self.observations.tick(Traffic { has_read, has_written })

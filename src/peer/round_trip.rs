@@ -44,8 +44,10 @@ impl RoundTrips {
         self.median = sorted.get((sorted.len() - 1) / 2).copied();
     }
 
-    pub(super) fn shortest(&self) -> Option<Duration> {
-        self.samples.iter().copied().min()
+    /// Returns the shortest and the longest time, once there are enough samples to show how they vary.
+    pub(super) fn range(&self) -> Option<(Duration, Duration)> {
+        let samples = self.samples.get(..PEER_ROUND_TRIP_SAMPLES)?;
+        Some((*samples.iter().min()?, *samples.iter().max()?))
     }
 
     pub(super) const fn median(&self) -> Option<Duration> {
@@ -63,10 +65,15 @@ impl SchedulingLag {
         self.0 = late.saturating_sub(PEER_LAG_IGNORED).max(self.0 - self.0 / PEER_LAG_TICKS);
     }
 
-    /// Returns the shortest round trip to a node. It grows only by what the lag cannot explain: a ping and its
-    /// reply each wait to be written and to be read.
-    pub(super) fn shortest(self, before: Option<Duration>, measured: Duration) -> Duration {
-        before.unwrap_or(measured).clamp(measured.saturating_sub(4 * self.0), measured)
+    /// Returns the shortest round trip to a node. It grows from zero, and only by what load cannot explain. A ping
+    /// and its reply each wait to be written and to be read. The lag of the other node shows only in the jitter.
+    pub(super) fn shortest(
+        self,
+        before: Option<Duration>,
+        (least, most): (Duration, Duration),
+    ) -> Duration {
+        let waited = most.saturating_sub(least).max(4 * self.0);
+        before.unwrap_or_default().clamp(least.saturating_sub(waited), least)
     }
 }
 
@@ -77,14 +84,32 @@ mod tests {
     #[test]
     fn load_makes_no_node_distant_but_a_longer_route_does() {
         let (ms, mut lag) = (Duration::from_millis, SchedulingLag::default());
+        let steady = |time| (ms(time), ms(time));
         lag.record(PEER_LAG_IGNORED);
-        assert_eq!(lag.shortest(Some(ms(1)), ms(6)), ms(6));
+        assert_eq!(lag.shortest(Some(ms(1)), steady(6)), ms(6));
         lag.record(PEER_LAG_IGNORED + ms(5));
-        assert_eq!(lag.shortest(Some(ms(1)), ms(20)), ms(1));
-        assert_eq!(lag.shortest(Some(ms(1)), ms(80)), ms(60));
-        assert_eq!(lag.shortest(Some(ms(80)), ms(9)), ms(9));
-        assert_eq!(lag.shortest(None, ms(9)), ms(9));
+        assert_eq!(lag.shortest(Some(ms(1)), steady(20)), ms(1));
+        assert_eq!(lag.shortest(Some(ms(1)), steady(80)), ms(60));
+        assert_eq!(lag.shortest(Some(ms(80)), steady(9)), ms(9));
+        assert_eq!(lag.shortest(None, steady(9)), ms(0));
         (0..4 * PEER_LAG_TICKS).for_each(|_| lag.record(Duration::ZERO));
-        assert!(lag.shortest(Some(ms(1)), ms(20)) > ms(19));
+        assert!(lag.shortest(Some(ms(1)), steady(20)) > ms(19));
+    }
+
+    #[test]
+    fn busy_peer_is_not_distant_for_an_idle_node() {
+        let ms = Duration::from_millis;
+        let estimate = |before, times: &[u64]| {
+            let mut trips = RoundTrips::default();
+            for time in times {
+                let id = trips.ping(Moment(0));
+                trips.pong(id, Moment(0) + ms(*time));
+            }
+            trips.range().map(|range| SchedulingLag::default().shortest(before, range))
+        };
+        assert_eq!(estimate(None, &[30]), None);
+        assert_eq!(estimate(Some(ms(1)), &[30, 8, 12, 21, 9]), Some(ms(1)));
+        assert_eq!(estimate(None, &[31, 30, 32, 30, 31]), Some(ms(28)));
+        assert_eq!(estimate(Some(ms(30)), &[31, 30, 90, 45, 31]), Some(ms(30)));
     }
 }
