@@ -50,6 +50,12 @@ pub(crate) struct LeadershipClaim {
     pub(crate) is_for_read: bool,
 }
 
+impl LeadershipClaim {
+    fn needs_peers(&self) -> bool {
+        self.membership.membership().get_joint_config().iter().any(|voters| voters.len() > 1)
+    }
+}
+
 /// The result of a leadership check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeadershipCheck {
@@ -197,6 +203,10 @@ impl CheckTask {
                 }
                 claim = waiting.recv(), if first.is_none() => {
                     let Some(claim) = claim else { return };
+                    if self.rounds.is_empty() && claim.0.needs_peers() {
+                        // The reads whose tasks are ready join this round, and need no second one.
+                        tokio::task::yield_now().await;
+                    }
                     first = Some(claim);
                 }
             }

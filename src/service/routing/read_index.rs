@@ -50,7 +50,8 @@ impl ReadIndexBatcher {
         }
         let (sender, receiver) = oneshot::channel();
         waiting.senders.push(sender);
-        let begin = waiting.rounds < READ_INDEX_ROUNDS_MAX;
+        // The round that takes the first waiting read takes the others too.
+        let begin = waiting.senders.len() == 1 && waiting.rounds < READ_INDEX_ROUNDS_MAX;
         waiting.rounds += usize::from(begin);
         Some((receiver, begin))
     }
@@ -146,6 +147,8 @@ async fn request_index(
 
 /// Requests read indexes until no read waits.
 async fn run_rounds(coordinator: Arc<Coordinator>, group: GroupId) {
+    // A new task runs before those that are ready: without this, the first read would have a request to itself.
+    tokio::task::yield_now().await;
     loop {
         let senders = coordinator.read_index.take(group);
         if senders.is_empty() {
@@ -188,13 +191,13 @@ mod tests {
     fn concurrent_reads_share_a_round() {
         let reads = ReadIndexBatcher::default();
         let group = GroupId(1);
-        let (_a, begins) = reads.wait(group).unwrap();
-        let (_b, second) = reads.wait(group).unwrap();
-        let (_c, third) = reads.wait(group).unwrap();
-        assert_eq!((begins, second, third), (true, true, false), "two rounds at most");
+        let begins = || reads.wait(group).unwrap().1;
+        assert_eq!((begins(), begins(), begins()), (true, false, false));
         assert_eq!(reads.take(group).len(), 3);
         // The request is sent: it does not cover reads that arrive now.
-        let (_d, _) = reads.wait(group).unwrap();
+        assert_eq!((begins(), begins()), (true, false));
+        assert_eq!(reads.take(group).len(), 2);
+        assert!(!begins(), "two rounds at most");
         assert_eq!(reads.take(group).len(), 1);
         assert_eq!((reads.take(group).len(), reads.take(group).len()), (0, 0));
         assert!(reads.groups.lock().is_empty(), "both rounds have ended");
