@@ -141,6 +141,9 @@ pub const HTTP_DISCARD_STOP_MAX: Duration = Duration::from_secs(1);
 /// a streamed response, as long as the handler goes on reading.
 pub const HTTP_READ_FIRST_BYTES: u64 = 16 * 1024 * 1024;
 
+/// Most bytes of a head and a body that are copied into one buffer for writing.
+pub const HTTP_JOINED_WRITE_BYTES_MAX: usize = 1024;
+
 /// Length of a response's head beyond which optional headers are left out: the buffer of nginx.
 pub const RESPONSE_HEAD_BYTES: usize = 4 * 1024;
 

@@ -4,7 +4,7 @@
 //! pay nothing for TLS.
 
 use std::fmt::Debug;
-use std::io;
+use std::io::{self, Write};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::connection_activity::ConnectionActivity;
+use crate::limits::HTTP_JOINED_WRITE_BYTES_MAX;
 use tetrarch_peer::{PEER_PATH, limit_unsent_bytes};
 
 /// The stream of a client.
@@ -53,6 +54,27 @@ impl ClientStream for TlsClientStream {
     fn socket(&self) -> Option<&TcpStream> {
         Some(&self.0.get_ref().0.stream)
     }
+}
+
+/// Writes parts, as one buffer if they are short: `send` skips the kernel's file layer, which `writev` passes.
+pub(super) fn write_parts(
+    stream: Pin<&mut impl AsyncWrite>,
+    cx: &mut Context<'_>,
+    parts: &[io::IoSlice<'_>],
+) -> Poll<io::Result<usize>> {
+    if let [only] = parts {
+        return stream.poll_write(cx, only);
+    }
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    let mut buffer = [0_u8; HTTP_JOINED_WRITE_BYTES_MAX];
+    let Some(joined) = buffer.get_mut(..length) else {
+        return stream.poll_write_vectored(cx, parts);
+    };
+    let mut rest = &mut *joined;
+    for part in parts {
+        rest.write_all(part)?;
+    }
+    stream.poll_write(cx, joined)
 }
 
 /// The TCP stream below TLS. It records whether the client reads.
@@ -160,5 +182,27 @@ impl AsyncWrite for TlsClientStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[test]
+    fn parts_of_any_length_are_written_in_order() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let max = HTTP_JOINED_WRITE_BYTES_MAX;
+        for lengths in [vec![3], vec![3, 0, 5], vec![1, max - 1], vec![1, max]] {
+            let parts: Vec<Vec<u8>> =
+                (1..).zip(lengths).map(|(fill, length)| vec![fill; length]).collect();
+            let slices: Vec<_> = parts.iter().map(|part| io::IoSlice::new(part)).collect();
+            let mut written = Vec::<u8>::new();
+            let poll = write_parts(Pin::new(&mut written), &mut cx, &slices);
+            assert_eq!(poll.map(Result::unwrap), Poll::Ready(written.len()));
+            assert_eq!(written, parts.concat());
+        }
     }
 }

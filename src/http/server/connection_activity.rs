@@ -34,7 +34,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 use super::client_certificate::ClientIdentity;
-use super::client_stream::ClientStream;
+use super::client_stream::{ClientStream, write_parts};
 use super::dispatch::HttpService;
 use super::error::HttpError;
 use tetrarch_runtime::{Clock, Moment};
@@ -389,7 +389,7 @@ impl<S: ClientStream> AsyncWrite for ActivityStream<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let poll = self.stream()?.poll_write_vectored(cx, parts);
+        let poll = write_parts(self.stream()?, cx, parts);
         self.record_write(poll)
     }
 
