@@ -16,11 +16,16 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Length of the checksum in bytes.
 const CHECK_BYTES: usize = 8;
 
-/// Returns the text of encoded bytes, the first of which is their version.
+/// Returns the text of encoded bytes, the first of which is their version. The text reuses their buffer.
 pub fn seal(mut bytes: Vec<u8>) -> String {
     let check = xxh3_64(&bytes).to_be_bytes();
     bytes.extend_from_slice(&check);
-    URL_SAFE_NO_PAD.encode(bytes)
+    let length = bytes.len();
+    bytes.resize(length + (4 * length).div_ceil(3), 0);
+    let (sealed, text) = bytes.split_at_mut(length);
+    URL_SAFE_NO_PAD.encode_slice(sealed, text).expect("three bytes take four characters");
+    bytes.drain(..length);
+    String::from_utf8(bytes).expect("base64 is ASCII")
 }
 
 /// Returns the version and the content of a text of at most `text_bytes_max` bytes.

@@ -13,10 +13,13 @@ mod origin;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use bytes::Bytes;
+
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::recovery::first_index_after;
 use tetrarch_model::{GroupId, NamespaceId, sealed_text};
 use tetrarch_runtime::limits::{GROUPS_MAX, SESSION_SPACES_MAX, SESSION_TEXT_BYTES_MAX};
+use tetrarch_runtime::transient;
 
 pub use origin::SessionOrigin;
 
@@ -92,10 +95,13 @@ impl Session {
     }
 
     /// Returns the text of the session with this position only: that of a client that sent none.
-    pub fn text_of(group: GroupId, index: u64, origin: SessionOrigin) -> String {
+    pub fn text_of(group: GroupId, index: u64, origin: SessionOrigin) -> Bytes {
         let positions = [(group, index), (origin.group, origin.index)];
-        // A map is written as the sequence of its entries.
-        sealed(postcard::to_io(&positions[..], with_version(VERSION)))
+        transient::written(0, |mut bytes| {
+            bytes.push(VERSION);
+            // A map is written as the sequence of its entries.
+            sealed(postcard::to_io(&positions[..], bytes)).into_bytes()
+        })
     }
 
     /// Records that the client has seen this group at this index.

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use parking_lot::RwLock;
@@ -123,7 +123,7 @@ impl KvHeaders {
         headers.reserve(HEADERS);
         if let Some(session) =
             self.session_text(&request_ctx.session, state.service.session_origin())
-            && let Ok(mut session) = HeaderValue::try_from(session)
+            && let Ok(mut session) = HeaderValue::from_maybe_shared(session)
         {
             // See `header_text`: HTTP/2 must not index what differs in each response.
             session.set_sensitive(true);
@@ -150,7 +150,7 @@ impl KvHeaders {
     }
 
     /// Returns the client's session, extended by what this response shows; `None` if it is empty.
-    fn session_text(&self, client: &Session, now: Option<SessionOrigin>) -> Option<String> {
+    fn session_text(&self, client: &Session, now: Option<SessionOrigin>) -> Option<Bytes> {
         let position = self.group.zip(self.index);
         if let (None, Some((group, index)), Some(origin)) = (&self.seen, position, now)
             && client.is_empty()
@@ -167,7 +167,8 @@ impl KvHeaders {
         if let Some((group, index)) = position {
             session.note(group, index);
         }
-        (!session.is_empty()).then(|| with_origin(session, now.map(|now| client.origin(now))))
+        (!session.is_empty())
+            .then(|| with_origin(session, now.map(|now| client.origin(now))).into())
     }
 
     /// Returns the base URL of the leader's node.

@@ -111,7 +111,8 @@ mod tests {
     }
 
     fn begun(catalog: &Catalog, index: u64) -> Session {
-        Session::parse(&Session::text_of(GroupId(1), index, SessionOrigin::of(catalog))).unwrap()
+        let text = Session::text_of(GroupId(1), index, SessionOrigin::of(catalog));
+        Session::parse(str::from_utf8(&text).unwrap()).unwrap()
     }
 
     #[test]

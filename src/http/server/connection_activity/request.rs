@@ -141,7 +141,7 @@ pub(super) fn begun(
         request.extensions_mut().insert(MayWait { current: current(), permits: None });
     }
     if request.body().is_end_stream() {
-        return (request.map(Body::new), None);
+        return (request.map(|_ended| Body::empty()), None);
     }
     let (sender, abandoned) = oneshot::channel();
     let length = request.body().size_hint().exact();
