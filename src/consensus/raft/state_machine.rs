@@ -306,7 +306,8 @@ impl EntryPosition<'_> {
                 .map_err(|error| self.stop(&error))?,
         };
         self.changed_rows.note(&outcome.effects);
-        applying.put_effects(self.index, std::mem::take(&mut outcome.effects));
+        applying.put_effects(self.index, outcome.effects.drain(..));
+        cache.spare_effects = std::mem::take(&mut outcome.effects);
         Ok(outcome)
     }
 

@@ -30,6 +30,12 @@ pub(super) struct Effects {
 }
 
 impl Effects {
+    /// Creates no effects, in the memory of an earlier list.
+    pub(super) fn reusing(mut list: Vec<Effect>) -> Self {
+        list.clear();
+        Self { list, ..Self::default() }
+    }
+
     pub(super) fn reserve(&mut self, effects: usize) {
         self.list.reserve(effects);
     }

@@ -40,6 +40,8 @@ pub struct MetadataCache {
     pub(super) aborts: CachedTable<Aborts>,
     pub(super) seal: CachedTable<SealState>,
     pub(super) imports: CachedTable<Imports>,
+    /// The list of an earlier entry's effects, whose memory the next entry uses. Its content is ignored.
+    pub spare_effects: Vec<Effect>,
 }
 
 /// A row of the transactions across groups or of a resharding, which is absent while it has its default value.

@@ -79,6 +79,7 @@ impl<'a> EntryWriteBatch<'a> {
         index: u64,
         at_ms: u64,
     ) -> Self {
+        let effects = Effects::reusing(std::mem::take(&mut metadata.spare_effects));
         Self {
             metadata,
             view,
@@ -91,7 +92,7 @@ impl<'a> EntryWriteBatch<'a> {
             patching: Budget::default(),
             removed_bytes: 0,
             allows_rewrites: false,
-            changes: Changes::default(),
+            changes: Changes { effects, ..Changes::default() },
         }
     }
 

@@ -83,7 +83,7 @@ impl Applying<'_> {
     ///
     /// If the entry was applied before, or a key is in the range that checkpoints reserve for the
     /// history.
-    pub fn put_effects(&mut self, index: u64, effects: Vec<Effect>) {
+    pub fn put_effects(&mut self, index: u64, effects: impl IntoIterator<Item = Effect>) {
         assert!(
             self.layers.applied.as_ref().is_none_or(|applied| index > applied.index),
             "entry {index} was applied before: the applied index is {}",
