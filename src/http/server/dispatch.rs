@@ -1,8 +1,8 @@
 //! Dispatches requests: to the router, or on a fast path for the most frequent ones.
 //!
 //! Why it exists: matching a path and boxing a handler with its layers costs as much as reading or
-//! writing a key. GET and PUT of one key, transactions and renewals call the same handlers directly, behind the same
-//! middleware.
+//! writing a key. GET and PUT of one key, scans, transactions and renewals call the same handlers directly, behind the
+//! same middleware.
 //!
 //! Promises: the response is the same on both paths. Relies on: `routes` for the entry of the fast
 //! path.
@@ -30,9 +30,10 @@ use crate::access::authorize;
 use crate::access::lasting::if_still_allowed;
 use crate::keys::{read, write};
 use crate::leases::renew;
-use crate::routes::{KEY_ROUTE, RENEW_ROUTE, RouteEntry, TXN_ROUTE, entry};
+use crate::routes::{KEY_ROUTE, KEYS_ROUTE, RENEW_ROUTE, RouteEntry, TXN_ROUTE, entry};
+use crate::scan::list;
 use crate::txn::txn;
-use crate::{ApiState, OtherApi};
+use crate::{ApiState, OtherApi, RequestContext};
 
 /// The HTTP service that answers the requests of a listener. Cheap to clone, since each request
 /// does.
@@ -131,6 +132,11 @@ impl HttpService {
                 adapt(response.headers_mut(), &proxy);
                 return response;
             };
+            if entry.path == KEYS_ROUTE {
+                let mut response = scan(state, entry, request).await;
+                adapt(response.headers_mut(), &proxy);
+                return response;
+            }
             let (mut handling, admitted) =
                 RequestInProgress::begin(state, Some(entry), &mut request);
             let response = match admitted {
@@ -173,9 +179,26 @@ impl HttpService {
     }
 }
 
+/// Answers a scan. It may be streamed, so it needs the middleware that keeps checking its permissions.
+#[inline(never)]
+fn scan<'a>(
+    state: &'a ApiState,
+    entry: &'static RouteEntry,
+    request: Request,
+) -> BoxFuture<'a, Response> {
+    let serve = move |request_ctx: RequestContext, request: Request| -> BoxFuture<'a, Response> {
+        Box::pin(async move {
+            let result = list(state, &request_ctx, request).await;
+            rendered(result, state, &request_ctx)
+        })
+    };
+    Box::pin(middleware::handle_with_limits(state, Some(entry), request, serve))
+}
+
 /// Returns the route of a request that takes the fast path.
 fn fast_path_route(request: &Request) -> Option<&'static RouteEntry> {
     static KEY: LazyLock<Option<&RouteEntry>> = LazyLock::new(|| entry(KEY_ROUTE));
+    static KEYS: LazyLock<Option<&RouteEntry>> = LazyLock::new(|| entry(KEYS_ROUTE));
     static TXN: LazyLock<Option<&RouteEntry>> = LazyLock::new(|| entry(TXN_ROUTE));
     static RENEW: LazyLock<Option<&RouteEntry>> = LazyLock::new(|| entry(RENEW_ROUTE));
     if let Some(lease) = request.uri().path().strip_prefix("/v1/leases/") {
@@ -186,6 +209,7 @@ fn fast_path_route(request: &Request) -> Option<&'static RouteEntry> {
     let (namespace, rest) = request.uri().path().strip_prefix("/v1/ns/")?.split_once('/')?;
     match *request.method() {
         _ if namespace.is_empty() => None,
+        Method::GET if rest == "keys" => *KEYS,
         Method::GET | Method::PUT if !rest.strip_prefix("keys/")?.is_empty() => *KEY,
         Method::POST if rest == "txn" => *TXN,
         _ => None,
@@ -226,6 +250,7 @@ mod tests {
             .is_some()
         };
         assert!(goes("GET", "/v1/ns/default/keys/a/b?read=stale"));
+        assert!(goes("GET", "/v1/ns/default/keys?limit=10"));
         assert!(goes("PUT", "/v1/ns/default/keys/%2F"));
         assert!(goes("POST", "/v1/ns/default/txn?single_group=1"));
         assert!(goes("POST", "/v1/leases/1/renew"));
@@ -235,7 +260,7 @@ mod tests {
             ("POST", "/v1/ns/default/txn/"),
             ("HEAD", "/v1/ns/default/keys/a"),
             ("DELETE", "/v1/ns/default/keys/a"),
-            ("GET", "/v1/ns/default/keys"),
+            ("DELETE", "/v1/ns/default/keys"),
             ("GET", "/v1/ns/default/keys/"),
             ("GET", "/v1/ns//keys/a"),
             ("PUT", "/v1/ns/default/key?key64=YQ"),
