@@ -20,7 +20,7 @@ use super::parse::{lease_id, refuse_query, segment, ttl_ms};
 use super::server::body::read_json_and_bytes;
 use super::server::error::HttpError;
 use super::server::middleware::record_group;
-use super::server::response_headers::KvHeaders;
+use super::server::response_headers::{KvHeaders, reuse_headers};
 use super::{ApiState, RequestContext};
 
 /// Grants a lease.
@@ -92,6 +92,7 @@ pub(super) async fn renew(
     let (parts, _) = request.into_parts();
     let id = id(&parts.uri, "/renew")?;
     let lease = state.service.lease_renew(id, request_ctx.context()).await?;
+    reuse_headers(parts.headers);
     Ok(granted_lease(StatusCode::OK, &lease, state, request_ctx))
 }
 

@@ -34,7 +34,7 @@ use super::server::error::HttpError;
 use super::server::json_text::JsonText;
 use super::server::memory::hold;
 use super::server::response_head::cursor_room;
-use super::server::response_headers::{KvHeaders, with_origin};
+use super::server::response_headers::{KvHeaders, reuse_headers, with_origin};
 use super::{ApiState, RequestContext, eventual};
 use crate::parameters::query::{
     CURSOR, DELIMITER, END, END64, FIELDS, Fields, LIMIT, PREFIX, PREFIX64, REVERSE, SNAPSHOT,
@@ -102,9 +102,15 @@ pub(super) async fn list(
     let (service, context) = (&state.service, || request_ctx.context());
     let mut scanned =
         service.scan(&namespace, request.clone(), limit, cursor.as_deref(), context()).await?;
-    if scanned.next.is_some() {
+    if let Some(length) = scanned.next.as_ref().map(String::len) {
         let room = room_in_link(&parts, request_ctx, &scanned.view);
-        service.shorten_cursor(&namespace, request, &mut scanned, room, context()).boxed().await;
+        // The future is large, and few cursors need it.
+        if length > room.bytes {
+            service
+                .shorten_cursor(&namespace, request, &mut scanned, room, context())
+                .boxed()
+                .await;
+        }
     }
     let link = scanned.next.as_ref().and_then(|next| link(&parts, next));
     let page = JsonPage {
@@ -112,6 +118,7 @@ pub(super) async fn list(
         next: scanned.next,
         view: with_origin(scanned.view.clone(), service.session_origin()),
     };
+    reuse_headers(parts.headers);
     let response = JsonText::with_capacity(page.usual_bytes()).response(&page);
     let mut response = hold(state, response, Some(scanned.memory));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));

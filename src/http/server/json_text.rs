@@ -20,6 +20,7 @@ use serde_json::ser::{CharEscape, CompactFormatter, Formatter};
 
 use tetrarch_service::memory::Reservation;
 
+use super::response_headers::response_with_room;
 use crate::limits::{JSON_PIECE_BYTES, JSON_PLAIN_ESCAPES};
 
 /// The letters of the escapes with two bytes. They are packed as the last bytes of all, in this order,
@@ -88,7 +89,8 @@ impl JsonText {
         self.write(value);
         let pieces = self.pieces(Bytes::from);
         if pieces.saved == 0 {
-            return Response::new(Body::from(pieces.packed));
+            // Room for `Content-Type`, `Link` and `Vary`.
+            return response_with_room(Body::from(pieces.packed), 3);
         }
         let packed = PackedBytes(pieces.bytes());
         let mut response = Response::new(Body::new(pieces));
