@@ -177,6 +177,8 @@ pub enum Bug {
     BatchTrustsVotes,
     /// A batch tries each transaction without the writes of the earlier ones.
     BatchIgnoresEarlier,
+    /// An event of a watch replaces those that wait in its frame.
+    WatchFrameOverwritten,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

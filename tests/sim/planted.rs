@@ -246,6 +246,11 @@ fn swarm_finds_a_clock_that_stays_ahead() {
 }
 
 #[test]
+fn swarm_finds_an_event_that_is_lost_in_a_joined_frame() {
+    feature_finds("watches", "watch-frame-overwritten", |_| true, "a stream");
+}
+
+#[test]
 fn swarm_finds_a_key_that_expires_early() {
     feature_finds("ttls", "ttl-indexed-early", |_| true, "ended before");
 }

@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::limits::{WATCH_FRAME_BYTES, WATCH_FRAME_BYTES_MIN, WATCH_FRAME_GROWTH};
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_service::{Place, Service, WatchMemory, WatchReservation, WatchShare};
 
 /// The client reads too slowly, and other watches need the memory of its events.
@@ -156,6 +157,9 @@ impl FrameSender {
             state.next = Some((bytes, reserved));
         }
         if let Some((bytes, _)) = &mut state.next {
+            if planted::active(Bug::WatchFrameOverwritten) {
+                bytes.clear();
+            }
             parts.iter().for_each(|part| bytes.extend_from_slice(part));
         }
         drop(state);

@@ -1,11 +1,14 @@
 //! A watch that continues at any node shows each change once, and those of a key in order.
 
+mod streams;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use serde_json::json;
+use futures_util::future::join;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -14,24 +17,47 @@ use crate::simulation::swarm::user::{RETRY, User, Verdict, ensure};
 
 const COUNTERS: usize = 4;
 
+type Counters = [u64; COUNTERS];
+
 struct Watches {
-    cursor: RefCell<String>,
+    watcher: Watcher,
     /// When the watch last began without a cursor.
     began: Cell<Duration>,
+}
+
+#[derive(Clone)]
+struct Watcher {
+    cursor: RefCell<String>,
     /// The last value of each counter that the watch has shown.
-    seen: RefCell<[u64; COUNTERS]>,
+    seen: Cell<Counters>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     user.create(&json!({"name": "feed", "history": "1h"})).await?;
-    Ok(Rc::new(Watches {
-        cursor: "start".to_owned().into(),
-        began: Cell::default(),
-        seen: RefCell::default(),
-    }))
+    let watcher = Watcher { cursor: "start".to_owned().into(), seen: Cell::default() };
+    Ok(Rc::new(Watches { watcher, began: Cell::default() }))
 }
 
-impl Watches {
+impl Watcher {
+    /// Checks that a change is the next one of its counter, and returns the new value.
+    fn count(&self, event: &Value) -> Verdict<u64> {
+        let key: usize = event["key"].as_str().unwrap().parse().unwrap();
+        let mut seen = self.seen.get();
+        seen[key] += 1;
+        self.seen.set(seen);
+        ensure!(event["value"] == seen[key].to_string().as_str(), "expected {seen:?}: {event}");
+        Ok(seen[key])
+    }
+
+    async fn poll_until(&self, user: &User, goal: Counters) -> Verdict<Self> {
+        let watcher = self.clone();
+        while watcher.seen.get() != goal {
+            sleep(RETRY / 3).await;
+            watcher.poll(user).await?;
+        }
+        Ok(watcher)
+    }
+
     async fn poll(&self, user: &User) -> Verdict {
         let call = Call::get(&format!("/v1/ns/feed/watch?since={}", self.cursor.borrow()));
         let response = user.decide(&call.header("prefer", "wait=1")).await?;
@@ -41,13 +67,11 @@ impl Watches {
         }
         let page = response.json();
         for event in page["events"].as_array().unwrap() {
-            let Some(key) = event["key"].as_str() else {
+            if event["key"].is_string() {
+                self.count(event)?;
+            } else {
                 ensure!(event["reason"] == "unavailable", "the watch has ended: {event}");
-                continue;
-            };
-            let seen = &mut self.seen.borrow_mut()[key.parse::<usize>().unwrap()];
-            *seen += 1;
-            ensure!(event["value"] == seen.to_string().as_str(), "expected {seen}: {event}");
+            }
         }
         self.cursor.replace(page["cursor"].as_str().unwrap().to_owned());
         Ok(())
@@ -57,28 +81,45 @@ impl Watches {
 #[async_trait(?Send)]
 impl Feature for Watches {
     async fn step(&self, user: &User) -> Verdict<Step> {
-        let mut written = *self.seen.borrow();
-        for _ in 0..user.rng().u8(1..4) {
-            let key = user.rng().usize(0..COUNTERS);
-            user.decide(&Call::patch(&format!("/v1/ns/feed/keys/{key}"), &json!({"add": 1})))
-                .await?;
-            written[key] += 1;
+        let mut rng = user.rng();
+        let keys: Vec<usize> = (0..rng.u8(1..4)).map(|_| rng.usize(0..COUNTERS)).collect();
+        let mut goal = self.watcher.seen.get();
+        for key in &keys {
+            goal[*key] += 1;
         }
-        while *self.seen.borrow() != written {
-            sleep(RETRY / 3).await;
-            match self.poll(user).await {
-                Err(why) if user.is_given_up(&why, self.began.get()) => {
-                    self.began.set(user.now());
-                    let now = user
-                        .decide(&Call::get("/v1/ns/feed/watch").header("prefer", "wait=1"))
-                        .await?;
-                    self.cursor.replace(now.header("kv-cursor").unwrap().to_owned());
-                    self.seen.replace(written);
-                    return Ok(Step::Failed(why));
-                }
-                polled => polled?,
+        let mut watchers = if rng.bool() {
+            let (added, watchers) =
+                join(add(user, &keys), streams::follow(user, &self.watcher, goal)).await;
+            added?;
+            watchers
+        } else {
+            add(user, &keys).await?;
+            vec![self.watcher.poll_until(user, goal).await]
+        };
+        for why in watchers.iter().filter_map(|it| it.as_ref().err()) {
+            ensure!(user.is_given_up(why, self.began.get()), "{why}");
+        }
+        self.watcher.seen.set(goal);
+        match watchers.swap_remove(0) {
+            Ok(watcher) => {
+                self.watcher.cursor.replace(watcher.cursor.into_inner());
+                Ok(Step::Done)
+            }
+            Err(why) => {
+                self.began.set(user.now());
+                let call = Call::get("/v1/ns/feed/watch").header("prefer", "wait=1");
+                let now = user.decide(&call).await?;
+                self.watcher.cursor.replace(now.header("kv-cursor").unwrap().to_owned());
+                Ok(Step::Failed(why))
             }
         }
-        Ok(Step::Done)
     }
+}
+
+/// Adds 1 to counters, one after the other.
+async fn add(user: &User, keys: &[usize]) -> Verdict {
+    for key in keys {
+        user.decide(&Call::patch(&format!("/v1/ns/feed/keys/{key}"), &json!({"add": 1}))).await?;
+    }
+    Ok(())
 }
