@@ -18,6 +18,9 @@ pub const MEMTABLE_ROW_OVERHEAD: usize = 192;
 /// empty is not part of the memory budget.
 pub const MEMTABLE_ROOM_ROWS_MAX: usize = 16 * 1024;
 
+/// Most keys of a memtable with the same first byte that are sorted at once, possibly under the group's lock.
+pub const MEMTABLE_UNSORTED_ROWS_MAX: usize = 64 * 1024;
+
 /// Bytes of a block of a memtable that holds short keys and values. One that is still in use elsewhere keeps its block.
 pub const MEMTABLE_BLOCK_BYTES: usize = 4 * 1024;
 

@@ -5,11 +5,15 @@
 //! and an ordered map of many rows needs dozens. So the order of the keys is separate, and changes
 //! only with a new key. Rows keep their numbers, so that an ordered pass hashes no key.
 //!
+//! Many kinds of rows are never scanned, and one sort at the flush costs less than an insert for each
+//! key. So the keys with the same first byte are sorted only when a pass first reaches them.
+//!
 //! Promises: a removed row stays as `None`, because it hides that of older layers. The hash table's
 //! order is never visible.
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
+use std::sync::OnceLock;
 
 use ahash::RandomState;
 use bytes::{Bytes, BytesMut};
@@ -19,6 +23,7 @@ use indexmap::map::raw_entry_v1::{RawEntryApiV1, RawEntryMut};
 use crate::changed_row::Layered;
 use crate::limits::{
     MEMTABLE_BLOCK_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_ROOM_ROWS_MAX, MEMTABLE_ROW_OVERHEAD,
+    MEMTABLE_UNSORTED_ROWS_MAX,
 };
 use crate::window::{Window, long_key_head};
 
@@ -37,12 +42,44 @@ impl OrderedKey {
     }
 }
 
+/// The keys with the same first byte.
+#[derive(Debug, Default)]
+struct Section {
+    /// The numbers of the rows that were added before `sorted` was set.
+    unsorted: Vec<usize>,
+    /// All keys, with the numbers of their rows.
+    sorted: OnceLock<BTreeMap<OrderedKey, usize>>,
+}
+
+impl Section {
+    fn add(&mut self, rows: &Rows, number: usize) {
+        if let Some(sorted) = self.sorted.get_mut() {
+            sorted.insert(OrderedKey::of(row_at(rows, number).0), number);
+            return;
+        }
+        self.unsorted.push(number);
+        if self.unsorted.len() >= MEMTABLE_UNSORTED_ROWS_MAX {
+            self.sort(rows);
+        }
+    }
+
+    fn sort(&self, rows: &Rows) -> &BTreeMap<OrderedKey, usize> {
+        let entry = |number: usize| (OrderedKey::of(row_at(rows, number).0), number);
+        self.sorted.get_or_init(|| self.unsorted.iter().copied().map(entry).collect())
+    }
+}
+
+fn row_at(rows: &Rows, number: usize) -> (&Bytes, &Option<Bytes>) {
+    rows.get_index(number).expect("no row leaves a memtable")
+}
+
 /// The changed rows of a group since the previous memtable was frozen.
 #[derive(Debug, Default)]
 pub(super) struct Memtable {
     rows: Rows,
-    /// The keys of `rows`, with their numbers.
-    keys: BTreeMap<OrderedKey, usize>,
+    /// The keys of `rows`, by their first byte.
+    sections: BTreeMap<Option<u8>, Section>,
+    expected_rows: usize,
     bytes: usize,
     /// The free part of the block that [`pack`] fills.
     block: BytesMut,
@@ -50,11 +87,11 @@ pub(super) struct Memtable {
 
 impl Memtable {
     /// Creates an empty memtable with room for about this many rows, but at most
-    /// [`MEMTABLE_ROOM_ROWS_MAX`].
-    pub(super) fn for_rows(rows: usize) -> Self {
-        let rows =
-            Rows::with_capacity_and_hasher(rows.min(MEMTABLE_ROOM_ROWS_MAX), RandomState::new());
-        Self { rows, ..Self::default() }
+    /// [`MEMTABLE_ROOM_ROWS_MAX`]. If it fills that room, it grows for the others in one step.
+    pub(super) fn for_rows(expected_rows: usize) -> Self {
+        let room = expected_rows.min(MEMTABLE_ROOM_ROWS_MAX);
+        let rows = Rows::with_capacity_and_hasher(room, RandomState::new());
+        Self { rows, expected_rows, ..Self::default() }
     }
 
     /// Returns the number of rows, including removed ones.
@@ -87,17 +124,29 @@ impl Memtable {
                 self.bytes += key.len() + MEMTABLE_ROW_OVERHEAD;
                 let key = pack(&mut self.block, key);
                 let value = value.map(|value| pack(&mut self.block, value));
-                self.keys.insert(OrderedKey::of(&key), row.index());
+                let (section, number) = (key.first().copied(), row.index());
                 row.insert(key, value);
+                self.sections.entry(section).or_default().add(&self.rows, number);
+                if self.rows.len() == MEMTABLE_ROOM_ROWS_MAX {
+                    self.rows.reserve(self.expected_rows.saturating_sub(MEMTABLE_ROOM_ROWS_MAX));
+                }
             }
         }
     }
 
-    /// Returns the rows of a window, in the order of their keys. The window must not be empty.
+    /// Returns the rows of a window, in its direction. The window must not be empty.
     pub(super) fn range(&self, window: &Window) -> MemtableRange<'_> {
-        let to = window.to.as_ref().map(OrderedKey::of).map_or(Bound::Unbounded, Bound::Excluded);
-        let keys = self.keys.range((Bound::Included(OrderedKey::of(&window.from)), to));
-        MemtableRange { rows: &self.rows, keys }
+        let end = match window.to.as_deref() {
+            None => Bound::Unbounded,
+            Some(&[byte]) => Bound::Excluded(Some(byte)),
+            Some(to) => Bound::Included(to.first().copied()),
+        };
+        MemtableRange {
+            rows: &self.rows,
+            window: window.clone(),
+            sections: self.sections.range((Bound::Included(window.from.first().copied()), end)),
+            keys: btree_map::Range::default(),
+        }
     }
 }
 
@@ -114,32 +163,36 @@ fn pack(block: &mut BytesMut, bytes: Bytes) -> Bytes {
     block.split().freeze()
 }
 
-/// The rows of a part of a memtable, in the order of their keys.
+/// The rows of a window of a memtable, in the window's direction.
 #[derive(Debug)]
 pub(super) struct MemtableRange<'a> {
     rows: &'a Rows,
+    window: Window,
+    /// The sections that the pass has not reached.
+    sections: btree_map::Range<'a, Option<u8>, Section>,
+    /// The rest of the present section.
     keys: btree_map::Range<'a, OrderedKey, usize>,
-}
-
-impl MemtableRange<'_> {
-    fn row(&self, number: usize) -> Layered {
-        let (key, value) = self.rows.get_index(number).expect("no row leaves a memtable");
-        (key.clone(), value.clone())
-    }
 }
 
 impl Iterator for MemtableRange<'_> {
     type Item = Layered;
 
     fn next(&mut self) -> Option<Layered> {
-        self.keys.next().map(|(_, number)| self.row(*number))
+        let Window { from, to, reverse } = &self.window;
+        loop {
+            if let Some((_, number)) = step(&mut self.keys, *reverse) {
+                let (key, value) = row_at(self.rows, *number);
+                return Some((key.clone(), value.clone()));
+            }
+            let (_, section) = step(&mut self.sections, *reverse)?;
+            let end = to.as_ref().map(OrderedKey::of).map_or(Bound::Unbounded, Bound::Excluded);
+            self.keys = section.sort(self.rows).range((Bound::Included(OrderedKey::of(from)), end));
+        }
     }
 }
 
-impl DoubleEndedIterator for MemtableRange<'_> {
-    fn next_back(&mut self) -> Option<Layered> {
-        self.keys.next_back().map(|(_, number)| self.row(*number))
-    }
+fn step<I: DoubleEndedIterator>(items: &mut I, reverse: bool) -> Option<I::Item> {
+    if reverse { items.next_back() } else { items.next() }
 }
 
 #[cfg(test)]
@@ -148,7 +201,61 @@ mod tests {
 
     use super::*;
 
+    fn short_key() -> impl Strategy<Value = Bytes> {
+        proptest::collection::vec(0..4u8, 0..4).prop_map(Bytes::from)
+    }
+
+    #[test]
+    fn section_is_sorted_only_by_a_pass_or_at_its_limit() {
+        let mut table = Memtable::default();
+        let is_sorted = |table: &Memtable| {
+            [0_u8, 1, 2].map(|byte| table.sections[&Some(byte)].sorted.get().is_some())
+        };
+        for byte in 0..3_u8 {
+            table.put(vec![byte].into(), None);
+        }
+        let window = Window { from: vec![1].into(), to: Some(vec![2].into()), reverse: false };
+        assert_eq!(table.range(&window).count(), 1);
+        assert_eq!(is_sorted(&table), [false, true, false]);
+        for number in 0..MEMTABLE_UNSORTED_ROWS_MAX {
+            table.put(Bytes::copy_from_slice(&number.to_be_bytes()), None);
+        }
+        assert_eq!(is_sorted(&table), [true, true, false]);
+        assert_eq!(table.range(&Window::all()).count(), table.len());
+    }
+
+    #[test]
+    fn table_that_fills_its_room_grows_to_the_expected_rows() {
+        let expected = 4 * MEMTABLE_ROOM_ROWS_MAX;
+        let mut table = Memtable::for_rows(expected);
+        for number in 0..MEMTABLE_ROOM_ROWS_MAX {
+            assert!(table.rows.capacity() < expected);
+            table.put(Bytes::copy_from_slice(&number.to_be_bytes()), None);
+        }
+        assert!(table.rows.capacity() >= expected);
+    }
+
     proptest! {
+        #[test]
+        fn passes_between_puts_see_all_keys(
+            steps in proptest::collection::vec((short_key(), short_key(), 0..8u8), 0..80),
+        ) {
+            let (mut table, mut keys) = (Memtable::default(), std::collections::BTreeSet::new());
+            for (key, to, choice) in steps {
+                let window = Window { from: key.clone(), to: Some(to), reverse: choice == 0 };
+                if choice > 1 || window.is_empty() {
+                    table.put(key.clone(), None);
+                    keys.insert(key);
+                    continue;
+                }
+                let mut found: Vec<Bytes> = table.range(&window).map(|(key, _)| key).collect();
+                if window.reverse {
+                    found.reverse();
+                }
+                prop_assert!(found.iter().eq(keys.iter().filter(|key| window.contains(key))));
+            }
+        }
+
         #[test]
         fn heads_keep_the_order_of_keys(
             prefix in proptest::collection::vec(0..2u8, 0..36),
@@ -187,7 +294,8 @@ mod tests {
                 expected.retain(|key, _| window.contains(key));
                 let expected: Vec<Layered> = expected.into_iter().collect();
                 prop_assert!(table.range(&window).eq(expected.iter().cloned()));
-                prop_assert!(table.range(&window).rev().eq(expected.into_iter().rev()));
+                let window = Window { reverse: true, ..window };
+                prop_assert!(table.range(&window).eq(expected.into_iter().rev()));
             }
         }
     }

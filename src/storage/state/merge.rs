@@ -21,10 +21,7 @@ use tetrarch_runtime::planted::{self, Bug};
 /// One layer, read in the window's direction.
 #[derive(Debug)]
 pub(super) enum Source<'a> {
-    Memtable {
-        rows: MemtableRange<'a>,
-        reverse: bool,
-    },
+    Memtable(MemtableRange<'a>),
     Index {
         engine: &'a dyn Engine,
         space: Keyspace,
@@ -40,7 +37,7 @@ pub(super) enum Source<'a> {
 impl<'a> Source<'a> {
     /// Creates a source of the rows of a memtable. The window must not be empty.
     pub(super) fn memtable(table: &'a Memtable, window: &Window) -> Self {
-        Self::Memtable { rows: table.range(window), reverse: window.reverse }
+        Self::Memtable(table.range(window))
     }
 
     pub(super) fn index(engine: &'a dyn Engine, space: Keyspace, window: &Window) -> Self {
@@ -56,9 +53,7 @@ impl<'a> Source<'a> {
 
     fn next(&mut self) -> Result<Option<Layered>, StorageError> {
         match self {
-            Self::Memtable { rows, reverse } => {
-                Ok(if *reverse { rows.next_back() } else { rows.next() })
-            }
+            Self::Memtable(rows) => Ok(rows.next()),
             Self::Index { engine, space, left: remaining, rows, limit } => {
                 // Taken only when the rows are used up, because a remaining window means that more
                 // rows may follow.
