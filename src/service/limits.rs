@@ -140,6 +140,9 @@ pub const BATCH_ENTRY_BYTES_MAX: usize = 256 * 1024;
 /// no request that a node has accepted lives longer.
 pub const BATCH_UNCERTAIN_KEY_MAX: Duration = REQUEST_TIMEOUT_MAX;
 
+/// How long a batch or a block of a restore waits for room on a full disk, or for a leader that has some.
+pub const FULL_DISK_WAIT_MAX: Duration = Duration::from_secs(3);
+
 /// The most log entries of a portion that are in progress at a time in one group.
 pub const BATCH_ENTRIES_PARALLEL_MAX: usize = 8;
 

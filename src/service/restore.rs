@@ -27,7 +27,7 @@ use crate::routing::epoch_fence::{groups_with_keys, holders_of};
 use crate::{Context, Service};
 use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::restore::{RestoreCommand, RestoreProgress, RestoreTarget, restore_alias};
-use tetrarch_placement::{Catalog, CatalogCommand, Mode, NamespaceEntry};
+use tetrarch_placement::{Catalog, CatalogCommand, CatalogReply, Mode, NamespaceEntry};
 
 /// A run of a restore that may write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,6 +173,7 @@ impl Service {
         context: &Context,
     ) -> Result<(), ServiceError> {
         let catalog = self.restores(context).await?;
+        check_finish(&catalog, run, namespaces)?;
         self.note_history_gaps(&catalog, run, context).await?;
         let reader = self.query_context.reader.as_ref();
         let indexes = stream::iter(groups_with_keys(&catalog))
@@ -243,6 +244,19 @@ impl Service {
         let query = ReplicaQuery::Page(PageQuery::of_keys(keys, at_least));
         let page = read_page(reader, group, query, context.deadline).await.map_err(scan_error)?;
         Ok(!page.items.is_empty() || page.next.is_some())
+    }
+}
+
+/// Fails if the catalog would refuse to finish a run: a gap in the history costs each archive a full backup.
+fn check_finish(catalog: &Catalog, run: u64, namespaces: u64) -> Result<(), ServiceError> {
+    if !catalog.restores.unfinished.values().any(|restore| restore.run == run) {
+        // No gap is noted, and only the system group recognises the retry of a request that has finished the run.
+        return Ok(());
+    }
+    let finish = RestoreCommand::Finish { run, namespaces, indexes: BTreeMap::new() };
+    match catalog.clone().apply(&CatalogCommand::Restore(finish)) {
+        CatalogReply::Refused { code, reason } => Err(ErrorKind::Refused { code, reason }.into()),
+        CatalogReply::Done { .. } | CatalogReply::Namespace { .. } => Ok(()),
     }
 }
 

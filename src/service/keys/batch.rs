@@ -38,6 +38,7 @@ use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::memory::ReadAllowance;
 use crate::request::{BatchOp, Context, IdempotencyKey, KeyRequest, ReadMode, Step};
 use crate::response::{BatchOpResult, BatchResult, ReadResult};
+use crate::routing::full_disk::FullDiskWaits;
 use crate::routing::route::RoutingTable;
 use crate::{Service, check_key};
 
@@ -48,6 +49,7 @@ pub struct Batch {
     namespace: String,
     uncertain_keys: UncertainKeys,
     allowance: Arc<ReadAllowance>,
+    full_disks: Arc<FullDiskWaits>,
 }
 
 /// Hashes of the keys with a write that may still take effect, and the moment after which it
@@ -63,6 +65,7 @@ impl Service {
             namespace: namespace.to_owned(),
             uncertain_keys: UncertainKeys::default(),
             allowance: Arc::default(),
+            full_disks: Arc::default(),
         }
     }
 }

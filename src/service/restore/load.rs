@@ -16,6 +16,8 @@ use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
 use crate::request::namespace_spec;
 use crate::routing::epoch_fence::holders_of;
 use crate::routing::forward::GroupRequest;
+use crate::routing::full_disk::FullDiskWaits;
+use crate::routing::retry::lost_attempt::execute_after;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Context, Service, check_key, no_catalog};
@@ -58,16 +60,22 @@ impl Service {
         self.require_format(Feature::RestoreBlocks.min_format(), context).await?;
         let routes = self.coordinator.linearizable_routing_table(alias, context).await?;
         let entries = divide(&routes, alias, rows)?;
-        let loads: Vec<_> =
-            entries.iter().map(|entry| self.propose_load(alias, entry, &routes, context)).collect();
-        let loaded = stream::iter(loads).buffer_unordered(LOAD_PARALLEL_MAX).try_collect::<()>();
-        loaded.await.map_err(|error| match entries.len() {
-            1 => error,
-            _ => ServiceError {
-                kind: ErrorKind::OutcomeUnknown { reason: error.to_string() },
-                ..error
-            },
-        })
+        let waits = FullDiskWaits::default();
+        let loads: Vec<_> = entries
+            .iter()
+            .map(|entry| self.propose_load(alias, entry, &routes, &waits, context))
+            .collect();
+        let results: Vec<_> =
+            stream::iter(loads).buffer_unordered(LOAD_PARALLEL_MAX).collect().await;
+        let is_full = |result: &Result<(), ServiceError>| {
+            matches!(result, Err(ServiceError { kind: ErrorKind::DiskFull { .. }, .. }))
+        };
+        let has_one_outcome = results.len() == 1 || results.iter().all(is_full);
+        let Some(mut error) = results.into_iter().find_map(Result::err) else { return Ok(()) };
+        if !has_one_outcome {
+            error.kind = ErrorKind::OutcomeUnknown { reason: error.to_string() };
+        }
+        Err(error)
     }
 
     async fn propose_load(
@@ -75,6 +83,7 @@ impl Service {
         alias: &str,
         entry: &Entry<'_>,
         divided_by: &RoutingTable,
+        waits: &FullDiskWaits,
         context: &Context,
     ) -> Result<(), ServiceError> {
         let router = |routes: &RoutingTable| {
@@ -87,8 +96,13 @@ impl Service {
             let action = Action::Load(space, Load { slots: entry.slots.clone(), block });
             self.coordinator.proposal(routes, target, namespace.id, action, None)
         };
+        let mut lost = None;
         let result =
-            execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()?;
+            execute_after(&self.coordinator, context, &router, None, &mut lost, waits).await;
+        if let Some(lost) = lost {
+            return Err(ErrorKind::OutcomeUnknown { reason: lost.reason }.into());
+        }
+        let result = result?.proposal_result()?;
         match &result.reply {
             // The rows are checked, and the namespace has no quota yet.
             Reply::Many(rejections) if rejections.is_empty() => Ok(()),

@@ -5,19 +5,42 @@
 //!
 //! Promises: such a transaction sees the rows of one applied index, and respects locks and ownership as an entry does.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use tetrarch_consensus::ProposeError;
 use tetrarch_model::etcd::{EtcdOp, Step};
-use tetrarch_model::{Action, Command, MetadataCache, OWNED_KEY, Reply, apply};
+use tetrarch_model::{Action, Command, GroupId, MetadataCache, OWNED_KEY, Reply, apply};
 use tetrarch_placement::Feature;
+use tetrarch_runtime::Moment;
 
 use super::forward::ForwardError;
 use super::local::{LocalExecution, propose_rejection, read_rejection};
 use crate::etcd::replica::ReplicaRows;
-use crate::limits::UNLOGGED_READ_TRIES;
+use crate::limits::{FULL_DISK_WAIT_MAX, UNLOGGED_READ_TRIES};
+
+/// Until when the log entries of one request wait for each group with a full disk. If each waited until its own
+/// deadline, the client would give up before it learns the reason.
+#[derive(Debug, Default)]
+pub(crate) struct FullDiskWaits(Mutex<BTreeMap<GroupId, Moment>>);
+
+impl FullDiskWaits {
+    /// Returns how long the request may still wait for a group that has refused an entry.
+    pub(super) fn remaining(&self, group: GroupId, now: Moment, deadline: Moment) -> Duration {
+        let wait = (deadline.since(now) / 2).min(FULL_DISK_WAIT_MAX);
+        let until = *self.0.lock().entry(group).or_insert(now + wait);
+        until.since(now)
+    }
+
+    /// Records that a group has taken an entry.
+    pub(super) fn end(&self, group: GroupId) {
+        self.0.lock().remove(&group);
+    }
+}
 
 impl LocalExecution<'_> {
     /// Returns the rejection for a failed proposal, or the reply and its index if the command needs no entry.

@@ -32,6 +32,7 @@ use tetrarch_runtime::Backoff;
 
 use super::attempt::{Attempt, AttemptResult};
 use super::forward::{ForwardError, GroupRequest, GroupResponse, StalenessBound, describe};
+use super::full_disk::FullDiskWaits;
 use super::route::{ReplicaRotation, RoutingTable, Target};
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::idempotency::repeats::Version1Write;
@@ -97,6 +98,8 @@ struct RetryLoop<'a> {
     writes: bool,
     /// The index that the session requires.
     session_index: u64,
+    /// Set for one of the many log entries of a request.
+    full_disks: Option<&'a FullDiskWaits>,
 }
 
 /// Executes a request within the deadline of the context. Cancel-safe as `execute_local` is.
@@ -145,6 +148,7 @@ impl<'a> RetryLoop<'a> {
             is_first_refusal: true,
             writes: false,
             session_index: 0,
+            full_disks: None,
         }
     }
 
@@ -247,6 +251,7 @@ impl<'a> RetryLoop<'a> {
         let is_suspected = |node| node != self.coordinator.node && leaders.is_suspected(node);
         let Some(node) = self.rotation.next(likely, entry, is_suspected) else {
             self.end_round(routed, group)?;
+            self.check_full_disk_wait(group)?;
             self.wait(Some(group)).await?;
             self.rotation = ReplicaRotation::default();
             return Ok(None);

@@ -242,3 +242,36 @@ async fn node_that_lacks_restored_operations_answers_503() {
     assert_eq!(has_counter(&lacking).await.unwrap_err().code(), "restoring");
     assert_eq!(add(&lacking, "visits").await.unwrap_err().code(), "restoring");
 }
+
+#[tokio::test(start_paused = true)]
+async fn refused_finish_notes_no_gap_in_the_history() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let run = begin(&service, "default", None).await.unwrap();
+    let before = world.proposals();
+    for (namespaces, reason) in [(1, "not complete"), (2, "taken the restore over")] {
+        let error =
+            service.finish_restore(run, namespaces, &within(&service, 1_000)).await.unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    assert_eq!(world.proposals(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn block_for_full_disks_is_refused_before_its_deadline() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let alias = restore_alias(begin(&service, "default", None).await.unwrap(), "default");
+    (0..1_000).for_each(|_| world.refuse_next(ProposeError::DiskFull));
+    // Each row needs an entry of its own.
+    let value = vec![0; 200_000];
+    let rows = ["a", "b"].map(|key| BlockRow {
+        key: key.as_bytes(),
+        value: &value,
+        ..BlockRow::default()
+    });
+    let context = within(&service, 60_000);
+    let error = service.restore_block(&alias, &rows, &context).await.unwrap_err();
+    assert!(matches!(error.kind, ErrorKind::DiskFull { .. }), "{error}");
+    assert!(service.env().clock.now() < context.deadline);
+}

@@ -251,7 +251,9 @@ impl EntryWriter<'_> {
             batch.route(routes, writes, ops.collect::<Result<_, _>>()?, context)
         };
         let coordinator = &batch.service.coordinator;
-        execute_after(coordinator, context, &router, first, &mut self.lost).await?.proposal_result()
+        execute_after(coordinator, context, &router, first, &mut self.lost, &batch.full_disks)
+            .await?
+            .proposal_result()
     }
 
     /// Adds the results of the first writes, and returns those among them whose keys are locked. The later ones must

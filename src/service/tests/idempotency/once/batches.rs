@@ -121,3 +121,20 @@ async fn ordered_namespace_gets_lines_of_all_kinds_in_their_order() {
     ops[200].step = step("0{k}", Step::Write(WriteOp::Delete.into()));
     assert!(run(&service, ops).await.into_iter().map(|result| result.unwrap().index).is_sorted());
 }
+
+#[tokio::test(start_paused = true)]
+async fn portions_share_one_wait_for_a_full_disk() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let batch = service.batch("default");
+    world.refuse_next(ProposeError::DiskFull);
+    batch.run(puts(0..1, 1), within(&service, 1_000)).await.remove(0).unwrap();
+    (0..1_000).for_each(|_| world.refuse_next(ProposeError::DiskFull));
+    let half = within(&service, 550).deadline;
+    for line in 1..9 {
+        let mut results = batch.run(puts(line..line + 1, 1), within(&service, 1_000)).await;
+        let error = results.remove(0).unwrap_err();
+        assert!(matches!(error.kind, ErrorKind::DiskFull { .. }), "{error}");
+    }
+    assert!(service.env().clock.now() < half, "the paused clock counts only the waits");
+}
