@@ -1,7 +1,7 @@
 //! The writes of an import, and the outcome of each record.
 //!
 //! Promises: each record is counted once, by its outcome. An expired record is not written. When no
-//! node answers, or the namespace does not exist, the remaining records are not sent.
+//! node answers, the cluster takes no writes, or the namespace does not exist, the remaining records are not sent.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use super::omissions::Omissions;
 use super::records::Record;
 use super::{CommandError, print, quote};
 use crate::limits::IMPORT_FAILURES_SHOWN;
-use tetrarch_client::{BatchOp, Client, ClientError, WriteOptions, ops};
+use tetrarch_client::{BatchOp, BatchResult, Client, ClientError, WriteOptions, ops};
 use tetrarch_runtime::{Env, limits};
 use tetrarch_wire::Outcome;
 
@@ -83,6 +83,11 @@ fn is_missing_response(error: &ClientError) -> bool {
     }
 }
 
+/// The reason for which an overloaded node, or one with a full disk, has refused a write.
+fn overload(result: &BatchResult) -> Option<String> {
+    result.detail.clone().filter(|_| result.code.as_deref() == Some("overloaded"))
+}
+
 /// The remaining time to live of a record.
 fn remaining_ttl(record: &Record, now_ms: u64) -> Option<Duration> {
     let remaining = Duration::from_millis(record.expires_at_ms?.saturating_sub(now_ms));
@@ -130,7 +135,8 @@ impl Import {
             BatchOp { op, ..BatchOp::default() }
         };
         let ops: Vec<_> = records.iter().map(put).collect();
-        let answers = of(&self.counts.answers);
+        let (answers, acknowledged) = (of(&self.counts.answers), of(&self.counts.acknowledged));
+        let mut refusal = None;
         let mut results = std::pin::pin!(self.client.batch(&self.ns, stream::iter(ops)));
         let mut batch_error: Option<ClientError> = None;
         for record in records {
@@ -142,6 +148,7 @@ impl Import {
                 Some(Ok(result)) => {
                     add(&self.counts.answers, 1);
                     self.stop_without_namespace(result.code.as_deref());
+                    refusal = refusal.or_else(|| overload(&result));
                     let applied = result.status < 400;
                     let outcome = if applied { Outcome::Applied } else { result.outcome };
                     (outcome, result.detail.unwrap_or_default())
@@ -174,6 +181,17 @@ impl Import {
                 Outcome::Unknown => self.fail_write(&self.counts.unknown, &record, &reason),
                 Outcome::NotApplied => self.fail_write(&self.counts.not_applied, &record, &reason),
             }
+        }
+        self.stop_if_refused(refusal, acknowledged);
+    }
+
+    /// Stops the import after a refusal that lasted until the timeout, unless more than the `acknowledged` records
+    /// from before it are written by now. Each further request would wait as long.
+    fn stop_if_refused(&self, refusal: Option<String>, acknowledged: u64) {
+        if let Some(reason) = refusal.filter(|_| of(&self.counts.acknowledged) == acknowledged) {
+            self.stop(format!(
+                "the import was stopped, since the cluster takes no writes: {reason}"
+            ));
         }
     }
 
@@ -347,4 +365,38 @@ impl Import {
 #[allow(clippy::cast_precision_loss, reason = "a rate for display needs no more digits")]
 pub(super) fn per_second(count: u64, took: Duration) -> f64 {
     count as f64 / took.as_secs_f64().max(1e-9)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tetrarch_client::ClientOptions;
+
+    #[tokio::test]
+    async fn full_disk_stops_an_import_that_makes_no_progress() {
+        let (env, endpoints) = (Env::tokio(), vec!["unused.invalid:1".to_owned()]);
+        let options = ClientOptions { endpoints, timeout: Duration::from_secs(1), pinned: true };
+        let import = Import {
+            client: Client::new(options, &env).unwrap(),
+            ns: String::new(),
+            repeat_unknown: false,
+            counts: Counts::default(),
+            journal: None,
+            journal_error: Mutex::default(),
+            stopped: Mutex::default(),
+            stop: CancellationToken::new(),
+            is_over: CancellationToken::new(),
+            bar: ProgressBar::hidden(),
+            env,
+        };
+        import.acknowledged(b"k", 0);
+        for (code, before, stops) in
+            [("unavailable", 1, false), ("overloaded", 0, false), ("overloaded", 1, true)]
+        {
+            let line = json!({"n": 1, "status": 503, "outcome": "not_applied", "code": code, "detail": "full"});
+            let result: BatchResult = serde_json::from_str(&line.to_string()).unwrap();
+            import.stop_if_refused(overload(&result), before);
+            assert_eq!(import.advice(0, 0, 0).ends_with("takes no writes: full"), stops);
+        }
+    }
 }

@@ -198,7 +198,8 @@ impl Client {
         part: &Range<usize>,
     ) -> Result<Missing, ClientError> {
         let clock = &self.inner.env.clock;
-        let deadline = clock.now() + self.inner.options.timeout;
+        let (began, timeout) = (clock.now(), self.inner.options.timeout);
+        let deadline = began + timeout;
         let (mut backoff, mut unknown_at) = (BACKOFF, BTreeSet::new());
         loop {
             let path = format!("{}/batch", space_path(ns));
@@ -207,7 +208,7 @@ impl Client {
             call.timeout = Some(deadline.since(clock.now()));
             call.has_patch = batch.has_patch(part);
             call.tried_at.clone_from(&batch.tried_at);
-            let answer = self.call(call).await?;
+            let answer = self.call(self.prefer_minimal(call)).await?;
             if answer.is_after_unknown {
                 batch.record_unknown(part);
             }
@@ -227,10 +228,13 @@ impl Client {
             batch.tried_at = batch.is_unsettled(part).then(|| answer.endpoint.clone());
             unknown_at.extend(batch.tried_at.clone());
             let pause = backoff.pause();
-            let late = deadline.since(clock.now()) <= pause;
+            // A try without time for its answer would turn certain refusals into unknown outcomes.
+            let needed = (timeout / 10).min(limits::CLIENT_BATCH_TRY_MIN);
+            let late = deadline.since(clock.now()) <= pause + needed;
             if late || refused.is_some() || !part.clone().any(|at| batch.is_open(at)) {
                 return Ok(refused.map_or(Missing::UNKNOWN, Missing::invalid));
             }
+            self.notify_slow_call(began, batch.cause(part).as_ref());
             tokio::time::sleep(pause).await;
             backoff.grow();
         }
@@ -280,6 +284,12 @@ impl<'a> Attempts<'a> {
     fn is_open(&self, at: usize) -> bool {
         let result = self.results.get(at).and_then(Option::as_ref);
         result.is_none_or(|result| !is_final(result, &self.repeat))
+    }
+
+    /// Returns why a part must be sent again.
+    fn cause(&self, part: &Range<usize>) -> Option<ClientError> {
+        let at = part.clone().find(|at| self.is_open(*at))?;
+        ClientError::of_line(self.results.get(at)?.as_ref()?)
     }
 
     /// Returns the writes of a part that have no final result yet.

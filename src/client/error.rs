@@ -9,7 +9,7 @@ use super::http_client::tls_advice;
 use super::retry::Answer;
 use super::{LogPosition, endpoint};
 use tetrarch_runtime::text::escaped;
-use tetrarch_wire::{Outcome, Problem};
+use tetrarch_wire::{BatchResult, Outcome, Problem};
 
 /// A token has characters that no token has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -101,6 +101,24 @@ pub enum ClientError {
     TimeUp,
 }
 
+/// Returns the problem document for an error that came without one.
+fn problem_of(status: u16, code: &str, detail: &str, outcome: Outcome) -> Problem {
+    Problem {
+        kind: format!("urn:tetrarch:problem:{code}"),
+        title: String::new(),
+        status,
+        detail: detail.to_owned(),
+        code: code.to_owned(),
+        outcome,
+        request_id: String::new(),
+        leader: None,
+        retry_after: None,
+        groups: None,
+        restart: None,
+        holder: None,
+    }
+}
+
 impl ClientError {
     pub(super) fn refused(endpoint: &str, error: &(dyn Error + 'static)) -> Self {
         Self::Unreachable { endpoint: endpoint.to_owned(), reason: reason(error) }
@@ -145,23 +163,19 @@ impl ClientError {
             return Self::Refused { problem: Box::new(problem), place };
         }
         if head && answer.status == 404 {
-            let problem = Problem {
-                kind: "urn:tetrarch:problem:key_not_found".to_owned(),
-                title: "no such key".to_owned(),
-                status: 404,
-                detail: "there is no such key".to_owned(),
-                code: KEY_NOT_FOUND.to_owned(),
-                outcome: Outcome::NotApplied,
-                request_id: String::new(),
-                leader: None,
-                retry_after: None,
-                groups: None,
-                restart: None,
-                holder: None,
-            };
+            let problem =
+                problem_of(404, KEY_NOT_FOUND, "there is no such key", Outcome::NotApplied);
+            let problem = Problem { title: "no such key".to_owned(), ..problem };
             return Self::Refused { problem: Box::new(problem), place };
         }
         Self::Strange { endpoint: answer.endpoint.clone(), status: answer.status }
+    }
+
+    /// Converts the result of a failed operation of a batch.
+    pub(super) fn of_line(line: &BatchResult) -> Option<Self> {
+        let problem =
+            problem_of(line.status, line.code.as_deref()?, line.detail.as_deref()?, line.outcome);
+        Some(Self::Refused { problem: Box::new(problem), place: LogPosition::default() })
     }
 
     /// Whether the request took effect.

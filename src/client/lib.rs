@@ -205,6 +205,7 @@ pub struct Client {
     /// The node from which the endpoints relay.
     relayed_to: Option<u64>,
     scans_snapshots: bool,
+    has_minimal_patches: bool,
 }
 
 #[derive(Debug)]
@@ -326,6 +327,7 @@ impl Client {
             expected: None,
             relayed_to: None,
             scans_snapshots: false,
+            has_minimal_patches: false,
         })
     }
 

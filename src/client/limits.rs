@@ -76,6 +76,9 @@ pub const CLIENT_BATCH_OPS_MAX: usize = 1_024;
 /// Bytes of keys and values after which the client sends a batch request.
 pub const CLIENT_BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Remaining time below which the failed operations of a batch are not sent again; at most a tenth of the timeout.
+pub const CLIENT_BATCH_TRY_MIN: Duration = Duration::from_millis(500);
+
 /// Longest percent-encoded key or name in a path. A longer one is sent in base64, in which the longest
 /// key is shorter than this and fits the 8 KiB that proxies allow for a request line.
 pub const CLIENT_PATH_NAME_BYTES_MAX: usize = 6 * 1024;

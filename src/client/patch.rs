@@ -54,6 +54,17 @@ impl Patch {
 }
 
 impl Client {
+    /// Returns a client whose patches, also in batches, do not ask for the new value. An eventual namespace then
+    /// leaves it out, so that the cost of a patch does not grow with its set or map.
+    #[must_use]
+    pub fn with_minimal_patches(self, has_minimal_patches: bool) -> Self {
+        Self { has_minimal_patches, ..self }
+    }
+
+    pub(super) fn prefer_minimal<'a>(&self, call: Call<'a>) -> Call<'a> {
+        call.header_if("prefer", self.has_minimal_patches.then_some("return=minimal"))
+    }
+
     /// Patches a value on the server.
     ///
     /// # Errors
@@ -108,7 +119,8 @@ impl Client {
         media_type: &str,
     ) -> Result<WriteResponse, ClientError> {
         let call = Call { has_patch: true, ..call }.header("content-type", media_type);
-        let answer = self.call(call).await?;
-        Ok(WriteResponse { value: Some(answer.body.clone()), ..write_response(&answer) })
+        let answer = self.call(self.prefer_minimal(call)).await?;
+        let value = (!self.has_minimal_patches).then(|| answer.body.clone());
+        Ok(WriteResponse { value, ..write_response(&answer) })
     }
 }

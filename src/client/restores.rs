@@ -93,7 +93,7 @@ impl Client {
     pub async fn restore_block(&self, alias: &str, block: Bytes) -> Result<(), ClientError> {
         let path = format!("{NAMESPACES_PATH}/{}/restore/blocks", segment(alias));
         let repeat = if block.is_empty() { Repeat::Free } else { Repeat::IfSure };
-        let call = self.restore_call(Method::POST, path, repeat).body(block);
+        let call = Call::new(Method::POST, path, repeat).body(block);
         self.call(call.header("content-type", "application/octet-stream")).await.map(drop)
     }
 

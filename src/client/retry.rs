@@ -166,7 +166,7 @@ impl Client {
             if is_new && state.is_refused_for(self.policy.refused_for, clock.now()) {
                 return Err(state.give_up());
             }
-            self.notify_slow_call(&state);
+            self.notify_slow_call(state.began, state.cause());
             let hint = state.hint.as_deref();
             let goes_on = hint.is_some_and(|hint| self.may_go_to(hint, clock.now()));
             if !goes_on && !self.pause(&mut state).await {
@@ -187,12 +187,17 @@ impl Client {
     }
 
     /// Reports to the policy's callback that a call takes long, and why.
-    fn notify_slow_call(&self, state: &RetryState) {
-        let (Some(notify), Some(error)) = (self.policy.notify, state.cause()) else { return };
-        let now = self.inner.env.clock.now();
-        if now.since(state.began) < limits::CLIENT_NOTE_AFTER {
-            return;
+    pub(super) fn notify_slow_call(&self, began: Moment, cause: Option<&ClientError>) {
+        let is_slow = self.inner.env.clock.now().since(began) >= limits::CLIENT_NOTE_AFTER;
+        if let Some(error) = cause.filter(|_| is_slow) {
+            self.notify_retry(error);
         }
+    }
+
+    /// Tells the policy's callback why the caller repeats a failed call, unless it was called recently.
+    pub fn notify_retry(&self, error: &ClientError) {
+        let Some(notify) = self.policy.notify else { return };
+        let now = self.inner.env.clock.now();
         let mut last = self.inner.notified_at.lock();
         if last.is_none_or(|last| now.since(last) >= limits::CLIENT_NOTE_EVERY) {
             *last = Some(now);

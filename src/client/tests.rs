@@ -55,6 +55,8 @@ struct Script {
     keys: Arc<Mutex<Vec<Option<String>>>>,
     /// Whether each request had `KV-Tried-Elsewhere`.
     tried_elsewhere: Arc<Mutex<Vec<bool>>>,
+    /// Whether each request had `Prefer: return=minimal`.
+    minimal: Arc<Mutex<Vec<bool>>>,
     view: Arc<Mutex<Option<ClusterView>>>,
     /// The number of requests for the cluster view.
     view_requests: Arc<Mutex<u64>>,
@@ -97,6 +99,10 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
     script.queries.lock().push(request.uri().query().unwrap_or_default().to_owned());
     let key = request.headers().get(IDEMPOTENCY_KEY).map(|key| key.to_str().unwrap().to_owned());
     script.keys.lock().push(key);
+    script
+        .minimal
+        .lock()
+        .push(request.headers().get("prefer").is_some_and(|it| it == "return=minimal"));
     script.tried_elsewhere.lock().push(request.headers().contains_key(wire::KV_TRIED_ELSEWHERE));
     let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
     script.bodies.lock().push(String::from_utf8_lossy(&body).into_owned());

@@ -102,6 +102,7 @@ impl<'a> Blocks<'a> {
                     }
                 }
                 Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
+                    client.notify_retry(&error);
                     (tries, has_failed_try) = (tries + 1, true);
                     self.bytes_max
                         .update(|max| max.min(bytes_max / 2).max(RESTORE_BLOCK_BYTES_MIN));

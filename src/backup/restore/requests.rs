@@ -63,7 +63,10 @@ impl Requests<'_> {
         let (advance, mut tries) = (RestoreAdvance { namespaces }, 1);
         loop {
             match self.client.advance_restore(run, &advance).await {
-                Err(error) if is_transient(&error) && tries < WRITE_TRIES => tries += 1,
+                Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
+                    self.client.notify_retry(&error);
+                    tries += 1;
+                }
                 done => return done.map_err(failed("cannot record the progress".to_owned())),
             }
             tokio::time::sleep(WRITE_PAUSE).await;
@@ -173,7 +176,10 @@ impl Requests<'_> {
         loop {
             match self.client.restore_keys(run, keys).await {
                 Ok(()) => return Ok(tries > 1),
-                Err(error) if is_transient(&error) && tries < WRITE_TRIES => tries += 1,
+                Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
+                    self.client.notify_retry(&error);
+                    tries += 1;
+                }
                 Err(error) => {
                     return Err(failed(format!(
                         "cannot write into the namespace {}",
@@ -291,6 +297,7 @@ impl Requests<'_> {
                 let what = format!("cannot import the namespace {}", name_of(target));
                 return Err(failed(what)(source));
             }
+            self.client.notify_retry(&source);
             tries += 1;
         }
     }

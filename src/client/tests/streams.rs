@@ -224,3 +224,41 @@ async fn unknown_operation_without_key_is_not_retried() {
     assert_eq!((results.len(), results[0].outcome), (1, Outcome::Unknown));
     assert_eq!(script.seen.lock().len(), 1);
 }
+
+#[tokio::test]
+async fn patches_and_batches_are_minimal_only_on_request() {
+    for is_minimal in [false, true] {
+        let (url, script) =
+            serve(vec![Step::Answer(200, "1"), batch_lines(&[(1, 200, "applied")])]).await;
+        let client = client(&[&url], 60_000).with_minimal_patches(is_minimal);
+        let patched = client.patch("e", b"k", &Patch::Add(1.into())).await.unwrap();
+        assert_eq!(patched.value.is_none(), is_minimal);
+        client
+            .batch_once("e", &[BatchOp { op: ops::add(b"k", 1), ..BatchOp::default() }])
+            .await
+            .unwrap();
+        assert_eq!(*script.minimal.lock(), [is_minimal; 2]);
+    }
+}
+
+#[tokio::test]
+async fn refused_batch_says_why_it_waits_and_makes_no_hasty_last_try() {
+    static NOTES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    const FULL: &str =
+        r#"{"n":1,"status":503,"outcome":"not_applied","code":"overloaded","detail":"full"}"#;
+    for (remaining_ms, status, notes) in [(400, 503, 0), (30_000, 201, 1)] {
+        let (url, _) =
+            serve(vec![Step::Answer(200, FULL), batch_lines(&[(1, 201, "applied")])]).await;
+        let (client, clock) = client_with_clock(&[&url]);
+        let notify: fn(&ClientError) = |error| NOTES.lock().push(error.to_string());
+        let client =
+            client.with_retry_policy(RetryPolicy { refused_for: None, notify: Some(notify) });
+        let client = client.with_http_version(HttpVersion::Http1);
+        let ops = [BatchOp { op: ops::put(b"a", b"1"), ..BatchOp::default() }];
+        let pass =
+            async { clock.advance(TIMEOUT.saturating_sub(Duration::from_millis(remaining_ms))) };
+        let (results, ()) = tokio::join!(biased; client.batch_once("e", &ops), pass);
+        assert_eq!(results.unwrap()[0].status, status);
+        assert_eq!(*NOTES.lock(), vec!["full (overloaded, HTTP 503)"; notes]);
+    }
+}
