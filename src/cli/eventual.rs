@@ -5,14 +5,26 @@ use serde_json::json;
 
 use super::key::{KeyArgs, NamespaceArgs};
 use super::{CommandError, print, quote};
-use tetrarch_client::{Patch, from_text};
+use tetrarch_client::{Patch, WriteOptions, from_text};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{Conflict, Duplicate, ReceiptView};
 
 #[derive(Debug, Args)]
-pub(super) struct AddArgs {
+struct ChangeArgs {
     #[command(flatten)]
     target: KeyArgs,
+    /// Eventual namespaces: the number of nodes that must have the write on disk.
+    #[arg(long, value_name = "NODES")]
+    ack: Option<u64>,
+    /// Does not print the new value, which is faster for a large set.
+    #[arg(long)]
+    quiet: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct AddArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
     /// The number to add; a negative number subtracts.
     #[arg(allow_hyphen_values = true)]
     number: String,
@@ -21,7 +33,7 @@ pub(super) struct AddArgs {
 #[derive(Debug, Args)]
 pub(super) struct ElementArgs {
     #[command(flatten)]
-    target: KeyArgs,
+    change: ChangeArgs,
     /// The elements.
     #[arg(required = true, allow_negative_numbers = true)]
     elements: Vec<String>,
@@ -85,31 +97,32 @@ pub(super) enum LossCommand {
 /// `kv add`.
 pub(super) async fn add(args: AddArgs, env: &Env) -> Result<(), CommandError> {
     // The number stays text, since JSON parsers round long numbers.
-    change(&args.target, &Patch::Add(json!(args.number)), env).await
+    change(&args.change, &Patch::Add(json!(args.number)), env).await
 }
 
 /// `kv set-add`.
 pub(super) async fn set_add(args: ElementArgs, env: &Env) -> Result<(), CommandError> {
-    change(&args.target, &Patch::SetEdit { add: args.elements, remove: Vec::new() }, env).await
+    change(&args.change, &Patch::SetEdit { add: args.elements, remove: Vec::new() }, env).await
 }
 
 /// `kv set-remove`.
 pub(super) async fn set_remove(args: ElementArgs, env: &Env) -> Result<(), CommandError> {
-    change(&args.target, &Patch::SetEdit { add: Vec::new(), remove: args.elements }, env).await
+    change(&args.change, &Patch::SetEdit { add: Vec::new(), remove: args.elements }, env).await
 }
 
-async fn change(target: &KeyArgs, patch: &Patch, env: &Env) -> Result<(), CommandError> {
-    let (namespace, key) = (&target.namespace, target.bytes()?);
-    let response = namespace.connection.client(env)?.patch(&namespace.ns, &key, patch).await;
+async fn change(args: &ChangeArgs, patch: &Patch, env: &Env) -> Result<(), CommandError> {
+    let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
+    let client = namespace.connection.client(env)?.with_minimal_patches(args.quiet);
+    let options = WriteOptions { ack: args.ack, ..WriteOptions::default() };
+    let response = client.patch_with(&namespace.ns, &key, patch, &options).await;
     let response = response.map_err(|error| CommandError::write(&error))?;
-    let value = response.value.unwrap_or_default();
+    let value = response.value.as_deref().map(String::from_utf8_lossy);
     if namespace.json {
-        let value = String::from_utf8_lossy(&value);
         print::json(
             &json!({"value": value, "receipt": response.receipt, "replayed": response.replayed}),
         );
-    } else {
-        print::line(String::from_utf8_lossy(&value));
+    } else if let Some(value) = value {
+        print::line(value);
     }
     Ok(())
 }

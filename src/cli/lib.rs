@@ -358,6 +358,7 @@ mod tests {
             "tetrarch kv scan --prefix a/ --reverse --limit 5 --keys-only --delimiter / --json",
             "tetrarch kv watch --prefix a --since start --initial --prev --kinds put,delete",
             "tetrarch kv add --ns visits home -5",
+            "tetrarch kv add --ns visits home -5 --ack 2 --quiet",
             "tetrarch kv set-add --ns members club ada bob",
             "tetrarch kv set-remove --ns members club ada",
             "tetrarch kv put --ns notes --context AQ --ack 2 k v",

@@ -115,9 +115,10 @@ fn batch_op(text: &str) -> Result<BatchOp, String> {
 }
 
 pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError> {
+    let prints_all = args.namespace.json && !args.quiet;
     let input = text_lines(open(&args.file)?)
         .map_err(|error| CommandError::file("read", &args.file, &error))?;
-    let client = args.namespace.connection.client(env)?;
+    let client = args.namespace.connection.client(env)?.with_minimal_patches(!prints_all);
     let bad = std::sync::Arc::new(parking_lot::Mutex::new(None));
     let input_error = std::sync::Arc::clone(&bad);
     let lines = (1_u64..).zip(input).map_while(move |(number, line)| {
@@ -149,7 +150,7 @@ pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError
             result.code.as_deref() == Some("result_not_kept") && result.outcome == Outcome::Applied;
         failed += u64::from(is_bad && !lacks_result);
         unknown += u64::from(is_bad && result.outcome == Outcome::Unknown);
-        if is_bad || (args.namespace.json && !args.quiet) {
+        if is_bad || prints_all {
             bar.suspend(|| print::json(&json!(result)));
         }
     }
