@@ -83,13 +83,13 @@ async fn fill(cluster: &Cluster) {
     let file = input.path().join("input.tsv");
     std::fs::write(&file, lines).unwrap();
     let file = file.display().to_string();
-    // The concurrent batches take a debug build 0.2 s of CPU: more than a busy machine grants in the default timeout.
+    // Eight batches at a time take a debug build more CPU than a busy machine grants within the timeout of a try.
     run(&[
         "kv",
         "import",
         "--ns=orders",
         "--format=tsv",
-        "--timeout=30s",
+        "--concurrency=1",
         "--endpoint",
         &at,
         &file,
