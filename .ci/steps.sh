@@ -61,8 +61,3 @@ install_nextest() {
     cargo install --locked --root "$tools/usr" cargo-nextest
   fi
 }
-
-# named_test TARGET NAME: runs one ignored test. It fails if there is no such test.
-named_test() {
-  cargo nextest run --workspace --locked --test "$1" --run-ignored only --no-tests fail -E "test(=$2)"
-}
