@@ -33,12 +33,17 @@ if [ ! -x "$binary" ]; then
   for part in openraft-rt openraft-macros; do
     (cd "$source" && cargo update "$part" --precise "$raft" >&2)
   done
+  # An empty test, in a package with few dependencies: one in the root would compile the S3 server of the tests again.
+  package=$source/src/runtime
+  [ -e "$package/Cargo.toml" ] || package=$source
+  echo '//! Empty.' >"$package/empty.rs"
+  printf '\n[[test]]\nname = "empty"\npath = "empty.rs"\n' >>"$package/Cargo.toml"
   # The build uses the dependencies that `cargo test --workspace` has built here: it has their directory, profiles
   # and configuration, and `--test` selects their features. The wrapper changes only the file names of the commit's
   # own packages, so that they replace nothing.
   (cd "$source" && CARGO_BUILD_BUILD_DIR=$root/target CARGO_TARGET_DIR=$source/target RUSTC_WORKSPACE_WRAPPER=env \
     CARGO_INCREMENTAL=0 cargo build --config "$root/.cargo/config.toml" --profile test --workspace \
-    --bin tetrarch --test tidy >&2)
+    --bin tetrarch --test empty >&2)
   cp "$source/target/debug/tetrarch" "$binary.new"
   mv "$binary.new" "$binary"
 fi
