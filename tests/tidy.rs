@@ -220,6 +220,9 @@ fn code_of(text: &str) -> String {
 }
 
 fn code_of_line(line: &str) -> String {
+    if !line.contains('"') && !line.contains('/') {
+        return line.to_owned();
+    }
     let mut code = String::new();
     let mut chars = line.chars().peekable();
     let mut in_string = false;

@@ -11,12 +11,12 @@ umask 022
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 
-binary='' out=$root/target/packages level=9 builders=(buildah podman docker)
+binary='' out=$root/target/packages level=9 deb_level=9 builders=(buildah podman docker)
 while [ $# -gt 0 ]; do
   case $1 in
   --binary) binary=$(realpath "$2") && shift 2 ;;
   --out) out=$(realpath -m "$2") && shift 2 ;;
-  --quick) level=1 builders=() && shift ;;
+  --quick) level=1 deb_level=0 builders=() && shift ;;
   *) sed -n '2,8s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
   esac
 done
@@ -135,7 +135,7 @@ Description: replicated key-value store over HTTP
 CONTROL
   chmod -R u=rwX,go=rX "$deb"
   file=$out/tetrarch_${version}_$architecture.deb
-  dpkg-deb --root-owner-group -Zgzip -z$level --build "$deb" "$file" >/dev/null
+  dpkg-deb --root-owner-group -Zgzip -z$deb_level --build "$deb" "$file" >/dev/null
   echo "$file"
 else
   echo "no Debian package: dpkg-deb is missing" >&2

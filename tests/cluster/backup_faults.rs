@@ -34,7 +34,8 @@ async fn filled() -> Cluster {
     let options = ClientOptions { endpoints, timeout: Duration::from_secs(30), pinned: false };
     let client = Client::new(options, &Env::system()).unwrap();
     for n in 0..KEYS {
-        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| rng.u8(..)).collect();
+        let mut value = vec![0_u8; VALUE_BYTES];
+        rng.fill(&mut value);
         client.put("default", format!("k/{n}").as_bytes(), value.into()).await.unwrap();
     }
     cluster

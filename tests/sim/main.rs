@@ -99,7 +99,8 @@ fn one_seed_with_all_features_keeps_all_guarantees() {
             && plan.ids().len() == 3
             && plan.lasts.as_secs() < 10
     };
-    let total = check_seeds(Mix::Swarm, seeds(u64::MAX).filter(is_small_and_complete).take(1));
+    let candidates = seeds(u64::MAX).filter(|seed| swarm::draw::may_have_all_features(*seed));
+    let total = check_seeds(Mix::Swarm, candidates.filter(is_small_and_complete).take(1));
     assert!(!total.coverage.0.is_empty(), "no feature has met a fault");
 }
 

@@ -62,8 +62,9 @@ fn links(page: &str) -> Vec<String> {
 
 /// Returns the pages of the manual that a source file names, except in URLs.
 fn named_pages(text: &str) -> Vec<String> {
-    let words = text.split(|c: char| !c.is_alphanumeric() && !"-_./#:".contains(c));
-    words
+    text.lines()
+        .filter(|line| line.contains('/') && line.contains("docs/"))
+        .flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && !"-_./#:".contains(c)))
         .filter(|word| !word.contains("://"))
         .filter_map(|word| word.get(word.find("docs/")?..))
         .map(|page| page.split(':').next().unwrap_or(page).trim_end_matches('.'))

@@ -17,25 +17,45 @@ const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
 /// The feature that stops the writes of all others for a while, and so is drawn less often.
 const FULL_DISKS: &str = "full_disks";
 
+/// The features that [`plan`] draws last, each by a rule of its own.
+const DRAWN_LAST: &[&str] =
+    &[FULL_DISKS, access::NAME, SITES, HOT_KEYS, ETCD_LARGE, BATCHES, LARGE_KEYS];
+
+/// The first draws of a seed, which cost much less than its plan.
+struct FirstDraws {
+    rng: Rng,
+    /// The probability of a feature.
+    share: f64,
+    other_seed: u64,
+    features: Vec<&'static str>,
+}
+
+impl FirstDraws {
+    fn of(seed: u64) -> Self {
+        let mut rng = Rng::with_seed(seed ^ 0x5a4a_0000_0000);
+        let share = *pick(&mut rng, &[0.3, 0.5, 0.8]);
+        let other_seed = rng.u64(..);
+        let all = features::ALL.iter().map(|it| it.0);
+        let features = all.filter(|it| !DRAWN_LAST.contains(it) && rng.f64() < share).collect();
+        Self { rng, share, other_seed, features }
+    }
+}
+
+/// Returns false for most seeds whose plan lacks a feature, without drawing the plan.
+pub fn may_have_all_features(seed: u64) -> bool {
+    FirstDraws::of(seed).features.len() + DRAWN_LAST.len() == features::ALL.len()
+}
+
 /// Returns the plan of a seed.
 pub fn plan(seed: u64) -> Plan {
-    let mut rng = Rng::with_seed(seed ^ 0x5a4a_0000_0000);
+    let FirstDraws { mut rng, share, other_seed, features } = FirstDraws::of(seed);
     let ms = Duration::from_millis;
-    let share = *pick(&mut rng, &[0.3, 0.5, 0.8]);
     // Few nodes, clients, heartbeats and syncs leave the processor to the features.
-    let smaller = min_by_key(Plan::of(seed), Plan::of(rng.u64(..)), |plan| plan.nodes);
+    let smaller = min_by_key(Plan::of(seed), Plan::of(other_seed), |plan| plan.nodes);
     let mut plan = Plan {
         seed,
         mix: Mix::Swarm,
-        features: features::ALL
-            .iter()
-            .map(|it| it.0)
-            .filter(|it| {
-                ![FULL_DISKS, access::NAME, SITES, HOT_KEYS, ETCD_LARGE, BATCHES, LARGE_KEYS]
-                    .contains(it)
-                    && rng.f64() < share
-            })
-            .collect(),
+        features,
         heartbeat: ms(*pick(&mut rng, &[150, 300])),
         quiesce: pick(&mut rng, &[Some(100), Some(400), Some(2_000), None]).map(ms),
         segment_bytes: *pick(&mut rng, &[128 << 10, 512 << 10]),

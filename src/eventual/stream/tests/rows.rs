@@ -230,7 +230,9 @@ fn records_of_losses_that_a_state_sync_left_out_are_repaired() {
         // Only repairs can bring the records: the vectors are equal from the start.
         assert_eq!(lost(&world, 4).await, []);
         world.network.heal_all();
-        let has_all = |node| world.shard(node).digest().losses == world.shard(1).digest().losses;
+        // `digest` would hash all buckets at each poll.
+        let losses = |node: u64| world.shard(node).inner.live.read().digests.losses.clone();
+        let has_all = |node| losses(node) == losses(1);
         until("all nodes have the records", || (2..=5).all(has_all)).await;
         until("no alarm", || world.runs().all(|run| run.streams.diverged().is_empty())).await;
         world.converge().await;

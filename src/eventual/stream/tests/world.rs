@@ -344,9 +344,10 @@ impl World {
     }
 
     fn is_equal(&self) -> bool {
-        let digests: Vec<_> =
-            self.runs().map(|run| run.shards.get(SPACE).unwrap().digest()).collect();
-        digests.iter().all(|digest| digest.settled && digest.vector == digests[0].vector)
+        let shards: Vec<_> = self.runs().map(|run| run.shards.get(SPACE).unwrap()).collect();
+        // The vectors come first, since a digest hashes all buckets.
+        shards.iter().all(|shard| shard.vector() == shards[0].vector())
+            && shards.iter().all(|shard| shard.digest().settled)
     }
 
     /// Waits until all nodes have the same operations, and checks that their rows are equal.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::expected::Expected;
-use super::{Entry, FlushCallback, Log, SimDisk, log_id, open, try_open};
+use super::{Entry, FlushCallback, Log, SimDisk, log_id, open, repeated, try_open};
 
 const GROUPS: u64 = 4;
 
@@ -68,7 +68,7 @@ impl Workload {
 
     fn bytes(&mut self, len: usize) -> Bytes {
         self.stamp += 1;
-        Bytes::from(self.stamp.to_le_bytes().into_iter().cycle().take(len).collect::<Vec<u8>>())
+        repeated(self.stamp, len)
     }
 
     fn defer(&mut self, key: u64, value: Option<Bytes>) {

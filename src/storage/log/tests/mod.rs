@@ -28,6 +28,13 @@ use tetrarch_runtime::{Env, Moment, Rng};
 
 type Outcomes = Arc<Mutex<Vec<(u64, bool)>>>;
 
+/// Returns `len` bytes that repeat a number.
+fn repeated(number: u64, len: usize) -> Bytes {
+    let mut bytes = number.to_le_bytes().repeat(len.div_ceil(size_of::<u64>()));
+    bytes.truncate(len);
+    bytes.into()
+}
+
 fn options() -> LogOptions {
     LogOptions {
         segment_bytes: 16 * 1024,

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::expected::Expected;
-use super::{Entry, GroupIndex, Log, LogIndex, SimDisk, log_id, no_callback, open, options};
+use super::{
+    Entry, GroupIndex, Log, LogIndex, SimDisk, log_id, no_callback, open, options, repeated,
+};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -85,8 +87,7 @@ impl Run {
 
     fn stamp(&mut self, bytes: usize) -> Bytes {
         self.stamp += 1;
-        let stamp = self.stamp.to_le_bytes();
-        Bytes::from(stamp.iter().copied().cycle().take(bytes).collect::<Vec<u8>>())
+        repeated(self.stamp, bytes)
     }
 
     fn append(&mut self, group: u64, count: u64, bytes: usize) {

@@ -1,10 +1,11 @@
 //! History files that leave long values in the log: their content, their space, crashes and damage.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::fixture::{applied, send};
 use super::increments::{flip, incremental, open_with};
@@ -26,12 +27,17 @@ const ENTRY_BYTES: u64 = 2 * VALUE_BYTES as u64;
 
 /// Returns the two values of an entry.
 fn values(group: u64, index: u64) -> [Vec<u8>; 2] {
-    let mut rng = fastrand::Rng::with_seed(group << 32 | index);
-    [(); 2].map(|()| {
-        let mut value = vec![0; VALUE_BYTES];
-        rng.fill(&mut value);
-        value
-    })
+    // Drawing them again for each check would take most of the time of these tests.
+    static DRAWN: Mutex<BTreeMap<u64, [Vec<u8>; 2]>> = Mutex::new(BTreeMap::new());
+    let draw = |seed: &u64| {
+        let mut rng = fastrand::Rng::with_seed(*seed);
+        [(); 2].map(|()| {
+            let mut value = vec![0; VALUE_BYTES];
+            rng.fill(&mut value);
+            value
+        })
+    };
+    DRAWN.lock().entry(group << 32 | index).or_insert_with_key(draw).clone()
 }
 
 /// Returns the two rows that an entry writes. Some differ from the value in the log, as after a patch.
