@@ -5,11 +5,10 @@
 //! time that its lease and its request have left. A client that renews alone does not wait. The wait also ends when
 //! renewals stop arriving, as they do when all clients wait for their replies.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{
     PROPOSAL_QUEUE_BATCH_ENTRIES_MAX, RENEWAL_ALONE_BATCHES, RENEWAL_BATCH_ENTRIES,
@@ -70,21 +69,11 @@ impl RenewalPace {
         }
         let mut arrived = Instant::now();
         let mut due = arrived + wait;
-        // Postponing a timer costs less than a new one for each arrival.
-        let mut timer = pin!(sleep_until(due));
         while arrived < due && batch.len() < RENEWAL_BATCH_ENTRIES {
             let known = batch.len();
             let silence = RENEWAL_SILENCE_MIN.max(self.gap * RENEWAL_SILENCE_GAPS);
             let more = waiting.recv_many(batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX - known);
-            timer.as_mut().reset(due.min(arrived + silence));
-            let received = tokio::select! {
-                biased;
-                received = more => received,
-                () = &mut timer => 0,
-            };
-            if received == 0 {
-                break;
-            }
+            let Ok(1..) = timeout_at(due.min(arrived + silence), more).await else { break };
             let Some(wait) = shortest(batch, known) else { return };
             let now = Instant::now();
             self.gap =

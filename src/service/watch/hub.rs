@@ -42,7 +42,7 @@ use super::change_buffer::ChangeBuffer;
 use super::confirmation::Confirmation;
 use super::follower::follow;
 use super::index::WatchIndex;
-use super::limits::{WATCH_TICK_TOGETHER, WATCH_UNCONFIRMED_BEATS, WATCH_UNCONFIRMED_MAX};
+use super::limits::{WATCH_UNCONFIRMED_BEATS, WATCH_UNCONFIRMED_MAX};
 use super::memory::{WatchMemory, WatchReservation, WatchShare};
 use super::position::Position;
 
@@ -192,8 +192,7 @@ impl WatchHub {
 
     /// Returns the receiver of bookmarks for a watch.
     pub(super) fn ticks(&self, id: u64) -> watch::Receiver<Option<Arc<IdleBookmark>>> {
-        let phase =
-            usize::try_from(id / WATCH_TICK_TOGETHER % self.ticks.len() as u64).unwrap_or(0);
+        let phase = usize::try_from(id % self.ticks.len() as u64).unwrap_or(0);
         let sender = self.ticks.get(phase).expect("a remainder is below the number of phases");
         sender.subscribe()
     }

@@ -36,6 +36,3 @@ pub(super) const WATCH_PACE_PER_WATCH: Duration = Duration::from_micros(50);
 
 /// The longest such time.
 pub(super) const WATCH_PACE_MAX: Duration = Duration::from_millis(25);
-
-/// So many successive watches get their bookmarks together: the first writes after a pause cost the most.
-pub(super) const WATCH_TICK_TOGETHER: u64 = 128;
