@@ -78,6 +78,12 @@ fn members_of(script: &Script) -> Response {
     (header, axum::Json(wire::MembersView { cluster, epoch, addresses })).into_response()
 }
 
+fn problem_text(status: u16, code: &str, outcome: &str) -> String {
+    serde_json::json!({"type": "t", "title": "t", "status": status, "detail": "as scripted",
+        "code": code, "outcome": outcome, "request_id": "r"})
+    .to_string()
+}
+
 async fn answer(State(script): State<Script>, request: Request) -> Response {
     let path = request.uri().path().to_owned();
     *script.with_token.lock() += u64::from(request.headers().contains_key("authorization"));
@@ -99,31 +105,24 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
     script.queries.lock().push(request.uri().query().unwrap_or_default().to_owned());
     let key = request.headers().get(IDEMPOTENCY_KEY).map(|key| key.to_str().unwrap().to_owned());
     script.keys.lock().push(key);
-    script
-        .minimal
-        .lock()
-        .push(request.headers().get("prefer").is_some_and(|it| it == "return=minimal"));
+    let is_minimal = request.headers().get("prefer").is_some_and(|it| it == "return=minimal");
+    script.minimal.lock().push(is_minimal);
     script.tried_elsewhere.lock().push(request.headers().contains_key(wire::KV_TRIED_ELSEWHERE));
     let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
     script.bodies.lock().push(String::from_utf8_lossy(&body).into_owned());
     let step = script.steps.lock().pop_front();
-    let problem = |status: u16, code: &str, outcome: &str| {
-        serde_json::json!({"type": "t", "title": "t", "status": status, "detail": "as scripted",
-            "code": code, "outcome": outcome, "request_id": "r"})
-        .to_string()
-    };
     let response = Response::builder();
     match step.expect("the script has a step for every request") {
         Step::Answer(status, body) => response.status(status).body(body.into()).unwrap(),
         Step::Replayed(body) => response.header(KV_REPLAYED, "?1").body(body.into()).unwrap(),
         Step::Problem(status, code, outcome) => {
-            response.status(status).body(problem(status, code, outcome).into()).unwrap()
+            response.status(status).body(problem_text(status, code, outcome).into()).unwrap()
         }
         Step::Hint(leader) => response
             .status(503)
             .header(KV_LEADER, leader)
             .header(KV_GROUP, "3")
-            .body(problem(503, "not_leader", "not_applied").into())
+            .body(problem_text(503, "not_leader", "not_applied").into())
             .unwrap(),
         Step::FollowsWriters(leader) => response
             .header(KV_LEADER, leader)
@@ -137,7 +136,7 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
         Step::Later(seconds) => response
             .status(503)
             .header("retry-after", seconds)
-            .body(problem(503, "overloaded", "not_applied").into())
+            .body(problem_text(503, "overloaded", "not_applied").into())
             .unwrap(),
         Step::Lines(lines, cut) => {
             let lines = lines.into_iter().map(|line| Ok(Bytes::from(line + "\n")));
