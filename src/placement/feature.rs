@@ -94,6 +94,10 @@ pub enum Feature {
     RestoreBlocks,
     /// Log entries with many writes, each of which has its own idempotency key.
     KeyedBatches,
+    /// Marks in the history, which link the parts of a transaction across groups.
+    Marks,
+    /// The condition of a transaction that a lock is held with a fencing token.
+    LockConditions,
 }
 
 impl Feature {
@@ -134,6 +138,8 @@ impl Feature {
             | Self::ForwardBatches
             | Self::TxnBatches
             | Self::KeyedBatches
+            | Self::Marks
+            | Self::LockConditions
             | Self::FirstPages
             | Self::RestoreBlocks
             | Self::TrackedRemovals => 4,

@@ -5,6 +5,10 @@
 
 use bytes::Bytes;
 
+/// The lowest kind of change that is a mark: a note in the history about its log entry, which changes no row. Its
+/// content takes the place of the previous value.
+pub const MARK_KIND_MIN: u8 = 0x80;
+
 /// One change to a group's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
@@ -30,5 +34,10 @@ impl Effect {
     /// Creates a change that the history does not record.
     pub const fn plain(key: Bytes, value: Option<Bytes>) -> Self {
         Self { key, value, history: None }
+    }
+
+    /// Returns whether this is a mark; see [`MARK_KIND_MIN`].
+    pub fn is_mark(&self) -> bool {
+        self.history.as_ref().is_some_and(|recorded| recorded.change_kind >= MARK_KIND_MIN)
     }
 }

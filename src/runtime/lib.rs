@@ -37,7 +37,7 @@ use std::sync::Arc;
 pub use backoff::Backoff;
 pub use clock::{Clock, Moment};
 pub use directory_lock::DirectoryLock;
-pub use effect::{Effect, Recorded};
+pub use effect::{Effect, MARK_KIND_MIN, Recorded};
 pub use error_chain::causes;
 pub use progress::Progress;
 pub use rng::Rng;

@@ -78,6 +78,7 @@ impl Applying<'_> {
     /// Applies the changes of the entry `index`; they become visible when the closure returns.
     /// Changes with a `history` are recorded in the group's history. Keys and values may be kept
     /// without a copy, so they should own their memory and not be part of a larger buffer.
+    /// A mark is only recorded.
     ///
     /// # Panics
     ///
@@ -90,13 +91,18 @@ impl Applying<'_> {
             self.layers.index()
         );
         let (before, mut bytes) = (self.layers.active.bytes(), 0);
-        for Effect { key, value, history: recorded } in effects {
+        for effect in effects {
+            let is_row = !effect.is_mark();
+            let Effect { key, value, history: recorded } = effect;
+            assert!(is_row || value.is_none(), "a mark has no new value");
             assert!(
                 key.first().is_none_or(|first| *first < HISTORY),
                 "keys from {HISTORY:#x} on are reserved for the history in checkpoints"
             );
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            self.layers.correct_digests(&*self.inner.engine, self.group, &key, value.as_ref());
+            if is_row {
+                self.layers.correct_digests(&*self.inner.engine, self.group, &key, value.as_ref());
+            }
             if value.is_some() {
                 self.layers.empty_ranges.get_mut().split_at(&key);
             }
@@ -106,7 +112,9 @@ impl Applying<'_> {
                 let change = Change { index, seq, key, before, after: value, change_kind };
                 let spare = || self.inner.stored_chunks.take_block();
                 self.layers.history.record(&change, is_shared, &spare);
-                self.layers.active.put(change.key, change.after);
+                if is_row {
+                    self.layers.active.put(change.key, change.after);
+                }
             } else {
                 self.layers.active.put(key, value);
             }

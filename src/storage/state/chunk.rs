@@ -13,6 +13,7 @@ use super::history::{Change, ReplacedBytes, add_replaced, partition_of};
 use super::history_format::Position;
 use crate::limits::{HISTORY_BLOCK_BYTES, HISTORY_CHANGE_OVERHEAD, HISTORY_COPIED_BYTES_MAX};
 use crate::window::Window;
+use tetrarch_runtime::MARK_KIND_MIN;
 
 /// Short keys and values, at most [`HISTORY_BLOCK_BYTES`] of them.
 pub(super) type Block = Vec<u8>;
@@ -27,7 +28,7 @@ pub(super) struct Chunk {
     pub(super) row_bytes: usize,
     /// The bytes of the old values that an earlier change has too.
     pub(super) shared_bytes: usize,
-    /// Numbers of the changes, sorted by key, then by age; computed at the first use.
+    /// Numbers of the changes but the marks, sorted by key, then by age; computed at the first use.
     by_key: OnceLock<Vec<u32>>,
     /// Computed at the first use as well.
     replaced: OnceLock<ReplacedBytes>,
@@ -147,13 +148,14 @@ impl Chunk {
         self.by_key.get_or_init(|| {
             let count = u32::try_from(self.len()).unwrap_or(u32::MAX);
             let mut numbers: Vec<u32> = (0..count).collect();
+            numbers.retain(|number| !self.change(*number).is_some_and(ChangeRef::is_mark));
             // The sort is stable, so changes of one key stay in order.
             numbers.sort_by_key(|number| self.change(*number).map(ChangeRef::key));
             numbers
         })
     }
 
-    /// Returns the changes of the window, by key in its direction; those of one key in any order.
+    /// Returns the changes of the window but the marks, by key in its direction; those of one key in any order.
     pub(super) fn within<'a>(
         &'a self,
         window: &Window,
@@ -190,6 +192,10 @@ impl<'a> ChangeRef<'a> {
 
     pub(super) const fn change_kind(self) -> u8 {
         self.record.change_kind
+    }
+
+    pub(super) const fn is_mark(self) -> bool {
+        self.record.change_kind >= MARK_KIND_MIN
     }
 
     pub(super) fn key(self) -> &'a [u8] {

@@ -29,6 +29,7 @@ use crate::limits::{
     HISTORY_PARTITION_BYTES, PAGE_CHANGES_BYTES_MAX,
 };
 use crate::window::Window;
+use tetrarch_runtime::MARK_KIND_MIN;
 
 /// A recorded change of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +49,11 @@ pub struct Change {
 }
 
 impl Change {
+    /// Returns whether this is a mark, and no change of a row; see [`MARK_KIND_MIN`].
+    pub const fn is_mark(&self) -> bool {
+        self.change_kind >= MARK_KIND_MIN
+    }
+
     /// Returns the bytes of key and values.
     pub(super) fn row_bytes(&self) -> usize {
         let len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);

@@ -98,7 +98,7 @@ fn write_changes(
 }
 
 /// Writes the rows that lead from keys to their changes. Returns for each change the number of the previous one of
-/// its key. With these chains only the keys need a sort, and not the changes.
+/// its key. With these chains only the keys need a sort, and not the changes. Marks get no such row.
 #[allow(clippy::indexing_slicing, reason = "the numbers are those of `changes`")]
 fn write_keys(
     writer: &mut Writer,
@@ -106,7 +106,9 @@ fn write_keys(
 ) -> Result<Vec<Option<u32>>, StorageError> {
     let mut newest = IndexMap::with_hasher(RandomState::new());
     let numbered = changes.iter().zip(0u32..);
-    let earlier: Vec<_> = numbered.map(|(it, number)| newest.insert(it.key(), number)).collect();
+    let earlier: Vec<_> = numbered
+        .map(|(it, number)| if it.is_mark() { None } else { newest.insert(it.key(), number) })
+        .collect();
     let mut keys: Vec<_> =
         newest.into_iter().map(|(key, last)| (long_key_head(key), key, last)).collect();
     keys.sort_unstable();

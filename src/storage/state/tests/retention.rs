@@ -125,6 +125,36 @@ fn one_partition_does_not_end_the_history_of_another() {
 }
 
 #[test]
+fn a_mark_is_a_change_but_no_row_in_memory_and_in_files() {
+    let disk = SimDisk::new();
+    let state = open(&disk);
+    write(&state, LONG, 10);
+    state.checkpoint(1).unwrap();
+    let last = crate::limits::HISTORY_CHUNK_CHANGES as u64 + 2;
+    let marked = state.apply(1, |applying| {
+        for index in 2..=last {
+            let change_kind = tetrarch_runtime::MARK_KIND_MIN;
+            let history = Some(Recorded { before: Some("content".into()), change_kind });
+            applying.put_effects(index, [Effect { key: LONG.into(), value: None, history }]);
+        }
+        applying.set_applied(applied(last));
+        Ok(())
+    });
+    marked.unwrap();
+    let check = |state: &State| {
+        assert_eq!(indexes(state, LONG, 0), Ok((1..=last).collect()));
+        assert_eq!(value_at(state, 1, LONG.as_bytes(), 1).unwrap(), None);
+    };
+    check(&state);
+    // This file has only marks.
+    state.checkpoint(1).unwrap();
+    check(&state);
+    drop(state);
+    disk.power_cut(1);
+    check(&open(&disk));
+}
+
+#[test]
 fn replaced_bytes_count_until_they_expire() {
     let state = open(&SimDisk::new());
     let replaced = |state: &State| {
