@@ -23,6 +23,7 @@ pub mod lease_clock;
 pub mod limits;
 pub mod load;
 pub mod lock;
+pub mod mark;
 mod min_format;
 pub mod number;
 pub mod op;

@@ -9,6 +9,7 @@ use super::command::{Action, Command};
 use super::etcd::EtcdOp;
 use super::op::{KeyExpiry, LeaseOp, RowTest, Txn, WriteOp};
 use super::reshard::{MovedRow, Reshard};
+use super::transaction::Settle;
 
 impl Command {
     /// Returns the first format of the catalog in which every node can apply the command. A change of the
@@ -19,6 +20,7 @@ impl Command {
             Self::Request(request) => request.action.min_format(),
             Self::RequestV2(asked) if asked.rules.has_lease_reserve => 4,
             Self::RequestV2(asked) => asked.request.action.min_format().max(3),
+            Self::Settle(Settle::Finish { outcome, .. }) if outcome.decided_at.is_some() => 4,
             Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
             Self::IndexTtls(_) | Self::HistoryGap => 4,
             Self::Reshard(step) => step.min_format(),

@@ -26,6 +26,7 @@ use crate::codec::{self, CodecError, IntoShared};
 use crate::command::{Action, Command, Request, RequestV2, ScopedIdempotencyKey};
 use crate::id::{NamespaceId, NodeId, Slot};
 use crate::lease::LeaseId;
+use crate::mark::Committed;
 use crate::op::{KeyExpiry, KeyOp, LeaseOp, NamespaceSpec, Txn, TxnOp};
 use crate::rejection::WriteRejection;
 use tetrarch_runtime::planted::{self, Bug};
@@ -134,8 +135,8 @@ pub enum Settle {
         id: TxnId,
         /// The index of the intent that the decision names.
         intent: u64,
-        /// Whether the branch is `then`.
-        succeeded: bool,
+        /// What the home has decided.
+        outcome: Committed,
     },
     /// At a participant: removes the intent of a transaction that will never commit.
     Release(TxnId),
@@ -176,8 +177,8 @@ pub struct Decision {
     pub id: TxnId,
     /// The node that coordinates it.
     pub coordinator: NodeId,
-    /// Whether the branch is `then`.
-    pub succeeded: bool,
+    /// Its branch, and the entry that has decided it.
+    pub outcome: Committed,
     /// A slot of each participant, and the index of its intent.
     pub intents: Vec<(Slot, u64)>,
 }

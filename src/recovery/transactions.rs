@@ -65,7 +65,7 @@ impl OpenTransactions {
             let is_named = |(slot, at): &(Slot, u64)| {
                 *at == intent && catalog.group_of(*slot) == Some(rows.group)
             };
-            decision.intents.iter().any(is_named).then_some(decision.succeeded)
+            decision.intents.iter().any(is_named).then_some(decision.outcome.succeeded)
         };
         settle_all(&rows, index, branch_of).map_err(invalid)
     }

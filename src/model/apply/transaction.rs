@@ -5,6 +5,7 @@
 //! limits of leases, which can be exceeded by what is prepared at one time.
 
 pub(super) mod batch;
+mod marks;
 
 use bytes::Bytes;
 
@@ -15,6 +16,7 @@ use crate::codec;
 use crate::command::{Action, Command, Request, RequestV2};
 use crate::lease::{LeaseId, LeaseRow};
 use crate::limits::{ABORTS_KEPT, DECISIONS_MAX, INTENTS_MAX, LOCKED_KEYS_MAX, RESULT_BYTES_MAX};
+use crate::mark::Committed;
 use crate::op::{NamespaceSpec, TxnOp, WriteOp};
 use crate::patch::Budget;
 use crate::rejection::WriteRejection;
@@ -224,7 +226,9 @@ pub(super) fn commit(
         results.clear();
     } else {
         let (id, coordinator, intents) = (part.id, part.coordinator, intents.clone());
-        let decision = Decision { id, coordinator, succeeded, intents };
+        marks::decided(batch, space, &intents);
+        let outcome = Committed { succeeded, decided_at: marks::decided_at(batch, space) };
+        let decision = Decision { id, coordinator, outcome, intents };
         batch.metadata.decisions.get_mut(batch.view)?.push(decision);
     }
     Ok(Reply::Txn(TxnReply { succeeded, results, at: batch.index, revision: batch.number, failed }))
@@ -269,7 +273,7 @@ pub(super) fn forget(
 /// Applies a command that brings transactions to their end.
 pub(super) fn settle(batch: &mut EntryWriteBatch<'_>, asked: &Settle) -> Result<Reply, ApplyError> {
     let status = match *asked {
-        Settle::Finish { id, intent, succeeded } => {
+        Settle::Finish { id, intent, outcome } => {
             if batch.metadata.locks.get(batch.view)?.is_out_of_turn(id, intent) {
                 return Ok(Reply::TxnStatus(TxnStatus::OutOfTurn));
             }
@@ -279,7 +283,8 @@ pub(super) fn settle(batch: &mut EntryWriteBatch<'_>, asked: &Settle) -> Result<
             let Some(found) = take_intent(batch, id)?.filter(is_named) else {
                 return Ok(Reply::TxnStatus(TxnStatus::Absent));
             };
-            let reply = finish(batch, &found.command, succeeded)?;
+            let reply = finish(batch, &found.command, outcome.succeeded)?;
+            marks::finished(batch, &found, outcome.decided_at);
             records::retain_unless_taken(batch, &found.command, &reply)?;
             return Ok(reply);
         }

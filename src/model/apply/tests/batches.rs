@@ -71,7 +71,7 @@ fn only(op: KeyOp) -> Txn {
 }
 
 fn finish(position: usize, intent: u64, succeeded: bool) -> Command {
-    Command::Settle(Settle::Finish { id: id(position), intent, succeeded })
+    Command::Settle(Settle::Finish { id: id(position), intent, outcome: succeeded.into() })
 }
 
 fn random_part(rng: &Rng, keys: [&'static str; 2]) -> Txn {

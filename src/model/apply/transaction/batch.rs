@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{has_room, is_aborted, locks_of, rejection, store_intent, vote};
+use super::{has_room, is_aborted, locks_of, marks, rejection, store_intent, vote};
 use crate::apply::write_batch::{Changes, EntryWriteBatch};
 use crate::apply::{ApplyError, records};
 use crate::command::Command;
 use crate::id::Slot;
 use crate::limits::{DECISIONS_MAX, TXN_BATCH_MEMBERS_MAX, TXN_BATCH_RESULT_BYTES_MAX};
+use crate::mark::Committed;
 use crate::op::{Compare, KeyOp, NamespaceSpec, Precondition, RowTest, TxnOp, WriteIndex};
 use crate::reply::Reply;
 use crate::transaction::batch::{Ballot, Batch, Decide, Member, Positions, Verdict, of_branch};
@@ -41,6 +42,8 @@ struct Chain<'a> {
     /// What no later member may use: idempotency keys, and keys with a new lease, which could end between two
     /// members.
     closed: BTreeSet<KeyHash>,
+    /// At the home: the intents of the committed members in all groups.
+    committed: Vec<(Slot, u64)>,
     result_bytes: usize,
 }
 
@@ -72,8 +75,8 @@ pub(in crate::apply) fn run(
             admit(entry, member, asked.prepare_of(member, outer, *space))?,
         );
     }
-    let (writers, closed) = (BTreeMap::new(), BTreeSet::new());
-    let mut chain = Chain { space, members: Vec::new(), writers, closed, result_bytes: 0 };
+    let (members, writers, closed, committed) = Default::default();
+    let mut chain = Chain { space, members, writers, closed, committed, result_bytes: 0 };
     entry.allows_rewrites = true;
     let verdicts = match &asked.decide {
         Some(decide) => chain.decide(entry, asked, decide, parts)?,
@@ -82,6 +85,7 @@ pub(in crate::apply) fn run(
         }
     };
     entry.clear();
+    marks::decided(entry, space, &chain.committed);
     for Admitted { command, locks, .. } in chain.members {
         store_intent(entry, locks, &command)?;
     }
@@ -154,16 +158,20 @@ impl<'a> Chain<'a> {
                 if let Some(own) = own {
                     self.append(entry, own, Some(succeeded));
                 }
-                Ok(Decision { id, coordinator: *coordinator, succeeded, intents })
+                let outcome =
+                    Committed { succeeded, decided_at: marks::decided_at(entry, self.space) };
+                Ok(Decision { id, coordinator: *coordinator, outcome, intents })
             });
-            let outcome = decided.as_ref().ok().map(|decision| decision.succeeded);
+            let outcome = decided.as_ref().ok().map(|decision| decision.outcome.succeeded);
             for (slot, ballot) in &candidate.ballots {
                 if ballot.is_refuted_by(outcome) && !planted::active(Bug::BatchTrustsVotes) {
                     *outcomes.refuted.entry(*slot).or_default() |= 1 << position;
                 }
             }
             verdicts.push(match decided {
-                Ok(decision @ Decision { succeeded, .. }) => {
+                Ok(decision) => {
+                    let succeeded = decision.outcome.succeeded;
+                    self.committed.extend_from_slice(&decision.intents);
                     entry.metadata.decisions.get_mut(entry.view)?.push(decision);
                     Verdict::Committed { succeeded }
                 }

@@ -252,7 +252,7 @@ impl Cluster {
             let positions = |part: &TxnPart| part.positions[usize::from(!*succeeded)].clone();
             let mut all: BTreeMap<_, _> = positions(own).into_iter().zip(results.clone()).collect();
             for (&(slot, intent), (_, part)) in intents.iter().zip(others) {
-                let finish = Settle::Finish { id, intent, succeeded: *succeeded };
+                let finish = Settle::Finish { id, intent, outcome: (*succeeded).into() };
                 let done = self.group(slot).run(&Command::Settle(finish));
                 all.extend(positions(part).into_iter().zip(done.key_replies().to_vec()));
             }

@@ -75,7 +75,7 @@ impl Replay<'_> {
     /// Returns the command to apply in place of one that ends transactions.
     pub(super) fn settle(&mut self, index: u64, asked: Settle) -> Result<Bytes, StorageError> {
         let (id, finish) = match asked {
-            Settle::Finish { id, intent, succeeded } => (id, Some((intent, succeeded))),
+            Settle::Finish { id, intent, outcome } => (id, Some((intent, outcome.succeeded))),
             Settle::Release(id) => (id, None),
             Settle::Resolve(_) | Settle::Forget(_) => return Ok(Command::Settle(asked).encode()),
         };

@@ -60,7 +60,7 @@ fn with_transactions(
         (2, _) => commit_of(space, part, Vec::new()),
         (3, Some((id, _))) => Command::Settle(Settle::Release(id)),
         (draw, Some((id, intent))) if draw < 6 || log.len() >= 95 => {
-            Command::Settle(Settle::Finish { id, intent, succeeded: true })
+            Command::Settle(Settle::Finish { id, intent, outcome: true.into() })
         }
         _ => random_command(rng, space, whole, log),
     }
@@ -146,7 +146,7 @@ fn with_batches(
         }
         (1..=4, Some(open)) => {
             let id = open.prepared().unwrap().1.part.id;
-            Command::Settle(Settle::Finish { id, intent: open.index, succeeded: true })
+            Command::Settle(Settle::Finish { id, intent: open.index, outcome: true.into() })
         }
         _ => random_command(rng, space, whole, log),
     }
@@ -162,8 +162,9 @@ fn finish_out_of_turn_keeps_the_intent_of_a_lost_key() {
     let catalog = catalog(Layout::Spread);
     let (space, (replica, lost)) = (space(&catalog), five_keys(&catalog, "1"));
     replica.apply(3, &batch_of(space, 1, b'b', [put("new", KeyExpiry::None), append()], false));
-    let end =
-        |id| Command::Settle(Settle::Finish { id: TxnId([id; 16]), intent: 3, succeeded: true });
+    let end = |id| {
+        Command::Settle(Settle::Finish { id: TxnId([id; 16]), intent: 3, outcome: true.into() })
+    };
     let log: Vec<_> = (4..).zip([2, 1, 2].map(end)).collect();
     replica.salvage(Context { catalog: Some(&catalog), wall_ms: 0 }, &lost, &log);
     assert_eq!(values(&replica), ["a=1", "b=new+", "e=1"]);

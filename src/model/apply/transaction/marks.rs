@@ -1,0 +1,58 @@
+//! Records the marks of transactions across groups; [`crate::mark`] describes them.
+//!
+//! Relies on the caller to record a mark after all changes of keys in its entry.
+
+use std::collections::BTreeMap;
+
+use crate::apply::write_batch::EntryWriteBatch;
+use crate::command::{Command, RequestRules};
+use crate::id::Slot;
+use crate::limits::TXN_BATCH_MEMBERS_MAX;
+use crate::mark::{CHANGE_TXN_MARK, MarkedPart, TxnMark, mark_key};
+use crate::op::NamespaceSpec;
+use crate::transaction::Intent;
+
+const _: () = assert!(TXN_BATCH_MEMBERS_MAX <= u8::MAX as usize, "a mark counts members in a byte");
+
+/// Returns whether a request leaves a mark. The rule is set in all requests from catalog format 4 on.
+const fn is_marked(rules: RequestRules, space: &NamespaceSpec) -> bool {
+    rules.has_lease_reserve && space.recorded
+}
+
+/// Returns the index that the decisions of an entry name.
+pub(super) fn decided_at(batch: &EntryWriteBatch<'_>, space: &NamespaceSpec) -> Option<u64> {
+    is_marked(batch.rules, space).then_some(batch.index)
+}
+
+/// Marks an entry that has committed these intents.
+pub(super) fn decided(
+    batch: &mut EntryWriteBatch<'_>,
+    space: &NamespaceSpec,
+    intents: &[(Slot, u64)],
+) {
+    if intents.is_empty() || !is_marked(batch.rules, space) {
+        return;
+    }
+    let mut parts = BTreeMap::new();
+    for &(slot, intent) in intents {
+        parts.entry((slot, intent)).or_insert(MarkedPart { slot, intent, finishes: 0 }).finishes +=
+            1;
+    }
+    let mark = TxnMark::Decided { at_ms: batch.at_ms, parts: parts.into_values().collect() };
+    record(batch, space, &mark);
+}
+
+/// Marks an entry that has finished an intent.
+pub(super) fn finished(batch: &mut EntryWriteBatch<'_>, intent: &Intent, decided_at: Option<u64>) {
+    if let (Command::RequestV2(stored), Some((space, asked))) = (&intent.command, intent.prepared())
+        && (decided_at.is_some() || is_marked(stored.rules, space))
+    {
+        let (at_ms, home, is_recorded) = (stored.request.at_ms, asked.home, space.recorded);
+        let mark = TxnMark::Finished { at_ms, home, intent: intent.index, decided_at, is_recorded };
+        record(batch, space, &mark);
+    }
+}
+
+fn record(batch: &mut EntryWriteBatch<'_>, space: &NamespaceSpec, mark: &TxnMark) {
+    batch.put_recorded(mark_key(space.id), Some(mark.encode()), None, CHANGE_TXN_MARK);
+}

@@ -1,0 +1,149 @@
+//! The marks in the history that link the parts of a transaction across groups.
+//!
+//! A mark is the last recorded change of its entry. It has the empty key of its namespace, which no client can
+//! write, and so is retained as long as the changes that it describes. It is no row.
+//!
+//! Promises: each `Finish` that a [`TxnMark::Decided`] counts leaves a [`TxnMark::Finished`]. Marks name log indexes
+//! and slots, which keep their meaning in a resharding.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, CodecError};
+use crate::id::{NamespaceId, Slot};
+use crate::rows::data_key;
+
+/// Kind of a change in the change history: a [`TxnMark`], which takes the place of the previous value.
+pub const CHANGE_TXN_MARK: u8 = tetrarch_runtime::MARK_KIND_MIN;
+
+/// Returns the row key under which the history has the marks of a namespace.
+pub fn mark_key(namespace: NamespaceId) -> Bytes {
+    data_key(namespace, b"")
+}
+
+/// Returns the range of row keys that has only [`mark_key`].
+pub fn mark_rows(namespace: NamespaceId) -> (Bytes, Bytes) {
+    (mark_key(namespace), data_key(namespace, &[0]))
+}
+
+/// The role of a log entry in a transaction across groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TxnMark {
+    /// The home has committed a transaction, or members of a batch.
+    Decided {
+        /// Wall clock of the coordinator.
+        at_ms: u64,
+        /// The intents that remain to be finished. Those of a batch at its home have the index of this entry.
+        parts: Vec<MarkedPart>,
+    },
+    /// A group has applied its part, which may have changed nothing.
+    Finished {
+        /// Wall clock of the coordinator at the `Prepare`.
+        at_ms: u64,
+        /// A slot of the home.
+        home: Slot,
+        /// The index of the intent.
+        intent: u64,
+        /// See [`Committed::decided_at`].
+        decided_at: Option<u64>,
+        /// Whether the history has the changes of the part.
+        is_recorded: bool,
+    },
+}
+
+/// The intents in one group that one entry of the home has committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkedPart {
+    /// A slot of the group.
+    pub slot: Slot,
+    /// The index of the intents.
+    pub intent: u64,
+    /// Their number, which is above 1 only in a batch.
+    pub finishes: u8,
+}
+
+impl TxnMark {
+    /// Returns the mark's bytes.
+    pub fn encode(&self) -> Bytes {
+        codec::seal(self, &[])
+    }
+
+    /// Decodes a mark.
+    ///
+    /// # Errors
+    ///
+    /// When it is damaged.
+    pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
+        codec::open_whole("mark of a transaction", bytes)
+    }
+
+    /// Returns the time of the entry's changes.
+    pub const fn at_ms(&self) -> u64 {
+        let (Self::Decided { at_ms, .. } | Self::Finished { at_ms, .. }) = self;
+        *at_ms
+    }
+}
+
+/// How a transaction was committed. Without an index it is encoded as a `bool`, as in catalog format 3.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Stored", into = "Stored")]
+pub struct Committed {
+    /// Whether the branch is `then`.
+    pub succeeded: bool,
+    /// The index of the deciding entry at the home, if and only if that entry has a mark.
+    pub decided_at: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Stored {
+    Else,
+    Then,
+    ElseAt(u64),
+    ThenAt(u64),
+}
+
+impl From<bool> for Committed {
+    fn from(succeeded: bool) -> Self {
+        Self { succeeded, decided_at: None }
+    }
+}
+
+impl From<Stored> for Committed {
+    fn from(stored: Stored) -> Self {
+        match stored {
+            Stored::Else => Self::from(false),
+            Stored::Then => Self::from(true),
+            Stored::ElseAt(index) => Self { succeeded: false, decided_at: Some(index) },
+            Stored::ThenAt(index) => Self { succeeded: true, decided_at: Some(index) },
+        }
+    }
+}
+
+impl From<Committed> for Stored {
+    fn from(committed: Committed) -> Self {
+        match (committed.succeeded, committed.decided_at) {
+            (false, None) => Self::Else,
+            (true, None) => Self::Then,
+            (false, Some(index)) => Self::ElseAt(index),
+            (true, Some(index)) => Self::ThenAt(index),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outcome_without_an_index_is_encoded_as_a_bool() {
+        for succeeded in [false, true] {
+            assert_eq!(codec::seal(&Committed::from(succeeded), &[]), codec::seal(&succeeded, &[]));
+            for decided_at in [None, Some(300)] {
+                let outcome = Committed { succeeded, decided_at };
+                let read: Committed =
+                    codec::open_whole("outcome", &codec::seal(&outcome, &[])).unwrap();
+                assert_eq!(read, outcome);
+            }
+        }
+    }
+}
