@@ -115,7 +115,8 @@ impl Service {
             ))
         })?;
         self.coordinator.wait_for_min_epoch(self.coordinator.min_epoch(group)).await?;
-        let changes = found.changes.into_iter().map(KeyChange::from).collect();
+        let changes =
+            found.changes.into_iter().filter(|it| !it.is_mark()).map(KeyChange::from).collect();
         let mut page = ChangePage { group: group.0, last: found.upto, changes };
         let groups = Arc::clone(&self.coordinator.groups);
         // There may be a lease for each change, and rows that are not in memory.

@@ -18,7 +18,8 @@ use tetrarch_model::transaction::{Settle, TxnId, TxnStatus};
 use tetrarch_model::{Action, GroupId, NamespaceId, Reply, Slot};
 
 use super::attempt::Attempt;
-use super::coordinate::{Failure, aborted, finished, full};
+use super::failure::{Failure, aborted, finished, full};
+use super::marking::Marking;
 use super::plan::Part;
 use super::settle::Settled;
 use super::turns::Call;
@@ -91,6 +92,7 @@ struct Run<'a> {
     seats: Vec<Seat>,
     home: Group,
     attempt: Attempt,
+    marking: Marking,
     contended: &'a Contended,
 }
 
@@ -131,7 +133,8 @@ pub(super) async fn run(
         Seat { txn, send, candidate, verdict: None }
     };
     let seats = ready.into_iter().map(seat).collect();
-    let mut run = Run { node, namespace, seats, home, attempt, contended };
+    let marking = Marking::default();
+    let mut run = Run { node, namespace, seats, home, attempt, marking, contended };
     let decided = match run.prepare_all(others, &context).await {
         Ok(()) => run.decide(&context).await.map_err(|failure| (home.id, failure)),
         Err(stopped) => Err(stopped),
@@ -217,6 +220,10 @@ impl Run<'_> {
         context: &Context,
     ) -> Result<(u64, Vec<Verdict>), Failure> {
         let (node, Group { slot, known_index, .. }) = (self.node, group);
+        let writes = self
+            .seats
+            .iter()
+            .any(|seat| seat.txn.parts.iter().any(|part| !part.request.only_reads()));
         let router = |routes: &RoutingTable| {
             // The home may have no member that checks this.
             if routes.group(slot) != Some(group.id) {
@@ -236,7 +243,8 @@ impl Run<'_> {
             });
             let members = self.members_in(routes, group.id)?;
             let batch = Batch { home: self.home.slot, waits, known_index, members, decide };
-            let action = Action::Batch(node.namespace_spec(routes, entry), Box::new(batch));
+            let space = self.marking.route(routes, node.namespace_spec(routes, entry), writes);
+            let action = Action::Batch(space, Box::new(batch));
             node.proposal(routes, Target::Slot(slot), entry.id, action, None)
         };
         let result = match execute_with_retry(node, context, &router).await {
@@ -292,7 +300,8 @@ impl Run<'_> {
                 let (id, intent) = (seat.candidate.id, intent_of(seat, group)?);
                 let command = match seat.verdict {
                     Some(Verdict::Committed { succeeded }) => {
-                        Settle::Finish { id, intent, succeeded }
+                        let outcome = self.marking.outcome(succeeded, home_intent);
+                        Settle::Finish { id, intent, outcome }
                     }
                     _ => Settle::Release(id),
                 };

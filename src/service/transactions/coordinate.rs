@@ -6,6 +6,7 @@
 
 use futures_util::future::join_all;
 
+use tetrarch_model::mark::Committed;
 use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus, Vote};
 use tetrarch_model::{Action, NamespaceSpec, Reply, Slot, TxnReply};
 use tetrarch_runtime::Backoff;
@@ -13,9 +14,10 @@ use tetrarch_runtime::planted::{self, Bug};
 
 use super::admission::{Admitted, Ticket};
 use super::attempt::Attempt;
+use super::failure::{Failure, LOST, aborted, finished, full, unfinished};
+use super::marking::Marking;
 use super::plan::{Part, joined};
 use super::replay::{Answer, Record, TxnCall};
-use super::settle::Settled;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::keys::write::ProposalResult;
 use crate::limits::{RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
@@ -33,26 +35,6 @@ pub(crate) struct Transaction<'a> {
     /// The participants, in the order of their slots.
     pub(crate) others: &'a [Part],
     pub(crate) key: Option<&'a IdempotencyKey>,
-}
-
-/// Why an attempt has ended without a result.
-#[derive(Clone, Debug)]
-pub(super) enum Failure {
-    /// It met locks while it did not wait.
-    Conflict,
-    /// It had no effect, and another one may succeed.
-    Refused(ErrorKind),
-    /// It may have committed.
-    Uncertain(String),
-    /// It has committed with this branch, and the result of a part is missing for this reason.
-    Unfinished(bool, String),
-    Final(ServiceError),
-}
-
-impl From<ServiceError> for Failure {
-    fn from(error: ServiceError) -> Self {
-        Self::Final(error)
-    }
 }
 
 /// What a participant has answered to `Prepare`.
@@ -167,7 +149,7 @@ impl Transaction<'_> {
                 Box::new(Commit { part, known_index: 0, vote: None, intents, forget }),
             )
         };
-        match self.propose(self.home, attempt.add(), &commit, None).await {
+        match self.propose(self.home, attempt.add(), &commit, None, &Marking::default()).await {
             Ok(Answer::Stored(record)) => self.call.replay(vec![Some(record)]).await.map(Some),
             Ok(Answer::New(_) | Answer::NoRecord) | Err(Failure::Conflict) => Ok(None),
             Err(Failure::Final(error)) => Err(error),
@@ -229,7 +211,8 @@ impl Transaction<'_> {
         // Without a vote the home only returns its record.
         attempt.may_commit = vote.is_some();
         let commits = vote.is_some().then_some(record_index);
-        let answer = match self.propose(self.home, id, &commit, commits).await {
+        let marking = Marking::default();
+        let answer = match self.propose(self.home, id, &commit, commits, &marking).await {
             Err(Failure::Uncertain(reason)) if commits.is_none() => {
                 Err(Failure::Refused(ErrorKind::Unavailable { reason }))
             }
@@ -249,7 +232,8 @@ impl Transaction<'_> {
         };
         let (home, reply) = decided?;
         self.call.check_steps(&reply).map_err(|error| error.with_group(home.group, None))?;
-        let others = self.finish(&mut attempt, id, &intents, reply.succeeded).await?;
+        let outcome = marking.outcome(reply.succeeded, home.index);
+        let others = self.finish(&mut attempt, id, &intents, outcome).await?;
         let home = ProposalResult { reply: Reply::Txn(reply), ..home };
         self.result(std::iter::once(home).chain(others).collect())
     }
@@ -285,7 +269,7 @@ impl Transaction<'_> {
     async fn prepare(&self, part: &Part, id: TxnId, waits: bool) -> Result<Prepared, Failure> {
         let home = self.home.slot;
         let prepare = |space, part| Action::Prepare(space, Box::new(Prepare { part, home, waits }));
-        let result = match self.propose(part, id, &prepare, None).await {
+        let result = match self.propose(part, id, &prepare, None, &Marking::default()).await {
             // Without a commit, an intent has no effect.
             Err(Failure::Uncertain(reason)) => {
                 return Err(Failure::Refused(ErrorKind::Unavailable { reason }));
@@ -318,12 +302,14 @@ impl Transaction<'_> {
         id: TxnId,
         action: &(dyn Fn(NamespaceSpec, TxnPart) -> Action + Sync),
         commits: Option<Option<u64>>,
+        marking: &Marking,
     ) -> Result<Answer, Failure> {
         let TxnCall { coordinator, name, context, .. } = self.call;
         let router = |routes: &RoutingTable| {
             let entry = routes.writable(name)?;
             let own = part.for_group(coordinator, routes, (name, self.call.entry.id), id)?;
-            let action = action(coordinator.namespace_spec(routes, entry), own);
+            let space = coordinator.namespace_spec(routes, entry);
+            let action = action(marking.route(routes, space, !self.call.request.only_reads()), own);
             let mut routed = coordinator.proposal(
                 routes,
                 Target::Slot(part.slot),
@@ -354,7 +340,7 @@ impl Transaction<'_> {
         match std::mem::replace(&mut result.reply, Reply::None) {
             Reply::Txn(reply) => Ok((result, reply)),
             Reply::TxnStatus(TxnStatus::Committed(decision)) => {
-                Err(Failure::Unfinished(decision.succeeded, LOST.to_owned()))
+                Err(Failure::Unfinished(decision.outcome.succeeded, LOST.to_owned()))
             }
             Reply::TxnStatus(TxnStatus::Aborted) => Err(aborted()),
             Reply::TxnStatus(TxnStatus::Full) => Err(full()),
@@ -370,21 +356,21 @@ impl Transaction<'_> {
         attempt: &mut Attempt,
         id: TxnId,
         intents: &[(Slot, u64)],
-        succeeded: bool,
+        outcome: Committed,
     ) -> Result<Vec<ProposalResult>, Failure> {
         let TxnCall { coordinator, context, .. } = self.call;
         if planted::active(Bug::ForgetTooEarly) {
             coordinator.settle_at(attempt.home, Settle::Forget(vec![id]), context).await?;
         }
         let finish = |&(slot, intent): &(Slot, u64)| {
-            coordinator.settle_at(slot, Settle::Finish { id, intent, succeeded }, context)
+            coordinator.settle_at(slot, Settle::Finish { id, intent, outcome }, context)
         };
         let results = join_all(intents.iter().map(finish)).await;
         if results.iter().all(Result::is_ok) {
             attempt.participants.clear();
             coordinator.transactions.forget_later((self.home.group, self.home.slot), [id]);
         }
-        finished(succeeded, results)
+        finished(outcome.succeeded, results)
     }
 
     /// Returns the answer to a repetition, from the records of the home and the participants.
@@ -434,45 +420,4 @@ impl Transaction<'_> {
             .ok_or_else(|| internal(group, "a part has another number of results than of steps"))?;
         Ok(TxnResult { reply, groups, seen: Some(seen), group, index, leader: Some(by), replayed })
     }
-}
-
-const LOST: &str = "the result of a group was lost";
-
-/// Returns the results of the parts of a committed transaction, if each `Finish` has brought one.
-pub(super) fn finished(
-    succeeded: bool,
-    results: Vec<Settled>,
-) -> Result<Vec<ProposalResult>, Failure> {
-    let check = |result: Settled| match result {
-        Ok(result) if matches!(result.reply, Reply::Txn(_)) => Ok(result),
-        Ok(_) => Err(LOST.to_owned()),
-        Err(error) => Err(format!("a group will apply its part later: {error}")),
-    };
-    let results: Result<_, _> = results.into_iter().map(check).collect();
-    results.map_err(|reason| Failure::Unfinished(succeeded, reason))
-}
-
-/// Returns the error for a committed transaction without a result. `writes` tells whether its branch has a write.
-fn unfinished(writes: bool, reason: &str) -> ErrorKind {
-    match writes {
-        true => {
-            ErrorKind::Unfinished { reason: format!("the transaction is committed, but {reason}") }
-        }
-        false => ErrorKind::Unavailable {
-            reason: format!("the transaction has only read, and {reason}"),
-        },
-    }
-}
-
-pub(super) fn full() -> Failure {
-    let reason =
-        "a group has too many open transactions across groups, or is being split or merged"
-            .to_owned();
-    Failure::Refused(ErrorKind::Overloaded { reason })
-}
-
-pub(super) fn aborted() -> Failure {
-    let reason =
-        "the transaction was aborted, since a participant could not reach this node".to_owned();
-    Failure::Refused(ErrorKind::Unavailable { reason })
 }

@@ -115,13 +115,13 @@ impl Coordinator {
         for (&id, answer) in ids.iter().zip(self.settle_all_at(home, questions, context).await) {
             let answer = answer?;
             match answer.reply {
-                Reply::TxnStatus(TxnStatus::Committed(Decision { succeeded, intents, .. })) => {
+                Reply::TxnStatus(TxnStatus::Committed(Decision { outcome, intents, .. })) => {
                     committed.push((answer.group, id));
                     for (slot, intent) in intents {
                         finishes.entry(slot).or_default().push(Settle::Finish {
                             id,
                             intent,
-                            succeeded,
+                            outcome,
                         });
                     }
                 }

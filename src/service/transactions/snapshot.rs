@@ -147,7 +147,7 @@ impl Service {
             let found =
                 read_changes(&*self.query_context.reader, group, query, context.deadline).await;
             let found = found.map_err(scan_error)?;
-            if found.changes.iter().any(|change| change.index <= until) {
+            if found.changes.iter().any(|change| change.index <= until && !change.is_mark()) {
                 return Ok(false);
             }
             after = found.upto;
