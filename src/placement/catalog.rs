@@ -11,6 +11,7 @@ use super::access::AccessState;
 use super::catalog_codec::VERSION_WITH_PLACEMENT;
 use super::departures::Departure;
 use super::floors::Floor;
+use super::history_times::HistoryTimes;
 use super::mode_switch::ModeSwitch;
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
@@ -68,6 +69,9 @@ pub struct Catalog {
     /// The first namespace for which [`Catalog::has_own_members`] holds. `None` before format 4.
     #[serde(skip)]
     pub own_members_from: Option<NamespaceId>,
+    /// When the change histories begin. Empty before format 4.
+    #[serde(skip)]
+    pub history_times: HistoryTimes,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -275,6 +279,7 @@ impl Catalog {
             etcd_listeners: BTreeMap::new(),
             name: String::new(),
             own_members_from: None,
+            history_times: HistoryTimes::default(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }

@@ -16,6 +16,7 @@ use super::departures::Departure;
 use super::etcd_urls::EtcdListeners;
 use super::feature::CATALOG_FORMAT;
 use super::floors::Floor;
+use super::history_times::HistoryTimes;
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
 use super::restore::Restores;
@@ -51,6 +52,7 @@ struct Format3 {
 struct Format4 {
     format_3: Format3,
     own_members_from: Option<NamespaceId>,
+    history_times: HistoryTimes,
 }
 
 impl Format2 {
@@ -90,12 +92,20 @@ impl Format3 {
 }
 
 impl Format4 {
-    fn of(catalog: Catalog) -> Self {
-        Self { own_members_from: catalog.own_members_from, format_3: Format3::of(catalog) }
+    fn of(mut catalog: Catalog) -> Self {
+        Self {
+            own_members_from: catalog.own_members_from,
+            history_times: std::mem::take(&mut catalog.history_times),
+            format_3: Format3::of(catalog),
+        }
     }
 
     fn into_catalog(self) -> Catalog {
-        Catalog { own_members_from: self.own_members_from, ..self.format_3.into_catalog() }
+        Catalog {
+            own_members_from: self.own_members_from,
+            history_times: self.history_times,
+            ..self.format_3.into_catalog()
+        }
     }
 }
 

@@ -92,6 +92,7 @@ impl Catalog {
             CatalogCommand::Reshard(command) => self.apply_to_resharding(command),
             CatalogCommand::SetEtcdUrls { node, urls } => self.set_etcd_urls(*node, urls),
             CatalogCommand::SetName(name) => self.set_name(name),
+            CatalogCommand::NoteTime { epoch, at_ms } => Ok(self.note_time(*epoch, *at_ms)),
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {
                 return self.apply_authorized(by, command);
@@ -191,6 +192,7 @@ impl Catalog {
             | CatalogCommand::Reshard(_)
             | CatalogCommand::SetEtcdUrls { .. }
             | CatalogCommand::SetName(_)
+            | CatalogCommand::NoteTime { .. }
             | CatalogCommand::FoundInFormat { .. } => Ok(Change::None),
         }
     }

@@ -213,6 +213,13 @@ pub enum CatalogCommand {
     },
     /// Names the cluster, or with an empty text removes its name. Needs format 3.
     SetName(String),
+    /// Gives a time to the gaps in histories and the reshardings that have none yet. Needs format 4.
+    NoteTime {
+        /// Only the events up to this epoch get the time.
+        epoch: u64,
+        /// A time after these events, in milliseconds since 1970.
+        at_ms: u64,
+    },
 }
 
 /// A change that moves replicas. The catalog must have format 2.

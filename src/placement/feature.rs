@@ -94,6 +94,8 @@ pub enum Feature {
     RestoreBlocks,
     /// Log entries with many writes, each of which has its own idempotency key.
     KeyedBatches,
+    /// The times of deletions and of gaps in the change history, reads by time, and histories above a day.
+    KeyHistory,
     /// Marks in the history, which link the parts of a transaction across groups.
     Marks,
     /// The condition of a transaction that a lock is held with a fencing token.
@@ -138,6 +140,7 @@ impl Feature {
             | Self::ForwardBatches
             | Self::TxnBatches
             | Self::KeyedBatches
+            | Self::KeyHistory
             | Self::Marks
             | Self::LockConditions
             | Self::FirstPages
@@ -211,6 +214,7 @@ impl CatalogCommand {
             | Self::Reshard(_)
             | Self::SetEtcdUrls { .. }
             | Self::SetName(_) => 3,
+            Self::NoteTime { .. } => Feature::KeyHistory.min_format(),
         }
     }
 }

@@ -50,7 +50,14 @@ pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 pub const HISTORY_MS_DEFAULT: u64 = 300_000;
 
 /// Longest time for which a change history can be requested, in milliseconds.
-pub const HISTORY_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+pub const HISTORY_MS_MAX: u64 = 90 * SHORT_HISTORY_MS_MAX;
+
+/// The same before format 4. A longer history may outlast every process, so its retired parents also expire by the
+/// wall clock.
+pub const SHORT_HISTORY_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+
+/// How much longer such parents are kept, in milliseconds, since the wall clocks of the nodes differ.
+pub const RETIRED_CLOCK_MARGIN_MS: u64 = 60_000;
 
 /// Shortest time for which a change history is kept, in milliseconds, whatever the settings of the
 /// namespaces. Locks are always recorded, and clients that wait for one read from the history.

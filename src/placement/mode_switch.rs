@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::catalog::{Catalog, Mode, NamespaceEntry};
 use super::change::{CatalogRejection, Change, refuse};
 use super::command::RejectionCode;
-use super::namespaces::{NamespaceSettings, check_history, unknown};
+use super::namespaces::{NamespaceSettings, unknown};
 use super::topology::Topology;
 use crate::limits::{NAMESPACES_MAX, SWITCH_REASON_BYTES_MAX};
 use tetrarch_model::NamespaceId;
@@ -159,7 +159,7 @@ impl Catalog {
         name: &str,
         to: &ModeSwitchTarget,
     ) -> Result<Change, CatalogRejection> {
-        check_history(to.history_ms)?;
+        self.check_history(to.history_ms)?;
         self.check_not_restoring(name)?;
         let Some(entry) = self.namespaces.get(name) else { return unknown(name) };
         if entry.layout.is_etcd() || to.layout.is_etcd() {
@@ -294,6 +294,9 @@ impl Catalog {
                 );
             }
         };
+        if to.phase == ModeSwitchPhase::Done {
+            self.begin_history(&next);
+        }
         next.switch = Some(to);
         self.namespaces.insert(name.to_owned(), next);
         Ok(Change::Made)

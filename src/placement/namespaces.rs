@@ -31,7 +31,7 @@ use super::feature::Feature;
 use super::topology::Topology;
 use crate::limits::{
     HISTORY_KEPT_MIN_MS, HISTORY_MS_MAX, NAMESPACE_IDS_MAX, NAMESPACE_NAME_BYTES_MAX,
-    NAMESPACES_MAX, NAMESPACES_RESERVE,
+    NAMESPACES_MAX, NAMESPACES_RESERVE, SHORT_HISTORY_MS_MAX,
 };
 use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::DataType;
@@ -74,6 +74,21 @@ impl Catalog {
         Duration::from_millis(longest.max(HISTORY_KEPT_MIN_MS))
     }
 
+    pub(super) fn check_history(&self, history_ms: u64) -> Result<(), CatalogRejection> {
+        let max =
+            if self.allows(Feature::KeyHistory) { HISTORY_MS_MAX } else { SHORT_HISTORY_MS_MAX };
+        if history_ms <= max {
+            return Ok(());
+        }
+        refuse(
+            RejectionCode::Invalid,
+            format!(
+                "history is kept for at most {max} ms, not {history_ms}; an archive of backups \
+                 keeps older changes"
+            ),
+        )
+    }
+
     /// Returns the minimum epoch of requests that groups may accept: the epoch of the last deletion
     /// whose rows are not all purged. 0 if there is none.
     pub fn last_deletion_epoch(&self) -> u64 {
@@ -87,7 +102,7 @@ impl Catalog {
     ) -> Result<Change, CatalogRejection> {
         check_name(name)?;
         check_limits(settings.limits, settings.layout)?;
-        check_history(settings.history_ms)?;
+        self.check_history(settings.history_ms)?;
         self.check_mode_settings(&settings)?;
         self.check_not_restoring(name)?;
         if let Some(known) = self.namespaces.get(name) {
@@ -145,7 +160,7 @@ impl Catalog {
         change: NamespaceSettingsChange,
     ) -> Result<Change, CatalogRejection> {
         if let Some(history_ms) = change.history_ms {
-            check_history(history_ms)?;
+            self.check_history(history_ms)?;
         }
         self.check_not_restoring(name)?;
         let epoch = self.epoch + 1;
@@ -183,6 +198,7 @@ impl Catalog {
         }
         if entry.history_ms == 0 && next.history_ms > 0 {
             next.recorded_since = epoch;
+            self.begin_history(&next);
         }
         next.epoch = epoch;
         self.namespaces.insert(name.to_owned(), next);
@@ -212,6 +228,7 @@ impl Catalog {
     pub(super) fn purged(&mut self, namespace: NamespaceId) -> Result<Change, CatalogRejection> {
         if self.deleted_namespaces.remove(&namespace).is_some() {
             self.restores.forget(namespace);
+            self.history_times.forget(namespace);
             return Ok(Change::Made);
         }
         if self.entries().any(|entry| entry.id == namespace) {
@@ -293,7 +310,7 @@ impl Catalog {
             }
             let good = check_name(name)
                 .and_then(|()| check_limits(entry.limits, entry.layout))
-                .and_then(|()| check_history(entry.history_ms))
+                .and_then(|()| self.check_history(entry.history_ms))
                 .and_then(|()| self.check_mode_settings(&settings_of(entry)));
             if let Err(rejection) = good {
                 return wrong(rejection.reason);
@@ -388,19 +405,6 @@ pub(super) fn check_limits(
         );
     }
     Ok(())
-}
-
-pub(super) fn check_history(history_ms: u64) -> Result<(), CatalogRejection> {
-    if history_ms <= HISTORY_MS_MAX {
-        return Ok(());
-    }
-    refuse(
-        RejectionCode::Invalid,
-        format!(
-            "history is kept for at most {HISTORY_MS_MAX} ms, not {history_ms}; an archive of \
-             backups keeps older changes"
-        ),
-    )
 }
 
 #[cfg(test)]

@@ -71,6 +71,7 @@ impl Catalog {
             next.pass_on_links(*lost);
         }
         next.epoch = recoveries << EPOCH_BITS;
+        next.begin_all_histories(next.epoch);
         let OnlyNode { node, address, incarnation } = only;
         next.nodes.insert(node, NodeEntry { address, incarnation, state: NodeState::Active });
         for entry in next.groups.values_mut() {

@@ -73,6 +73,10 @@ impl Catalog {
         if format <= self.format() {
             return Change::None;
         }
+        let has_times = |format| format >= Feature::KeyHistory.min_format();
+        if self.is_founded() && has_times(format) && !has_times(self.format()) {
+            self.begin_all_histories(self.epoch + 1);
+        }
         // A command with an unknown format does not decode.
         self.finalized_format = u8::try_from(format).unwrap_or(u8::MAX);
         if format >= Feature::OwnMembers.min_format() {

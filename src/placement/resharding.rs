@@ -206,7 +206,10 @@ impl Catalog {
             ReshardCommand::End(id) => {
                 self.resharding.operation.take_if(|it| it.id == *id && it.is_aborted);
             }
-            ReshardCommand::DropParents(id) => self.resharding.lineage.retain(|past| past.id > *id),
+            ReshardCommand::DropParents(id) => {
+                self.resharding.lineage.retain(|past| past.id > *id);
+                self.history_times.drop_parents(*id);
+            }
             _ => {}
         }
         if matches!(command, ReshardCommand::SetGroups(_))
@@ -279,6 +282,7 @@ impl Catalog {
         self.groups.retain(|group, _| !parents.contains_key(group));
         self.groups.extend(children);
         self.resharding.lineage.push(Lineage { id, parents: retired, children: born });
+        self.note_commit(id);
         (self.resharding.operation, self.resharding.last_abort) = (None, None);
         Ok(())
     }

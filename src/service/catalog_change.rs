@@ -70,7 +70,7 @@ impl Service {
     ) -> Result<CatalogChange, ServiceError> {
         let coordinator = &self.coordinator;
         let context = &coordinator.with_strict_deadline(context)?;
-        self.require_format(command.min_format(), context).await?;
+        self.require_format(command.min_format().max(command.history_format()), context).await?;
         let key = coordinator.idempotency_key(context);
         let router = |routes: &RoutingTable| {
             let action = Action::Catalog(context.authorized(routes, command).encode());

@@ -141,6 +141,7 @@ fn is_own_change(own: NodeId, change: &CatalogCommand) -> bool {
         | CatalogCommand::FoundInFormat { .. }
         | CatalogCommand::FoundInZones { .. }
         | CatalogCommand::Reshard(_)
+        | CatalogCommand::NoteTime { .. }
         | CatalogCommand::Finalize { .. } => true,
         CatalogCommand::AddNode { node, .. }
         | CatalogCommand::SetAddress { node, .. }

@@ -99,6 +99,7 @@ fn access_control_needs_a_finalized_upgrade() {
     let mut catalog = founded();
     (catalog.placement, catalog.finalized_format) = (None, 2);
     catalog.own_members_from = None;
+    catalog.history_times = crate::HistoryTimes::default();
     refused(&mut catalog, require(1), "release 0.1.0");
 }
 

@@ -85,7 +85,9 @@ fn founding_in_a_format_equals_found_and_finalize() {
     let found = CatalogCommand::FoundInFormat { format, cluster, nodes, groups: 4, replicas: 3 };
     assert_eq!(catalog.apply(&found).epoch(), Some(1));
     assert_eq!(catalog.apply(&found).epoch(), Some(1), "the second time changes nothing");
-    assert_eq!(catalog, Catalog { epoch: 1, ..finalized(3) });
+    // Only an upgraded cluster has changes without times.
+    let history_times = crate::HistoryTimes::default();
+    assert_eq!(catalog, Catalog { epoch: 1, history_times, ..finalized(3) });
 }
 
 #[test]

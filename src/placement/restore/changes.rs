@@ -9,7 +9,7 @@ use crate::catalog::{Catalog, Layout, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
 use crate::limits::{NAMESPACE_IDS_MAX, RESTORE_SOURCE_BYTES_MAX};
-use crate::namespaces::{NamespaceSettings, check_history, check_limits, check_name};
+use crate::namespaces::{NamespaceSettings, check_limits, check_name};
 use crate::topology::Topology;
 use tetrarch_model::{GroupId, NamespaceId};
 
@@ -136,7 +136,7 @@ impl Catalog {
         check_name(name)?;
         check_name(&target.source.namespace)?;
         check_limits(target.limits, target.layout)?;
-        check_history(target.history_ms)?;
+        self.check_history(target.history_ms)?;
         self.check_mode_settings(&target.settings())?;
         let is_id = |id: &String| {
             (1..=RESTORE_SOURCE_BYTES_MAX).contains(&id.len())
@@ -246,6 +246,7 @@ impl Catalog {
             } else if mode == Mode::Linearizable {
                 self.restores.linearizable.insert(entry.id);
             }
+            self.begin_history(&entry);
             let epoch = self.epoch + 1;
             self.namespaces
                 .insert(name, NamespaceEntry { limits, quota, topology, epoch, ..entry });
@@ -278,6 +279,9 @@ impl Catalog {
                     switch,
                     ..before
                 });
+                if let Some(entry) = self.namespaces.get(name).cloned() {
+                    self.begin_history(&entry);
+                }
                 // The clients of the namespace may know revisions from before an earlier restore.
                 self.inherit_floor(id, new);
                 if let Some(floor) =

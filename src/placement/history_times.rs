@@ -1,0 +1,178 @@
+//! The times at which change histories begin, and at which reshardings were committed.
+//!
+//! Why it exists: the stored changes do not show that a history was off, that a restore, a mode switch or a recovery
+//! has replaced the keys, that older changes have no times, or that retired parents were dropped. A read by time must
+//! not cross such a gap.
+//!
+//! The catalog has no clock. So an event first has only its epoch, and [`CatalogCommand::NoteTime`] adds the time.
+//! Relies on the proposer of that command to read the clock after the groups reject requests of earlier epochs.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Catalog, Mode, NamespaceEntry};
+use super::change::Change;
+use super::command::CatalogCommand;
+use super::feature::Feature;
+use super::restore::RestoreCommand;
+use crate::limits::{HISTORY_MS_MAX, RETIRED_CLOCK_MARGIN_MS, SHORT_HISTORY_MS_MAX};
+use tetrarch_model::{Command, Maintenance, NamespaceId};
+
+/// The time of an event. A pending one is greater than all others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum EventTime {
+    /// The event was before this time, in milliseconds since 1970.
+    At(u64),
+    /// The event was at this epoch.
+    Pending(u64),
+}
+
+impl EventTime {
+    const fn ms(self) -> Option<u64> {
+        match self {
+            Self::At(ms) => Some(ms),
+            Self::Pending(_) => None,
+        }
+    }
+}
+
+/// The times of the events that limit change histories. Empty before format 4.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryTimes {
+    /// The end of the last gap, for the namespaces that have had one.
+    starts: BTreeMap<NamespaceId, EventTime>,
+    /// The commit of each resharding that still has its parents.
+    commits: BTreeMap<u64, EventTime>,
+    /// The last commit whose parents are dropped.
+    dropped: Option<EventTime>,
+}
+
+impl HistoryTimes {
+    /// Forgets a namespace that is purged.
+    pub(super) fn forget(&mut self, namespace: NamespaceId) {
+        self.starts.remove(&namespace);
+    }
+
+    /// Notes that the parents of this operation and of earlier ones are dropped.
+    pub(super) fn drop_parents(&mut self, operation: u64) {
+        let newest = self.commits.range(..=operation).next_back();
+        self.dropped = newest.map(|(_, time)| *time).or(self.dropped);
+        self.commits.retain(|id, _| *id > operation);
+    }
+}
+
+/// Returns whether the groups record the changes of a namespace.
+fn has_history(entry: &NamespaceEntry) -> bool {
+    entry.mode == Mode::Linearizable && entry.history_ms > 0
+}
+
+impl Catalog {
+    /// Returns the time from which the history of a namespace has no gap, dropped parents included: 0 if it has
+    /// never had one, and `None` until the last one has its time.
+    pub fn history_start_ms(&self, namespace: NamespaceId) -> Option<u64> {
+        let own = self.history_times.starts.get(&namespace).copied();
+        own.max(self.history_times.dropped).map_or(Some(0), EventTime::ms)
+    }
+
+    /// Returns a time after the commit of a resharding whose parents are retired, once it is known.
+    pub fn committed_ms(&self, lineage: u64) -> Option<u64> {
+        self.history_times.commits.get(&lineage)?.ms()
+    }
+
+    /// Returns whether an event waits for [`CatalogCommand::NoteTime`].
+    pub fn has_undated(&self) -> bool {
+        let HistoryTimes { starts, commits, dropped } = &self.history_times;
+        starts.values().chain(commits.values()).chain(dropped).any(|time| time.ms().is_none())
+    }
+
+    /// Returns the namespaces whose last gap has no time yet, each with the epoch at which the gap ended.
+    pub fn undated_namespaces(&self) -> impl Iterator<Item = (&NamespaceEntry, u64)> {
+        self.namespaces.values().filter_map(|entry| {
+            match self.history_times.starts.get(&entry.id)? {
+                EventTime::Pending(epoch) => Some((entry, *epoch)),
+                EventTime::At(_) => None,
+            }
+        })
+    }
+
+    /// Returns the newest resharding up to which all parents have outlasted a history above a day at this time.
+    pub fn expired_lineage(&self, now_ms: u64) -> Option<u64> {
+        self.history_times.commits.first_key_value()?;
+        let kept_ms = u64::try_from(self.longest_history().as_millis()).ok();
+        let kept_ms = kept_ms.filter(|ms| *ms > SHORT_HISTORY_MS_MAX)?;
+        let latest = EventTime::At(now_ms.checked_sub(kept_ms + RETIRED_CLOCK_MARGIN_MS)?);
+        let expired = self.history_times.commits.iter().take_while(|(_, time)| **time <= latest);
+        expired.last().map(|(id, _)| *id)
+    }
+
+    /// Returns the command for a leader's background work, with its time if every node knows that form.
+    pub fn maintenance_command(&self, work: Maintenance, now_ms: u64) -> Command {
+        let ends_leases = !work.expired_leases.is_empty() || !work.remote_expired.is_empty();
+        if ends_leases && self.allows(Feature::KeyHistory) {
+            Command::TimedMaintenance(work, now_ms)
+        } else {
+            Command::Maintenance(work)
+        }
+    }
+
+    /// Notes that the present change ends a gap in the history of a namespace.
+    pub(super) fn begin_history(&mut self, entry: &NamespaceEntry) {
+        if self.allows(Feature::KeyHistory) && has_history(entry) {
+            self.history_times.starts.insert(entry.id, EventTime::Pending(self.epoch + 1));
+        }
+    }
+
+    /// Notes that no history reaches back before an epoch.
+    pub(super) fn begin_all_histories(&mut self, epoch: u64) {
+        let pending = EventTime::Pending(epoch);
+        let recorded = self.namespaces.values().filter(|entry| has_history(entry));
+        self.history_times = HistoryTimes {
+            starts: recorded.map(|entry| (entry.id, pending)).collect(),
+            commits: self.resharding.lineage.iter().map(|past| (past.id, pending)).collect(),
+            dropped: None,
+        };
+    }
+
+    /// Notes that the present change commits a resharding.
+    pub(super) fn note_commit(&mut self, operation: u64) {
+        if self.allows(Feature::KeyHistory) {
+            self.history_times.commits.insert(operation, EventTime::Pending(self.epoch + 1));
+        }
+    }
+
+    pub(super) fn note_time(&mut self, epoch: u64, at_ms: u64) -> Change {
+        let HistoryTimes { starts, commits, dropped } = &mut self.history_times;
+        let mut change = Change::None;
+        for time in starts.values_mut().chain(commits.values_mut()).chain(dropped) {
+            if matches!(*time, EventTime::Pending(since) if since <= epoch) {
+                *time = EventTime::At(at_ms);
+                change = Change::Made;
+            }
+        }
+        change
+    }
+}
+
+impl CatalogCommand {
+    /// Returns the first format that allows the history which the command asks for, if any does.
+    ///
+    /// This is not part of [`Self::min_format`]: an older release proposes a longer history too, and every replica
+    /// must then refuse it with the same text.
+    pub fn history_format(&self) -> u64 {
+        let asked_ms = match self {
+            Self::CreateNamespace { history_ms, .. } => Some(*history_ms),
+            Self::ChangeNamespace { history_ms, .. } => *history_ms,
+            Self::SwitchNamespace { to, .. } => Some(to.history_ms),
+            Self::Restore(RestoreCommand::Begin { targets }) => {
+                targets.values().map(|target| target.history_ms).max()
+            }
+            _ => None,
+        };
+        let is_long = asked_ms.is_some_and(|ms| ms > SHORT_HISTORY_MS_MAX && ms <= HISTORY_MS_MAX);
+        if is_long { Feature::KeyHistory.min_format() } else { 1 }
+    }
+}
+
+#[cfg(test)]
+mod tests;
