@@ -44,6 +44,7 @@ mod write_batch;
 use bytes::Bytes;
 
 use self::write_batch::EntryWriteBatch;
+use super::change_time::mark_removals;
 use super::codec::CodecError;
 use super::command::{Action, Command, Ownership, Request, RequestV2};
 use super::id::Slot;
@@ -183,7 +184,10 @@ pub fn apply(
         Command::Request(request) | Command::RequestV2(RequestV2 { request, .. }) => {
             apply_request(metadata, view, index, command, request)
         }
-        Command::Maintenance(_) | Command::LeaseClock(_) | Command::IndexTtls(_)
+        Command::Maintenance(_)
+        | Command::TimedMaintenance(..)
+        | Command::LeaseClock(_)
+        | Command::IndexTtls(_)
             if metadata.seal.get(view)?.sealed_at().is_some() =>
         {
             Ok(Outcome::unchanged(Reply::NotOwner { epoch: metadata.owned(view)?.epoch }))
@@ -193,10 +197,10 @@ pub fn apply(
             Ok(Outcome::unchanged(Reply::NotOwner { epoch: metadata.owned(view)?.epoch }))
         }
         Command::Reshard(step) => reshard::apply(metadata, view, index, step),
-        Command::Maintenance(maintenance) => {
+        Command::Maintenance(maintenance) | Command::TimedMaintenance(maintenance, _) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = maintenance::run(&mut batch, maintenance)?;
-            Ok(batch.finish(Reply::Maintenance(reply)))
+            Ok(with_time(batch.finish(Reply::Maintenance(reply)), command))
         }
         Command::LeaseClock(record) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
@@ -313,7 +317,18 @@ fn apply_request(
     if request.idempotency_key.is_some() && is_result && !reply.is_over_quota() {
         records::retain(&mut batch, command, &reply)?;
     }
-    Ok(batch.finish(reply))
+    Ok(with_time(batch.finish(reply), command))
+}
+
+/// Records the time of the removals of a command, if it is one of catalog format 4.
+fn with_time(mut outcome: Outcome, command: &Command) -> Outcome {
+    let at_ms = match command {
+        Command::RequestV2(asked) if asked.rules.has_lease_reserve => asked.request.at_ms,
+        Command::TimedMaintenance(_, at_ms) => *at_ms,
+        _ => return outcome,
+    };
+    mark_removals(&mut outcome.effects, at_ms);
+    outcome
 }
 
 /// Returns the reply to a request that is not executed: for its route, its idempotency key, or a lock.

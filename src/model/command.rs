@@ -63,6 +63,8 @@ pub enum Command<B = Bytes> {
     IndexTtls(IndexTtls),
     /// Notes that the history before this entry lacks restored keys. Needs catalog format 4.
     HistoryGap,
+    /// Background work, with the wall clock in milliseconds for the keys that expire. Needs catalog format 4.
+    TimedMaintenance(Maintenance, u64),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -259,6 +261,7 @@ impl Command {
             | Self::Catalog(_)
             | Self::Settle(_)
             | Self::Maintenance(_)
+            | Self::TimedMaintenance(..)
             | Self::LastBackup(_)
             | Self::HistoryGap
             | Self::Inherited(InheritedChange::Remove { .. })
@@ -341,7 +344,9 @@ impl Command {
                 let strings = asked.user.iter().chain(&asked.quoted_key);
                 asked.request.bytes() + strings.map(Bytes::len).sum::<usize>()
             }
-            Self::Maintenance(work) => 16 * (work.expired_leases.len() + work.remote_expired.len()),
+            Self::Maintenance(work) | Self::TimedMaintenance(work, _) => {
+                16 * (work.expired_leases.len() + work.remote_expired.len())
+            }
         }
     }
 
@@ -353,6 +358,7 @@ impl Command {
             Command::Catalog(catalog) => Self::Catalog(catalog.share(bytes)),
             Command::Request(request) => Self::Request(request.share(bytes)),
             Command::Maintenance(work) => Self::Maintenance(work),
+            Command::TimedMaintenance(work, at_ms) => Self::TimedMaintenance(work, at_ms),
             Command::LeaseClock(record) => Self::LeaseClock(record),
             Command::IndexTtls(asked) => Self::IndexTtls(asked),
             Command::Inherited(change) => Self::Inherited(change),

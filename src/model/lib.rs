@@ -10,6 +10,7 @@
 //! Relies on the caller to apply every log entry once, in order.
 
 pub mod apply;
+pub mod change_time;
 pub mod codec;
 pub mod command;
 pub mod etcd;

@@ -22,7 +22,7 @@ impl Command {
             Self::RequestV2(asked) => asked.request.action.min_format().max(3),
             Self::Settle(Settle::Finish { outcome, .. }) if outcome.decided_at.is_some() => 4,
             Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
-            Self::IndexTtls(_) | Self::HistoryGap => 4,
+            Self::IndexTtls(_) | Self::HistoryGap | Self::TimedMaintenance(..) => 4,
             Self::Reshard(step) => step.min_format(),
         }
     }

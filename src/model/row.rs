@@ -67,6 +67,11 @@ impl Row {
         if self.etcd_lease.is_some() { self.value.len().saturating_sub(1) as u64 / 1024 } else { 0 }
     }
 
+    /// Returns [`Self::modified_ms`] of an encoded row, without decoding the rest.
+    pub(crate) fn modified_ms_of(encoded: &[u8]) -> Option<u64> {
+        encoded.get(..HEADER_BYTES_MIN)?.last_chunk().copied().map(u64::from_be_bytes)
+    }
+
     /// Returns the row's bytes.
     ///
     /// # Panics

@@ -168,7 +168,8 @@ impl MaintenanceDriver {
         }
         if let Some(step) = state.next_step(&facts, catalog, clock.now()) {
             state.step_started();
-            self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step)));
+            let command = command_of(&step, catalog, clock.wall_ms());
+            self.running.push(Box::pin(propose(Arc::clone(&self.groups), id, step, command)));
         }
         if let Some(range) = state.next_ttl_read() {
             self.running.push(Box::pin(read_ttls(Arc::clone(&self.groups), id, range)));
@@ -303,13 +304,21 @@ async fn expired_remote_leases(
     expired
 }
 
-async fn propose(groups: Arc<Groups>, group: GroupId, step: MaintenanceStep) -> FinishedTask {
-    let command = match &step {
+fn command_of(step: &MaintenanceStep, catalog: &Catalog, now_ms: u64) -> Command {
+    match step {
         MaintenanceStep::RaiseEpoch { ranges, epoch } => {
             Command::SetOwnership { ranges: ranges.clone(), epoch: *epoch }
         }
-        MaintenanceStep::Maintain(maintenance) => Command::Maintenance(maintenance.clone()),
-    };
+        MaintenanceStep::Maintain(work) => catalog.maintenance_command(work.clone(), now_ms),
+    }
+}
+
+async fn propose(
+    groups: Arc<Groups>,
+    group: GroupId,
+    step: MaintenanceStep,
+    command: Command,
+) -> FinishedTask {
     let deadline = groups.env().clock.now() + MAINTENANCE_PROPOSE_MAX;
     let reply = match groups.propose(group, command.encode(), deadline).await {
         Ok(proposed) => match Reply::decode(&proposed.reply) {

@@ -127,6 +127,7 @@ fn use_by(node: NodeId, command: Option<&Command>) -> Option<&'static str> {
     match command {
         Command::SetOwnership { .. }
         | Command::Maintenance(_)
+        | Command::TimedMaintenance(..)
         | Command::LeaseClock(_)
         | Command::IndexTtls(_) => None,
         Command::LastBackup(_) => Some("a backup was made of it"),

@@ -54,7 +54,10 @@ impl HoldScope {
         let has_leases = matches!(self, Self::NamespaceAndLeases(_));
         let Some(id) = self.namespace() else { return !matches!(command, Command::Settle(_)) };
         match command.request().map(|request| &request.action) {
-            None => has_leases && matches!(command, Command::Maintenance(_)),
+            None => {
+                has_leases
+                    && matches!(command, Command::Maintenance(_) | Command::TimedMaintenance(..))
+            }
             Some(Action::Lease(LeaseOp::Revoke { .. } | LeaseOp::RevokeCounted { .. })) => {
                 has_leases
             }

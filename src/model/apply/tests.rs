@@ -9,6 +9,7 @@ mod load;
 mod model;
 mod prefetch;
 mod scenarios;
+mod time_marks;
 pub(super) mod ttl_index;
 
 use std::cell::{Cell, RefCell};

@@ -72,7 +72,9 @@ impl<'a> Replay<'a> {
         let command = load_as_puts(Command::decode(&bytes).map_err(invalid)?)?;
         self.follow_deletions(&command)?;
         match command {
-            Command::Maintenance(ref work) => self.note_expiry(work)?,
+            Command::Maintenance(ref work) | Command::TimedMaintenance(ref work, _) => {
+                self.note_expiry(work)?;
+            }
             Command::Settle(asked) => return self.settle(index, asked).map(Some),
             _ => {}
         }

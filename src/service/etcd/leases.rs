@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_model::etcd::{Done, EtcdOp, Grant, GrantKind, Refusal, Wanted};
 use tetrarch_model::limits::ETCD_PAGE_ROWS;
-use tetrarch_model::{Command, GroupId, LeaseId, Maintenance, split_data_key};
+use tetrarch_model::{GroupId, LeaseId, Maintenance, split_data_key};
 use tetrarch_placement::Right;
 
 use super::replica::Freshness;
@@ -226,7 +226,8 @@ impl EtcdNamespace {
         let router = |routes: &RoutingTable| {
             routes.group_entry(target).ok_or(ErrorKind::Resharded)?;
             let work = Maintenance { remote_expired: vec![lease], ..Maintenance::default() };
-            let request = GroupRequest::Propose(Command::Maintenance(work).encode());
+            let command = routes.catalog.maintenance_command(work, service.env().clock.wall_ms());
+            let request = GroupRequest::Propose(command.encode());
             Ok(RoutedRequest { target, request, repeatable: true, earlier: None })
         };
         let mut is_postponed = false;

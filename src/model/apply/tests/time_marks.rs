@@ -1,0 +1,67 @@
+//! Tests of the marks that give removals their times.
+
+use super::*;
+use crate::Maintenance;
+use crate::change_time::{CHANGE_TIME_MARK, time_of};
+use crate::mark::{CHANGE_TXN_MARK, TxnMark, mark_key};
+use tetrarch_runtime::Recorded;
+
+/// Returns the kind and the time of each recorded change.
+fn times(effects: &[Effect]) -> Vec<(u8, Option<u64>)> {
+    let of = |effect: &Effect| {
+        let Recorded { before, change_kind: kind } = effect.history.as_ref()?;
+        Some((*kind, time_of(*kind, &effect.key, before.as_deref(), effect.value.as_deref())))
+    };
+    effects.iter().filter_map(of).collect()
+}
+
+fn write(group: &mut Group, is_format_4: bool, ops: Vec<KeyOp>) -> Vec<Effect> {
+    let Command::RequestV2(mut asked) = floors::above(0, Action::Many(spread(), ops)) else {
+        panic!("version 1")
+    };
+    asked.rules.has_lease_reserve = is_format_4;
+    group.outcome(&Command::RequestV2(asked)).effects
+}
+
+#[test]
+fn only_removals_of_format_4_get_a_time_mark() {
+    let (group, deleted) = (&mut Group::new(), (CHANGE_DELETE, None));
+    let puts = vec![put("a", "1"), put("b", "1"), put("c", "1")];
+    assert_eq!(times(&write(group, true, puts)), [(CHANGE_PUT, Some(7)); 3]);
+    assert_eq!(times(&write(group, false, vec![delete("a")])), [deleted]);
+    assert!(times(&write(group, true, vec![delete("a")])).is_empty());
+    let both = write(group, true, vec![delete("b"), delete("c")]);
+    assert_eq!(times(&both), [deleted, deleted, (CHANGE_TIME_MARK, Some(7))]);
+}
+
+#[test]
+fn mark_of_a_transaction_needs_no_time_mark() {
+    let group = &mut Group::new();
+    group.key(&spread(), put("a", "1"));
+    let mut effects = write(group, false, vec![delete("a")]);
+    let before = Some(TxnMark::Decided { at_ms: 5, parts: Vec::new() }.encode());
+    let history = Some(Recorded { before, change_kind: CHANGE_TXN_MARK });
+    effects.push(Effect { key: mark_key(spread().id), value: None, history });
+    mark_removals(&mut effects, 9);
+    assert_eq!(times(&effects), [(CHANGE_DELETE, None), (CHANGE_TXN_MARK, Some(5))]);
+}
+
+#[test]
+fn expiry_has_one_time_mark_for_each_namespace() {
+    let mut group = Group::new();
+    for id in [NamespaceId(1), NamespaceId(3)] {
+        group.key(&NamespaceSpec { id, ..spread() }, put_on("a", "1", KeyExpiry::Ttl(900)));
+    }
+    let expired_leases = group.leases.values().map(|it| (it.id, it.renewed)).collect();
+    let work = Maintenance { expired_leases, ..Maintenance::default() };
+    let effects = group.outcome(&Command::TimedMaintenance(work, 99)).effects;
+    let (expired, mark) = ((CHANGE_EXPIRE, None), (CHANGE_TIME_MARK, Some(99)));
+    assert_eq!(times(&effects), [expired, expired, mark, mark]);
+}
+
+#[test]
+fn timed_maintenance_keeps_its_bytes() {
+    let command = Command::TimedMaintenance(Maintenance::default(), 99);
+    assert_eq!(command.encode().as_ref(), [1, 12, 0, 0, 0, 0, 99]);
+    assert!(command.frees_space() && command.min_format() == 4);
+}
