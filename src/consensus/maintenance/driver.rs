@@ -243,7 +243,9 @@ impl MaintenanceDriver {
             retention
         });
         if let Some(floor) = state.history_trim_index(catalog, now) {
-            self.groups.state().trim_history(group.id().0, floor);
+            let kept_ms = u64::try_from(catalog.longest_history().as_millis()).unwrap_or(u64::MAX);
+            let older_than_ms = self.groups.env().clock.wall_ms().saturating_sub(kept_ms);
+            self.groups.state().trim_history_older(group.id().0, floor, older_than_ms);
         }
         self.groups
             .state()

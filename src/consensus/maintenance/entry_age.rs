@@ -6,22 +6,20 @@
 //! hence are at least as old.
 //!
 //! Promises: an entry is never reported as older than it is here. The number of samples is bounded
-//! ([`SAMPLES_MAX`]): when there are too many, every other one is dropped and the interval between
-//! new ones doubles, so that a result lags by less than a hundredth of the longest age that is
-//! requested, or by seconds. After a restart all entries count as new.
+//! ([`SAMPLES_MAX`]): when there are too many, they are thinned in proportion to their age. So a
+//! result lags by a 64th of the requested age or by a second, however long other histories are.
+//! After a restart all entries count as new.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::maintenance::limits::{SAMPLE_TICK, SAMPLES_MAX};
+use crate::maintenance::limits::{SAMPLE_GAP_DIVISOR, SAMPLES_MAX};
 use tetrarch_runtime::Moment;
 
 /// The samples of one group.
 #[derive(Debug, Default)]
 pub struct EntryAges {
     samples: VecDeque<(Moment, u64)>,
-    /// Minimum interval between two samples.
-    interval: Duration,
 }
 
 impl EntryAges {
@@ -31,18 +29,24 @@ impl EntryAges {
         if self.samples.back().is_some_and(|(_, index)| *index >= applied) {
             return;
         }
-        if self.samples.back().is_some_and(|(last, _)| now.since(*last) < self.interval) {
-            return;
-        }
         if self.samples.len() >= SAMPLES_MAX {
-            let mut is_kept = false;
-            self.samples.retain(|_| {
-                is_kept = !is_kept;
-                is_kept
-            });
-            self.interval = (self.interval * 2).max(SAMPLE_TICK * 2);
+            self.thin(now);
         }
         self.samples.push_back((now, applied));
+    }
+
+    /// Drops each sample whose neighbours are close to each other, compared with their age.
+    fn thin(&mut self, now: Moment) {
+        let mut all = std::mem::take(&mut self.samples).into_iter().peekable();
+        while let Some(sample) = all.next() {
+            let neighbours = self.samples.back().zip(all.peek());
+            let is_needed = neighbours.is_none_or(|((older, _), (newer, _))| {
+                newer.since(*older) > now.since(*newer) / SAMPLE_GAP_DIVISOR
+            });
+            if is_needed {
+                self.samples.push_back(sample);
+            }
+        }
     }
 
     /// Returns the newest index up to which all entries are at least `age` old.
@@ -57,9 +61,6 @@ impl EntryAges {
     pub fn trim(&mut self, now: Moment, age: Duration) {
         let old = self.samples.partition_point(|(moment, _)| now.since(*moment) >= age);
         self.samples.drain(..old.saturating_sub(1));
-        if self.samples.len() < SAMPLES_MAX / 4 {
-            self.interval /= 2;
-        }
     }
 }
 
@@ -92,24 +93,18 @@ mod tests {
     }
 
     #[test]
-    fn thinned_samples_never_age_an_entry() {
-        let mut ages = EntryAges::default();
-        for second in 0..100_000 {
+    fn short_and_long_ages_stay_precise_together() {
+        let longest = tetrarch_placement::limits::HISTORY_MS_MAX / 1000;
+        let (mut ages, now) = (EntryAges::default(), longest + 20_000);
+        for second in (0..longest).step_by(600).chain(longest..=now) {
             // Entry n is applied in second n.
             ages.record(at(second), second);
-            ages.trim(at(second), Duration::from_secs(3600));
+            ages.trim(at(second), Duration::from_secs(longest));
             assert!(ages.samples.len() <= SAMPLES_MAX);
         }
-        for age in [0, 1, 10, 100, 1000, 3600] {
-            let index = older(&ages, 99_999, age).unwrap();
-            assert!(index + age <= 99_999, "entry {index} is not {age} s old");
-            assert!(index + age + 36 > 99_999, "entry {index} is much older than {age} s");
+        for age in [0, 1, 60, 300, 900, 3600, 86_400, longest] {
+            let real_age = now - older(&ages, now, age).unwrap();
+            assert!((age..=age + age / 64).contains(&real_age), "{real_age} s for {age} s");
         }
-        // With a shorter requested age, samples are taken more often again.
-        for second in 100_000..101_000 {
-            ages.record(at(second), second);
-            ages.trim(at(second), Duration::from_secs(60));
-        }
-        assert_eq!(older(&ages, 100_999, 10), Some(100_989));
     }
 }

@@ -92,8 +92,11 @@ pub const IDEMPOTENCY_TRIM_TICK: Duration = Duration::from_secs(10);
 /// How often a node records how far each group is applied.
 pub const SAMPLE_TICK: Duration = Duration::from_secs(1);
 
-/// Such records kept per group: 8 KiB, hence 8 MiB for a thousand groups.
-pub const SAMPLES_MAX: usize = 512;
+/// Such records kept per group. Thinning leaves at most 1,600 of them for the longest history.
+pub const SAMPLES_MAX: usize = 2048;
+
+/// Thinning makes no gap between two records that is longer than their age divided by this.
+pub const SAMPLE_GAP_DIVISOR: u32 = 64;
 
 /// How often the leader of the system group asks which deleted namespaces are purged.
 pub const PURGE_TICK: Duration = Duration::from_secs(1);
