@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::mark::{CHANGE_TXN_MARK, TxnMark, mark_key};
 use crate::rows::split_data_key;
-use crate::{CHANGE_PUT, Row};
+use crate::{CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT, NamespaceId, Row};
 use tetrarch_runtime::{Effect, Recorded};
 
 /// Kind of a change in the change history: a mark whose payload is the time of its entry, in milliseconds since 1970
@@ -27,14 +27,17 @@ pub fn time_of(kind: u8, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>
     }
 }
 
-/// Appends a time mark for each namespace in which an entry has a recorded removal of a key, and no mark yet.
+/// Appends a time mark for each namespace in which an entry has a recorded removal of a key, unless the mark of a
+/// transaction has the time.
 pub(crate) fn mark_removals(effects: &mut Vec<Effect>, at_ms: u64) {
-    let (mut removed, mut marked) = (BTreeSet::new(), BTreeSet::new());
-    for effect in effects.iter().filter(|it| it.value.is_none() && it.history.is_some()) {
-        let namespaces = if effect.is_mark() { &mut marked } else { &mut removed };
-        if let Some((namespace, _)) = split_data_key(&effect.key) {
-            namespaces.insert(namespace);
-        }
+    let (mut removed, mut marked) = (BTreeSet::<NamespaceId>::new(), BTreeSet::new());
+    for effect in effects.iter().filter(|effect| effect.value.is_none()) {
+        let namespaces = match effect.history.as_ref().map(|recorded| recorded.change_kind) {
+            Some(CHANGE_DELETE | CHANGE_EXPIRE) => &mut removed,
+            Some(CHANGE_TXN_MARK) => &mut marked,
+            _ => continue,
+        };
+        namespaces.extend(split_data_key(&effect.key).map(|(namespace, _)| namespace));
     }
     for namespace in removed.difference(&marked) {
         let before = Some(Bytes::copy_from_slice(&at_ms.to_be_bytes()));

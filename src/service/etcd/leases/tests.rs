@@ -1,7 +1,7 @@
 //! Tests of the leases of etcd's API.
 
 use tetrarch_model::etcd::Put;
-use tetrarch_model::{LeaseRow, lease_key};
+use tetrarch_model::{Command, LeaseRow, lease_key};
 use tetrarch_placement::Layout;
 
 use super::*;
