@@ -257,6 +257,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("verification", divergence::run(Arc::clone(groups), config.verify_every));
     tasks.spawn("etcd deletions", node.service.clone().finish_etcd_deletions());
+    tasks.spawn("history starts", node.service.clone().maintain_history_starts());
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
     let founding_format = node.bootstrap.founding_format();

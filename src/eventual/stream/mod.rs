@@ -55,5 +55,6 @@ mod tests;
 pub use convergence_check::{ConvergenceReport, ConvergenceState, MemberState, ReplicationLag};
 pub use metrics::StreamMetrics;
 pub use namespace_sync::NamespaceSync;
+pub use rpc_channels::WALL_CLOCK;
 pub use rpc_server::EventualRpcServer;
 pub use supervisor::Streams;

@@ -1,0 +1,12 @@
+//! Limits of the task that records where histories begin.
+
+use std::time::Duration;
+
+/// How often the task runs while the catalog does not change: after a failure, a change of leader, or as time passes.
+pub(super) const HISTORY_STARTS_TICK: Duration = Duration::from_secs(1);
+
+/// How long one attempt may take.
+pub(super) const HISTORY_STARTS_ATTEMPT_MAX: Duration = Duration::from_secs(5);
+
+/// How long a node may take to tell its time. Reads by time wait meanwhile.
+pub(super) const CLOCK_CALL_MAX: Duration = Duration::from_millis(500);
