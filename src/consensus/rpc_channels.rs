@@ -84,7 +84,8 @@ pub(crate) const REPLICA_READY: CallChannel<(GroupId, u64), Option<u64>> =
 pub(crate) const REPLICA_CHANGE: CallChannel<(GroupId, ReplicaChange), MoveReply> =
     CallChannel::postcard(14, Data);
 /// What the driver of replica changes knows.
-pub(crate) const PLACEMENT_VIEW: CallChannel<(), PlacementReport> = CallChannel::postcard(15, Data);
+pub(crate) const PLACEMENT_VIEW: CallChannel<(), PlacementReport> =
+    CallChannel::new(15, Data, Encoding::POSTCARD, PlacementReport::ENCODING);
 /// The members of the cluster as a node knows them.
 pub(crate) const MEMBER_LIST: CallChannel<(), Option<MemberList>> =
     CallChannel::postcard(20, Control);

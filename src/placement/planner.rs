@@ -291,8 +291,8 @@ impl<'a> Planner<'a> {
     fn has_room(&self, node: NodeId, group: GroupId) -> bool {
         let free = self.facts.nodes.get(&node).map_or(0, |node| node.free_bytes);
         let coming = self.changes.iter().filter(|(_, it)| it.add == Some(node) && !it.is_cancelled);
-        let planned: u64 = coming.map(|(other, _)| self.facts.bytes(*other)).sum();
-        self.facts.bytes(group) < free.saturating_sub(planned) / FREE_SPACE_PART
+        let planned: u64 = coming.map(|(other, _)| self.facts.replica_bytes(*other)).sum();
+        self.facts.replica_bytes(group) < free.saturating_sub(planned) / FREE_SPACE_PART
     }
 
     /// Returns the nodes that leave and hold nothing more. Each must first have handed over its

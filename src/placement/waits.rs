@@ -249,7 +249,8 @@ impl Forecast {
     /// Returns whether a node answers, and its disk can take a replica of a group.
     fn can_take(&self, node: NodeId, group: GroupId) -> bool {
         self.facts.nodes.get(&node).is_some_and(|node| {
-            node.stable_ms > 0 && self.facts.bytes(group) < node.free_bytes / FREE_SPACE_PART
+            node.stable_ms > 0
+                && self.facts.replica_bytes(group) < node.free_bytes / FREE_SPACE_PART
         })
     }
 }

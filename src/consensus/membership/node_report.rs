@@ -17,7 +17,7 @@ use crate::rpc_channels::{NODE_REPORT, REPLICA_READY};
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, UNKNOWN_CHANNEL};
 use tetrarch_placement::limits::FREE_SPACE_PART;
-use tetrarch_placement::{CATALOG_FORMAT, NodeAttributes, NodeState};
+use tetrarch_placement::{CATALOG_FORMAT, Feature, NodeAttributes, NodeState};
 use tetrarch_storage::budget::DiskPressure;
 
 /// What only the layers above know of this node.
@@ -79,7 +79,7 @@ pub struct NodeReport {
     pub later: LaterFields,
 }
 
-/// The part of a report that is empty while the node is well.
+/// The part of a report that release 0.3.0 does not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LaterFields {
     /// The groups of which it knows a divergence.
@@ -88,6 +88,8 @@ pub struct LaterFields {
     pub pressure: DiskPressure,
     /// A retired parent that it cannot keep.
     pub unwanted_parent: Option<GroupId>,
+    /// The bytes of the history files of its replicas that have any.
+    pub history_bytes: BTreeMap<GroupId, u64>,
 }
 
 impl NodeReport {
@@ -163,8 +165,17 @@ pub fn here(groups: &Groups) -> NodeReport {
             diverged: groups.findings().into_keys().collect(),
             pressure: groups.follower_pressure(),
             unwanted_parent: crate::resharding::unwanted_parent(groups),
+            history_bytes: history_bytes(groups),
         },
     }
+}
+
+fn history_bytes(groups: &Groups) -> BTreeMap<GroupId, u64> {
+    if !groups.catalog().borrow().as_ref().is_some_and(|it| it.allows(Feature::KeyHistory)) {
+        return BTreeMap::new();
+    }
+    let ids = groups.all().into_iter().map(|group| group.id());
+    ids.map(|id| (id, groups.state().disk_bytes(id.0).1)).filter(|(_, bytes)| *bytes > 0).collect()
 }
 
 fn milliseconds(time: Duration) -> u64 {

@@ -188,6 +188,11 @@ impl Observations {
             self.report(*node).is_some_and(|it| it.later.pressure >= DiskPressure::Scarce)
         };
         let scarce_disks = self.nodes.keys().copied().filter(is_scarce).collect();
+        let mut history_bytes: BTreeMap<GroupId, u64> = BTreeMap::new();
+        for (group, bytes) in reports.clone().flat_map(|report| &report.later.history_bytes) {
+            let most = history_bytes.entry(*group).or_default();
+            *most = (*most).max(*bytes);
+        }
         for replica in reports.flat_map(|report| &report.replicas) {
             // A replica that is still being made is smaller than the others.
             let facts = groups.entry(replica.group).or_default();
@@ -205,6 +210,7 @@ impl Observations {
             diverged,
             unwanted_parents,
             scarce_disks,
+            history_bytes,
         }
     }
 }

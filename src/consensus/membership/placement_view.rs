@@ -12,8 +12,8 @@ use super::finalization::PendingUpgrade;
 use crate::limits::NODE_REPORT_MAX;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::PLACEMENT_VIEW;
-use tetrarch_model::GroupId;
-use tetrarch_peer::Rejected;
+use tetrarch_model::{GroupId, codec};
+use tetrarch_peer::{Encoding, Rejected};
 use tetrarch_placement::ClusterFacts;
 
 /// What the driver knows.
@@ -27,6 +27,23 @@ pub struct PlacementReport {
     pub steps: BTreeMap<GroupId, String>,
     /// The average duration of the last changes, in milliseconds; 0 if there was none.
     pub change_ms: u64,
+}
+
+impl PlacementReport {
+    /// The released fields, and then the sizes of the histories if there are any.
+    pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
+        |report| match report.facts.history_bytes.is_empty() {
+            true => codec::seal(report, &[]),
+            false => codec::seal(report, &[&codec::seal(&report.facts.history_bytes, &[])]),
+        },
+        |bytes| {
+            let (mut report, rest): (Self, _) = codec::open("placement report", bytes)?;
+            if !rest.is_empty() {
+                report.facts.history_bytes = codec::open("placement report", &rest)?.0;
+            }
+            Ok(report)
+        },
+    );
 }
 
 /// The last report of the driver on this node.

@@ -74,7 +74,7 @@ pub fn work_left(catalog: &Catalog, facts: &ClusterFacts) -> WorkLeft {
         for (group, change) in if is_last { &stalled } else { &ready } {
             left.changes += 1;
             if change.add.is_some() && !change.is_cancelled {
-                left.bytes += facts.bytes(*group);
+                left.bytes += facts.replica_bytes(*group);
             }
         }
         if is_last {

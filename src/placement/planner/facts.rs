@@ -25,6 +25,9 @@ pub struct ClusterFacts {
     /// The nodes whose disk has no room for a copy. Only the drivers know them.
     #[serde(skip)]
     pub scarce_disks: BTreeSet<NodeId>,
+    /// The bytes of the history files of the groups that have any. Messages append them to the released fields.
+    #[serde(skip)]
+    pub history_bytes: BTreeMap<GroupId, u64>,
 }
 
 /// Facts about a node.
@@ -60,6 +63,11 @@ impl ClusterFacts {
     /// Returns the bytes of a group.
     pub fn bytes(&self, group: GroupId) -> u64 {
         self.groups.get(&group).map_or(0, |group| group.bytes)
+    }
+
+    /// Returns the bytes that a new replica of a group receives: its rows and its history. A split copies no history.
+    pub fn replica_bytes(&self, group: GroupId) -> u64 {
+        self.bytes(group) + self.history_bytes.get(&group).copied().unwrap_or(0)
     }
 
     /// Returns the load of a group.

@@ -367,6 +367,16 @@ fn hot_groups_get_different_leaders() {
 }
 
 #[test]
+fn replica_needs_room_for_its_history() {
+    let mut cluster = Cluster::new(2, 4, 3);
+    cluster.facts.history_bytes.insert(GroupId(1), 8 * GIB);
+    cluster.join(3);
+    cluster.facts.nodes.get_mut(&NodeId(3)).unwrap().free_bytes = 10 * GIB;
+    cluster.settle();
+    assert_eq!([1, 2].map(|id| cluster.catalog.groups[&GroupId(id)].replicas.len()), [2, 3]);
+}
+
+#[test]
 fn full_disk_gets_no_replica_and_is_explained() {
     let mut cluster = Cluster::new(2, 4, 3);
     cluster.facts.groups.insert(GroupId(1), GroupFacts { bytes: 8 * GIB, load: 0 });
