@@ -66,6 +66,7 @@ impl View for Rows {
 
 impl Rows {
     pub(super) fn put(&mut self, effects: Vec<Effect>) {
+        let effects = effects.into_iter().filter(|effect| !effect.is_mark());
         for Effect { key, value, history: recorded } in effects {
             if let Some(recorded) = recorded {
                 assert_eq!(recorded.before, self.rows.get(&key).cloned(), "before, in the record");

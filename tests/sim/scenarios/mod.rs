@@ -32,6 +32,7 @@ mod namespaces;
 mod peer_messages;
 mod reads;
 mod resharding;
+mod rollback;
 mod round_trips;
 mod snapshots;
 mod timeline;

@@ -2,6 +2,7 @@
 
 mod clients;
 mod disk_space;
+mod long_history;
 mod outages;
 mod retired;
 
