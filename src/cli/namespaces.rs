@@ -32,7 +32,7 @@ pub(super) struct NamespaceSettingsArgs {
     /// The maximum size of all keys and values; writes beyond it fail.
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     quota: Option<u64>,
-    /// How long changes are kept for watches and scans, such as `5m`; `0s` for not at all.
+    /// How long changes are kept for watches, scans and rollbacks, such as `5m`, and at most `90d`; `0s` for not at all.
     #[arg(long, value_name = "TIME")]
     history: Option<String>,
     /// The maximum length of a key.
