@@ -50,6 +50,7 @@ mod etcd;
 mod eventual;
 mod held_catalog;
 mod histories;
+pub(crate) mod key_histories;
 mod local_groups;
 mod machine;
 mod proposals;
@@ -71,6 +72,8 @@ struct State {
     /// The recorded changes that the history still has.
     history: Vec<(GroupId, Change)>,
     floor: u64,
+    /// The time of the newest change that was trimmed.
+    floor_ms: u64,
     /// The nodes that have stopped applying entries.
     held: BTreeMap<NodeId, Held>,
     /// The catalogs of the nodes that have stopped applying entries of the system group only.
@@ -148,6 +151,7 @@ impl World {
                 rows: BTreeMap::new(),
                 history: Vec::new(),
                 floor: 0,
+                floor_ms: 0,
                 held: BTreeMap::new(),
                 held_catalogs: BTreeMap::new(),
                 lose_next: 0,

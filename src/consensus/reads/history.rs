@@ -15,7 +15,8 @@ use tetrarch_model::GroupId;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_storage::StorageError;
 use tetrarch_storage::state::{
-    Changes, CheckpointRows, Digest, HistoryTrimmed, Page, PageRows, State,
+    Changes, CheckpointRows, Digest, HistoryTrimmed, KeyChanges, KeyChangesQuery, Page, PageRows,
+    State, TimeIndex,
 };
 
 /// A result of the state, or `HistoryTrimmed` if its history no longer reaches back far enough.
@@ -52,6 +53,33 @@ impl Groups {
         self.read_state(group, |state| state.page(group.0, page))
     }
 
+    /// Returns changes of one key, the newest first; see [`State::key_changes`]. Blocks the thread.
+    ///
+    /// # Errors
+    ///
+    /// When there is no replica here or the state cannot be read.
+    pub fn key_changes(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+    ) -> Result<KeyChanges, ReadError> {
+        self.read_replica(group, |state| state.key_changes(group.0, query))
+    }
+
+    /// Returns where a time falls in the history; see [`State::index_at`]. Blocks the thread.
+    ///
+    /// # Errors
+    ///
+    /// See [`Groups::key_changes`].
+    pub fn index_at(
+        &self,
+        group: GroupId,
+        partition: &[u8],
+        at_ms: u64,
+    ) -> Result<TimeIndex, ReadError> {
+        self.read_replica(group, |state| state.index_at(group.0, partition, at_ms))
+    }
+
     /// Returns the digest of a local replica; see [`State::digest`]. Blocks the thread.
     ///
     /// # Errors
@@ -70,10 +98,18 @@ impl Groups {
     ///
     /// See [`Groups::page`].
     pub fn checkpoint(&self, group: GroupId) -> Result<CheckpointRows, ReadError> {
+        self.read_replica(group, |state| state.rows_of_now(group.0))
+    }
+
+    fn read_replica<T>(
+        &self,
+        group: GroupId,
+        ask: impl FnOnce(&State) -> Result<T, StorageError>,
+    ) -> Result<T, ReadError> {
         if self.group(group).is_none() {
             return Err(ReadError::NotHere);
         }
-        self.state().rows_of_now(group.0).map_err(|error| match error {
+        ask(self.state()).map_err(|error| match error {
             // The replica has applied nothing yet, or has just left.
             StorageError::NoGroup => ReadError::NotHere,
             error => self.read_failed(&error),

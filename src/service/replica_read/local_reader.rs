@@ -10,7 +10,9 @@ use tokio::sync::watch;
 
 use tetrarch_consensus::{ConfirmedCommit, Groups, ReadError};
 use tetrarch_model::GroupId;
-use tetrarch_storage::state::{Changes, HistoryTrimmed, Page, PageRows};
+use tetrarch_storage::state::{
+    Changes, HistoryTrimmed, KeyChanges, KeyChangesQuery, Page, PageRows, TimeIndex,
+};
 
 /// The local replicas, as scans and watches read them.
 pub trait LocalReader: Send + Sync + Debug {
@@ -38,6 +40,26 @@ pub trait LocalReader: Send + Sync + Debug {
         within: (&[u8], Option<&[u8]>),
         bytes_max: usize,
     ) -> Result<Result<Changes, HistoryTrimmed>, ReadError>;
+
+    /// Returns changes of one key, the newest first. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// When there is no local replica or it cannot be read.
+    fn key_changes(&self, group: GroupId, query: &KeyChangesQuery)
+    -> Result<KeyChanges, ReadError>;
+
+    /// Returns where a time falls in the history of a partition. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// When there is no local replica or it cannot be read.
+    fn index_at(
+        &self,
+        group: GroupId,
+        partition: &[u8],
+        at_ms: u64,
+    ) -> Result<TimeIndex, ReadError>;
 
     /// Returns a receiver of the applied index; closed without a local replica.
     fn applied_watch(&self, group: GroupId) -> watch::Receiver<u64>;
@@ -69,6 +91,23 @@ impl LocalReader for Groups {
         bytes_max: usize,
     ) -> Result<Result<Changes, HistoryTrimmed>, ReadError> {
         self.changes_within(group, after, within, bytes_max)
+    }
+
+    fn key_changes(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+    ) -> Result<KeyChanges, ReadError> {
+        Self::key_changes(self, group, query)
+    }
+
+    fn index_at(
+        &self,
+        group: GroupId,
+        partition: &[u8],
+        at_ms: u64,
+    ) -> Result<TimeIndex, ReadError> {
+        Self::index_at(self, group, partition, at_ms)
     }
 
     fn applied_watch(&self, group: GroupId) -> watch::Receiver<u64> {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_storage::state::Change;
+use tetrarch_storage::state::{Change, KeyChanges, KeyChangesQuery, TimeIndex};
 
 /// A query to a replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +24,11 @@ pub(crate) enum ReplicaQuery {
     /// Returns the changes in a range, without this many first ones: the continuation after
     /// [`ReplicaResponse::ChangesPart`].
     ChangesAfter(ChangesQuery, usize),
+    /// Returns changes of one key, once the index `at_least` is applied. A replica whose history begins after
+    /// `complete_from_ms` rejects the query for its oldest ones. Needs catalog format 4.
+    KeyChanges { query: KeyChangesQuery, at_least: u64, complete_from_ms: u64 },
+    /// Returns where a time falls in the history, once the index `at_least` is applied. Needs catalog format 4.
+    IndexAt { partition: Bytes, at_ms: u64, at_least: u64 },
 }
 
 /// A query for rows.
@@ -101,6 +106,10 @@ pub(crate) enum ReplicaResponse {
     /// The first changes of a response that is too long for one frame. Sent only if the catalog
     /// allows commands 2.
     ChangesPart(#[serde(with = "changes")] Vec<Change>),
+    /// Changes of one key.
+    KeyChanges(KeyChanges),
+    /// The position of a time.
+    TimeIndex(TimeIndex),
 }
 
 /// Rows of a range.
@@ -154,6 +163,7 @@ pub(crate) enum ReplicaRejection {
     /// The history of the replica is trimmed too far.
     Gone {
         /// The first retained index - 1: later changes are known to the replica.
+        /// For `KeyChanges` and `IndexAt` it is the time of that index, in milliseconds since 1970.
         floor: u64,
     },
     /// Another failure.

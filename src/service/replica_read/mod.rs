@@ -12,6 +12,7 @@
 
 mod cover;
 pub(super) mod first_pages;
+mod history;
 pub(super) mod limits;
 mod local_reader;
 pub(super) mod messages;
@@ -42,6 +43,9 @@ pub(super) use messages::{
 };
 pub(super) use prefix_grouping::edge_after;
 pub(super) use remote::RoutedReplicaReader;
+
+/// The floor of a group that was dropped after a resharding.
+pub(super) const DROPPED_FLOOR: u64 = u64::MAX - 1;
 
 /// The reason why a group did not execute a query.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -202,12 +206,15 @@ pub(super) async fn read_index(
     }
 }
 
-fn unexpected_response(group: GroupId, response: &ReplicaResponse) -> ReplicaReadError {
+/// Returns the error for a response that does not fit its query.
+pub(super) fn unexpected_response(group: GroupId, response: &ReplicaResponse) -> ReplicaReadError {
     let kind = match response {
         ReplicaResponse::Index(_) => "an index",
         ReplicaResponse::Page(_) => "a page",
         ReplicaResponse::Changes(_) => "changes",
         ReplicaResponse::ChangesPart(_) => "a part of changes",
+        ReplicaResponse::KeyChanges(_) => "changes of a key",
+        ReplicaResponse::TimeIndex(_) => "the position of a time",
         ReplicaResponse::Rejected(_) => "a rejection",
     };
     ReplicaReadError::Broken { group, reason: format!("the response to the query was {kind}") }

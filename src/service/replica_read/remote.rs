@@ -23,7 +23,7 @@ use tetrarch_runtime::{Env, Moment};
 use super::messages::{ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use super::parts::joined;
 use super::serve::serve_query;
-use super::{ReplicaReadError, ReplicaReader};
+use super::{DROPPED_FLOOR, ReplicaReadError, ReplicaReader};
 
 /// Reads through the local groups and the peer transport.
 #[derive(Debug)]
@@ -195,7 +195,7 @@ impl ReplicaReader for RoutedReplicaReader {
                 return Err(match query {
                     // The caller wants the present, which other groups have.
                     ReplicaQuery::ReadIndex => ReplicaReadError::NotOwner { group },
-                    _ => ReplicaReadError::Gone { group, floor: u64::MAX - 1, all: true },
+                    _ => ReplicaReadError::Gone { group, floor: DROPPED_FLOOR, all: true },
                 });
             }
             let out_of_time =

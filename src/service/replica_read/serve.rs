@@ -20,6 +20,7 @@ use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, Ownership, Row};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
+use super::history::{index_at, key_changes, when_applied};
 use super::messages::{
     ChangesQuery, ChangesResponse, PageQuery, PageResponse, ReplicaQuery, ReplicaRejection,
     ReplicaResponse, RowFields,
@@ -53,6 +54,16 @@ pub(crate) async fn serve_query(
         ReplicaQuery::ChangesAfter(query, skip) => {
             let all = changes(groups, env, group, &query, deadline).await;
             all.and_then(|all| without_first(all, skip)).map(ReplicaResponse::Changes)
+        }
+        ReplicaQuery::KeyChanges { query, at_least, complete_from_ms } => {
+            let local = Arc::clone(groups);
+            let read = move || key_changes(&*local, group, query, complete_from_ms);
+            when_applied(groups, env, (group, at_least), deadline, read).await
+        }
+        ReplicaQuery::IndexAt { partition, at_ms, at_least } => {
+            let local = Arc::clone(groups);
+            let read = move || index_at(&*local, group, &partition, at_ms);
+            when_applied(groups, env, (group, at_least), deadline, read).await
         }
     };
     response.unwrap_or_else(ReplicaResponse::Rejected)
@@ -236,7 +247,7 @@ async fn changes(
 }
 
 /// Waits until the local replica has applied an index.
-async fn wait_applied(
+pub(super) async fn wait_applied(
     groups: &Arc<dyn LocalGroups>,
     group: GroupId,
     index: u64,
@@ -257,7 +268,7 @@ async fn wait_applied(
     }
 }
 
-fn rejection(error: ReadError) -> ReplicaRejection {
+pub(super) fn rejection(error: ReadError) -> ReplicaRejection {
     match error {
         ReadError::NotHere => ReplicaRejection::NotHere,
         ReadError::NotLeader { leader } => ReplicaRejection::NotLeader(leader),

@@ -110,6 +110,7 @@ pub(super) fn query_bytes(query: &ReplicaQuery) -> usize {
     match query {
         ReplicaQuery::Page(page) => page.read_bytes_max(),
         ReplicaQuery::Count(_) => SCAN_PAGE_BYTES_MAX,
+        ReplicaQuery::KeyChanges { .. } => crate::history::limits::HISTORY_RESPONSE_BYTES,
         _ => 0,
     }
 }

@@ -11,9 +11,12 @@ use tokio::sync::watch;
 
 use tetrarch_consensus::{ConfirmedCommit, ReadError};
 use tetrarch_model::GroupId;
-use tetrarch_storage::state::{Change, Changes, HistoryTrimmed, Page, PageRows};
+use tetrarch_storage::state::{
+    Change, Changes, HistoryTrimmed, KeyChanges, KeyChangesQuery, Page, PageRows, TimeIndex,
+};
 
 use super::super::LocalReader;
+use super::key_histories::{FakeHistory, own_time};
 use super::{FakeLocalGroups, LinkState, World};
 
 impl World {
@@ -21,6 +24,10 @@ impl World {
     pub fn trim(&self, floor: u64) {
         let mut state = self.state.lock();
         state.floor = floor;
+        let trimmed = state.history.iter().filter(|(_, change)| change.index <= floor);
+        let floor_ms =
+            trimmed.filter_map(|(_, change)| own_time(change)).fold(state.floor_ms, u64::max);
+        state.floor_ms = floor_ms;
         state.history.retain(|(_, change)| change.index > floor);
     }
 
@@ -34,6 +41,20 @@ impl World {
     /// Returns the newest index of all groups.
     pub fn index(&self) -> u64 {
         self.state.lock().index
+    }
+}
+
+impl FakeLocalGroups {
+    fn history(&self, group: GroupId) -> Result<FakeHistory, ReadError> {
+        if !self.hosts {
+            return Err(ReadError::NotHere);
+        }
+        let applied = self.applied_here();
+        let state = self.world.state.lock();
+        let own =
+            state.history.iter().filter(|(id, change)| *id == group && change.index <= applied);
+        let changes = own.map(|(_, change)| change.clone()).collect();
+        Ok(FakeHistory { changes, floor: state.floor, floor_ms: state.floor_ms })
     }
 }
 
@@ -103,6 +124,24 @@ impl LocalReader for FakeLocalGroups {
         let changes = state.history.iter().filter(wanted).map(|(_, c)| c.clone()).collect();
         let floor = state.floor;
         Ok(Ok(Changes { changes, floor, upto: applied.max(after), applied }))
+    }
+
+    fn key_changes(
+        &self,
+        group: GroupId,
+        query: &KeyChangesQuery,
+    ) -> Result<KeyChanges, ReadError> {
+        Ok(self.history(group)?.key_changes(query))
+    }
+
+    fn index_at(
+        &self,
+        group: GroupId,
+        partition: &[u8],
+        at_ms: u64,
+    ) -> Result<TimeIndex, ReadError> {
+        let applied = self.applied_here();
+        Ok(self.history(group)?.index_at(partition, at_ms, applied))
     }
 
     fn applied_watch(&self, _: GroupId) -> watch::Receiver<u64> {
