@@ -153,6 +153,12 @@ pub enum ErrorKind {
         /// The cursor from which the client can continue, if there is one.
         restart: Option<String>,
     },
+    /// The requested time or version is older than the history.
+    #[error("the history does not reach back that far")]
+    BeforeHistory {
+        /// The earliest time that it has, in milliseconds since 1970.
+        earliest_ms: u64,
+    },
     /// The cursor is malformed, or belongs to another request.
     #[error("{reason}")]
     InvalidCursor {
@@ -371,6 +377,7 @@ impl ServiceError {
             | ErrorKind::CrossGroup { .. }
             | ErrorKind::DuplicateKey { .. }
             | ErrorKind::CursorGone { .. }
+            | ErrorKind::BeforeHistory { .. }
             | ErrorKind::InvalidCursor { .. }
             | ErrorKind::SessionBehind { .. }
             | ErrorKind::VectorBehind { .. }
@@ -435,9 +442,8 @@ impl ServiceError {
             ErrorKind::CrossGroup { .. } => ErrorCode::CrossGroup,
             ErrorKind::DuplicateKey { .. } => ErrorCode::DuplicateKey,
             ErrorKind::CursorGone { expired: ExpiredCursor::View, .. } => ErrorCode::ViewGone,
-            ErrorKind::CursorGone { expired: ExpiredCursor::History, .. } => {
-                ErrorCode::HistoryTrimmed
-            }
+            ErrorKind::CursorGone { expired: ExpiredCursor::History, .. }
+            | ErrorKind::BeforeHistory { .. } => ErrorCode::HistoryTrimmed,
             ErrorKind::InvalidCursor { .. } => ErrorCode::InvalidCursor,
             ErrorKind::SessionBehind { .. } | ErrorKind::VectorBehind { .. } => {
                 ErrorCode::SessionBehind

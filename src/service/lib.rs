@@ -31,6 +31,8 @@ pub mod etcd;
 pub mod eventual;
 mod floors;
 pub mod health;
+mod history;
+mod history_starts;
 mod keys;
 pub mod limits;
 mod local_groups;
@@ -51,6 +53,7 @@ pub mod request_counts;
 mod resharding;
 mod response;
 mod restore;
+mod rollback;
 mod routing;
 mod rpc_channels;
 mod scan;
@@ -87,6 +90,7 @@ pub use cluster::ClusterView;
 pub use cut::Cut;
 pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
 pub use eventual::LocalShards;
+pub use history::{HISTORY_PAGE_VERSIONS_MAX, HISTORY_READ_BYTES, Version, VersionAt, VersionPage};
 pub use keys::batch::Batch;
 pub use local_groups::{LocalGroups, LocalRow};
 pub use locks::lease::KeyCount;
@@ -109,6 +113,7 @@ pub use response::{
     WriteResult,
 };
 pub use restore::RestoreRun;
+pub use rollback::*;
 pub use routing::forward::ceil_ms;
 pub use routing::rpc_server::ServiceRpcServer;
 pub use scan::{

@@ -21,7 +21,7 @@ pub enum Kind {
 
 impl Kind {
     /// Returns the kind of a recorded change; `None` for changes that are not shown.
-    pub(super) const fn of(note: u8) -> Option<Self> {
+    pub(crate) const fn of(note: u8) -> Option<Self> {
         match note {
             0 => Some(Self::Put),
             1 => Some(Self::Delete),

@@ -1,0 +1,245 @@
+//! Lists the versions of a key, and reads one of them.
+//!
+//! Promises: both are linearizable, and follow the key through reshardings. A state that the history cannot
+//! determine is refused. The id of a version is the log index of its change. Relies on the caller to reserve
+//! [`HISTORY_READ_BYTES`], and on the catalog for the time at which a history begins.
+
+pub(crate) mod limits;
+mod walk;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+
+use tetrarch_model::{GroupId, NamespaceId, Row, Slot, data_key};
+use tetrarch_placement::{Catalog, Feature};
+use tetrarch_storage::state::TimeIndex;
+
+use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::replica_read::{
+    DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, scan_error, unexpected_response,
+};
+use crate::resharding::across_resharding;
+use crate::{Context, ErrorCode, ErrorKind, Kind, ReadMode, ReadResult, Service, ServiceError};
+use limits::PARENT_MARGIN_MS;
+use walk::{KeyLog, Source};
+
+pub use limits::{HISTORY_PAGE_VERSIONS_MAX, HISTORY_READ_BYTES};
+
+/// A past state of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum VersionAt {
+    /// The state of the version with this id.
+    Id(u64),
+    /// The state at this time, in milliseconds since 1970.
+    Time(u64),
+}
+
+/// A version of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Version {
+    /// A log index at which the key had this state: that of the change, unless the version is initial.
+    pub id: u64,
+    /// The kind of the change.
+    pub kind: Kind,
+    /// The time of the change; `None` for a deletion from before catalog format 4.
+    pub at_ms: Option<u64>,
+    /// The row; `None` after a deletion.
+    pub row: Option<Row>,
+    /// Whether the key had this row when its retained history began.
+    pub is_initial: bool,
+}
+
+/// A page of the versions of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VersionPage {
+    /// The versions, the newest first.
+    pub versions: Vec<Version>,
+    /// The value of `below` for the next page, if there is one.
+    pub next: Option<u64>,
+    /// The time from which the history is complete, as far as this page shows.
+    pub earliest_ms: u64,
+    /// The group that the key's ETags name.
+    pub tag_group: GroupId,
+}
+
+impl Service {
+    /// Returns the first page of a key's versions, or the page below `next` of an earlier one. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// When the namespace is eventual or keeps no history, an upgrade is not finalized, or a group does not respond.
+    pub async fn key_history(
+        &self,
+        name: &str,
+        key: Bytes,
+        below: Option<u64>,
+        limit: usize,
+        context: Context,
+    ) -> Result<VersionPage, ServiceError> {
+        let (key, context) = (&key, &context);
+        let limit = limit.clamp(1, HISTORY_PAGE_VERSIONS_MAX);
+        let attempt =
+            || async move { self.key_log(name, key, context).await?.page(below, limit).await };
+        across_resharding!(self.coordinator, context, attempt().boxed().await)
+    }
+
+    /// Reads a past state of a key. The index of the result is the present one. Cancel-safe.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::key_history`]; `BeforeHistory` if the state is not retained; `key_not_found` for an id that
+    /// names neither a row nor a deletion.
+    pub async fn read_version(
+        &self,
+        name: &str,
+        key: Bytes,
+        at: VersionAt,
+        context: Context,
+    ) -> Result<ReadResult, ServiceError> {
+        let (key, context) = (&key, &context);
+        let attempt = || async move {
+            let log = self.key_log(name, key, context).await?;
+            let row = match at {
+                VersionAt::Id(id) => log.row_of_version(id).await?,
+                VersionAt::Time(at_ms) => log.row_at_time(at_ms).await?,
+            };
+            Ok::<_, ServiceError>(ReadResult { row, expires_in_ms: None, ..log.present })
+        };
+        across_resharding!(self.coordinator, context, attempt().boxed().await)
+    }
+
+    /// Returns a past row of a key, or `None` if the key did not exist, and the group that its ETag names.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::read_version`].
+    pub async fn get_version(
+        &self,
+        name: &str,
+        key: Bytes,
+        at: VersionAt,
+        context: Context,
+    ) -> Result<(Option<Row>, GroupId), ServiceError> {
+        let read = self.read_version(name, key, at, context).await?;
+        Ok((read.row, read.tag_group))
+    }
+
+    /// Returns a namespace whose history can be read, the newest catalog, and the earliest time that this allows.
+    pub(crate) async fn history_of(
+        &self,
+        name: &str,
+        context: &Context,
+    ) -> Result<(NamespaceGroups, Arc<Catalog>, u64), ServiceError> {
+        self.require_format(Feature::KeyHistory.min_format(), context).await?;
+        let mut catalog = Arc::clone(&self.newest_routes(context).await?.catalog);
+        loop {
+            let namespace = NamespaceGroups::of(&catalog, name)?;
+            let history_ms = catalog.namespace(name).map_or(0, |entry| entry.history_ms);
+            if history_ms == 0 {
+                let reason = format!(
+                    "namespace {name:?} keeps no history: enable it with `tetrarch ns set --history`"
+                );
+                return Err(ErrorKind::Rejected { code: ErrorCode::WatchOff, reason }.into());
+            }
+            if let Some(start_ms) = catalog.history_start_ms(namespace.id) {
+                let kept_ms = self.env().clock.wall_ms().saturating_sub(history_ms);
+                return Ok((namespace, catalog, start_ms.max(kept_ms)));
+            }
+            let later = self.query_context.catalog_at(catalog.epoch + 1, context.deadline).await;
+            catalog = later.map_err(|_late| ErrorKind::Unavailable {
+                reason: format!("the history of namespace {name:?} is still being started: retry"),
+            })?;
+        }
+    }
+
+    /// Returns where a time falls in a group's history of a namespace. A dropped group is `Resharded`.
+    pub(crate) async fn index_at(
+        &self,
+        namespace: NamespaceId,
+        (group, at_least): (GroupId, u64),
+        at_ms: u64,
+        context: &Context,
+    ) -> Result<TimeIndex, ServiceError> {
+        let query = ReplicaQuery::IndexAt { partition: data_key(namespace, b""), at_ms, at_least };
+        match self.query_context.reader.query(group, query, context.deadline).await {
+            Ok(ReplicaResponse::TimeIndex(found)) => Ok(found),
+            Ok(other) => Err(scan_error(unexpected_response(group, &other))),
+            Err(ReplicaReadError::Gone { floor: DROPPED_FLOOR, .. }) => {
+                Err(ErrorKind::Resharded.into())
+            }
+            Err(ReplicaReadError::Gone { floor, all, .. }) => Err(before_history(floor, all)),
+            Err(error) => Err(scan_error(error)),
+        }
+    }
+
+    /// Reads the present row of a key, and finds the groups that have its history.
+    async fn key_log(
+        &self,
+        name: &str,
+        key: &Bytes,
+        context: &Context,
+    ) -> Result<KeyLog, ServiceError> {
+        let (namespace, catalog, earliest_ms) = self.history_of(name, context).boxed().await?;
+        let present =
+            self.get(name, key.clone(), ReadMode::Linearizable, context.clone()).boxed().await?;
+        let (slot, start_ms) = (namespace.tags.slot(key), catalog.history_start_ms(namespace.id));
+        // The read may have been routed by a newer catalog.
+        let is_same = self.with_catalog(|now| {
+            now.namespace(name).is_some_and(|it| it.id == namespace.id && it.history_ms > 0)
+                && now.history_start_ms(namespace.id) == start_ms
+        });
+        if is_same != Some(true) || catalog.group_of(slot) != Some(present.group) {
+            return Err(ErrorKind::Resharded.into());
+        }
+        Ok(KeyLog {
+            reader: Arc::clone(&self.query_context.reader),
+            deadline: context.deadline,
+            key: data_key(namespace.id, key),
+            sources: sources(&catalog, slot, (present.group, present.index), earliest_ms),
+            present,
+            start_ms: start_ms.unwrap_or(0),
+            earliest_ms,
+            was_off: namespace.recorded_since > 0,
+        })
+    }
+}
+
+/// Returns a group and its ancestors that have owned a slot since about a time, the newest first.
+fn sources(
+    catalog: &Catalog,
+    slot: Slot,
+    (group, end): (GroupId, u64),
+    since_ms: u64,
+) -> Vec<Source> {
+    let (mut sources, mut oldest) = (Vec::new(), Source { group, start: 0, end });
+    for past in catalog.resharding.lineage.iter().rev() {
+        let Some((_, start)) = past.children.get(&oldest.group) else { continue };
+        oldest.start = *start;
+        let committed_ms = catalog.committed_ms(past.id);
+        let is_recent =
+            committed_ms.is_none_or(|ms| ms >= since_ms.saturating_sub(PARENT_MARGIN_MS));
+        let mut parents = past.parents.iter();
+        let parent =
+            parents.find(|(_, (entry, _))| entry.range().is_some_and(|it| it.contains(slot)));
+        let Some((group, (_, seal))) = parent.filter(|_| is_recent) else { break };
+        sources.push(oldest);
+        oldest = Source { group: *group, start: 0, end: *seal };
+    }
+    sources.push(oldest);
+    sources
+}
+
+/// Returns the error for a state that is too old for all replicas, or only for those that have responded.
+fn before_history(earliest_ms: u64, have_all_responded: bool) -> ServiceError {
+    if have_all_responded {
+        return ErrorKind::BeforeHistory { earliest_ms }.into();
+    }
+    let reason = "the history of the reachable replicas is too short, and another replica does not \
+                  respond: retry, or choose a later time";
+    ErrorKind::Unavailable { reason: reason.to_owned() }.into()
+}

@@ -1,0 +1,311 @@
+//! Reads the changes of one key backwards, from its present group through the parents.
+//!
+//! Promises: a walk continues in a parent only if the child has lost no change. It ends at a gap: a change from
+//! before the start of the history whose row is not the one that its successor replaced. It holds one response of a
+//! replica at a time.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use tetrarch_model::{GroupId, Row};
+use tetrarch_runtime::Moment;
+use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
+
+use super::limits::{HISTORY_PAGE_BYTES, HISTORY_PAGE_VERSIONS_MAX};
+use super::{Version, VersionPage, before_history};
+use crate::replica_read::{
+    DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaReader, ReplicaResponse, scan_error,
+    unexpected_response,
+};
+use crate::{ErrorCode, ErrorKind, Kind, ReadResult, ServiceError, internal};
+
+/// A group that has owned the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Source {
+    pub(super) group: GroupId,
+    /// An index before the group's first write.
+    pub(super) start: u64,
+    /// The index that a replica must have applied: that of the present row, or the seal.
+    pub(super) end: u64,
+}
+
+/// The history of a key up to one linearizable read.
+#[derive(Debug)]
+pub(super) struct KeyLog {
+    pub(super) reader: Arc<dyn ReplicaReader>,
+    pub(super) deadline: Moment,
+    /// The row key.
+    pub(super) key: Bytes,
+    /// The groups, the newest first.
+    pub(super) sources: Vec<Source>,
+    pub(super) present: ReadResult,
+    /// The time from which all writes are recorded. It is noted a moment late, so older changes are listed too.
+    pub(super) start_ms: u64,
+    /// The earliest time that the catalog allows.
+    pub(super) earliest_ms: u64,
+    /// Whether the namespace once kept no history.
+    pub(super) was_off: bool,
+}
+
+impl KeyLog {
+    /// Returns the newest versions, or those below a listed change.
+    pub(super) async fn page(
+        &self,
+        below: Option<u64>,
+        limit: usize,
+    ) -> Result<VersionPage, ServiceError> {
+        // The listed change is read again, for the row that it replaced, and one more shows whether a page follows.
+        let mut walk = self.walk(below.unwrap_or(u64::MAX), limit + 2);
+        if let Some(id) = below {
+            let listed = walk.older().await?;
+            // If it has expired meanwhile, so have all older versions.
+            walk.row = walk.row.take().filter(|_| listed.is_some());
+            if listed.is_some_and(|it| it.id != id) {
+                let reason = "the cursor is not of this key's history: begin again without it";
+                return Err(ErrorKind::InvalidCursor { reason: reason.to_owned() }.into());
+            }
+        }
+        let (mut versions, mut next, mut bytes) = (Vec::<Version>::new(), None, 0);
+        while let Some(version) = walk.older().await?.or_else(|| walk.take_initial()) {
+            if versions.len() >= limit || bytes >= HISTORY_PAGE_BYTES {
+                next = versions.last().map(|it| it.id);
+                break;
+            }
+            bytes += version.row.as_ref().map_or(0, |row| self.key.len() + row.value.len());
+            versions.push(version);
+        }
+        let (earliest_ms, tag_group) = (walk.earliest_ms(), self.present.tag_group);
+        Ok(VersionPage { versions, next, earliest_ms, tag_group })
+    }
+
+    /// Returns the row at a time.
+    pub(super) async fn row_at_time(&self, at_ms: u64) -> Result<Option<Row>, ServiceError> {
+        // A time that is too early needs the walk as well: the replicas may begin later than the catalog says.
+        let until_ms = at_ms.max(self.earliest_ms);
+        let mut walk = Walk { until_ms: Some(until_ms), ..self.walk(u64::MAX, 1) };
+        let mut found = walk.older().await?;
+        if at_ms < self.earliest_ms {
+            return Err(before_history(walk.earliest_ms(), true));
+        }
+        if found.take_if(|it| self.may_precede_gap(it.at_ms)).is_some() {
+            walk = self.walk(u64::MAX, HISTORY_PAGE_VERSIONS_MAX);
+            found = walk.find(|it| it.at_ms.is_none_or(|ms| ms <= at_ms)).await?;
+        }
+        match found {
+            Some(version) => Ok(version.row),
+            None if walk.floor_ms <= at_ms => Ok(walk.row),
+            None => Err(walk.too_old()),
+        }
+    }
+
+    /// Returns the row at an index; `None` only for the index of a deletion. Any other number from before the key's
+    /// creation is an error, or a rollback to a mistyped id would delete the key.
+    pub(super) async fn row_of_version(&self, id: u64) -> Result<Option<Row>, ServiceError> {
+        // An initial version has the index before the oldest change.
+        let mut walk = self.walk(id.saturating_add(1), 1);
+        let mut found = walk.older().await?;
+        if found.take_if(|it| it.id > id).is_some() {
+            if walk.row.is_some() {
+                return Ok(walk.row);
+            }
+            found = walk.older().await?;
+        }
+        found = found.filter(|it| it.id == id || !self.may_precede_gap(it.at_ms));
+        if found.is_none() && id >= walk.floor {
+            walk = self.walk(u64::MAX, HISTORY_PAGE_VERSIONS_MAX);
+            found = walk.find(|it| it.id <= id).await?;
+        }
+        let may_be_later =
+            self.was_off && walk.row.as_ref().is_some_and(|row| row.write_index > id);
+        let row = match found {
+            Some(version) if version.id == id => return Ok(version.row),
+            Some(version) => version.row,
+            None if id < walk.floor || may_be_later => return Err(walk.too_old()),
+            None => walk.row,
+        };
+        row.map(Some).ok_or_else(|| {
+            let reason = format!("the key has no version {id}: its history lists the ids");
+            ErrorKind::Rejected { code: ErrorCode::KeyNotFound, reason }.into()
+        })
+    }
+
+    /// Returns whether unrecorded writes may have followed a change of this time.
+    fn may_precede_gap(&self, at_ms: Option<u64>) -> bool {
+        self.start_ms > 0 && at_ms.is_none_or(|ms| ms <= self.start_ms)
+    }
+
+    /// Begins a walk at an index, or at the present if that is lower.
+    fn walk(&self, from: u64, limit: usize) -> Walk<'_> {
+        let from = from.min(self.present.index);
+        let knows_row = from == self.present.index;
+        let mut sources = self.sources.as_slice();
+        while let [child, parents @ ..] = sources
+            && !parents.is_empty()
+            && from <= child.start
+        {
+            sources = parents;
+        }
+        Walk {
+            log: self,
+            sources,
+            below: from + 1,
+            limit,
+            until_ms: None,
+            pending: VecDeque::new(),
+            row: self.present.row.clone().filter(|_| knows_row),
+            row_index: knows_row.then_some(from),
+            floor: 0,
+            floor_ms: 0,
+            longest_from_ms: None,
+            have_all_responded: true,
+        }
+    }
+}
+
+/// A position in the history of a key.
+#[derive(Debug)]
+struct Walk<'a> {
+    log: &'a KeyLog,
+    /// The groups that are still to be read.
+    sources: &'a [Source],
+    below: u64,
+    /// The most changes of one response.
+    limit: usize,
+    /// Makes the replicas skip later changes. The walk then detects no gap.
+    until_ms: Option<u64>,
+    /// The changes that are read, and not yet returned.
+    pending: VecDeque<Version>,
+    /// The row before all changes that were read.
+    row: Option<Row>,
+    /// An index at which the key had that row; `None` while the row is unknown.
+    row_index: Option<u64>,
+    /// The index up to which changes are missing, as far as the walk has seen.
+    floor: u64,
+    /// The time up to which they are.
+    floor_ms: u64,
+    /// Where the longest history of the current group begins, if no replica reaches back as far as wanted.
+    longest_from_ms: Option<u64>,
+    have_all_responded: bool,
+}
+
+impl Walk<'_> {
+    /// Returns the next older change.
+    async fn older(&mut self) -> Result<Option<Version>, ServiceError> {
+        while self.pending.is_empty() {
+            let Some(source) = self.sources.first().copied() else { break };
+            let found = self.read(source).await?;
+            self.accept(source, found)?;
+        }
+        Ok(self.pending.pop_front())
+    }
+
+    /// Returns the next older change that meets a condition.
+    async fn find(
+        &mut self,
+        is_wanted: impl Fn(&Version) -> bool + Send,
+    ) -> Result<Option<Version>, ServiceError> {
+        while let Some(version) = self.older().await? {
+            if is_wanted(&version) {
+                return Ok(Some(version));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the row that precedes the oldest change, once.
+    fn take_initial(&mut self) -> Option<Version> {
+        let (id, row) = (self.row_index?, self.row.take()?);
+        let at_ms = Some(row.modified_ms);
+        Some(Version { id, kind: Kind::Put, at_ms, row: Some(row), is_initial: true })
+    }
+
+    fn earliest_ms(&self) -> u64 {
+        self.log.earliest_ms.max(self.floor_ms)
+    }
+
+    fn too_old(&self) -> ServiceError {
+        before_history(self.earliest_ms(), self.have_all_responded)
+    }
+
+    /// Reads the next changes at a replica that reaches back far enough, or else at the one with the longest history.
+    async fn read(&mut self, source: Source) -> Result<KeyChanges, ServiceError> {
+        let (log, group) = (self.log, source.group);
+        loop {
+            let query = ReplicaQuery::KeyChanges {
+                query: KeyChangesQuery {
+                    key: log.key.clone(),
+                    below: self.below,
+                    limit: self.limit,
+                    bytes_max: HISTORY_PAGE_BYTES,
+                    until_ms: self.until_ms,
+                },
+                at_least: source.end,
+                complete_from_ms: self.longest_from_ms.or(self.until_ms).unwrap_or(log.earliest_ms),
+            };
+            match log.reader.query(group, query, log.deadline).await {
+                Ok(ReplicaResponse::KeyChanges(found)) => return Ok(found),
+                Ok(other) => return Err(scan_error(unexpected_response(group, &other))),
+                Err(ReplicaReadError::Gone { floor: DROPPED_FLOOR, .. }) => {
+                    return Err(ErrorKind::Resharded.into());
+                }
+                Err(ReplicaReadError::Gone { floor, all, .. }) => {
+                    (self.longest_from_ms, self.have_all_responded) = (Some(floor), all);
+                }
+                Err(error) => return Err(scan_error(error)),
+            }
+        }
+    }
+
+    /// Moves past the changes of a response, or lowers the limit so that they are read again.
+    fn accept(&mut self, source: Source, mut found: KeyChanges) -> Result<(), ServiceError> {
+        let decode = |row: Option<&Bytes>| {
+            let row: Result<Option<Row>, _> = row.map(Row::decode).transpose();
+            row.map_err(|error| internal(source.group, &error.to_string()))
+        };
+        // The writes of one log entry are one version.
+        found.versions.dedup_by_key(|it| it.index);
+        // Only the first change of a response can be compared with the row that its successor replaced.
+        let doubtful =
+            found.versions.iter().skip(1).position(|it| self.log.may_precede_gap(it.at_ms));
+        if let Some(position) = doubtful {
+            self.limit = position + 1;
+            return Ok(());
+        }
+        if let Some(first) = found.versions.first()
+            && self.row_index.is_some()
+            && self.until_ms.is_none()
+            && self.log.may_precede_gap(first.at_ms)
+            && decode(first.row.as_ref())? != self.row
+        {
+            self.sources = &[];
+            (self.floor, self.floor_ms) = (first.index + 1, self.log.start_ms);
+            return Ok(());
+        }
+        for change in &found.versions {
+            let unknown = || internal(source.group, "a change of a key has an unknown kind");
+            let (kind, row) =
+                (Kind::of(change.kind).ok_or_else(unknown)?, decode(change.row.as_ref())?);
+            let (id, at_ms) = (change.index, change.at_ms);
+            self.pending.push_back(Version { id, kind, at_ms, row, is_initial: false });
+        }
+        if let Some((index, row)) = &found.replaced {
+            (self.row_index, self.row) = (Some(index.saturating_sub(1)), decode(row.as_ref())?);
+        }
+        let is_whole = found.floor <= source.start || found.floor_ms == 0;
+        let parents = self.sources.get(1..).filter(|_| is_whole).unwrap_or_default();
+        (self.floor, self.floor_ms) = match parents.is_empty() {
+            true => (found.floor.max(source.start), found.floor_ms),
+            false => (0, 0),
+        };
+        match found.next {
+            Some(below) => self.below = below,
+            None => {
+                (self.sources, self.longest_from_ms) = (parents, None);
+                self.have_all_responded |= !parents.is_empty();
+            }
+        }
+        Ok(())
+    }
+}
