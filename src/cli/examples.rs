@@ -36,6 +36,14 @@ tetrarch kv get users/ada
 tetrarch kv get --json users/ada
 # Print all keys with a prefix, and their values
 tetrarch kv get --prefix users/
+# Print the value of two minutes ago
+tetrarch kv get --at 2m users/ada
+# List the versions of a key
+tetrarch kv history users/ada
+# Restore a version from `kv history`
+tetrarch kv rollback --version 77 users/ada
+# See what undoing the last two minutes would change
+tetrarch kv rollback --prefix users/ --to 2m --dry-run
 # See when a session expires
 tetrarch kv ttl sessions/42
 # Write a key

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::key::{KeyArgs, KeyOrPrefixArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{
-    Expiry, Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
+    At, Expiry, Idempotency, LogPosition, Patch, ReadMode, ScanRequest, WriteOptions, WriteResponse,
 };
 use tetrarch_runtime::Env;
 use tetrarch_wire::{JSON_PATCH, MERGE_PATCH};
@@ -33,6 +33,13 @@ pub(super) struct GetArgs {
     /// The session of a client (`KV-Session`), for `--read session`.
     #[arg(long)]
     session: Option<String>,
+    /// Reads the version with this id, from `kv history`.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["at", "prefix", "read", "stale", "session"])]
+    version: Option<u64>,
+    /// Reads the key as it was at a time such as `2026-12-24T06:15:00Z`, or so long ago, such as `10m`.
+    #[arg(long, value_name = "TIME", value_parser = super::history::past)]
+    #[arg(conflicts_with_all = ["prefix", "read", "stale", "session"])]
+    at: Option<At>,
 }
 
 /// The conditions and the idempotency key of a write.
@@ -166,6 +173,9 @@ impl WriteArgs {
 
 pub(super) async fn get(args: GetArgs, env: &Env) -> Result<(), CommandError> {
     let (target, is_prefix) = args.target.get()?;
+    if let Some(at) = args.version.map(At::Version).or(args.at) {
+        return super::history::get(&target, at, env).await;
+    }
     let mode = if args.stale { ReadMode::Stale } else { args.read.unwrap_or_default() };
     let (namespace, key) = (&target.namespace, target.bytes()?);
     let client = namespace.connection.client(env)?;

@@ -28,6 +28,7 @@ mod etcd;
 mod eventual;
 mod examples;
 mod export;
+mod history;
 mod import;
 mod init;
 mod input;
@@ -52,6 +53,7 @@ mod print;
 mod quote;
 mod records;
 mod recover;
+mod rollback;
 mod scan;
 mod serve;
 mod source;
@@ -171,6 +173,10 @@ enum KvCommand {
     Count(scan::CountArgs),
     /// Watches keys, and prints each change.
     Watch(scan::WatchArgs),
+    /// Lists the versions of a key, the newest first.
+    History(history::HistoryArgs),
+    /// Takes a key, or all keys with a prefix, back to an earlier time.
+    Rollback(rollback::RollbackArgs),
     /// Changes several keys in one transaction.
     Txn(txn_batch::TxnArgs),
     /// Executes many operations, one per line.
@@ -302,6 +308,8 @@ async fn run_kv(command: KvCommand, env: &Env) -> Result<(), CommandError> {
         KvCommand::Scan(args) => scan::scan(args, env).await,
         KvCommand::Count(args) => scan::count(args, env).await,
         KvCommand::Watch(args) => scan::watch(args, env).await,
+        KvCommand::History(args) => history::list(args, env).await,
+        KvCommand::Rollback(args) => rollback::run(args, env).await,
         KvCommand::Txn(args) => txn_batch::txn(args, env).await,
         KvCommand::Batch(args) => txn_batch::batch(args, env).await,
         KvCommand::Import(args) => import::run(args, env).await,

@@ -85,3 +85,6 @@ pub(super) const VERIFY_TRIES: (u32, Duration) = (10, Duration::from_millis(200)
 
 /// The pause between two tries of `backup create` or `backup prune` to lock a backup location.
 pub(super) const BACKUP_LOCK_RETRY_EVERY: Duration = Duration::from_millis(250);
+
+/// The most characters of a value that `kv history` shows in its table.
+pub const HISTORY_VALUE_CHARS_MAX: usize = 60;

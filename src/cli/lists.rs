@@ -20,7 +20,7 @@ pub(super) struct LocksArgs {
     prefix: String,
 }
 
-fn failure(error: &ClientError) -> CommandError {
+pub(super) fn failure(error: &ClientError) -> CommandError {
     match error.code() {
         Some("not_found" | "method_not_allowed") => CommandError::failed(
             "this node runs an earlier release, which has no such list: ask an upgraded node",

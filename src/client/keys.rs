@@ -392,7 +392,7 @@ impl Client {
     }
 }
 
-fn get_response(answer: Answer) -> Result<GetResponse, ClientError> {
+pub(super) fn get_response(answer: Answer) -> Result<GetResponse, ClientError> {
     Ok(GetResponse {
         siblings: match answer.status {
             300 if !answer.body.is_empty() => answer.json::<wire::EventualRow>()?.siblings,
@@ -440,6 +440,6 @@ fn previous(answer: &Answer, options: &WriteOptions) -> Result<Option<Row>, Clie
     Ok(answer.json::<PreviousRow>()?.previous.and_then(Fields::row))
 }
 
-fn invalid(answer: &Answer) -> ClientError {
+pub(super) fn invalid(answer: &Answer) -> ClientError {
     ClientError::Strange { endpoint: answer.endpoint.clone(), status: answer.status }
 }

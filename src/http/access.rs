@@ -308,7 +308,8 @@ pub(super) fn check_key(
     Err(forbidden(access, &what))
 }
 
-fn check_range(
+/// Refuses a range of keys for a part of which the client lacks a right.
+pub(super) fn check_range(
     access: &Access,
     right: Right,
     namespace: &str,

@@ -330,6 +330,9 @@ pub const TRACE_TAG_BYTES_MAX: usize = 256;
 /// Items of a page when the client sets no limit.
 pub const SCAN_LIMIT_DEFAULT: usize = 1_000;
 
+/// The number of versions on a page of a key's history, unless the client sets it.
+pub const HISTORY_LIMIT_DEFAULT: usize = 100;
+
 /// Longest delimiter for grouping keys.
 pub const DELIMITER_BYTES_MAX: usize = 64;
 

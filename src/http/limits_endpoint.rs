@@ -25,11 +25,11 @@ use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::{
     HTTP_CONNECTIONS_MAX, KEY_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, SESSION_TEXT_BYTES_MAX,
 };
-use tetrarch_service::WATCH_UNCONFIRMED_MAX;
 use tetrarch_service::limits::{
     CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, TXN_BYTES_MAX,
     TXN_OPS_MAX, WATCH_BOOKMARK_EVERY,
 };
+use tetrarch_service::{HISTORY_PAGE_VERSIONS_MAX, WATCH_UNCONFIRMED_MAX};
 use tetrarch_storage::limits::HISTORY_BYTES;
 use tetrarch_wire::{LimitView, LimitsView};
 
@@ -71,11 +71,17 @@ fn view(memory_budget: usize, watches: usize, allows: impl Fn(Feature) -> bool) 
         .chain(counts(watches))
         .chain(records(allows(Feature::RequestsV2)))
         .chain([overviews()])
+        .chain([history_page()])
         .chain(http2())
         .chain(times())
         .map(view)
         .collect();
     LimitsView { limits }
+}
+
+fn history_page() -> LimitEntry {
+    let what = "Versions on one page of a key's history";
+    ("history_page", HISTORY_PAGE_VERSIONS_MAX as u64, "versions", what)
 }
 
 fn sizes() -> Vec<LimitEntry> {

@@ -24,7 +24,7 @@ use crate::limits::SCAN_LIMIT_DEFAULT;
 use crate::parameters::query::{CURSOR, LIMIT, PREFIX, PREFIX64};
 use crate::parameters::sets;
 
-fn invalid_cursor() -> HttpError {
+pub(super) fn invalid_cursor() -> HttpError {
     let detail = "the cursor is not `next` of a page of this list: begin again without it";
     HttpError::refused(ErrorCode::InvalidCursor, detail)
 }

@@ -31,9 +31,9 @@ use super::openapi::errors;
 use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
 use super::{
-    ApiState, RequestContext, admin, auth, batch, group_rows, last_backup, leases, limits_endpoint,
-    lists, locks, openapi, overview, placement, probes, resharding, restores, scan, timeline,
-    trace, txn, ui, verify, watch,
+    ApiState, RequestContext, admin, auth, batch, group_rows, history, last_backup, leases,
+    limits_endpoint, lists, locks, openapi, overview, placement, probes, resharding, restores,
+    rollback, scan, timeline, trace, txn, ui, verify, watch,
 };
 
 /// The route of a key in the path.
@@ -177,8 +177,8 @@ macro_rules! table {
 
 table! {
     KEY_ROUTE, KEY64_ROUTE => Request {
-        get read::get_key => Need::Key(Right::Read), [GROUP, NAMESPACE, KEY, READ, CONDITION];
-        head read::head_key => Need::Key(Right::Read), [GROUP, NAMESPACE, KEY, READ, CONDITION];
+        get read::get_key => Need::Key(Right::Read), [GROUP, NAMESPACE, KEY, READ, CONDITION, HISTORY];
+        head read::head_key => Need::Key(Right::Read), [GROUP, NAMESPACE, KEY, READ, CONDITION, HISTORY];
         put write::put_key => Need::Key(Right::Write),
             [GROUP, NAMESPACE, KEY, BODY, CONDITION, IDEMPOTENCY, GROW, EVENTUAL_WRITE];
         delete write::delete_key => Need::Key(Right::Delete),
@@ -194,6 +194,15 @@ table! {
     }
     "/v1/ns/{ns}/watch" => Own {
         get watch::watch => Need::Range(Right::Watch), [GROUP, NAMESPACE, WATCH];
+    }
+    "/v1/ns/{ns}/history" => Request {
+        get history::history => Need::QueryKey(Right::Read),
+            [GROUP, NAMESPACE, KEY; InvalidCursor, Refused, SessionBehind, WatchOff];
+    }
+    "/v1/ns/{ns}/rollback" => Request {
+        post rollback::rollback => Need::Range(Right::Read),
+            [GROUP, NAMESPACE, KEY, BODY, CONDITION, GROW, HISTORY; ConfirmationMissing, InvalidCursor,
+             KeyNotFound, Unacknowledged, ViewGone];
     }
     "/v1/ns/{ns}/trace" => Own {
         get trace::trace => Need::Namespace(Right::Admin), [GROUP, NAMESPACE];

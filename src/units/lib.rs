@@ -30,6 +30,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     simple.or_else(composed).ok_or(UnitError::Duration)
 }
 
+/// Parses how long ago something was. It needs a unit, since a bare number could be a Unix time.
+pub fn parse_age(text: &str) -> Option<Duration> {
+    parse_duration(text).ok().filter(|_| text.ends_with(char::is_alphabetic))
+}
+
 /// Returns whether a text has several numbers whose sum may come near [`Duration::MAX`]. humantime
 /// panics if they add up to exactly 2^64 seconds.
 fn sum_may_overflow(text: &str) -> bool {

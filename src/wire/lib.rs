@@ -18,6 +18,7 @@ mod cluster;
 mod cluster_name;
 mod departures;
 mod eventual;
+mod history;
 mod join;
 mod keys;
 mod leases;
@@ -32,6 +33,7 @@ mod placement;
 mod readiness;
 mod resharding;
 mod restores;
+mod rollback;
 mod scans;
 mod timeline;
 mod tolerance;
@@ -59,6 +61,7 @@ pub use eventual::{
     Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT,
     KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling, VectorView,
 };
+pub use history::{KeyHistory, KeyVersion};
 pub use join::NewNode;
 pub use keys::{Changed, Envelope};
 pub use leases::{
@@ -92,6 +95,7 @@ pub use restores::{
     RestoreRequest, RestoreRun, RestoreSource, RestoreTarget, RestoredKey, RestoredLease,
     RestoresView, UnfinishedRestore,
 };
+pub use rollback::*;
 pub use scans::{
     PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError, WatchEvent, WatchPoll,
     WatchRow,

@@ -41,6 +41,10 @@ pub(in super::super) async fn get(
     parts: &Parts,
 ) -> Result<Response, HttpError> {
     let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::GET_KEY.eventual_names())?;
+    if crate::history::is_past(&query) {
+        let detail = "an eventual namespace keeps no past versions: leave out version= and at=";
+        return Err(super::unsupported(detail));
+    }
     refuse_content_range(&parts.headers)?;
     let min_vector = read_query(&query)?;
     let accept = Accept::of(&parts.headers);

@@ -28,7 +28,7 @@ use crate::server::header_text::number;
 use crate::server::memory::{hold, read_within};
 use crate::server::middleware::record_group;
 use crate::server::response_headers::{KvHeaders, reuse_headers};
-use crate::{ApiState, RequestContext, eventual};
+use crate::{ApiState, RequestContext, eventual, history};
 
 /// The key that a request names.
 #[derive(Debug)]
@@ -96,7 +96,12 @@ pub(crate) async fn get_key(
     let conditions = Conditions::of(special)?;
     let read = || state.service.get(&namespace, key.clone(), mode, request_ctx.context());
     let bytes_of = |got: &ReadResult| got.row.as_ref().map_or(0, |row| row.value.len());
-    let (got, memory) = read_within(state, request_ctx, read, bytes_of).await?;
+    let (got, memory) = match history::is_past(&query) {
+        true => {
+            history::read_past(state, request_ctx, &namespace, key.clone(), &query).boxed().await?
+        }
+        false => read_within(state, request_ctx, read, bytes_of).await?,
+    };
     record_group(got.group);
     reuse_headers(parts.headers);
     let ReadResult {

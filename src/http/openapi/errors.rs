@@ -35,6 +35,8 @@ pub(crate) const NEW_LEASE: &[Code] = &[Code::LeaseExists, Code::LeasesExceeded]
 /// Errors of transactions.
 pub(crate) const TXN: &[Code] =
     &[Code::CrossGroup, Code::DuplicateKey, Code::ResultTooLarge, Code::Unacknowledged];
+/// Errors of requests for a past state.
+pub(crate) const HISTORY: &[Code] = &[Code::HistoryTrimmed, Code::Refused, Code::WatchOff];
 /// Errors of watches.
 pub(crate) const WATCH: &[Code] = &[
     Code::InvalidCursor,

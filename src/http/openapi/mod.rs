@@ -108,6 +108,10 @@ pub(super) fn document() -> Value {
     one_of(&mut document, "BatchLine", &OP_VERBS);
     one_of(&mut document, "KvOp", &["add", "max", "min", "append"]);
     with_sets(&mut document);
+    if let Some(fields) = document.pointer_mut("/components/schemas/Problem/properties") {
+        let what = "The earliest time of the history, if a request names an older state (`history_trimmed`).";
+        fields["earliest"] = json!({ "type": "string", "description": what });
+    }
     security::add(&mut document);
     document
 }

@@ -51,6 +51,10 @@ pub(crate) const MAX_STALENESS: QueryParameter<Duration> =
 pub(crate) const MIN_VECTOR: QueryParameter<Vector> = vector("min_vector")
     .describe("Eventual namespaces: the minimum that the response must reflect, a `KV-Vector`.")
     .eventual_only();
+pub(crate) const VERSION: QueryParameter<u64> =
+    number("version").describe("Reads the version with this `id` in the key's history.");
+pub(crate) const AT: QueryParameter<String> = text("at")
+    .describe("Reads the key as it was at a time (RFC 3339), or so long ago, such as `10m`.");
 
 // Writes.
 pub(crate) const TTL: QueryParameter<KeyExpiry> = custom("ttl", |_, raw| key_ttl(&form_text(raw)?))

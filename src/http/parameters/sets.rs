@@ -20,6 +20,8 @@ sets! {
         query::READ,
         query::MAX_STALENESS,
         query::MIN_VECTOR,
+        query::VERSION,
+        query::AT,
         headers::IF_MATCH.describe("Only if the key's ETag is one of these."),
         headers::IF_NONE_MATCH
             .describe("Only if the key's ETag is none of these; otherwise 304."),
@@ -102,6 +104,19 @@ sets! {
         headers::LAST_EVENT_ID,
         headers::PREFER
             .describe("`wait=30`: a long poll, which is answered after at most this many seconds."),
+    ];
+    HISTORY for "get_history" => [
+        query::KEY,
+        query::KEY64,
+        query::LIMIT.describe("Maximum number of versions on a page: 100 by default; more than 1,000 counts as 1,000."),
+        query::CURSOR,
+    ];
+    ROLLBACK for "rollback" => [
+        query::KEY.describe("Only this key; not together with `prefix`."),
+        query::KEY64,
+        query::PREFIX.describe("All keys with this prefix; it may be empty."),
+        query::PREFIX64,
+        headers::CONFIRM,
     ];
     TRACE for "trace" => [query::DURATION, query::RECORDS, query::SALT];
     LIST_LEASE_KEYS for "list_lease_keys" => [query::LIMIT, query::CURSOR];

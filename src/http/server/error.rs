@@ -14,6 +14,7 @@ use tetrarch_wire::{self as wire, KV_RECEIPT, KV_REVISION, PROBLEM_JSON, Problem
 
 use super::memory::hold;
 use super::response_headers::KvHeaders;
+use crate::parse::time::rfc3339;
 use crate::{ApiState, RequestContext, parse};
 
 /// An error response.
@@ -35,6 +36,8 @@ struct ProblemBody<'a> {
     problem: &'a Problem,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    earliest: Option<String>,
 }
 
 /// Members and headers that only some errors have.
@@ -49,6 +52,8 @@ pub(crate) struct ErrorExtras {
     pub(crate) receipt: Option<Dot>,
     /// The token that the node generated, if the cluster may have it in spite of the error.
     pub(crate) token: Option<String>,
+    /// The earliest time of a history that is too short.
+    pub(crate) earliest: Option<String>,
 }
 
 impl HttpError {
@@ -115,8 +120,8 @@ impl HttpError {
         if status == StatusCode::PRECONDITION_FAILED && request_ctx.demands_weak {
             problem.detail = format!("{}; {}", problem.detail, parse::etag::WEAK);
         }
-        let ErrorExtras { etag, revision, receipt, token, .. } = *self.extras;
-        let body = serde_json::to_vec(&ProblemBody { problem: &problem, token })
+        let ErrorExtras { etag, revision, receipt, token, earliest, .. } = *self.extras;
+        let body = serde_json::to_vec(&ProblemBody { problem: &problem, token, earliest })
             .expect("a problem holds only strings and numbers");
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
@@ -178,10 +183,13 @@ pub(crate) fn rendered(
 
 impl From<ServiceError> for HttpError {
     fn from(error: ServiceError) -> Self {
-        let detail = match error.op {
+        let mut detail = match error.op {
             Some(op) => format!("operation {op}: {error}"),
             None => error.to_string(),
         };
+        if let ErrorKind::BeforeHistory { earliest_ms } = error.kind {
+            detail = format!("{detail}: the earliest time is {}", rfc3339(earliest_ms));
+        }
         Self {
             code: error.error_code(),
             detail,
@@ -210,6 +218,9 @@ fn extras(kind: ErrorKind) -> ErrorExtras {
             ErrorExtras { groups: Some(groups), ..ErrorExtras::default() }
         }
         ErrorKind::CursorGone { restart, .. } => ErrorExtras { restart, ..ErrorExtras::default() },
+        ErrorKind::BeforeHistory { earliest_ms } => {
+            ErrorExtras { earliest: Some(rfc3339(earliest_ms)), ..ErrorExtras::default() }
+        }
         ErrorKind::LockBusy { holder } => {
             let holder = holder.map(|LockQueueEntry { token, lease, owner }| wire::LockHolder {
                 lease: lease.to_string(),
