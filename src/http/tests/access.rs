@@ -95,6 +95,8 @@ const DECISIONS: [(Who, &[&str]); 8] = [
             "get_key",
             "head_key",
             "scan",
+            "get_history",
+            "rollback",
             "get_receipt",
             "list_conflicts",
             "get_conflict_totals",
