@@ -10,6 +10,7 @@ use tetrarch_model::Command;
 use super::access_changes::AccessCommand;
 use super::catalog::Catalog;
 use super::command::{CatalogCommand, PlacementCommand};
+use super::mode_switch::ModeSwitchStep;
 
 /// The newest format of the catalog that this release knows.
 ///
@@ -94,6 +95,8 @@ pub enum Feature {
     RestoreBlocks,
     /// Log entries with many writes, each of which has its own idempotency key.
     KeyedBatches,
+    /// Values with a deadline in eventual namespaces, and mode switches that carry TTLs.
+    EventualTtls,
     /// The times of deletions and of gaps in the change history, reads by time, and histories above a day.
     KeyHistory,
     /// Marks in the history, which link the parts of a transaction across groups.
@@ -140,6 +143,7 @@ impl Feature {
             | Self::ForwardBatches
             | Self::TxnBatches
             | Self::KeyedBatches
+            | Self::EventualTtls
             | Self::KeyHistory
             | Self::Marks
             | Self::LockConditions
@@ -191,6 +195,10 @@ impl CatalogCommand {
     fn own_format(&self) -> u64 {
         match self {
             Self::CreateNamespace { layout, .. } if layout.is_etcd() => 3,
+            Self::StepSwitch {
+                step: ModeSwitchStep::ReplaceTarget { .. } | ModeSwitchStep::SealTarget { .. },
+                ..
+            } => 4,
             Self::Found { .. }
             | Self::FoundInFormat { .. }
             | Self::FoundInZones { .. }

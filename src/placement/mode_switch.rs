@@ -118,9 +118,27 @@ pub enum ModeSwitchStep {
         /// The reason.
         reason: String,
     },
+    /// Replace the hidden namespace by an empty one, which only the proposer fills: two copies of keys
+    /// with a TTL differ, and must not be mixed. Needs catalog format 4.
+    ReplaceTarget {
+        /// The present hidden namespace.
+        target: NamespaceId,
+    },
+    /// The same as `Seal`, after `ReplaceTarget`. Needs catalog format 4.
+    SealTarget {
+        /// The hidden namespace that the proposer has filled.
+        target: NamespaceId,
+        /// The number of keys.
+        keys: u64,
+    },
 }
 
 impl ModeSwitch {
+    /// Returns whether the hidden namespace is from a [`ModeSwitchStep::ReplaceTarget`].
+    pub fn is_target_replaced(&self) -> bool {
+        self.to.epoch != self.job
+    }
+
     /// Returns whether the switch is in progress, so that the namespace accepts no writes.
     pub const fn is_active(&self) -> bool {
         match self.phase {
@@ -206,13 +224,7 @@ impl Catalog {
         Ok(Change::Made)
     }
 
-    /// Creates a switch to a hidden namespace with these settings.
-    fn new_switch(
-        &self,
-        from: NamespaceId,
-        settings: NamespaceSettings,
-        to: &ModeSwitchTarget,
-    ) -> Result<ModeSwitch, CatalogRejection> {
+    fn check_room_for_target(&self) -> Result<(), CatalogRejection> {
         if self.namespace_ids_in_use() >= NAMESPACES_MAX {
             return refuse(
                 RejectionCode::TooManyNamespaces,
@@ -221,6 +233,17 @@ impl Catalog {
                 ),
             );
         }
+        Ok(())
+    }
+
+    /// Creates a switch to a hidden namespace with these settings.
+    fn new_switch(
+        &self,
+        from: NamespaceId,
+        settings: NamespaceSettings,
+        to: &ModeSwitchTarget,
+    ) -> Result<ModeSwitch, CatalogRejection> {
+        self.check_room_for_target()?;
         let epoch = self.epoch + 1;
         let target = NamespaceEntry {
             id: self.next_namespace,
@@ -266,7 +289,25 @@ impl Catalog {
         to.epoch = epoch;
         to.phase = match (step, &switch.phase) {
             (ModeSwitchStep::Copy, ModeSwitchPhase::Freezing) => ModeSwitchPhase::Copying,
-            (ModeSwitchStep::Seal { keys }, ModeSwitchPhase::Copying) => {
+            (ModeSwitchStep::ReplaceTarget { target }, ModeSwitchPhase::Copying)
+                if *target == switch.to.id =>
+            {
+                self.check_room_for_target()?;
+                (to.to.id, to.to.epoch) = (self.next_namespace, epoch);
+                self.inherit_floor(*target, to.to.id);
+                self.deleted_namespaces.insert(*target, epoch);
+                self.next_namespace = NamespaceId(self.next_namespace.0 + 1);
+                ModeSwitchPhase::Copying
+            }
+            (ModeSwitchStep::SealTarget { target, keys }, ModeSwitchPhase::Copying)
+                if *target == switch.to.id =>
+            {
+                to.keys = *keys;
+                ModeSwitchPhase::Sealing
+            }
+            (ModeSwitchStep::Seal { keys }, ModeSwitchPhase::Copying)
+                if !switch.is_target_replaced() =>
+            {
                 to.keys = *keys;
                 ModeSwitchPhase::Sealing
             }

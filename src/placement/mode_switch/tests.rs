@@ -62,6 +62,27 @@ fn entry(catalog: &Catalog) -> &NamespaceEntry {
 }
 
 #[test]
+fn only_the_copy_into_the_newest_target_is_sealed() {
+    let mut catalog = founded();
+    let job = begin(&mut catalog, to_eventual()).unwrap();
+    step(&mut catalog, job, ModeSwitchStep::Copy).unwrap();
+    let old = entry(&catalog).hidden().unwrap().id;
+    let replace = || ModeSwitchStep::ReplaceTarget { target: old };
+    let seal = |target| ModeSwitchStep::SealTarget { target, keys: 1 };
+    assert_eq!(step(&mut catalog, job, replace()), Err(RejectionCode::NotFinalized));
+    apply(&mut catalog, &CatalogCommand::Finalize { format: crate::CATALOG_FORMAT }).unwrap();
+    step(&mut catalog, job, replace()).unwrap();
+    let new = entry(&catalog).hidden().unwrap().id;
+    assert!(new > old && catalog.deleted_namespaces.contains_key(&old));
+    for late in [replace(), seal(old), ModeSwitchStep::Seal { keys: 1 }] {
+        assert_eq!(step(&mut catalog, job, late), Err(RejectionCode::NotSwitching));
+    }
+    step(&mut catalog, job, seal(new)).unwrap();
+    step(&mut catalog, job, ModeSwitchStep::Finish).unwrap();
+    assert_eq!(entry(&catalog).id, new);
+}
+
+#[test]
 fn finished_switch_replaces_the_old_namespace() {
     let mut catalog = founded();
     let old = entry(&catalog).id;
