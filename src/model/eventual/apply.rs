@@ -7,7 +7,7 @@
 //! Relies on its caller to apply every operation once, in an order that keeps vectors free of gaps
 //! and puts what an operation removes before it.
 
-use super::cell::{Cell, Content, RemovedUnseen, Version};
+use super::cell::{Cell, RemovedUnseen, Version};
 use super::dot::{Dot, Hlc};
 use super::merge::{first_remover, keep_removed, newest_totals};
 use super::op::CellChange;
@@ -37,7 +37,7 @@ pub fn apply(cell: Option<Cell>, dot: Dot, hlc: Hlc, change: &CellChange) -> Opt
     }
     if let Some(put) = &change.put {
         let version = Version { hlc, ancestor_writes: put.lineage, content: put.content.clone() };
-        if matches!(put.content, Content::Value { .. }) {
+        if put.content.is_value() {
             let count = cell.writes.entry(dot.actor).or_default();
             *count = (*count).max(put.write_count);
         }

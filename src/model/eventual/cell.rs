@@ -56,8 +56,7 @@ impl Cell {
         let mut bytes = 0_usize;
         for (at, (_, mark)) in newest.into_iter().enumerate() {
             bytes = bytes.saturating_add(bytes_of(mark));
-            let is_value = matches!(mark.version.content, Content::Value { .. });
-            if at > 0 && is_value && bytes > bytes_max {
+            if at > 0 && mark.version.content.is_value() && bytes > bytes_max {
                 mark.version.content = Content::ValueDropped;
             }
         }
@@ -107,13 +106,27 @@ pub enum Content {
     Element,
     /// A value that is no longer kept. Only in versions that were removed unseen.
     ValueDropped,
+    /// A register's value that has a TTL. Needs catalog format 4.
+    Expiring {
+        /// The bytes.
+        value: Bytes,
+        /// Their media type, if the client gave one.
+        content_type: Option<String>,
+        /// When the value expires, in milliseconds since 1970.
+        deadline_ms: u64,
+    },
 }
 
 impl Content {
+    /// Returns whether it is the value of a register.
+    pub(super) const fn is_value(&self) -> bool {
+        matches!(self, Self::Value { .. } | Self::Expiring { .. })
+    }
+
     /// Returns the length of the value.
-    pub(super) fn value_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         match self {
-            Self::Value { value, .. } => value.len(),
+            Self::Value { value, .. } | Self::Expiring { value, .. } => value.len(),
             Self::Counter(_) | Self::Element | Self::ValueDropped => 0,
         }
     }
@@ -123,7 +136,10 @@ impl Content {
 pub(super) fn sum(cell: &Cell) -> Option<i128> {
     let total = |version: &Version| match version.content {
         Content::Counter(total) => i128::from(total),
-        Content::Value { .. } | Content::Element | Content::ValueDropped => 0,
+        Content::Value { .. }
+        | Content::Expiring { .. }
+        | Content::Element
+        | Content::ValueDropped => 0,
     };
     (!cell.live.is_empty()).then(|| cell.live.values().map(total).sum())
 }

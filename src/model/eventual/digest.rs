@@ -75,7 +75,11 @@ fn write_dot(hash: &mut Xxh3, dot: Dot) {
 
 fn write_content(hash: &mut Xxh3, content: &Content) {
     match content {
-        Content::Value { value, content_type } => {
+        Content::Value { value, content_type } | Content::Expiring { value, content_type, .. } => {
+            if let Some(deadline_ms) = content.deadline_ms() {
+                hash.update(&[4]);
+                hash.update(&deadline_ms.to_le_bytes());
+            }
             hash.update(&[0, u8::from(content_type.is_some())]);
             let content_type = content_type.as_deref().unwrap_or_default().as_bytes();
             for part in [content_type, value] {

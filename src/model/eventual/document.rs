@@ -154,7 +154,7 @@ pub(super) fn change<V: CellReader>(
             }
             (reader, bytes)
         }
-        KeyChange::Add(_) | KeyChange::SetEdit { .. } => {
+        KeyChange::Add(_) | KeyChange::SetEdit { .. } | KeyChange::PutWithTtl { .. } => {
             return Err(unsupported(DataType::Map, "put a JSON object, or patch its fields").into());
         }
     };
@@ -351,7 +351,7 @@ fn is_live(cell: Option<&Cell>) -> bool {
 /// Returns the value that a register shows.
 pub(super) fn value(cell: &Cell) -> Option<&Bytes> {
     match &cell.winner()?.1.content {
-        Content::Value { value, .. } => Some(value),
+        Content::Value { value, .. } | Content::Expiring { value, .. } => Some(value),
         Content::Counter(_) | Content::Element | Content::ValueDropped => None,
     }
 }

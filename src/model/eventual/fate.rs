@@ -28,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::cell::{Cell, Content, Version};
+use super::cell::{Cell, Content};
 use super::dot::{Actor, Dot, Hlc, Vector};
 use super::op::{Field, FieldKind};
 
@@ -173,8 +173,7 @@ pub fn stable_losses(ranked: bool, cell: &Cell, stable: &Vector) -> Vec<Loss> {
 /// Returns the losses of a cell by present knowledge.
 pub fn losses(ranked: bool, cell: &Cell) -> impl Iterator<Item = Loss> + '_ {
     // Counters are summed and elements are joined: only values and removals can be lost.
-    let is_value = |version: &Version| matches!(version.content, Content::Value { .. });
-    let shown = cell.winner().filter(|(_, version)| ranked && is_value(version));
+    let shown = cell.winner().filter(|(_, version)| ranked && version.content.is_value());
     let winner = shown.map(|(dot, _)| dot);
     let marks = cell.removed_unseen.iter().filter(|(dot, mark)| mark.by != **dot);
     let swept = marks.filter(|(dot, _)| !cell.live.contains_key(*dot));

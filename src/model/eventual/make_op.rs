@@ -48,6 +48,9 @@ pub fn local<V: CellReader>(
     let mut builder = OpBuilder::new(origin, write);
     match ty {
         DataType::Lww | DataType::Mv => register(ty, view, &mut builder)?,
+        _ if matches!(write.change, KeyChange::PutWithTtl { .. }) => {
+            return Err(unsupported(ty, "only keys of the types lww and mv have a ttl").into());
+        }
         DataType::Counter => counter(view, &mut builder)?,
         DataType::Set => set(view, &mut builder)?,
         DataType::Map => document::change(view, &mut builder)?,
@@ -203,7 +206,7 @@ impl<'a> OpBuilder<'a> {
 
     /// Puts a content whose history consists of the versions that were seen.
     pub(super) fn put(&mut self, field: &Field, cell: Option<&Cell>, content: Content) {
-        let is_value = matches!(content, Content::Value { .. });
+        let is_value = content.is_value();
         let actor = self.origin.actor;
         if let Some(cell) = cell {
             self.note_markers(field, cell, cell.live.is_empty());
@@ -276,6 +279,14 @@ fn register<V: CellReader>(
             builder.fits("value", value.len())?;
             Some(Content::Value { value: value.clone(), content_type: content_type.clone() })
         }
+        KeyChange::PutWithTtl { value, content_type, ttl } => {
+            builder.fits("value", value.len())?;
+            let (value, content_type) = (value.clone(), content_type.clone());
+            Some(match ttl.deadline_ms(ty, cell.as_ref(), builder.origin.now_ms) {
+                Some(deadline_ms) => Content::Expiring { value, content_type, deadline_ms },
+                None => Content::Value { value, content_type },
+            })
+        }
         KeyChange::Delete => None,
         _ => return Err(unsupported(ty, "put and delete whole values").into()),
     };
@@ -288,7 +299,9 @@ fn register<V: CellReader>(
                 let is_named = write.context.as_ref().is_some_and(|dots| dots.contains(&dot));
                 is_named && origin.observed.is_some_and(|observed| !observed.covers(dot))
             };
-            let is_seen = |dot| (Some(dot) == shown && known(dot)) || late(dot);
+            // No client can read an expired value, and its end is no loss.
+            let has_expired = !cell.expired(ty, origin.now_ms).is_empty();
+            let is_seen = |dot| (Some(dot) == shown && (known(dot) || has_expired)) || late(dot);
             builder.remove(&field, cell, is_seen);
             builder.clear_marks(&field, cell, late);
         } else if write.context.is_some() || value.is_none() {

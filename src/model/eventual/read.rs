@@ -50,6 +50,8 @@ pub struct Sibling {
     pub value: Bytes,
     /// Its media type.
     pub content_type: Option<String>,
+    /// When it expires, in milliseconds since 1970.
+    pub deadline_ms: Option<u64>,
 }
 
 /// Returns the value of a key. `cells` are all of its cells, in the order of fields.
@@ -94,12 +96,15 @@ pub fn read(ty: DataType, cells: &[(Field, Cell)]) -> KeyView {
 /// Returns the values of a register, the latest first.
 pub fn siblings(cell: &Cell) -> Vec<Sibling> {
     let sibling = |(dot, version): (&Dot, &Version)| match &version.content {
-        Content::Value { value, content_type } => Some(Sibling {
-            dot: *dot,
-            hlc: version.hlc,
-            value: value.clone(),
-            content_type: content_type.clone(),
-        }),
+        Content::Value { value, content_type } | Content::Expiring { value, content_type, .. } => {
+            Some(Sibling {
+                dot: *dot,
+                hlc: version.hlc,
+                value: value.clone(),
+                content_type: content_type.clone(),
+                deadline_ms: version.content.deadline_ms(),
+            })
+        }
         Content::Counter(_) | Content::Element | Content::ValueDropped => None,
     };
     let mut siblings: Vec<Sibling> = cell.live.iter().filter_map(sibling).collect();

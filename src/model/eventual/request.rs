@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::dot::{Actor, Dot, Vector};
+use super::expiry::Ttl;
 use crate::json::Json;
 
 /// The data type of a namespace, which decides how concurrent writes are merged. New types go to
@@ -56,6 +57,15 @@ pub enum KeyChange {
         /// Its media type.
         content_type: Option<String>,
     },
+    /// Sets the value of a register, which expires.
+    PutWithTtl {
+        /// The value.
+        value: Bytes,
+        /// Its media type.
+        content_type: Option<String>,
+        /// When it expires.
+        ttl: Ttl,
+    },
     /// Removes the content of the key.
     Delete,
     /// Adds to a counter; a negative number subtracts.
@@ -74,6 +84,14 @@ pub enum KeyChange {
 }
 
 impl KeyChange {
+    /// Creates a put, with or without a TTL.
+    pub fn put(value: Bytes, content_type: Option<String>, ttl: Option<Ttl>) -> Self {
+        match ttl {
+            Some(ttl) => Self::PutWithTtl { value, content_type, ttl },
+            None => Self::Put { value, content_type },
+        }
+    }
+
     /// Returns whether the change only removes a key, elements or fields. A full disk takes it.
     pub fn only_removes(&self) -> bool {
         fn removes(patch: &Json) -> bool {
@@ -86,7 +104,7 @@ impl KeyChange {
         }
         match self {
             Self::Delete => true,
-            Self::Put { .. } | Self::Add(_) => false,
+            Self::Put { .. } | Self::PutWithTtl { .. } | Self::Add(_) => false,
             Self::SetEdit { add, .. } => add.is_empty(),
             Self::Merge(patch) => Json::parse(patch).is_ok_and(|patch| removes(&patch)),
             Self::Fields(fields) => fields.iter().all(|field| match &field.edit {
@@ -154,12 +172,14 @@ pub struct OpOrigin<'a> {
     pub tracks_removals: bool,
     /// Whether a state sync is incomplete, so that the cells of a key may be of different moments.
     pub is_syncing: bool,
+    /// The time from which a TTL counts, and by which values have expired, in milliseconds since 1970.
+    pub now_ms: u64,
 }
 
 impl<'a> OpOrigin<'a> {
     /// Creates an origin that has written no stability ack, and tracks no removals.
     pub const fn new(actor: Actor, vector: &'a Vector) -> Self {
-        Self { actor, vector, observed: None, tracks_removals: false, is_syncing: false }
+        Self { actor, vector, observed: None, tracks_removals: false, is_syncing: false, now_ms: 0 }
     }
 }
 
