@@ -79,6 +79,13 @@ impl ClockOffsets {
         }
     }
 
+    /// Returns the earliest time that a peer's clock can show now, if the peer has answered lately.
+    pub(super) fn peer_time_ms(&self, node: NodeId, clock: &dyn Clock) -> Option<u64> {
+        let newest = *self.samples.lock().get(&node)?.back()?;
+        let now = clock.now();
+        (now.since(newest.answered) <= CLOCK_SAMPLE_KEPT).then(|| newest.earliest_ms(now))
+    }
+
     /// `wall_ms` must have been read before this call, so that a pause between the two adds no lead.
     fn lead_of(&self, wall_ms: u64, clock: &dyn Clock) -> u64 {
         let mut samples = self.samples.lock();

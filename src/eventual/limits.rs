@@ -67,6 +67,18 @@ pub const STABILITY_LOOK_ROWS: usize = 1_024;
 /// may be ahead of most others before the node dates its operations by theirs.
 pub const MAX_DRIFT_MS: u64 = 500;
 
+/// How long a node leaves the removal of an expired value to its origin, and to each node with a lower id.
+pub const EXPIRY_GRACE_MS: u64 = 5_000;
+
+/// Deadlines that one step of the expiry checks while no command waits.
+pub const EXPIRY_STEP_KEYS: usize = 256;
+
+/// Further deadlines and bytes that the step checks for each waiting command and byte, so that it keeps up.
+pub const EXPIRY_LOAD_FACTOR: usize = 4;
+
+/// How far the clocks of a majority may differ while a mode switch converts TTLs.
+pub const AGREED_CLOCKS_SPREAD_MS: u64 = 5_000;
+
 /// Clock comparisons that are remembered for each peer. The largest lead among them contains the
 /// least network delay.
 pub const CLOCK_SAMPLES_MAX: usize = 16;

@@ -23,7 +23,7 @@ pub struct ShardCollector {
 
 type ShardGauge = (&'static str, &'static str, fn(&Shard) -> u64);
 
-const GAUGES: [ShardGauge; 18] = [
+const GAUGES: [ShardGauge; 20] = [
     ("eventual_ops", "Operations applied since the start", |s| {
         s.inner.counts.ops.load(Ordering::Relaxed)
     }),
@@ -54,6 +54,10 @@ const GAUGES: [ShardGauge; 18] = [
     ("eventual_open_removals", "Removals whose outcome is not final", |s| s.stats().open_removals),
     ("eventual_untracked_removals", "Removals since the start whose loss is not reported", |s| {
         s.inner.counts.untracked.load(Ordering::Relaxed)
+    }),
+    ("eventual_ttl_keys", "Stored keys with a TTL, including expired ones", |s| s.stats().expiring),
+    ("eventual_expired", "Expiries that this node has written since the start", |s| {
+        s.inner.counts.expired.load(Ordering::Relaxed)
     }),
     ("eventual_lost", "Lost writes that are recorded", |s| s.stats().lost),
     ("eventual_duplicates", "Second executions of keyed requests found since the start", |s| {

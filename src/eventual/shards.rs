@@ -124,6 +124,7 @@ fn shard_settings(
         replica_state,
         stores_duplicates: catalog.allows(Feature::RequestsV2),
         tracks_removals: catalog.allows(Feature::TrackedRemovals),
+        allows_ttls: catalog.allows(Feature::EventualTtls),
         epoch: catalog.epoch,
     }
 }

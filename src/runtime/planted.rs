@@ -167,6 +167,8 @@ pub enum Bug {
     OfflineBatchesCount,
     /// The hybrid clock stays in the future after the wall clock was corrected.
     ClockStaysAhead,
+    /// A node removes expired keys of eventual namespaces by its own clock alone.
+    ExpiryTrustsClock,
     /// One replica stores a wrong row.
     WrongRow,
     /// A transaction of etcd's API ignores a comparison that fails.

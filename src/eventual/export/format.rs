@@ -74,6 +74,23 @@ pub(super) enum ExportSection {
     End,
 }
 
+impl ExportSection {
+    /// Returns whether it has a value with a deadline, which release 0.3.0 cannot decode.
+    pub(super) fn has_deadline(&self) -> bool {
+        match self {
+            Self::Ops(ops) => ops.iter().any(Op::has_deadline),
+            Self::Page(page) => {
+                let versions = page.entries.iter().flat_map(|(_, _, cell)| {
+                    cell.live.values().chain(cell.removed_unseen.values().map(|mark| &mark.version))
+                });
+                let lost = page.lost.iter().filter_map(|lost| lost.content.as_ref());
+                versions.map(|it| &it.content).chain(lost).any(|it| it.deadline_ms().is_some())
+            }
+            Self::Head(_) | Self::End => false,
+        }
+    }
+}
+
 /// Why an export file cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportFormatError {

@@ -62,6 +62,11 @@ pub enum ImportErrorKind {
         /// The type of the namespace.
         ours: DataType,
     },
+    /// Some nodes of this cluster may not know values with a TTL.
+    #[error(
+        "it has keys with a ttl, which need a finalized upgrade here: run `tetrarch cluster finalize`"
+    )]
+    TtlNotFinalized,
     /// A merge would drop or double writes.
     #[error(transparent)]
     Names(#[from] NameConflict),
@@ -231,6 +236,9 @@ impl Importer<'_> {
         const ORDER: ImportErrorKind =
             ImportErrorKind::Damaged(ExportFormatError::Broken("its sections are out of order"));
         let shard = &self.sync.shard;
+        if !shard.settings().allows_ttls && section.has_deadline() {
+            return Err(ImportErrorKind::TtlNotFinalized);
+        }
         if let Some(head) = self.undecided.take() {
             let sources = &self.sync.merged_sources;
             let naming = naming::by_content(shard, &head, &section, sources, self.options).await;

@@ -19,6 +19,8 @@ pub struct ShardStats {
     pub bytes: u64,
     /// Registers with several concurrent versions.
     pub siblings: u64,
+    /// Registers with a version that has a deadline.
+    pub expiring: u64,
     /// Versions that were removed unseen and whose fate is not final.
     pub marks: u64,
     /// Open markers of removals that are not recorded as lost.
@@ -38,6 +40,7 @@ impl ShardStats {
             siblings: u64::from(is_register && cell.live.len() > 1),
             marks: (cell.removed_unseen.len() - cell.open_removals().count()) as u64,
             open_removals: 0,
+            expiring: u64::from(cell.has_deadline()),
             without_effect: if is_register { cell.without_effect() } else { 0 },
             lost: 0,
         }
@@ -47,6 +50,7 @@ impl ShardStats {
         self.cells = f(self.cells, other.cells);
         self.bytes = f(self.bytes, other.bytes);
         self.siblings = f(self.siblings, other.siblings);
+        self.expiring = f(self.expiring, other.expiring);
         self.marks = f(self.marks, other.marks);
         self.open_removals = f(self.open_removals, other.open_removals);
         self.without_effect = f(self.without_effect, other.without_effect);

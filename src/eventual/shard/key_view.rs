@@ -61,6 +61,7 @@ pub(super) fn visit_rows(
 /// Returns the content of a key; `None` for a set or a map of a size that does not fit.
 fn view_if(
     scan: ScanRows<'_>,
+    unexpired: &dyn Fn(Cell) -> Cell,
     data_type: DataType,
     key: &[u8],
     fits: impl Fn(&ViewSize) -> bool,
@@ -68,7 +69,7 @@ fn view_if(
     if !has_many_cells(data_type) {
         let mut cells = Vec::new();
         visit_cells(scan, key, |field, cell| {
-            cells.push((field, cell));
+            cells.push((field, unexpired(cell)));
             true
         })?;
         return Ok(Some(read(data_type, &cells)));
@@ -85,10 +86,11 @@ fn view_if(
 /// Returns the content of a key for the result of a write; `None` for a large set or map.
 pub(super) fn view_of_write(
     scan: ScanRows<'_>,
+    unexpired: &dyn Fn(Cell) -> Cell,
     data_type: DataType,
     key: &[u8],
 ) -> Result<Option<KeyView>, ReadError> {
-    view_if(scan, data_type, key, |size| {
+    view_if(scan, unexpired, data_type, key, |size| {
         size.cells <= KEY_CELLS_MAX && size.text_bytes <= WRITE_VIEW_BYTES_MAX
     })
 }
@@ -129,7 +131,7 @@ impl Shard {
     ) -> Result<Option<(KeyView, Arc<Vector>)>, ReadError> {
         let live = self.inner.live.read();
         let scan = |range: &_, limit| self.inner.shard_rows.scan(range, limit);
-        let view = view_if(&scan, self.data_type(), key, fits)?;
+        let view = view_if(&scan, &|cell| self.unexpired(cell), self.data_type(), key, fits)?;
         Ok(view.map(|view| (view, Arc::clone(&live.vector))))
     }
 

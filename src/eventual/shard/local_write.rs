@@ -158,7 +158,11 @@ impl ShardWorker {
         return_view: bool,
         batch: &mut CommitBatch,
     ) -> Result<StepResult, ReadError> {
-        let origin = self.origin(batch);
+        let now_ms = match self.inner.time_of_write(write, &batch.writes.head) {
+            Ok(now_ms) => now_ms,
+            Err(error) => return Ok(Err(error)),
+        };
+        let origin = OpOrigin { now_ms, ..self.origin(batch) };
         let mut kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, write) {
             Ok(kind) => kind,
             Err(error) => return refusal(error),
@@ -201,7 +205,7 @@ impl ShardWorker {
     }
 
     /// Chooses the actor of the next operation, and returns it with what this node has applied.
-    fn origin<'a>(&mut self, batch: &'a CommitBatch) -> OpOrigin<'a> {
+    pub(super) fn origin<'a>(&mut self, batch: &'a CommitBatch) -> OpOrigin<'a> {
         let head = &batch.writes.head;
         let actor = self.choose_actor(&head.vector);
         let ack = head.stability_acks.get(&self.inner.shard_rows.member);
@@ -227,8 +231,14 @@ impl ShardWorker {
             DataType::Lww | DataType::Mv => batch.writes.cell(key, &Field::default())?,
             DataType::Counter | DataType::Set | DataType::Map => None,
         };
+        let unexpired = |cell| self.inner.unexpired(cell, None);
         let after = match show {
-            true => view_of_write(&|range, max| batch.writes.scan(range, max), data_type, key)?,
+            true => view_of_write(
+                &|range, max| batch.writes.scan(range, max),
+                &unexpired,
+                data_type,
+                key,
+            )?,
             false => None,
         };
         Ok(ShardWriteResult {
@@ -236,7 +246,7 @@ impl ShardWorker {
             hlc: Default::default(),
             replayed: false,
             vector: Arc::default(),
-            siblings: siblings.map_or(0, |cell| cell.live.len()),
+            siblings: siblings.map_or(0, |cell| unexpired(cell).live.len()),
             after,
         })
     }

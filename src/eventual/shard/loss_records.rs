@@ -95,6 +95,7 @@ impl WriteBatch {
         if let Some(summaries) = &self.map_summaries {
             summaries.lock().update(location, old, cell.as_ref());
         }
+        self.index_deadlines(key, old, cell.as_ref());
         let value = cell.as_ref().map(Cell::encode);
         if let (Some(cell), Some(bytes)) = (&cell, &value) {
             self.delta.count_cell(true, row.len() + bytes.len(), location, cell);

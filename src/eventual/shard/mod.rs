@@ -12,6 +12,8 @@ pub(crate) mod audit;
 pub(crate) mod commit_batch;
 pub(crate) mod digests;
 pub(crate) mod duplicates;
+mod expiry;
+mod expiry_clock;
 pub(crate) mod idempotency;
 mod key_view;
 mod local_write;
@@ -93,6 +95,8 @@ pub struct ShardSettings {
     pub stores_duplicates: bool,
     /// Whether the catalog allows the markers of removals, which release 0.3.0 does not make.
     pub tracks_removals: bool,
+    /// Whether the catalog allows values with a deadline, which release 0.3.0 cannot decode.
+    pub allows_ttls: bool,
     /// The catalog epoch of these settings.
     pub epoch: u64,
 }
@@ -125,6 +129,7 @@ pub(super) struct ShardCounters {
     pub(super) forks: AtomicU64,
     pub(super) duplicates: AtomicU64,
     pub(super) untracked: AtomicU64,
+    pub(super) expired: AtomicU64,
     pub(super) log_bytes: AtomicU64,
     /// Buckets whose digest the last audit found to be wrong: a gauge, not a counter.
     pub(super) bad_buckets: AtomicU64,
@@ -161,6 +166,8 @@ pub(crate) struct ShardInner {
     /// Whether clients' writes are refused, and none that was accepted before is under way.
     pub(super) has_ended_writes: AtomicBool,
     pub(super) queue: mpsc::Sender<ShardCommand>,
+    /// Whether the queue has a step of the expiry.
+    is_expiry_queued: AtomicBool,
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) stop: CancellationToken,
     /// Whether the stop is a clean one, after which the actor may continue.
@@ -186,6 +193,8 @@ impl Drop for QueuedBytes {
 #[derive(Clone, Debug)]
 pub struct Shard {
     pub(super) inner: Arc<ShardInner>,
+    /// The time by which reads hide expired values, if it is not the present.
+    fixed_time_ms: Option<u64>,
 }
 
 impl Shard {
@@ -407,6 +416,9 @@ impl Shard {
 
     /// Sends the worker a tick if something is due.
     pub(super) fn tick(&self) {
+        if self.stats().expiring > 0 {
+            self.inner.queue_expiry();
+        }
         let is_due = {
             let live = self.inner.live.read();
             live.needs_ack || live.check_stability || self.needs_ack(&live.head)

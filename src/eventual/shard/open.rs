@@ -123,6 +123,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         actor_forked: AtomicBool::new(false),
         has_ended_writes: AtomicBool::new(false),
         queue,
+        is_expiry_queued: AtomicBool::new(false),
         waiting: Arc::new(AtomicUsize::new(0)),
         stop: CancellationToken::new(),
         is_clean_stop: AtomicBool::new(false),
@@ -130,7 +131,7 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         counts: ShardCounters::default(),
     });
     let worker = ShardWorker::new(Arc::clone(&inner), commands);
-    Ok((Shard { inner }, worker))
+    Ok((Shard { inner, fixed_time_ms: None }, worker))
 }
 
 /// The log from which a shard is read: that of this node, or that of a stopped one.

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -25,9 +26,10 @@ use crate::limits::{
 use tetrarch_model::eventual::fate::{fate, losses};
 use tetrarch_model::eventual::{
     Cell, Content, DataType, Dot, Fate, Field, FieldChange, FieldEdit, FieldKind, KeyChange,
-    KeyContent, KeyView, LostRecord, Vector, ViewSize, read, rows,
+    KeyContent, KeyView, LostRecord, Ttl, Vector, ViewSize, read, rows,
 };
 use tetrarch_runtime::Moment;
+use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_storage::state::Page;
 
 /// Rows, and whether their range has more.
@@ -41,7 +43,7 @@ impl Shard {
     /// When the rows cannot be read.
     pub fn exists(&self, key: &[u8]) -> Result<bool, ReadError> {
         let scan = |range: &_, limit| self.inner.shard_rows.scan(range, limit);
-        let is_removed = |_, cell: Cell| cell.live.is_empty();
+        let is_removed = |_, cell: Cell| self.unexpired(cell).live.is_empty();
         Ok(!visit_rows(&scan, rows::key_cells(key), SHARD_LOOK_ROWS, is_removed)?)
     }
 
@@ -104,7 +106,7 @@ impl Shard {
             looked += rows.0.len();
             for (row, value) in &rows.0 {
                 let (key, field, cell) = decode_cell(row, value)?;
-                if page.take(key, field, cell, row.len() + value.len()) {
+                if page.take(key, field, self.unexpired(cell), row.len() + value.len()) {
                     return Ok(page.done(vector, true));
                 }
                 let Some(key) = page.take_large_key(key_bytes_max) else { continue };
@@ -379,6 +381,12 @@ fn restored(data_type: DataType, records: Vec<LostRecord>) -> Result<KeyChange, 
             None => return Err("its value is no longer kept"),
             Some(Content::Value { value, content_type }) if data_type != DataType::Map => {
                 return Ok(KeyChange::Put { value, content_type });
+            }
+            Some(Content::Expiring { value, content_type, deadline_ms }) => {
+                // The TTL begins again: an expired value would only delete the present one.
+                let ttl = Duration::from_millis(deadline_ms.saturating_sub(lost.hlc.ms()));
+                let ms = u64::try_from(ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX).as_millis());
+                return Ok(KeyChange::put(value, content_type, ms.ok().map(Ttl::of_ms)));
             }
             Some(Content::Value { value, .. }) => {
                 fields.push(FieldChange { path: lost.field.path, edit: FieldEdit::Put(value) });

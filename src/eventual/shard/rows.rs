@@ -10,6 +10,7 @@
 //! | `0x18` | a cell with losses that are not recorded | that of the cell's row |
 //! | `0x31` | an idempotency key, by age | stamp 8, hash 8 |
 //! | `0x38` | [`Duplicate`] | stamp 8, hash 8 |
+//! | `0x40` | a key, by each of its deadlines | deadline 8, key |
 //!
 //! Promises: no kind is also one of the model's, and none is ever reused.
 
@@ -29,6 +30,7 @@ pub(crate) const DUPLICATE_COUNT_KEY: &[u8] = &[0x03];
 const OPEN: u8 = 0x18;
 const ONCE_AGE: u8 = 0x31;
 const DUPLICATE: u8 = 0x38;
+const DEADLINE: u8 = 0x40;
 
 /// The local state of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,6 +161,30 @@ pub(crate) fn duplicate_key(hlc: Hlc, hash: u64) -> Bytes {
 /// Returns the range of all [`Duplicate`] rows.
 pub(crate) fn all_duplicates() -> Range<Bytes> {
     Bytes::from_static(&[DUPLICATE])..Bytes::from_static(&[DUPLICATE + 1])
+}
+
+/// Returns the key of the row that lists a key under one of its deadlines.
+pub(crate) fn deadline_key(deadline_ms: u64, key: &[u8]) -> Bytes {
+    let mut row = BytesMut::with_capacity(9 + key.len());
+    row.put_u8(DEADLINE);
+    row.put_u64(deadline_ms);
+    row.put_slice(key);
+    row.freeze()
+}
+
+/// Returns the key that a [`deadline_key`] row lists.
+pub(crate) fn key_of_deadline(row: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(row.get(9..).unwrap_or_default())
+}
+
+/// Returns the position between the [`deadline_key`] rows that are due at a time and the later ones.
+pub(crate) fn deadlines_after(time_ms: u64) -> Bytes {
+    deadline_key(time_ms.saturating_add(1), b"")
+}
+
+/// Returns the range of all [`deadline_key`] rows.
+pub(crate) fn all_deadlines() -> Range<Bytes> {
+    Bytes::from_static(&[DEADLINE])..Bytes::from_static(&[DEADLINE + 1])
 }
 
 /// Returns the smallest key behind a row's key.

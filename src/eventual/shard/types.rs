@@ -101,6 +101,20 @@ pub enum WriteError {
     /// The namespace is being switched to the other mode.
     #[error("the namespace is being switched to the other mode; retry when the switch is done")]
     Switching,
+    /// Some nodes may not know values with a TTL.
+    #[error(
+        "a ttl in an eventual namespace needs a finalized upgrade: run `tetrarch cluster finalize`"
+    )]
+    TtlNotFinalized,
+    /// The other nodes would remove the value long before its TTL is over.
+    #[error(
+        "the clock of this node is at least {behind_ms} ms behind those of the others, so the key would expire \
+         early: correct the clocks, or ask another node"
+    )]
+    ClockBehind {
+        /// The difference.
+        behind_ms: u64,
+    },
     /// There is no lost value to restore.
     #[error("there is nothing to restore: {reason}")]
     Restore {

@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::actors::{is_applicable, latest_actor, next_actor};
 use super::commit_batch::{CommitBatch, CommitCallback};
+use super::expiry::ExpiryCursors;
 use super::local_write::{Progress, WriteStep};
 use super::map_summaries::MapSummaries;
 use super::state_sync::ReceivedPage;
@@ -51,6 +52,8 @@ pub(crate) enum ShardCommand {
     FenceWrites(WriteFence, oneshot::Sender<Result<(), ShardStopped>>),
     /// Checks whether a stability ack or final losses are due.
     Tick,
+    /// Removes some expired values.
+    Expire,
 }
 
 impl ShardCommand {
@@ -58,7 +61,7 @@ impl ShardCommand {
         match self {
             Self::Write(step, _, _) => step.request.key.len() + change_bytes(&step.request.change),
             Self::Receive(ops, _) => ops.iter().map(op_bytes).sum(),
-            Self::Merge(..) | Self::Tick => EVENTUAL_BATCH_BYTES,
+            Self::Merge(..) | Self::Tick | Self::Expire => EVENTUAL_BATCH_BYTES,
             Self::FinishStateSync(..) | Self::FenceWrites(..) => 0,
         }
     }
@@ -68,7 +71,9 @@ impl ShardCommand {
 pub(crate) fn change_bytes(change: &KeyChange) -> usize {
     let names = |names: &[Bytes]| names.iter().map(|name| name.len() + 32).sum::<usize>();
     match change {
-        KeyChange::Put { value, .. } | KeyChange::Merge(value) => value.len(),
+        KeyChange::Put { value, .. }
+        | KeyChange::PutWithTtl { value, .. }
+        | KeyChange::Merge(value) => value.len(),
         KeyChange::SetEdit { add, remove } => names(add) + names(remove),
         KeyChange::Fields(fields) => fields
             .iter()
@@ -111,6 +116,7 @@ pub(crate) struct ShardWorker {
     /// The version of the member list under which this node's stability acks confirm losses.
     pub(crate) confirmed_members: Option<u64>,
     map_summaries: Option<Arc<Mutex<MapSummaries>>>,
+    pub(super) expiry_cursors: ExpiryCursors,
 }
 
 impl ShardWorker {
@@ -130,6 +136,7 @@ impl ShardWorker {
             last_ack_at: None,
             stability_scan_from: None,
             confirmed_members: None,
+            expiry_cursors: ExpiryCursors::default(),
         }
     }
 
@@ -247,6 +254,7 @@ impl ShardWorker {
                 batch.fence(fence)?;
                 batch.answers.push(reply_callback(answer, ()));
             }
+            ShardCommand::Expire => self.expire(batch)?,
             ShardCommand::Tick => {
                 self.send_stability_ack(batch)?;
                 self.record_stable_losses(batch)?;
@@ -319,6 +327,7 @@ impl ShardWorker {
     /// Flushes a batch, makes it visible, and answers its commands.
     async fn commit(&mut self, batch: CommitBatch) -> Result<(), ShardStopped> {
         let CommitBatch { writes, entries, answers, has_ack, is_settled, .. } = batch;
+        self.expiry_cursors.rewind_for(&writes);
         let shown = match entries.last().map(|entry| entry.index) {
             None => {
                 if is_settled {

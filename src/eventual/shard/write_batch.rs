@@ -74,10 +74,7 @@ impl ShardRows {
 
 /// Returns the bytes of a value.
 pub(crate) fn content_bytes(content: &Content) -> u64 {
-    match content {
-        Content::Value { value, .. } => value.len() as u64,
-        Content::Counter(_) | Content::Element | Content::ValueDropped => 0,
-    }
+    content.value_bytes() as u64
 }
 
 /// Returns whether only one of the concurrent values in a cell is visible, so that the others are

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::stream::limits::{REORDER_BUFFER_BYTES_MAX, REORDER_BUFFER_OPS_MAX};
-use tetrarch_model::eventual::{Actor, CellChange, Content, Op, OpKind, Vector};
+use tetrarch_model::eventual::{Actor, CellChange, Op, OpKind, Vector};
 
 /// The buffer is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,10 +122,7 @@ fn weight(op: &Op) -> usize {
         OpKind::Write { key, changes, .. } => {
             let of_change = |change: &CellChange| {
                 let path: usize = change.field.path.iter().map(Bytes::len).sum();
-                let put = change.put.as_ref().map_or(0, |put| match &put.content {
-                    Content::Value { value, .. } => value.len(),
-                    _ => 0,
-                });
+                let put = change.put.as_ref().map_or(0, |put| put.content.value_bytes());
                 SMALL + path + put + change.removes.len() * SMALL / 2
             };
             SMALL + key.len() + changes.iter().map(of_change).sum::<usize>()

@@ -18,7 +18,7 @@ use crate::shard::rows::{self as own_rows, DUPLICATE_COUNT_KEY};
 use crate::shard::types::{LogStart, ReadError};
 use crate::shard::write_batch::{ShardRows, WriteBatch, decode_cell};
 use tetrarch_model::NamespaceId;
-use tetrarch_model::eventual::{DataType, Head, Member, Record, Vector, is_piece, rows};
+use tetrarch_model::eventual::{DataType, Field, Head, Member, Record, Vector, is_piece, rows};
 use tetrarch_storage::State;
 use tetrarch_storage::log::OfflineLog;
 
@@ -49,6 +49,7 @@ impl OfflineShard {
             shard.rebuild_head(log)?;
         }
         shard.rebuild_open_cells(lost)?;
+        shard.rebuild_deadlines(lost)?;
         replay(&shard.0, log, false)?;
         let all = rows::all_cells();
         let mut cells: Vec<Range<Bytes>> = within(lost, &all).collect();
@@ -138,6 +139,25 @@ impl OfflineShard {
             if cell.live.len() > 1 || !cell.removed_unseen.is_empty() {
                 batch.put_cell((&key, &field), None, Some(cell))?;
             }
+            Ok(())
+        })
+    }
+
+    /// Makes the index of deadlines agree with the cells.
+    fn rebuild_deadlines(&self, lost: &[Range<Bytes>]) -> Result<(), ReadError> {
+        self.change_rows(self, &own_rows::all_deadlines(), &mut |batch, row, _value| {
+            let cell = rows::cell_key(&own_rows::key_of_deadline(row), &Field::default());
+            if batch.get(&cell)?.is_none() {
+                batch.put_row(row.clone(), None);
+            }
+            Ok(())
+        })?;
+        if within(lost, &own_rows::all_deadlines()).next().is_none() {
+            return Ok(());
+        }
+        self.change_rows(self, &rows::all_cells(), &mut |batch, row, value| {
+            let (key, _field, cell) = decode_cell(row, value)?;
+            batch.index_deadlines(&key, None, Some(&cell));
             Ok(())
         })
     }
