@@ -101,6 +101,11 @@ impl EventualNamespace {
         Ok(small.map(|(view, vector)| EventualRead { view, vector, memory: None }))
     }
 
+    /// Returns the remaining time of a key whose values all expire.
+    pub fn expires_in_ms(&self, view: &KeyView) -> Option<u64> {
+        Some(view.deadline_ms()?.saturating_sub(self.shard.expiry_time_ms()))
+    }
+
     /// Returns the bytes to reserve for a write that returns its key. A longer set or map reserves its
     /// own memory, and only siblings from disconnected nodes can have more.
     pub fn view_bytes_max(&self) -> usize {
@@ -145,7 +150,7 @@ impl EventualNamespace {
         self.check_ack_count(write.ack)?;
         self.wait_for_seen(&key, write.seen.as_ref(), context).await?;
         // Only the response to a PUT says whether it created the key.
-        let is_put = matches!(write.change, KeyChange::Put { .. });
+        let is_put = matches!(write.change, KeyChange::Put { .. } | KeyChange::PutWithTtl { .. });
         let new = (is_put && !self.shard.exists(&key).map_err(read_failed)?).then(|| key.clone());
         let request = WriteRequest {
             key,
@@ -182,7 +187,8 @@ impl EventualNamespace {
         if context.idempotency_key.is_none() {
             self.check_key(&key)?;
             self.wait_for_seen(&key, write.seen.as_ref(), context).await?;
-            if !self.shard.exists(&key).map_err(read_failed)? {
+            // A key that only the clock of this node hides still exists at the others.
+            if !self.shard.with_expired().exists(&key).map_err(read_failed)? {
                 return Ok(None);
             }
         }
@@ -295,6 +301,7 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::IdempotencyMismatch => ErrorKind::IdempotencyMismatch,
         WriteError::TooLarge { .. } => ErrorKind::Rejected { code: ErrorCode::TooLarge, reason },
         WriteError::Reader => ErrorKind::Rejected { code: ErrorCode::ReadReplica, reason },
+        WriteError::TtlNotFinalized => ErrorKind::ModeUnsupported { reason },
         WriteError::Switching => ErrorKind::Switching,
         WriteError::Restore { .. } => {
             ErrorKind::Rejected { code: ErrorCode::NothingToRestore, reason }
@@ -305,6 +312,7 @@ pub(super) fn rejected(error: WriteError) -> ServiceError {
         WriteError::Receiving
         | WriteError::Unlinked
         | WriteError::Leaving
+        | WriteError::ClockBehind { .. }
         | WriteError::Stopped(_) => ErrorKind::Unavailable { reason },
         WriteError::TimeUp | WriteError::PartlyDeleted { .. } => {
             ErrorKind::OutcomeUnknown { reason }

@@ -225,9 +225,11 @@ impl EventualNamespace {
         let scan = EventualScanRequest { range, keys_only: true, ..EventualScanRequest::default() };
         let mut remaining = self.remaining_range(&scan, None)?;
         let _memory = self.reserve_page(context).await?;
+        // A key that only the clock of this node hides still exists at the others.
+        let stored = Self { shard: self.shard.with_expired(), ..self.clone() };
         let mut deleted = 0;
         loop {
-            let portion = self.items(&scan, &mut remaining, BATCH_PORTION, context).await;
+            let portion = stored.items(&scan, &mut remaining, BATCH_PORTION, context).await;
             let Items { items, more, .. } =
                 portion.map_err(|error| partial_failure(deleted, error))?;
             self.check_deadline(context).map_err(|error| partial_failure(deleted, error))?;

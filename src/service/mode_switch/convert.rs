@@ -14,10 +14,11 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::ttls::has_ttl;
 use crate::limits::SWITCH_OP_BYTES_MAX;
 use tetrarch_model::eventual::{
     Actor, Cell, CellReader, DataType, Dot, Field, Hlc, KeyChange, KeyContent, KeyView, KeyWrite,
-    LocalError, Op, OpKind, OpOrigin, Sibling, Vector, apply, encode_op, local, read,
+    LocalError, Op, OpKind, OpOrigin, Sibling, Ttl, Vector, apply, encode_op, local, read,
 };
 use tetrarch_model::{ClusterId, NamespaceId, Row};
 use tetrarch_placement::Siblings;
@@ -27,6 +28,8 @@ use tetrarch_placement::Siblings;
 pub(super) struct PlainValue {
     pub(super) value: Bytes,
     pub(super) content_type: Option<String>,
+    /// When it expires, in milliseconds since 1970.
+    pub(super) deadline_ms: Option<u64>,
 }
 
 /// Returns the contents of an eventual key as one value; `None` when there are none.
@@ -37,9 +40,13 @@ pub(super) fn to_plain_value(
     let typed = |value: Bytes, content_type: &str| PlainValue {
         value,
         content_type: Some(content_type.to_owned()),
+        deadline_ms: None,
     };
-    let one =
-        |sibling: Sibling| PlainValue { value: sibling.value, content_type: sibling.content_type };
+    let one = |sibling: Sibling| PlainValue {
+        value: sibling.value,
+        content_type: sibling.content_type,
+        deadline_ms: sibling.deadline_ms,
+    };
     Ok(match view.content {
         KeyContent::Missing => None,
         KeyContent::Value(only) => Some(one(only)),
@@ -90,14 +97,27 @@ pub(super) struct SeedSettings {
 }
 
 impl SeedSettings {
-    /// Returns the operation that creates the `nth` key, from 1.
-    pub(super) fn op(&self, nth: u64, key: Bytes, row: Row) -> Result<Op, String> {
-        if row.lease.is_some() {
-            return Err("it is attached to a lease, or has a time to live".to_owned());
+    /// Returns the operation that creates the `nth` key, from 1. A key with a TTL needs its deadline.
+    pub(super) fn op(
+        &self,
+        nth: u64,
+        key: Bytes,
+        row: Row,
+        deadline_ms: Option<u64>,
+    ) -> Result<Op, String> {
+        if row.lease.is_some() && deadline_ms.is_none() {
+            let reason = match has_ttl(&row) {
+                true => {
+                    "it has a time to live, which needs the type lww or mv and a finalized upgrade"
+                }
+                false => "it is attached to a lease",
+            };
+            return Err(reason.to_owned());
         }
         let change = match self.data_type {
             DataType::Counter => KeyChange::Add(number(&row.value)?),
-            _ => KeyChange::Put { value: row.value, content_type: row.content_type },
+            // The time of the origin is 0.
+            _ => KeyChange::put(row.value, row.content_type, deadline_ms.map(Ttl::of_ms)),
         };
         let value_bytes_max = self.value_bytes_max;
         let write = KeyWrite { key, change, context: None, idempotency_key: None, value_bytes_max };
@@ -141,10 +161,13 @@ fn number(value: &[u8]) -> Result<i64, String> {
     number.ok_or_else(|| "it is not a 64-bit integer".to_owned())
 }
 
-/// A digest of keys and values in their order: equal for equal contents.
+/// A digest of keys and values in their order: equal for equal contents. It leaves out the keys
+/// with a TTL, which may expire before they are read back.
 #[derive(Clone, Default)]
 pub(super) struct ContentDigest {
+    /// The number of all keys.
     pub(super) keys: u64,
+    expiring: u64,
     hash: Xxh3,
 }
 
@@ -152,6 +175,10 @@ impl ContentDigest {
     /// Adds a key.
     pub(super) fn add(&mut self, key: &[u8], plain: &PlainValue) {
         self.keys += 1;
+        if plain.deadline_ms.is_some() {
+            self.expiring += 1;
+            return;
+        }
         let kind = plain.content_type.as_deref().unwrap_or_default();
         for part in [key, &plain.value, kind.as_bytes()] {
             self.hash.update(&part.len().to_le_bytes());
@@ -159,9 +186,9 @@ impl ContentDigest {
         }
     }
 
-    /// Returns the number of keys and the hash.
+    /// Returns the number of keys without a TTL, and their hash.
     pub(super) fn total(&self) -> (u64, u128) {
-        (self.keys, self.hash.digest128())
+        (self.keys - self.expiring, self.hash.digest128())
     }
 }
 

@@ -6,7 +6,8 @@
 //! by a catalog in which the job is copying, and the groups reject them once their minimum epoch is
 //! that of the next phase. Seed operations for an eventual namespace are equal whichever node
 //! generates them, and known ones are skipped. The copy is read back and compared. Relies on
-//! [`freeze`](super::freeze): nothing changes meanwhile.
+//! [`freeze`](super::freeze): nothing changes meanwhile, except that keys expire; see
+//! [`ttls`](super::ttls).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,14 +23,17 @@ use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, ServiceError, check_key, no_catalog};
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{
-    Action, GroupId, KeyExpiry, KeyOp, KeyReply, Precondition, Reply, ReturnRow, Row, WriteOp,
+    Action, GroupId, KeyOp, KeyReply, Precondition, Reply, ReturnRow, Row, WriteOp,
 };
-use tetrarch_placement::{Mode, ModeSwitch, ModeSwitchPhase, NamespaceEntry, Siblings, slot_of};
+use tetrarch_placement::{
+    Mode, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, NamespaceEntry, Siblings, slot_of,
+};
 
 use super::JobError;
 use super::convert::{ContentDigest, PlainValue, SeedSettings, seed_actor, to_plain_value};
 use super::freeze::context;
 use super::key_reader::{KeyReader, StoredKey};
+use super::ttls::key_expiry;
 
 /// One run of the copy phase of a job.
 pub(super) struct CopyJob<'a> {
@@ -38,15 +42,28 @@ pub(super) struct CopyJob<'a> {
     pub(super) name: &'a str,
     pub(super) switch: &'a ModeSwitch,
     pub(super) from: &'a NamespaceEntry,
+    /// Whether this run has replaced the hidden namespace, so that no other run fills it.
+    pub(super) owns_target: bool,
     /// Called with the number of keys copied so far.
     pub(super) progress: &'a (dyn Fn(u64) + Send + Sync),
 }
 
 impl CopyJob<'_> {
-    /// Copies all keys, reads them back and compares. Returns their number.
-    pub(super) async fn run(&self) -> Result<u64, JobError> {
+    /// Copies all records and keys, reads the keys back and compares. Returns the next step.
+    pub(super) async fn run(&self) -> Result<ModeSwitchStep, JobError> {
+        if self.owns_target {
+            self.wait_for_target().await?;
+        } else if self.switch.is_target_replaced() {
+            return self.replace_target().await;
+        }
+        self.copy_records().await?;
         let catalog = &*self.routes.catalog;
         let mut pages = KeyReader::of(self.service, catalog, self.name, self.from).await?;
+        if let KeyReader::Shard { shard, .. } = &mut pages
+            && shard.stats().expiring > 0
+        {
+            *shard = shard.as_of(*self.agreed_time_ms()?.start());
+        }
         let mut digest = ContentDigest::default();
         loop {
             let page = pages.next(self.service).await?;
@@ -55,18 +72,27 @@ impl CopyJob<'_> {
             }
             match self.switch.to.mode {
                 Mode::Linearizable => self.put(page, &mut digest).await?,
+                Mode::Eventual
+                    if !self.owns_target && page.iter().any(|(_, it)| self.carries_ttl(it)) =>
+                {
+                    return self.replace_target().await;
+                }
                 Mode::Eventual => self.seed(page, &mut digest).await?,
             }
             (self.progress)(digest.keys);
         }
         let copied = self.read_back().await?;
         if copied != digest.total() {
-            let (keys, found) = (digest.keys, copied.0);
+            let (keys, found) = (digest.total().0, copied.0);
             return Err(JobError::Wait(format!(
                 "the copy differs from the source: {found} of {keys} keys were read back"
             )));
         }
-        Ok(digest.keys)
+        let (target, keys) = (self.switch.to.id, digest.keys);
+        Ok(match self.owns_target {
+            true => ModeSwitchStep::SealTarget { target, keys },
+            false => ModeSwitchStep::Seal { keys },
+        })
     }
 
     async fn read_back(&self) -> Result<(u64, u128), JobError> {
@@ -80,8 +106,9 @@ impl CopyJob<'_> {
             }
             for (key, stored) in page {
                 match stored {
+                    StoredKey::Row(Row { lease: Some(_), .. }) => {}
                     StoredKey::Row(Row { value, content_type, .. }) => {
-                        digest.add(&key, &PlainValue { value, content_type });
+                        digest.add(&key, &PlainValue { value, content_type, deadline_ms: None });
                     }
                     StoredKey::View(view) => {
                         if let Some(plain) = blocked(&key, to_plain_value(view, Siblings::Refuse))?
@@ -124,6 +151,8 @@ impl CopyJob<'_> {
     /// Writes rows of one group in one log entry.
     async fn put_entry(&self, rows: &[(Bytes, PlainValue)]) -> Result<(), JobError> {
         let coordinator = &self.service.coordinator;
+        let has_ttl = rows.iter().any(|(_, plain)| plain.deadline_ms.is_some());
+        let now_ms = if has_ttl { *self.agreed_time_ms()?.start() } else { 0 };
         let router = |routes: &RoutingTable| {
             let to = self.copy_target(routes)?;
             let op = |(key, plain): &(Bytes, PlainValue)| KeyOp {
@@ -133,7 +162,7 @@ impl CopyJob<'_> {
                 op: WriteOp::Put {
                     value: plain.value.clone(),
                     content_type: plain.content_type.clone(),
-                    expiry: KeyExpiry::None,
+                    expiry: key_expiry(plain.deadline_ms, now_ms),
                 },
                 return_row: ReturnRow::Nothing,
             };
@@ -184,9 +213,14 @@ impl CopyJob<'_> {
         let to = &self.switch.to;
         let settings = self.seed_settings()?;
         let mut ops = Vec::with_capacity(page.len());
+        let deadlines = self.deadlines(&page).await?;
         for (key, stored) in page {
+            let deadline_ms = deadlines.get(&key).copied();
+            if self.carries_ttl(&stored) && deadline_ms.is_none() {
+                continue;
+            }
             let StoredKey::Row(row) = stored else { continue };
-            let op = blocked(&key, settings.op(digest.keys + 1, key.clone(), row))?;
+            let op = blocked(&key, settings.op(digest.keys + 1, key.clone(), row, deadline_ms))?;
             let Some(plain) =
                 blocked(&key, to_plain_value(settings.key_view(&op), Siblings::Refuse))?
             else {

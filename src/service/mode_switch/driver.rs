@@ -112,6 +112,8 @@ struct SwitchJob<'a> {
 impl SwitchJob<'_> {
     async fn run(&self) -> Result<(), JobError> {
         let coordinator = &self.service.coordinator;
+        // The epoch at which this run has replaced the hidden namespace.
+        let mut replaced_at = None;
         loop {
             let routes = coordinator
                 .routing_table()
@@ -137,6 +139,7 @@ impl SwitchJob<'_> {
                 name,
                 switch,
                 from,
+                owns_target: replaced_at == Some(switch.to.epoch),
                 progress: &progress,
             };
             let epoch = match switch.phase {
@@ -147,38 +150,32 @@ impl SwitchJob<'_> {
             Freeze { coordinator, catalog: &routes.catalog, from, epoch, sealed }.close().await?;
             let step = match switch.phase {
                 ModeSwitchPhase::Freezing => ModeSwitchStep::Copy,
-                ModeSwitchPhase::Copying => {
-                    copy_job.copy_records().await?;
-                    ModeSwitchStep::Seal { keys: copy_job.run().await? }
-                }
+                ModeSwitchPhase::Copying => copy_job.run().await?,
                 ModeSwitchPhase::Sealing => {
                     self.seal(&copy_job, switch).await?;
-                    ModeSwitchStep::Finish
+                    return self.finish(&copy_job).await;
                 }
                 ModeSwitchPhase::Done | ModeSwitchPhase::Stopped { .. } => return Ok(()),
             };
-            let is_last = step == ModeSwitchStep::Finish;
+            let replaces = matches!(step, ModeSwitchStep::ReplaceTarget { .. });
             let epoch = self.step(step).await?;
-            if is_last {
-                tracing::info!(
-                    namespace = self.name,
-                    keys = switch.keys,
-                    "a mode switch is complete"
-                );
-                // This keeps every node from serving the old namespace; the purge of deleted
-                // namespaces does it too.
-                drop(
-                    coordinator
-                        .raise_epoch(
-                            groups_with_keys(&routes.catalog),
-                            epoch,
-                            &context(coordinator),
-                        )
-                        .await,
-                );
-                return Ok(());
-            }
+            replaced_at = replaces.then_some(epoch);
         }
+    }
+
+    /// Assigns the name to the new namespace.
+    async fn finish(&self, copy_job: &CopyJob<'_>) -> Result<(), JobError> {
+        let coordinator = &self.service.coordinator;
+        let epoch = self.step(ModeSwitchStep::Finish).await?;
+        tracing::info!(
+            namespace = self.name,
+            keys = copy_job.switch.keys,
+            "a mode switch is complete"
+        );
+        // This keeps every node from serving the old namespace; the purge of deleted namespaces does it too.
+        let groups = groups_with_keys(&copy_job.routes.catalog);
+        drop(coordinator.raise_epoch(groups, epoch, &context(coordinator)).await);
+        Ok(())
     }
 
     /// Fences the copy: after this no late copy changes anything, and every node has all copied

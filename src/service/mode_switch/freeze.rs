@@ -182,7 +182,7 @@ async fn has(coordinator: &Coordinator, namespace: NamespaceId, vector: &Vector)
 }
 
 /// Returns the shard, once it is open on this node.
-async fn open(coordinator: &Coordinator, namespace: NamespaceId) -> Shard {
+pub(super) async fn open(coordinator: &Coordinator, namespace: NamespaceId) -> Shard {
     let mut changes = coordinator.shards.changed();
     loop {
         if let Some(shard) = coordinator.shards.shard(namespace) {

@@ -23,6 +23,7 @@ mod key_reader;
 mod messages;
 mod precheck;
 mod shard_checks;
+mod ttls;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,11 +12,12 @@ use crate::restore::missing_namespace;
 use crate::{Context, Service};
 use tetrarch_model::eventual::Actor;
 use tetrarch_placement::links::{connects_all, holders};
-use tetrarch_placement::{Mode, ModeSwitchTarget, NamespaceEntry};
+use tetrarch_placement::{Catalog, Mode, ModeSwitchTarget, NamespaceEntry};
 
 use super::convert::{SeedSettings, to_plain_value};
 use super::copy::check_limits;
 use super::key_reader::{KeyReader, StoredKey};
+use super::ttls::{has_ttl, takes_ttls};
 
 /// A key that blocks the switch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +78,7 @@ impl Service {
             }
             for (key, stored) in page {
                 precheck.keys += 1;
-                if let Err(why) = check_key_converts(entry, to, &key, stored) {
+                if let Err(why) = check_key_converts(&routes.catalog, entry, to, &key, stored) {
                     precheck.obstacles += 1;
                     if precheck.named.len() < SWITCH_NAMED_MAX {
                         precheck.named.push(BlockedKey { key, why });
@@ -91,6 +92,7 @@ impl Service {
 
 /// Checks whether a key can be converted to the new mode.
 fn check_key_converts(
+    catalog: &Catalog,
     from: &NamespaceEntry,
     to: &ModeSwitchTarget,
     key: &Bytes,
@@ -108,7 +110,8 @@ fn check_key_converts(
             let actor = Actor::default();
             let settings =
                 SeedSettings { actor, data_type, value_bytes_max, began_ms: to.began_ms };
-            settings.op(1, key.clone(), row).map(drop)
+            let is_carried = has_ttl(&row) && takes_ttls(catalog, to.data_type);
+            settings.op(1, key.clone(), row, is_carried.then_some(u64::MAX)).map(drop)
         }
         _ => Ok(()),
     }

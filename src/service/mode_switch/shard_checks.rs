@@ -33,7 +33,7 @@ impl Service {
         &self,
         namespace: NamespaceId,
     ) -> Result<bool, ServiceError> {
-        let shard = super::freeze::shard(&self.coordinator, namespace)?;
+        let shard = super::freeze::shard(&self.coordinator, namespace)?.with_expired();
         let mut keys = KeyReader::Shard { shard, from: Some(bytes::Bytes::new()) };
         let page: Result<_, JobError> = keys.next(self).await;
         Ok(!page?.is_empty())

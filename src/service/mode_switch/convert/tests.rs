@@ -26,7 +26,7 @@ fn row(value: &str, content_type: Option<&str>) -> Row {
 /// Converts a value to an eventual key and back.
 fn round_trip(data_type: DataType, value: &str) -> Result<(String, Option<String>), String> {
     let settings = SeedSettings { data_type, ..SETTINGS };
-    let op = settings.op(1, Bytes::from_static(b"k"), row(value, Some("text/x")))?;
+    let op = settings.op(1, Bytes::from_static(b"k"), row(value, Some("text/x")), None)?;
     let back = to_plain_value(settings.key_view(&op), Siblings::Refuse)?.expect("the key is there");
     let text = String::from_utf8(back.value.to_vec()).unwrap();
     Ok((text, back.content_type))
@@ -67,7 +67,7 @@ fn unconvertible_values_are_refused() {
         assert!(round_trip(data_type, value).is_err(), "{data_type:?}: {value}");
     }
     let leased = Row { lease: Some(tetrarch_model::LeaseId(4)), ..row("v", None) };
-    assert!(SETTINGS.op(1, Bytes::from_static(b"k"), leased).is_err());
+    assert!(SETTINGS.op(1, Bytes::from_static(b"k"), leased, None).is_err());
 }
 
 #[test]
@@ -77,6 +77,7 @@ fn siblings_are_refused_unless_latest_is_chosen() {
         hlc: Hlc::at_ms(ms),
         value: Bytes::from_static(value.as_bytes()),
         content_type: None,
+        deadline_ms: None,
     };
     let content = KeyContent::Siblings(vec![sibling(9, "late"), sibling(3, "early")]);
     let view = KeyView { content, context: Vec::new(), partial: false, latest: None };
@@ -88,7 +89,7 @@ fn siblings_are_refused_unless_latest_is_chosen() {
 
 #[test]
 fn the_same_rows_give_the_same_seed_operations() {
-    let op = |nth| SETTINGS.op(nth, Bytes::from_static(b"k"), row("v", None)).unwrap();
+    let op = |nth| SETTINGS.op(nth, Bytes::from_static(b"k"), row("v", None), None).unwrap();
     assert_eq!(op(3), op(3));
     assert_eq!(op(3).dot.counter, 3);
     let ids = [1, 2].map(|id| seed_actor(ClusterId(7 << 32), NamespaceId(id)));
@@ -101,7 +102,7 @@ fn digests_differ_for_different_contents() {
         let mut digest = ContentDigest::default();
         for (key, value, kind) in rows {
             let Row { value, content_type, .. } = row(value, *kind);
-            digest.add(key.as_bytes(), &PlainValue { value, content_type });
+            digest.add(key.as_bytes(), &PlainValue { value, content_type, deadline_ms: None });
         }
         digest.total()
     };
