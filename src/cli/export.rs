@@ -128,7 +128,7 @@ impl ExportOutput {
             Some(line) => {
                 print::bytes(&line);
                 self.types += u64::from(record.content_type.is_some());
-                self.expiries += u64::from(record.is_leased);
+                self.expiries += u64::from(record.is_leased || record.expires_at_ms.is_some());
             }
             None => self.omitted += 1,
         }
@@ -151,11 +151,11 @@ impl Source<'_> {
         let prefix = self.args.prefix.clone().into();
         let request = ScanRequest { prefix, ..ScanRequest::default() };
         let bar = progress(None);
-        let items = self.client.scan_stream(&self.args.ns, request);
+        let items = self.client.scan_stream_with_deadlines(&self.args.ns, request);
         let records =
             items.map(async |item| match item.map_err(|error| CommandError::read(&error))? {
-                Item::Row(row) => self.record(row).await,
-                Item::Prefix(_) => Ok(None),
+                (Item::Row(row), deadline_ms) => self.record(row, deadline_ms).await,
+                (Item::Prefix(_), _) => Ok(None),
             });
         let mut records = std::pin::pin!(records.buffered(self.concurrency()));
         while let Some(record) = records.next().await {
@@ -178,13 +178,16 @@ impl Source<'_> {
         let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| tsv::is_blank(line)));
         let reads = stream::iter(lines).map(async |line| -> Result<_, CommandError> {
             let key = key_of(&line.map_err(|e| CommandError::file("read", keys, &e))?)?;
-            let response = self.client.get(&self.args.ns, &key, ReadMode::Usual).await;
-            let Some(response) = response.map_err(|error| CommandError::read(&error))? else {
+            let response = self.client.get_with_ttl(&self.args.ns, &key, ReadMode::Usual).await;
+            let Some((response, ttl)) = response.map_err(|error| CommandError::read(&error))?
+            else {
                 return Ok((key, None));
             };
             let GetResponse { value, content_type, lease, siblings, .. } = response;
             let row = Row { key: key.clone(), value: Some(value), ..Row::default() };
-            Ok((key, self.record(Row { content_type, lease, siblings, ..row }).await?))
+            let ttl_ms = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
+            let deadline_ms = ttl_ms.map(|ms| self.env.clock.wall_ms().saturating_add(ms));
+            Ok((key, self.record(Row { content_type, lease, siblings, ..row }, deadline_ms).await?))
         });
         let mut reads = std::pin::pin!(reads.buffered(self.concurrency()));
         let mut missing = 0_u64;
@@ -203,7 +206,11 @@ impl Source<'_> {
     }
 
     /// Converts a row to a record; `None` if the key has expired meanwhile.
-    async fn record(&self, row: Row) -> Result<Option<Record>, CommandError> {
+    async fn record(
+        &self,
+        row: Row,
+        deadline_ms: Option<u64>,
+    ) -> Result<Option<Record>, CommandError> {
         single(&row.key, row.siblings.as_ref())?;
         let expires_at_ms = match &row.lease {
             Some(lease) if self.args.format == Format::Ndjson => match self.end_of(lease).await {
@@ -211,7 +218,7 @@ impl Source<'_> {
                 Err(error) if error.is_missing_lease() => return Ok(None),
                 Err(error) => return Err(CommandError::read(&error)),
             },
-            _ => None,
+            _ => deadline_ms,
         };
         Ok(Some(Record {
             key: row.key,

@@ -24,7 +24,7 @@
 
 use async_stream::try_stream;
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt};
 use reqwest::Method;
 use serde::Deserialize;
 
@@ -83,6 +83,7 @@ struct Line {
     end: bool,
     count: Option<u64>,
     error: Option<Problem>,
+    expires_at_ms: Option<u64>,
     #[serde(flatten)]
     fields: Fields,
 }
@@ -195,6 +196,15 @@ impl Client {
         ns: &str,
         request: ScanRequest,
     ) -> impl Stream<Item = Result<Item, ClientError>> + Send + 'static {
+        self.scan_stream_with_deadlines(ns, request).map_ok(|(item, _)| item)
+    }
+
+    /// Does the same, and adds to each key of an eventual namespace when it expires, in milliseconds since 1970.
+    pub fn scan_stream_with_deadlines(
+        &self,
+        ns: &str,
+        request: ScanRequest,
+    ) -> impl Stream<Item = Result<(Item, Option<u64>), ClientError>> + Send + 'static + use<> {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
             let path = request.path(&client, &ns, request.fields(), request.limit, None);
@@ -212,7 +222,7 @@ impl Client {
                     break line.count.unwrap_or(seen);
                 } else if let Some(item) = line.fields.item() {
                     seen += 1;
-                    yield item;
+                    yield (item, line.expires_at_ms);
                 }
             };
             if count != seen {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::Method;
 
-use super::{Client, ClientError, Patch, ReadMode, WriteOptions, WriteResponse};
+use super::keys::get_response;
+use super::{Client, ClientError, GetResponse, Patch, ReadMode, WriteOptions, WriteResponse};
 use tetrarch_wire as wire;
 
 /// What a write does with the TTL or lease that its key has.
@@ -45,6 +46,25 @@ impl Client {
             },
         };
         Ok(Some(Expiry::In(Duration::from_millis(ms))))
+    }
+
+    /// Reads a key, and its remaining time if it has a TTL.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::get`].
+    pub async fn get_with_ttl(
+        &self,
+        ns: &str,
+        key: &[u8],
+        read: ReadMode,
+    ) -> Result<Option<(GetResponse, Option<Duration>)>, ClientError> {
+        let answer = match self.call(Self::read_call(Method::GET, ns, key, read)).await {
+            Err(error) if error.is_missing_key() => return Ok(None),
+            answer => answer?,
+        };
+        let ttl = answer.number(wire::KV_EXPIRES_IN).map(Duration::from_millis);
+        Ok(Some((get_response(answer)?, ttl)))
     }
 
     /// Writes a key and keeps its TTL or lease. [`WriteOptions::ttl`] applies only to a key without either.

@@ -77,7 +77,7 @@ impl ParsedOp {
             Self::Eventual(_, EventualBatchStep::Get) => &[Right::Read],
             Self::Eventual(_, EventualBatchStep::Write(write, _)) => match &write.change {
                 KeyChange::Delete => &[Right::Delete],
-                KeyChange::Put { .. } => &[Right::Write],
+                KeyChange::Put { .. } | KeyChange::PutWithTtl { .. } => &[Right::Write],
                 _ => &[Right::Read, Right::Write],
             },
         }

@@ -177,7 +177,9 @@ fn import_error(error: ImportError) -> HttpError {
     let ImportError { why, partially_applied: partly } = error;
     let code = match &why {
         ImportErrorKind::Damaged(_) => ErrorCode::CopyDamaged,
-        ImportErrorKind::Type { .. } | ImportErrorKind::Names(_) => ErrorCode::CopyMismatch,
+        ImportErrorKind::Type { .. }
+        | ImportErrorKind::Names(_)
+        | ImportErrorKind::TtlNotFinalized => ErrorCode::CopyMismatch,
         ImportErrorKind::Gap { .. } => ErrorCode::CopyGap,
         ImportErrorKind::Reader => ErrorCode::ReadReplica,
         ImportErrorKind::Full | ImportErrorKind::Busy | ImportErrorKind::NoMemory(_) => {

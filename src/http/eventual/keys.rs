@@ -15,7 +15,7 @@ use tetrarch_placement::Right;
 use tetrarch_service::ErrorCode;
 use tetrarch_service::eventual::{EventualRead, EventualWrite, EventualWriteResult};
 use tetrarch_service::memory::{Reservation, view_bytes};
-use tetrarch_wire::{KV_CONTEXT, KV_RECEIPT, KV_SIBLINGS};
+use tetrarch_wire::{KV_CONTEXT, KV_EXPIRES_IN, KV_RECEIPT, KV_SIBLINGS};
 
 use super::super::access::check_key;
 use super::super::idempotency;
@@ -32,6 +32,7 @@ use super::{
     EventualRequest, ack, parse_header, read_query, reject_unsupported, render, write_requests,
 };
 use crate::keys::patch::Kind;
+use crate::parameters::query::TTL;
 use crate::parameters::sets;
 use crate::server::memory::{hold, read_within, reserve_result};
 
@@ -77,6 +78,9 @@ pub(in super::super) async fn get(
         }
     };
     tag_form(&mut response, tag, form);
+    if let Some(ms) = eventual.namespace.expires_in_ms(&view) {
+        response.headers_mut().insert(KV_EXPIRES_IN, HeaderValue::from(ms));
+    }
     Ok(eventual.read(hold(&eventual.state, response, memory), &vector))
 }
 
@@ -92,6 +96,7 @@ pub(in super::super) async fn put(
     reject_unsupported(&parts, &query)?;
     let (ack, seen) = (ack(&query)?, parse_header::<Context>(&parts.headers, KV_CONTEXT)?);
     let content_type = content_type(&parts.headers)?;
+    let ttl = write_requests::ttl_of(query.get(&TTL)?)?;
     let accept = Accept::of(&parts.headers);
     let return_view = Prefer::of(&parts.headers)?.representation;
     if return_view {
@@ -105,7 +110,7 @@ pub(in super::super) async fn put(
     let context =
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &value)?);
     let write =
-        EventualWrite { change: KeyChange::Put { value, content_type }, seen, return_view, ack };
+        EventualWrite { change: KeyChange::put(value, content_type, ttl), seen, return_view, ack };
     let memory = eventual.reserve_view(&write).await?;
     let mut result = eventual.namespace.write(key.clone(), write, &context).await?;
     let memory = result.memory.take().or(memory);

@@ -194,7 +194,9 @@ fn fate(dot: Dot, seen: &WriteFate) -> ReceiptView {
 fn conflict(lost: &LostRecord) -> Conflict {
     let (key, key64) = text_or_64(&lost.key);
     let (content, content_type) = match &lost.content {
-        Some(Content::Value { value, content_type }) => (Some(value), content_type.clone()),
+        Some(
+            Content::Value { value, content_type } | Content::Expiring { value, content_type, .. },
+        ) => (Some(value), content_type.clone()),
         _ => (None, None),
     };
     let (value, value64) = content.map_or((None, None), |value| text_or_64(value));

@@ -23,7 +23,7 @@ pub(super) mod write_requests;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Uri, header};
 use axum::response::Response;
 
 use tetrarch_model::eventual::Vector;
@@ -149,10 +149,11 @@ fn reject_unsupported(parts: &Parts, query: &Query<'_>) -> Result<(), HttpError>
             return Err(unsupported(detail));
         }
     }
-    if parts.headers.contains_key(KV_LEASE) || query.has(&TTL) {
-        let detail = "no node of an eventual namespace can expire a key for all nodes: it takes no \
-                      ttl and no lease";
-        return Err(unsupported(detail));
+    if parts.headers.contains_key(KV_LEASE) {
+        return Err(write_requests::no_lease());
+    }
+    if query.has(&TTL) && parts.method != Method::PUT {
+        return Err(write_requests::ttl_needs_put());
     }
     if query.flag(&PREV)? {
         let detail = "this node does not know what a write replaces on others: prev=1 needs a \

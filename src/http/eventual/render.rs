@@ -98,6 +98,7 @@ pub(super) fn row(
         modified: view.latest.map(|(_, hlc)| timestamp_text(hlc)),
         context: context(namespace, view),
         partial: view.partial,
+        expires_at_ms: view.deadline_ms(),
         ..EventualRow::default()
     };
     let (value, kind): (&[u8], &str) = match &view.content {

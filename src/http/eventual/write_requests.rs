@@ -7,9 +7,10 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
+use tetrarch_model::KeyExpiry;
 use tetrarch_model::eventual::limits::FIELD_BYTES_MAX;
 use tetrarch_model::eventual::text::Context;
-use tetrarch_model::eventual::{FieldChange, FieldEdit, KeyChange};
+use tetrarch_model::eventual::{FieldChange, FieldEdit, KeyChange, Ttl};
 use tetrarch_service::ErrorCode;
 use tetrarch_service::eventual::{EventualBatchStep, EventualWrite};
 use tetrarch_wire::{Amount, BatchLine, FieldOp, FieldOps, KvOp, Op};
@@ -17,7 +18,7 @@ use tetrarch_wire::{Amount, BatchLine, FieldOp, FieldOps, KvOp, Op};
 use super::super::exact::Exact;
 use super::super::json_ops::{Verb, put_value, reject_foreign_members, verb_and_key};
 use super::super::keys::patch::{Kind, invalid, not_json};
-use super::super::parse::media_type;
+use super::super::parse::{key_ttl, media_type};
 use super::super::server::error::HttpError;
 use super::unsupported;
 
@@ -38,6 +39,25 @@ pub(super) fn patch(headers: &HeaderMap, body: &Bytes) -> Result<KeyChange, Http
             exactly_one(add, set_add, set_remove, fields, &Exact::of(body))
         }
     }
+}
+
+/// Returns the TTL that a put requests.
+pub(super) fn ttl_of(expiry: Option<KeyExpiry>) -> Result<Option<Ttl>, HttpError> {
+    match expiry.unwrap_or_default() {
+        KeyExpiry::None => Ok(None),
+        KeyExpiry::Ttl(ms) => Ok(Some(Ttl::of_ms(ms))),
+        KeyExpiry::Keep => Ok(Some(Ttl { ms: None, keeps: true })),
+        KeyExpiry::KeepOrTtl(ms) => Ok(Some(Ttl { ms: Some(ms), keeps: true })),
+        KeyExpiry::Lease(_) => Err(no_lease()),
+    }
+}
+
+pub(super) fn no_lease() -> HttpError {
+    unsupported("a key of an eventual namespace takes no lease: put an lww or mv key with a ttl")
+}
+
+pub(super) fn ttl_needs_put() -> HttpError {
+    unsupported("in an eventual namespace only a put of an lww or mv key takes a ttl")
 }
 
 fn no_json_patch() -> HttpError {
@@ -146,12 +166,15 @@ pub(in super::super) fn line(
     if if_match.is_some() || if_none_match.is_some() {
         return Err(unsupported("a line for an eventual namespace takes no condition"));
     }
-    if op.ttl.is_some() || op.lease.is_some() {
-        return Err(unsupported("a key of an eventual namespace takes no ttl and no lease"));
+    if op.lease.is_some() {
+        return Err(no_lease());
     }
     let content = serde_json::to_vec(&(&op, &context))
         .map_err(|error| HttpError::invalid(format!("the line cannot be stored: {error}")))?;
     let (verb, key) = verb_and_key(&op)?;
+    if op.ttl.is_some() && verb != Verb::Put {
+        return Err(ttl_needs_put());
+    }
     reject_foreign_members(verb, &op)?;
     let ask = match verb {
         Verb::Get => return Ok((key, EventualBatchStep::Get)),
@@ -159,7 +182,8 @@ pub(in super::super) fn line(
         Verb::Put => {
             let content_type = op.content_type.as_deref().map(media_type).transpose()?;
             let content_type = content_type.map(str::to_owned);
-            KeyChange::Put { value: put_value(op)?, content_type }
+            let ttl = ttl_of(op.ttl.as_deref().map(key_ttl).transpose()?)?;
+            KeyChange::put(put_value(op)?, content_type, ttl)
         }
         Verb::Patch => line_patch(op, exact)?,
     };
