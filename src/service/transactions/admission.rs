@@ -15,7 +15,8 @@ use tetrarch_model::{GroupId, KeyExpiry, NodeId, WriteOp};
 use tetrarch_placement::Feature;
 
 use super::batch::{Contender, Stage};
-use super::coordinate::{Failure, Transaction};
+use super::coordinate::Transaction;
+use super::failure::Failure;
 use super::plan::Part;
 use super::replay::TxnCall;
 use super::turns::{Call, Claim, Turn, Waiter};

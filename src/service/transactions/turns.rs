@@ -21,7 +21,7 @@ use tetrarch_model::transaction::{Footprint, KeyHash};
 use tetrarch_runtime::Moment;
 
 use super::batch::{self, Contended, Contender};
-use super::coordinate::Failure;
+use super::failure::Failure;
 use crate::Coordinator;
 use crate::keys::write::ProposalResult;
 use crate::limits::{
