@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::id::{NamespaceId, Slot};
 use super::lease::{LeaseId, LeaseUser};
 use super::number::Decimal;
+use super::rows::{data_key, lock_key};
 
 /// The settings of a namespace, as the sender of the request knew them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,10 +218,25 @@ impl Txn {
         })
     }
 
-    /// Returns the keys of all tests and steps.
+    /// Returns the keys of all tests and steps, without the names of locks.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let steps = self.then.iter().chain(&self.or_else).map(TxnOp::key);
-        self.compare.iter().map(|test| &test.key).chain(steps)
+        self.tested_keys().chain(steps)
+    }
+
+    pub(crate) fn tested_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.compare.iter().filter(|test| !test.is_of_lock()).map(|test| &test.key)
+    }
+
+    /// Returns the names of the tested locks.
+    pub fn locks(&self) -> impl Iterator<Item = &Bytes> {
+        self.compare.iter().filter(|test| test.is_of_lock()).map(|test| &test.key)
+    }
+
+    /// Returns the row keys of all tests and steps.
+    pub fn row_keys(&self, namespace: NamespaceId) -> impl Iterator<Item = Bytes> {
+        let locks = self.locks().map(move |name| lock_key(namespace, name));
+        self.keys().map(move |key| data_key(namespace, key)).chain(locks)
     }
 
     /// Returns the steps for the case that all tests pass, or that one fails.
@@ -229,15 +245,30 @@ impl Txn {
     }
 }
 
-/// A test of one key.
+/// A test of one key or lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare<B = Bytes> {
     /// The key's slot.
     pub slot: Slot,
-    /// The key.
+    /// The key, or the name of the lock.
     pub key: B,
     /// The test.
     pub test: RowTest<B>,
+}
+
+impl Compare {
+    const fn is_of_lock(&self) -> bool {
+        matches!(self.test, RowTest::LockHeld(_))
+    }
+
+    /// Returns the key of the tested row.
+    pub fn row_key(&self, namespace: NamespaceId) -> Bytes {
+        if self.is_of_lock() {
+            lock_key(namespace, &self.key)
+        } else {
+            data_key(namespace, &self.key)
+        }
+    }
 }
 
 /// A test of a row. A missing key has revision, creation revision and version 0; its value passes
@@ -258,6 +289,8 @@ pub enum RowTest<B = Bytes> {
     Version(Cmp, u64),
     /// The value as a decimal number; another value passes no test. Needs catalog format 3.
     Number(Cmp, Decimal),
+    /// The holder of the lock of this name has this fencing token. Needs catalog format 4.
+    LockHeld(u64),
 }
 
 /// The comparison of the stored value with the given one.
@@ -403,6 +436,13 @@ pub enum LockOp<B = Bytes> {
 }
 
 impl<B> LockOp<B> {
+    /// Returns the lock's name.
+    pub const fn name(&self) -> &B {
+        match self {
+            Self::Acquire { name, .. } | Self::Release { name, .. } => name,
+        }
+    }
+
     /// Returns the slot of the lock's name.
     pub const fn slot(&self) -> Slot {
         match self {

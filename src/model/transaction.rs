@@ -192,7 +192,7 @@ pub struct Footprint {
     pub reads: Vec<KeyHash>,
 }
 
-/// The hash of a key or a lease. It is stored, and so never changes.
+/// The hash of a key, a named lock or a lease. It is stored, and so never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct KeyHash(#[serde(with = "postcard::fixint::le")] u64);
 
@@ -200,6 +200,11 @@ impl KeyHash {
     /// Returns the hash of a key.
     pub fn of(namespace: NamespaceId, key: &[u8]) -> Self {
         Self(xxh3_64_with_seed(key, namespace.0))
+    }
+
+    /// Returns the hash of a named lock, which differs from that of a key with its name.
+    pub fn of_lock(namespace: NamespaceId, name: &[u8]) -> Self {
+        Self(xxh3_64_with_seed(name, !namespace.0))
     }
 
     /// Returns the hash of an idempotency key.
@@ -254,6 +259,7 @@ impl Footprint {
                     .extend(load.rows().flatten().map(|(_, row)| KeyHash::of(space.id, row.key)));
             }
             Action::Key(space, op) => all.add_write(space.id, op),
+            Action::Lock(space, op) => all.writes.push(KeyHash::of_lock(space.id, op.name())),
             Action::Many(space, ops) | Action::KeyedMany(space, ops, _) => {
                 ops.iter().for_each(|op| all.add_write(space.id, op));
             }
@@ -264,7 +270,10 @@ impl Footprint {
         }
         for (space, txn) in action.txns() {
             if !planted::active(Bug::ComparedKeysUnlocked) {
-                all.reads.extend(txn.compare.iter().map(|test| KeyHash::of(space.id, &test.key)));
+                all.reads.extend(txn.tested_keys().map(|key| KeyHash::of(space.id, key)));
+            }
+            if !planted::active(Bug::FencedLockUnlocked) {
+                all.reads.extend(txn.locks().map(|name| KeyHash::of_lock(space.id, name)));
             }
             for step in txn.then.iter().chain(&txn.or_else) {
                 match step {

@@ -125,6 +125,8 @@ pub enum Bug {
     LockCheckedAfterRead,
     /// The keys of conditions are not locked.
     ComparedKeysUnlocked,
+    /// The lock of a condition can be released while its transaction is prepared.
+    FencedLockUnlocked,
     /// A scan with `snapshot=1` takes the first index of each group.
     SnapshotUnvalidated,
     /// A cut may lie between the decision of a transaction and its end.

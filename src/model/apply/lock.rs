@@ -39,6 +39,15 @@ fn find(
     Ok(ExistingLock { row_key, before, row })
 }
 
+/// Returns the place that holds a lock.
+pub(super) fn holder(
+    batch: &EntryWriteBatch<'_>,
+    namespace: NamespaceId,
+    name: &[u8],
+) -> Result<Option<LockQueueEntry>, ApplyError> {
+    Ok(find(batch, namespace, name)?.row.queue.into_iter().next())
+}
+
 /// Applies an operation on a lock.
 pub(super) fn run(
     batch: &mut EntryWriteBatch<'_>,

@@ -8,7 +8,7 @@ use crate::etcd::{EtcdOp, Step};
 use crate::rows::data_key;
 
 /// Returns the keys of the data rows and of the idempotency record that a command names. The rows of leases
-/// and locks are omitted. Of a transaction of etcd's API, only the comparisons and the writes that follow
+/// and untested locks are omitted. Of a transaction of etcd's API, only the comparisons and the writes that follow
 /// their success count, each with the first key of its range.
 pub fn rows_to_prefetch(command: &Command) -> Vec<Bytes> {
     let Some(request) = command.request() else { return Vec::new() };
@@ -34,10 +34,9 @@ fn data_rows(action: &Action) -> Vec<Bytes> {
         Action::Many(space, ops) | Action::KeyedMany(space, ops, _) => {
             ops.iter().map(|op| data_key(space.id, &op.key)).collect()
         }
-        Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => action
-            .txns()
-            .flat_map(|(space, txn)| txn.keys().map(|key| data_key(space.id, key)))
-            .collect(),
+        Action::Txn(..) | Action::Prepare(..) | Action::Commit(..) | Action::Batch(..) => {
+            action.txns().flat_map(|(space, txn)| txn.row_keys(space.id)).collect()
+        }
         Action::Etcd(asked) => {
             let row = |key: &Bytes| data_key(asked.partition.namespace, key);
             match &asked.op {

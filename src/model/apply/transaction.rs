@@ -2,7 +2,8 @@
 //!
 //! Promises: no command changes a key, or ends a lease, that an intent has locked, and none reads a key that an
 //! intent may write. So `Finish` does what `Prepare` has tried, and cannot fail: it ignores the quota and the
-//! limits of leases, which can be exceeded by what is prepared at one time.
+//! limits of leases, which can be exceeded by what is prepared at one time. A named lock that an intent has tested keeps
+//! its holder, or stays free.
 
 pub(super) mod batch;
 mod marks;
@@ -11,9 +12,10 @@ use bytes::Bytes;
 
 use super::txn::{self, Branch};
 use super::write_batch::{Changes, EntryWriteBatch};
-use super::{ApplyError, MetadataCache, View, key, records};
+use super::{ApplyError, MetadataCache, View, key, lock, records};
 use crate::codec;
 use crate::command::{Action, Command, Request, RequestV2};
+use crate::id::NamespaceId;
 use crate::lease::{LeaseId, LeaseRow};
 use crate::limits::{ABORTS_KEPT, DECISIONS_MAX, INTENTS_MAX, LOCKED_KEYS_MAX, RESULT_BYTES_MAX};
 use crate::mark::Committed;
@@ -24,8 +26,8 @@ use crate::reply::{KeyReply, Reply, TxnReply};
 use crate::reshard::SealStage;
 use crate::rows::{ABORTS_KEY, DECISIONS_KEY, INTENT, LOCKS_KEY, data_key, intent_key, kind_rows};
 use crate::transaction::{
-    Commit, Decision, Footprint, Intent, KeyHash, Locks, Prepare, Settle, Trial, TxnId, TxnPart,
-    TxnStatus, Vote,
+    Commit, Decision, Footprint, Intent, KeyHash, LockTable, Locks, Prepare, Settle, Trial, TxnId,
+    TxnPart, TxnStatus, Vote,
 };
 use tetrarch_runtime::Effect;
 use tetrarch_runtime::planted::{self, Bug};
@@ -46,7 +48,35 @@ pub(super) fn is_blocked(
         }
         _ => false,
     };
-    Ok(!is_exempt && table.blocks(&Footprint::awaited_by(command)))
+    if is_exempt {
+        return Ok(false);
+    }
+    let mut keys = Footprint::awaited_by(command);
+    // Release 0.3.0 lets no operation on a lock wait, so a key with an equal hash must not count.
+    if let Some(Action::Lock(space, op)) = command.request().map(|request| &request.action)
+        && !is_tested(table, view, space.id, op.name())?
+    {
+        keys.writes.clear();
+    }
+    Ok(table.blocks(&keys))
+}
+
+/// Returns whether an intent has a condition on a named lock.
+fn is_tested(
+    table: &LockTable,
+    view: &dyn View,
+    namespace: NamespaceId,
+    name: &Bytes,
+) -> Result<bool, ApplyError> {
+    let hash = KeyHash::of_lock(namespace, name);
+    for locks in table.locks.iter().filter(|locks| locks.keys.has(hash)) {
+        let Some(row) = view.get(&intent_key(locks.id))? else { continue };
+        let intent = Intent::decode(&row)?;
+        if intent.prepared().is_some_and(|(_, asked)| asked.part.txn.locks().any(|it| it == name)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns whether an expired lease must wait for intents. It then gets no new ones.
@@ -105,11 +135,14 @@ fn locks_of(
     let Action::Prepare(space, asked) = &request.action else { return Err(ApplyError::NotHere) };
     let TxnPart { id, coordinator, ref txn, .. } = asked.part;
     let mut keys = Footprint::of(request);
-    // The end of a lease deletes its keys.
+    // The end of a lease deletes its keys, and releases its locks.
     let mut leases = Vec::new();
     let has_leases = batch.totals()?.leases > 0;
     for name in txn.keys().filter(|_| has_leases) {
         leases.extend(key::read(batch, &data_key(space.id, name))?.and_then(|(_, row)| row.lease));
+    }
+    for name in txn.locks().filter(|_| !planted::active(Bug::FencedLockUnlocked)) {
+        leases.extend(lock::holder(batch, space.id, name)?.map(|holder| holder.lease));
     }
     keys.add_leases(leases);
     if uses_ending_lease(batch, &keys)? {

@@ -7,7 +7,7 @@
 use std::cmp::Ordering;
 
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, key};
+use super::{ApplyError, key, lock};
 use crate::number::Decimal;
 use crate::op::{Compare, NamespaceSpec, RowTest, Txn, TxnOp, WriteIndex};
 use crate::rejection::WriteRejection;
@@ -114,7 +114,10 @@ fn holds(
     space: &NamespaceSpec,
     compare: &Compare,
 ) -> Result<bool, ApplyError> {
-    let row = key::read(batch, &data_key(space.id, &compare.key))?.map(|(_, row)| row);
+    let row = match compare.test {
+        RowTest::LockHeld(_) => None,
+        _ => key::read(batch, &data_key(space.id, &compare.key))?.map(|(_, row)| row),
+    };
     let number = |of: fn(&Row) -> u64| row.as_ref().map_or(0, of);
     Ok(match &compare.test {
         RowTest::Exists(exists) => row.is_some() == *exists,
@@ -128,6 +131,9 @@ fn holds(
         RowTest::Number(cmp, given) => {
             let stored = row.and_then(|row| Decimal::parse(&row.value).ok());
             stored.is_some_and(|stored| cmp.holds(&stored.compare(*given), &Ordering::Equal))
+        }
+        RowTest::LockHeld(token) => {
+            lock::holder(batch, space.id, &compare.key)?.is_some_and(|it| it.token == *token)
         }
     })
 }

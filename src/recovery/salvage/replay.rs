@@ -292,12 +292,14 @@ impl<'a> Replay<'a> {
     }
 
     fn test(&self, space: &NamespaceSpec, compare: &Compare) -> Certainty {
-        let key = rows::data_key(space.id, &compare.key);
+        let key = compare.row_key(space.id);
         // A put over a lost key has begun to count its versions again.
         let may_differ = match compare.test {
-            RowTest::Exists(_) | RowTest::Tag(_) | RowTest::Value(..) | RowTest::Number(..) => {
-                false
-            }
+            RowTest::Exists(_)
+            | RowTest::Tag(_)
+            | RowTest::Value(..)
+            | RowTest::Number(..)
+            | RowTest::LockHeld(_) => false,
             RowTest::Revision(..) => space.ordered,
             RowTest::Created(..) | RowTest::Version(..) => true,
         };

@@ -201,7 +201,7 @@ impl<'a> Chain<'a> {
         let ballot = Ballot {
             intent: entry.index,
             vote,
-            tests_after: part.txn.compare.iter().fold(0, |all, it| all | self.writers_of(&it.key)),
+            tests_after: part.txn.tested_keys().fold(0, |all, key| all | self.writers_of(key)),
             steps_after: branches
                 .map(|steps| steps.iter().fold(0, |all, it| all | self.writers_of(it.key()))),
             writes: branches.map(|steps| steps.iter().any(|it| matches!(it, TxnOp::Write(_)))),
@@ -219,7 +219,8 @@ impl<'a> Chain<'a> {
             RowTest::Exists(_)
             | RowTest::Value(..)
             | RowTest::Version(..)
-            | RowTest::Number(..) => false,
+            | RowTest::Number(..)
+            | RowTest::LockHeld(_) => false,
         };
         let step_notices = |it: &&KeyOp| match &it.precondition {
             Precondition::Any(tags) | Precondition::NoneOf(tags) => {

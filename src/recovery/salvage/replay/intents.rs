@@ -41,7 +41,7 @@ impl Replay<'_> {
         let has_leases = self.doubts.touches(&leases)
             || TtlSummary::read(&self.group).map_err(invalid)?.keys() > 0
             || !tetrarch_model::leases(&self.group).map_err(invalid)?.is_empty();
-        let lacks_key = txn.keys().any(|key| !self.doubts.is_known(&rows::data_key(space.id, key)));
+        let lacks_key = txn.row_keys(space.id).any(|key| !self.doubts.is_known(&key));
         self.intents.are_doubtful |= self.admission(request) != Known || (has_leases && lacks_key);
         Ok(())
     }
@@ -60,7 +60,7 @@ impl Replay<'_> {
                 self.prepare(request, member.part.id, space, txn)?;
             }
             is_known &= self.transaction(space, txn) == Known
-                && txn.keys().all(|key| self.doubts.is_known(&rows::data_key(space.id, key)));
+                && txn.row_keys(space.id).all(|key| self.doubts.is_known(&key));
         }
         self.intents.are_doubtful |= !is_known;
         if self.intents.are_doubtful && asked.decide.is_some() {
