@@ -200,10 +200,17 @@ pub enum Step {
 /// A comparison of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparison {
-    /// The key.
+    /// The key, or the name of the lock.
     pub key: Bytes,
     /// The test that the key must pass.
     pub test: KeyTest,
+}
+
+impl Comparison {
+    /// Returns whether it tests a lock, and not the key of that name.
+    pub const fn is_of_lock(&self) -> bool {
+        matches!(self.test, KeyTest::LockHeld(_))
+    }
 }
 
 /// The test of a comparison. A missing key has revision, created and version 0; every comparison
@@ -224,6 +231,8 @@ pub enum KeyTest {
     Version(Cmp, u64),
     /// Its value as a decimal number; the comparison with another value fails.
     Number(Cmp, tetrarch_model::Decimal),
+    /// The lock of this name is held with this fencing token.
+    LockHeld(u64),
 }
 
 /// A transaction: comparisons, and the steps for when all of them hold and for when one does not.

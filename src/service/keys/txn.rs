@@ -93,6 +93,9 @@ impl Service {
         context: &Context,
     ) -> Result<Arc<RoutingTable>, ServiceError> {
         let coordinator = &self.coordinator;
+        if request.compare.iter().any(Comparison::is_of_lock) {
+            Box::pin(self.require_format(Feature::LockConditions.min_format(), context)).await?;
+        }
         let found = coordinator.linearizable_routing_table(namespace, context).await;
         // An eventual namespace refuses only new transactions.
         let routes = found.as_ref().ok().cloned().or_else(|| coordinator.routing_table());
@@ -284,6 +287,7 @@ fn test_of(test: &KeyTest, group: GroupId) -> RowTest {
         KeyTest::Created(cmp, revision) => RowTest::Created(*cmp, *revision),
         KeyTest::Version(cmp, version) => RowTest::Version(*cmp, *version),
         KeyTest::Number(cmp, number) => RowTest::Number(*cmp, *number),
+        KeyTest::LockHeld(token) => RowTest::LockHeld(*token),
     }
 }
 

@@ -162,7 +162,10 @@ impl Transaction<'_> {
     fn keys_of<'p>(&self, parts: impl Iterator<Item = &'p Part>) -> Footprint {
         let (mut keys, namespace) = (Footprint::default(), self.call.entry.id);
         for Part { request, .. } in parts {
-            keys.reads.extend(request.compare.iter().map(|test| KeyHash::of(namespace, &test.key)));
+            keys.reads.extend(request.compare.iter().map(|test| match test.is_of_lock() {
+                true => KeyHash::of_lock(namespace, &test.key),
+                false => KeyHash::of(namespace, &test.key),
+            }));
             for step in request.then.iter().chain(&request.or_else) {
                 let list =
                     if matches!(step.step, Step::Get) { &mut keys.reads } else { &mut keys.writes };

@@ -19,7 +19,7 @@ use tetrarch_consensus::{ProposeError, ReadError};
 use tetrarch_model::rows::LOCKS_KEY;
 use tetrarch_model::transaction::batch::Verdict;
 use tetrarch_model::transaction::{Footprint, KeyHash, LockTable, Settle, TxnId, TxnStatus};
-use tetrarch_model::{Action, Command, GroupId, Reply, Row, data_key, split_data_key};
+use tetrarch_model::{Action, Command, GroupId, LockRow, Reply, Row, split_data_key};
 
 use crate::limits::{
     TXN_COMMIT_RESERVE, TXN_LOCK_RECHECK, TXN_LOCK_RETRY, TXN_LOCK_STUCK_AFTER, TXN_WAITERS_MAX,
@@ -315,13 +315,17 @@ impl LocalExecution<'_> {
         let mut keys = Footprint::awaited_by(&command);
         let action = command.request().map(|request| &request.action);
         if let Some(action @ (Action::Prepare(space, _) | Action::Batch(space, _))) = action {
-            // An intent keeps the leases of its keys alive, so it must not overtake their revocation.
-            let lease_of = |key: &Bytes| {
-                let row = self.coordinator.groups.get(self.group, &data_key(space.id, key)).ok()?;
-                Row::decode(&row.value?).ok()?.lease
+            // An intent keeps the leases of its keys and locks alive, so it must not overtake their revocation.
+            let lease_of = |row_key: &Bytes| {
+                let row = self.coordinator.groups.get(self.group, row_key).ok()?.value?;
+                match split_data_key(row_key) {
+                    Some(_) => Row::decode(&row).ok()?.lease,
+                    None => Some(LockRow::decode(&row).ok()?.holder()?.lease),
+                }
             };
-            let names: BTreeSet<_> = action.txns().flat_map(|(_, txn)| txn.keys()).collect();
-            keys.add_leases(names.into_iter().filter_map(lease_of));
+            let rows: BTreeSet<_> =
+                action.txns().flat_map(|(_, txn)| txn.row_keys(space.id)).collect();
+            keys.add_leases(rows.iter().filter_map(lease_of));
         }
         Some((command, keys))
     }
