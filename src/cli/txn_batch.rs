@@ -33,6 +33,12 @@ pub(super) struct TxnArgs {
     /// The idempotency key of the transaction: running the command again has no second effect.
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
+    /// Adds the condition that this lock is held with the token of --lock-token.
+    #[arg(long, value_name = "NAME", requires = "lock_token")]
+    if_lock: Option<String>,
+    /// The fencing token for --if-lock.
+    #[arg(long, value_name = "NUMBER", requires = "if_lock")]
+    lock_token: Option<u64>,
     /// Refuses keys of several groups, so that the transaction is one log entry.
     #[arg(long)]
     single_group: bool,
@@ -67,7 +73,10 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
         .map_err(|error| CommandError::usage(format!("the input is not a transaction: {error}")))?;
     let client = args.namespace.connection.client(env)?;
     let idempotency = args.idempotency_key.map_or(Idempotency::Generated, Idempotency::Key);
-    let txn = txn.idempotency(idempotency);
+    let mut txn = txn.idempotency(idempotency);
+    if let Some((name, token)) = args.if_lock.zip(args.lock_token) {
+        txn = txn.when_lock_held(&name, token);
+    }
     let txn = if args.single_group { txn.single_group() } else { txn };
     let response = client.txn(&args.namespace.ns, &txn).await;
     let response = response.map_err(|error| CommandError::write(&error))?;

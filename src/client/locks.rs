@@ -29,7 +29,7 @@ use reqwest::Method;
 
 use super::call::{Call, Idempotency};
 use super::encoding::{Query, duration_text, encode, space_path};
-use super::{Client, ClientError, LeaseKeeper};
+use super::{Client, ClientError, LeaseKeeper, Txn};
 use crate::limits;
 use tetrarch_wire::{KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockView};
 
@@ -251,6 +251,13 @@ impl LockGuard {
     /// The fencing token: greater than that of every holder before.
     pub fn token(&self) -> u64 {
         self.held.token
+    }
+
+    /// Begins a transaction with the condition that this guard still holds the lock. It must be executed in the
+    /// namespace of the lock.
+    #[must_use]
+    pub fn txn(&self) -> Txn {
+        Txn::new().when_lock_held(&self.name, self.held.token)
     }
 
     /// The id of the lease that holds the lock.

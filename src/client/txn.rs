@@ -20,36 +20,38 @@
 //! ```
 
 use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::call::{Call, Idempotency, Target};
 use super::encoding::{from_text, space_path};
 use super::endpoints::default_slot;
 use super::{Client, ClientError};
-use tetrarch_wire::{Amount, Op, TxnReply, TxnRequest, TxnRequestOf};
+use tetrarch_wire::{Amount, Op, TxnBody, TxnCondition, TxnReply, TxnRequest};
 
 /// A transaction under construction.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Txn {
-    request: TxnRequestOf<Amount>,
+    request: TxnBody,
     /// The request that was read from JSON, and its text.
-    written: Option<(TxnRequestOf<Amount>, bytes::Bytes)>,
+    written: Option<(TxnBody, bytes::Bytes)>,
     idempotency: Idempotency,
     is_single_group: bool,
 }
 
 impl Txn {
-    /// Reads a transaction from JSON. Its numbers are sent with all their digits, unless conditions or
+    /// Reads a transaction from JSON. Its numbers are sent with all their digits, unless conditions on keys or
     /// operations are added.
     ///
     /// # Errors
     ///
     /// When the text is not a transaction.
     pub fn from_json(text: &str) -> Result<Self, serde_json::Error> {
-        let request: TxnRequestOf<Amount> = serde_json::from_str(text)?;
+        let request: TxnBody = serde_json::from_str(text)?;
         Ok(Self { written: Some((request.clone(), text.to_owned().into())), ..Self::of(request) })
     }
 
-    fn of(request: TxnRequestOf<Amount>) -> Self {
+    fn of(request: TxnBody) -> Self {
         Self { request, written: None, idempotency: Idempotency::default(), is_single_group: false }
     }
 
@@ -62,7 +64,7 @@ impl Txn {
     /// Adds a condition; all conditions must hold.
     #[must_use]
     pub fn when(mut self, condition: tetrarch_wire::Condition) -> Self {
-        self.request.conditions.push(condition.with_value(|value| value.map(Amount::Text)));
+        self.request.conditions.push(condition.with_value(|value| value.map(Amount::Text)).into());
         self
     }
 
@@ -70,7 +72,22 @@ impl Txn {
     #[must_use]
     pub fn when_number(mut self, key: &[u8], compare: ops::CompareOp, number: i64) -> Self {
         let value = Some(Amount::Number(number.into()));
-        self.request.conditions.push(ops::value(key, compare, b"").with_value(|_| value));
+        self.request.conditions.push(ops::value(key, compare, b"").with_value(|_| value).into());
+        self
+    }
+
+    /// Adds the condition that a lock of the transaction's namespace is held with this fencing token. If it is, the
+    /// transaction takes effect before the next holder gets the lock.
+    #[must_use]
+    pub fn when_lock_held(mut self, name: &str, token: u64) -> Self {
+        let condition = TxnCondition::lock_held(name, token);
+        if let Some((read, text)) = &mut self.written {
+            *text = with_condition(text, &condition)
+                .expect("the text was read as a transaction")
+                .into();
+            read.conditions.push(condition.clone());
+        }
+        self.request.conditions.push(condition);
         self
     }
 
@@ -102,10 +119,26 @@ impl Txn {
     }
 }
 
+/// Adds a condition to the text of a transaction, whose numbers keep their digits.
+fn with_condition(text: &[u8], condition: &TxnCondition) -> serde_json::Result<Vec<u8>> {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct Written {
+        #[serde(rename = "if")]
+        conditions: Vec<Box<RawValue>>,
+        then: Vec<Box<RawValue>>,
+        #[serde(rename = "else")]
+        otherwise: Vec<Box<RawValue>>,
+    }
+    let mut written: Written = serde_json::from_slice(text)?;
+    written.conditions.push(to_raw_value(condition)?);
+    serde_json::to_vec(&written)
+}
+
 impl From<TxnRequest> for Txn {
     fn from(request: TxnRequest) -> Self {
         let TxnRequest { conditions, then, otherwise } = request;
-        let branches = Self::of(TxnRequestOf { conditions: Vec::new(), then, otherwise });
+        let branches = Self::of(TxnBody { conditions: Vec::new(), then, otherwise });
         conditions.into_iter().fold(branches, Self::when)
     }
 }
@@ -278,5 +311,18 @@ impl Client {
             None => call.json(request),
         };
         self.call(call).await?.json()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_condition_keeps_the_digits_of_a_written_transaction() {
+        let op = r#"{"patch":"a","add":1.000000000000000001}"#;
+        let txn = Txn::from_json(&format!(r#"{{"then":[{op}]}}"#)).unwrap().when_lock_held("l", 7);
+        let text = format!(r#"{{"if":[{{"lock":"l","token":7}}],"then":[{op}],"else":[]}}"#);
+        assert_eq!(txn.written, Some((txn.request, bytes::Bytes::from(text))));
     }
 }

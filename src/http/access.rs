@@ -379,7 +379,11 @@ pub(super) fn check_txn(
 
 /// Returns the keys of the comparisons and steps of a transaction, with the rights that each needs.
 pub(super) fn operations_of(txn: &TxnRequest) -> impl Iterator<Item = (&[Right], &[u8])> {
-    let compared = txn.compare.iter().map(|comparison| (rights_of(&Step::Get), &*comparison.key));
+    let compared = txn.compare.iter().map(|comparison| {
+        let rights: &[Right] =
+            if comparison.is_of_lock() { &[Right::Lock] } else { rights_of(&Step::Get) };
+        (rights, &*comparison.key)
+    });
     let steps = txn.then.iter().chain(&txn.or_else);
     compared.chain(steps.map(|step| (rights_of(&step.step), &*step.key)))
 }

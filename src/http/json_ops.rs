@@ -157,10 +157,13 @@ fn patch(op: Op, exact: &Exact<'_>) -> Result<Patch, HttpError> {
 
 /// Converts a condition of a transaction; `written` is the text of its `value`.
 pub(super) fn comparison(
-    condition: wire::ConditionOf<wire::Amount>,
+    condition: wire::TxnCondition,
     written: Option<&str>,
 ) -> Result<Comparison, HttpError> {
-    let wire::ConditionOf {
+    if condition.lock.is_some() || condition.token.is_some() {
+        return lock_comparison(condition);
+    }
+    let wire::TxnCondition {
         key,
         key64,
         exists,
@@ -171,11 +174,12 @@ pub(super) fn comparison(
         version,
         created,
         op,
+        ..
     } = condition;
     let key = match (key, key64) {
         (Some(key), None) => Bytes::from(key),
         (None, Some(encoded)) => base64url("key64", &encoded)?,
-        _ => return Err(HttpError::invalid("a condition has key or key64")),
+        _ => return Err(HttpError::invalid("a condition has key, key64 or lock")),
     };
     if key.is_empty() {
         return Err(HttpError::invalid("the key is empty"));
@@ -208,6 +212,19 @@ pub(super) fn comparison(
         }
     };
     Ok(Comparison { key, test })
+}
+
+fn lock_comparison(mut condition: wire::TxnCondition) -> Result<Comparison, HttpError> {
+    let (Some(name), Some(token)) = (condition.lock.take(), condition.token.take()) else {
+        return Err(HttpError::invalid("a condition on a lock needs both lock and token"));
+    };
+    if condition != wire::TxnCondition::default() {
+        return Err(HttpError::invalid("a condition on a lock takes no field but lock and token"));
+    }
+    if name.is_empty() {
+        return Err(HttpError::invalid("lock: the name is empty"));
+    }
+    Ok(Comparison { key: name.into(), test: KeyTest::LockHeld(token) })
 }
 
 /// Returns the number of a condition with the digits that were written.

@@ -11,7 +11,7 @@ use crate::limits::TXN_BODY_BYTES_MAX;
 use tetrarch_model::{GroupId, KeyReply};
 use tetrarch_service::memory::txn_result_bytes;
 use tetrarch_service::{Condition, EntityTag, KeyStep, TxnRequest, TxnResult};
-use tetrarch_wire::{self as wire, Amount, KV_REVISION, OpResult};
+use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
 
 use super::access::{check_known, check_txn, operations_of};
 use super::exact::{Exact, ExactTxn};
@@ -35,7 +35,7 @@ use crate::parameters::sets;
     path = "/v1/ns/{ns}/txn",
     operation_id = "txn",
     tag = "keys",
-    request_body = wire::TxnRequest,
+    request_body = wire::TxnBody,
     responses((status = 200, description = "Executed, also if a condition did not hold",
         body = wire::TxnReply))
 )]
@@ -95,10 +95,10 @@ type TxnOpName = Vec<(Verb, bytes::Bytes)>;
 /// Converts the transaction for the coordinator; also returns the names of the operations of both
 /// branches.
 fn parse_txn(
-    txn: wire::TxnRequestOf<Amount>,
+    txn: wire::TxnBody,
     exact: &ExactTxn<'_>,
 ) -> Result<(TxnRequest, TxnOpName, TxnOpName), HttpError> {
-    let wire::TxnRequestOf { conditions, then, otherwise } = txn;
+    let wire::TxnBody { conditions, then, otherwise } = txn;
     let count = conditions.len() + then.len() + otherwise.len();
     check_txn_ops(count)?;
     if count == 0 {

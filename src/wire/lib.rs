@@ -38,6 +38,7 @@ mod scans;
 mod timeline;
 mod tolerance;
 mod trace;
+mod txn;
 mod verify;
 
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,7 @@ pub use scans::{
 pub use timeline::{ClusterEvent, LoadPoint, TIMELINE_PATH, TimelineView};
 pub use tolerance::{DiskView, OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
 pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
+pub use txn::{TxnBody, TxnCondition};
 pub use verify::{
     GroupComparison, ReplicaDifference, UncomparedReplica, VERIFY_PATH, VerifyPage, VerifyRequest,
 };

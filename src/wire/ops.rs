@@ -262,7 +262,7 @@ impl<V> ConditionOf<V> {
     }
 }
 
-/// The body of `POST /v1/ns/{ns}/txn`.
+/// A transaction whose conditions are all on keys; [`TxnBody`](super::TxnBody) has the others too.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = TxnRequest, bound = ""))]
 #[serde(deny_unknown_fields, bound(deserialize = "V: Deserialize<'de>"))]
