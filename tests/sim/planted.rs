@@ -67,6 +67,11 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "two holders",
     },
     Detection {
+        bug: "fenced-lock-unlocked",
+        scenario: "fencing::no_write_of_a_holder_follows_its_successor",
+        message: "an update is lost",
+    },
+    Detection {
         bug: "fencing-token-reset",
         scenario: "locks::waiters_keep_their_order_across_a_crash",
         message: "a fencing token did not grow",

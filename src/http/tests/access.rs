@@ -278,6 +278,12 @@ async fn body_operations_need_rights_for_their_keys() {
         assert_eq!(txn("other", json!({ "else": [op] })).await, 403);
     }
     assert_eq!(txn("reader", then(json!({"get": "k"}))).await, 200);
+    for (user, lock, is_refused) in
+        [("reader", "l", true), ("other", "l", true), ("other", "other/l", false)]
+    {
+        let status = txn(user, json!({"if": [{"lock": lock, "token": 1}]})).await;
+        assert_eq!(status == 403, is_refused, "{user}, {lock}");
+    }
     for namespace in ["default2", "missing"] {
         let path = format!("/v1/ns/{namespace}/txn");
         // It is refused before its namespace is looked up.

@@ -17,6 +17,7 @@ use tetrarch_model::rows::LOCKS_KEY;
 use tetrarch_model::{Cmp, KeyReply, NumberOp, Patch, Row, WriteOp};
 
 mod contention;
+mod fencing;
 mod history;
 mod outcomes;
 mod simulation;

@@ -1,5 +1,8 @@
 //! Batches of transactions in two groups, compared with the same transactions one after the other in one group.
 
+mod fencing;
+mod marks;
+
 use super::*;
 use crate::NodeId;
 use crate::command::RequestRules;
@@ -72,6 +75,11 @@ fn only(op: KeyOp) -> Txn {
 
 fn finish(position: usize, intent: u64, succeeded: bool) -> Command {
     Command::Settle(Settle::Finish { id: id(position), intent, outcome: succeeded.into() })
+}
+
+fn prepare(position: usize, txn: Txn) -> Command {
+    let asked = Prepare { part: part(position, txn), home: slot(0), waits: true };
+    command(None, Action::Prepare(spread(), Box::new(asked)))
 }
 
 fn random_part(rng: &Rng, keys: [&'static str; 2]) -> Txn {

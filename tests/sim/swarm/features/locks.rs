@@ -1,4 +1,5 @@
-//! A lock has one holder, its fencing tokens grow, and an abandoned one becomes free.
+//! A lock has one holder, its fencing tokens grow, and an abandoned one becomes free. The transactions with a condition
+//! on it take effect in the order of their tokens.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ const WORK: Duration = Duration::from_millis(150);
 struct Locks {
     /// By token: when its client learnt of it, and the earliest time at which it may lose the lock.
     holds: RefCell<BTreeMap<u64, (Duration, Duration)>>,
+    /// By token: whether its transaction has succeeded, if that is known.
+    appended: RefCell<BTreeMap<u64, bool>>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
@@ -43,11 +46,27 @@ impl Locks {
         let until = if releases { (from + WORK).min(sent + TTL) } else { sent + TTL };
         let other = self.holds.borrow_mut().insert(token, (from, until));
         ensure!(other.is_none(), "two holders have the token {token}");
-        if releases {
-            sleep(WORK).await;
-            user.send(user.node(), &Call::delete(&format!("{PATH}?token={token}"))).await;
-        }
+        let release = async {
+            if releases {
+                sleep(WORK).await;
+                user.send(user.node(), &Call::delete(&format!("{PATH}?token={token}"))).await;
+            }
+        };
+        tokio::join!(release, self.append(user, token));
         Ok(Step::Done)
+    }
+
+    /// Appends a token to the list if it holds the lock, before or after its release.
+    async fn append(&self, user: &User, token: u64) {
+        sleep(WORK * user.rng().u32(5..15) / 10).await;
+        let append = json!({"patch": "tokens", "append": format!("{token},")});
+        let body = json!({"if": [{"lock": "job", "token": token}], "then": [append]});
+        if let Ok(response) = user.try_at(user.node(), &Call::post("/v1/ns/jobs/txn", &body)).await
+        {
+            self.appended
+                .borrow_mut()
+                .extend(response.json()["succeeded"].as_bool().map(|it| (token, it)));
+        }
     }
 }
 
@@ -61,5 +80,16 @@ impl Feature for Locks {
             ensure!(second.is_none(), "two holders: {token} until {until:?}, and {second:?}");
         }
         Ok(if matches!(one, Step::Done) { one } else { other })
+    }
+
+    async fn check(&self, user: &User) -> Verdict {
+        let items = user.until_ok(async || user.items_at(user.node(), "jobs").await).await?;
+        let list = items.get("tokens").map_or("", String::as_str).split_terminator(',');
+        let tokens: Vec<u64> = list.map(|token| token.parse().unwrap()).collect();
+        ensure!(tokens.is_sorted_by(|a, b| a < b), "a former holder has written: {tokens:?}");
+        for (token, succeeded) in self.appended.borrow().iter() {
+            ensure!(tokens.contains(token) == *succeeded, "{token} got {succeeded}, in {tokens:?}");
+        }
+        Ok(())
     }
 }

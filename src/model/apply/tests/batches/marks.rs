@@ -1,0 +1,63 @@
+//! The marks that transactions and batches leave in the history.
+
+use super::*;
+use crate::mark::{Committed, MarkedPart, TxnMark};
+use crate::transaction::Vote;
+
+/// Applies a command, and returns its last recorded change if that is a mark.
+fn mark_of(group: &mut Group, command: &Command) -> Option<TxnMark> {
+    let last = group.outcome(command).effects.into_iter().rfind(|it| it.history.is_some());
+    Some(TxnMark::decode(&last.filter(Effect::is_mark)?.history?.before?).unwrap())
+}
+
+#[test]
+fn a_decision_and_its_finish_name_each_other_from_format_4_on() {
+    for is_new in [false, true] {
+        let in_format = |mut command: Command| {
+            if let Command::RequestV2(asked) = &mut command {
+                asked.rules.has_lease_reserve = is_new;
+            }
+            command
+        };
+        let (mut home, mut other) = (Group::new(), Group::new());
+        other.key(&spread(), put("x", "1"));
+        assert_eq!(mark_of(&mut other, &in_format(prepare(0, only(add("x"))))), None);
+        let intent = other.index;
+        let asked = Commit {
+            part: part(0, only(add("a"))),
+            known_index: 0,
+            vote: Some(Vote::default()),
+            intents: vec![(slot(50), intent)],
+            forget: Vec::new(),
+        };
+        let commit = in_format(command(None, Action::Commit(spread(), Box::new(asked))));
+        let parts = vec![MarkedPart { slot: slot(50), intent, finishes: 1 }];
+        assert_eq!(
+            mark_of(&mut home, &commit),
+            is_new.then_some(TxnMark::Decided { at_ms: 7, parts })
+        );
+        let decided_at = is_new.then_some(home.index);
+        let outcome = Committed { succeeded: true, decided_at };
+        let stored = home.run(&Command::Settle(Settle::Resolve(id(0))));
+        assert!(
+            matches!(stored, Reply::TxnStatus(TxnStatus::Committed(it)) if it.outcome == outcome)
+        );
+        let finish = Command::Settle(Settle::Finish { id: id(0), intent, outcome });
+        assert_eq!(finish.min_format(), 3 + u64::from(is_new));
+        let mark =
+            TxnMark::Finished { at_ms: 7, home: slot(0), intent, decided_at, is_recorded: true };
+        assert_eq!(mark_of(&mut other, &finish), is_new.then_some(mark));
+        assert_eq!(mark_of(&mut other, &finish), None, "a retry");
+    }
+}
+
+#[test]
+fn the_mark_of_a_batch_counts_its_committed_members() {
+    let candidate = |at| Candidate { id: id(at), may_commit: at != 1, ballots: Vec::new() };
+    let candidates = (0..3).map(candidate).collect();
+    let decide = Decide { coordinator: NodeId(1), candidates, forget: Vec::new() };
+    let mut home = Group::new();
+    let mark = mark_of(&mut home, &batch(["a"; 3].map(add).map(only), Some(decide)));
+    let parts = vec![MarkedPart { slot: slot(0), intent: home.index, finishes: 2 }];
+    assert_eq!(mark, Some(TxnMark::Decided { at_ms: 7, parts }));
+}
