@@ -198,6 +198,12 @@ fn whole_api_is_valid_under_partition_pause_and_kill() {
 }
 
 #[test]
+#[ignore = "long: the workload bank-watch under partition,kill"]
+fn mirrored_bank_is_valid_under_partition_and_kill() {
+    run("bank-watch", "partition,kill", LONG, &[], Expected::Valid);
+}
+
+#[test]
 #[ignore = "long: the workload bank under partition,kill in a secure cluster"]
 fn secure_bank_is_valid_under_partition_and_kill() {
     run("bank", "partition,kill", LONG, &["--secure"], Expected::Valid);

@@ -202,6 +202,8 @@ pub const CASES: &[SelfTestCase] = &[
         .seconds(20),
     SelfTestCase::new("snapshot-unvalidated", "a snapshot takes the first index of each group")
         .by("bank-spread", "none"),
+    SelfTestCase::new("unit-ends-early", "a unit of a watch lacks a part of its transaction")
+        .by("bank-watch", "none"),
     SelfTestCase::new("once-lost-on-failover", "a new leader knows no earlier idempotency keys")
         .by("idempotency", "kill:leaders")
         .seconds(20),

@@ -179,6 +179,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(bank::Bank::default()),
         Box::new(bank::Bank::spread()),
         Box::new(bank::Bank::hot()),
+        Box::new(bank::Bank::watched()),
         Box::new(idempotency::Idempotency::default()),
         Box::new(watch::Watch::default()),
         Box::new(lease::Lease::default()),

@@ -14,14 +14,19 @@
 //! position in one log, so only their totals are checked.
 //!
 //! `bank-hot` is the same with one bank and fewer reads, and every transfer is from or to one hot account.
+//!
+//! `bank-watch` is `bank-spread` with one bank, and with a hot account in half of its transfers. A thread reads only
+//! its own mirror of the accounts, which a watch in units feeds.
 
 pub mod check;
+mod mirror;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::{Value as Json, json};
 
+use self::mirror::{MirrorChecker, Mirrors};
 use super::requests;
 use crate::api::{Api, ApiError, Outcome, RepeatPolicy, Reply, Request};
 use crate::checker::Checker;
@@ -47,6 +52,7 @@ pub struct Bank {
     transfers: Mutex<i64>,
     is_spread: bool,
     is_hot: bool,
+    mirrors: Option<Mirrors>,
 }
 
 /// The accounts and the amount of a transfer.
@@ -82,8 +88,13 @@ impl Bank {
         Self { is_hot: true, ..Self::spread() }
     }
 
+    /// Creates `bank-watch`.
+    pub fn watched() -> Self {
+        Self { mirrors: Some(Mirrors::default()), ..Self::spread() }
+    }
+
     fn banks(&self) -> i64 {
-        if self.is_hot { 1 } else { BANKS }
+        if self.is_hot || self.mirrors.is_some() { 1 } else { BANKS }
     }
 
     fn keys(&self, api: &Api, bank: i64) -> Keys {
@@ -100,6 +111,7 @@ fn word(name: &str) -> Value {
 impl Workload for Bank {
     fn name(&self) -> &'static str {
         match (self.is_hot, self.is_spread) {
+            _ if self.mirrors.is_some() => "bank-watch",
             (true, _) => "bank-hot",
             (false, true) => "bank-spread",
             (false, false) => "bank",
@@ -138,9 +150,10 @@ impl Workload for Bank {
         }
         let mut id = self.transfers.lock();
         *id += 1;
-        let from = if self.is_hot { *id / HOT_TRANSFERS % ACCOUNTS } else { rng.i64(0..ACCOUNTS) };
+        let is_hot = self.is_hot || (self.mirrors.is_some() && rng.bool());
+        let from = if is_hot { *id / HOT_TRANSFERS % ACCOUNTS } else { rng.i64(0..ACCOUNTS) };
         let to = (from + rng.i64(1..ACCOUNTS)) % ACCOUNTS;
-        let (from, to) = if self.is_hot && rng.bool() { (to, from) } else { (from, to) };
+        let (from, to) = if is_hot && rng.bool() { (to, from) } else { (from, to) };
         let transfer = Value::Map(vec![
             (word("from"), from.into()),
             (word("to"), to.into()),
@@ -160,13 +173,14 @@ impl Workload for Bank {
         };
         let bank = bank.as_int().unwrap_or_default();
         let keys = &self.keys(api, bank);
-        let mut completion = match (task.f.as_str(), moved(argument)) {
-            ("transfer", Some(transfer)) => {
+        let mut completion = match (task.f.as_str(), moved(argument), &self.mirrors) {
+            ("transfer", Some(transfer), _) => {
                 let done = send(api, node, keys, transfer).await;
                 Completion { value: argument.clone(), ..done }
             }
-            ("touch", _) => touch(api, node, keys, argument).await,
-            ("audit", _) => audit(api, node, keys).await,
+            ("touch", ..) => touch(api, node, keys, argument).await,
+            ("audit", ..) => audit(api, node, keys).await,
+            (f, _, Some(mirrors)) => mirrors.invoke(api, node, keys, client.thread, f).await,
             _ if self.is_spread && client.thread.is_multiple_of(4) => scan(api, node, keys).await,
             _ => read(api, node, keys).await,
         };
@@ -177,6 +191,10 @@ impl Workload for Bank {
 
     fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {
         let task = |f: &str, bank: i64| Task { f: f.into(), value: Value::keyed(bank, Value::Nil) };
+        if self.mirrors.is_some() {
+            let mirrors = (0..threads).map(|thread| (thread, task(mirror::COMPARE, 0)));
+            return mirrors.chain([(0, task("audit", 0))]).collect();
+        }
         let each = (0..self.banks()).map(|bank| {
             let thread = u64::try_from(bank).unwrap_or_default() % threads.max(1);
             [(thread, task("read", bank)), (thread, task("audit", bank))]
@@ -185,7 +203,11 @@ impl Workload for Bank {
     }
 
     fn checkers(&self) -> Vec<Box<dyn Checker>> {
-        vec![Box::new(BankChecker)]
+        let mut checkers: Vec<Box<dyn Checker>> = vec![Box::new(BankChecker)];
+        if self.mirrors.is_some() {
+            checkers.push(Box::new(MirrorChecker));
+        }
+        checkers
     }
 
     fn needed(&self) -> Vec<(&'static str, u64)> {
