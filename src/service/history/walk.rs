@@ -196,7 +196,7 @@ impl Walk<'_> {
         while self.pending.is_empty() {
             let Some(source) = self.sources.first().copied() else { break };
             let found = self.read(source).await?;
-            self.accept(source, found)?;
+            self.accept(source, &found)?;
         }
         Ok(self.pending.pop_front())
     }
@@ -259,13 +259,11 @@ impl Walk<'_> {
     }
 
     /// Moves past the changes of a response, or lowers the limit so that they are read again.
-    fn accept(&mut self, source: Source, mut found: KeyChanges) -> Result<(), ServiceError> {
+    fn accept(&mut self, source: Source, found: &KeyChanges) -> Result<(), ServiceError> {
         let decode = |row: Option<&Bytes>| {
             let row: Result<Option<Row>, _> = row.map(Row::decode).transpose();
             row.map_err(|error| internal(source.group, &error.to_string()))
         };
-        // The writes of one log entry are one version.
-        found.versions.dedup_by_key(|it| it.index);
         // Only the first change of a response can be compared with the row that its successor replaced.
         let doubtful =
             found.versions.iter().skip(1).position(|it| self.log.may_precede_gap(it.at_ms));
