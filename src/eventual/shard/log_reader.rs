@@ -79,7 +79,11 @@ impl Shard {
         }
     }
 
-    fn entries(&self, from: u64, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, LogUnavailable> {
+    pub(super) fn entries(
+        &self,
+        from: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<(u64, Bytes)>, LogUnavailable> {
         let tail = self.log_tail();
         if from <= self.base().index {
             return Err(LogUnavailable::Trimmed);

@@ -9,6 +9,7 @@
 mod actors;
 mod ages;
 pub(crate) mod audit;
+pub(crate) mod changed_keys;
 pub(crate) mod commit_batch;
 pub(crate) mod digests;
 pub(crate) mod duplicates;
