@@ -18,6 +18,7 @@ use tetrarch_model::{GroupId, NamespaceId, sealed_text};
 
 const SCAN: u8 = 0x11;
 const WATCH: u8 = 0x21;
+pub(super) const EVENTUAL_WATCH: u8 = 0x28;
 pub(super) const VERIFY: u8 = 0x61;
 
 /// The bytes that suffice for most cursors, so that their buffer is allocated once.
@@ -154,7 +155,7 @@ pub(super) fn edge_within(edge: Bytes, from: &Bytes, to: Option<&Bytes>) -> Byte
     }
 }
 
-fn check_scope(found: CursorScope, scope: CursorScope) -> Result<(), CursorError> {
+pub(super) fn check_scope(found: CursorScope, scope: CursorScope) -> Result<(), CursorError> {
     if found.cluster != scope.cluster {
         return Err(CursorError { why: "it is from another cluster" });
     }

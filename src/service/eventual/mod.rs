@@ -18,6 +18,8 @@ mod large_keys;
 mod local_shards;
 mod losses;
 mod scan;
+mod siblings;
+mod watch;
 
 use std::sync::Arc;
 
@@ -39,6 +41,8 @@ pub use local_shards::LocalShards;
 pub use local_shards::NoLocalShards;
 pub use losses::LossPage;
 pub use scan::{EventualScanItem, EventualScanPage, EventualScanRequest};
+pub(crate) use watch::Feeds;
+pub use watch::{EventualChange, EventualEvent, EventualWatch};
 
 /// An eventual namespace on this node. Cheap to clone.
 #[derive(Clone, Debug)]

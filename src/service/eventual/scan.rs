@@ -41,6 +41,8 @@ pub struct EventualScanRequest {
     pub need: Option<Vector>,
     /// Whether the caller needs no contents; large sets and maps are then not read.
     pub keys_only: bool,
+    /// Whether only keys with several values count.
+    pub siblings_only: bool,
 }
 
 /// An item of a scan.
@@ -251,7 +253,7 @@ impl EventualNamespace {
         }
     }
 
-    fn check_deadline(&self, context: &Context) -> Result<(), ServiceError> {
+    pub(super) fn check_deadline(&self, context: &Context) -> Result<(), ServiceError> {
         if self.coordinator.env.clock.now() < context.deadline {
             return Ok(());
         }
@@ -279,8 +281,8 @@ impl EventualNamespace {
                 limit: limit - found.items.len(),
                 bytes_max: SCAN_PAGE_BYTES_MAX - bytes,
             };
-            let page = self.shard.page_within(request, PAGE_KEY_BYTES).await;
-            let KeyPage { keys, next, next_is_large, .. } = page.map_err(read_failed)?;
+            let page = self.page(scan, request, context).await?;
+            let KeyPage { keys, next, next_is_large, .. } = page;
             let mut large = next.clone().filter(|_| next_is_large);
             if let Some(key) = &large
                 && !self.shard.exists(key).map_err(read_failed)?
@@ -334,6 +336,18 @@ impl EventualNamespace {
         }
     }
 
+    async fn page(
+        &self,
+        scan: &EventualScanRequest,
+        request: KeyPageRequest,
+        context: &Context,
+    ) -> Result<KeyPage, ServiceError> {
+        if scan.siblings_only {
+            return self.page_of_siblings(request, context).await;
+        }
+        self.shard.page_within(request, PAGE_KEY_BYTES).await.map_err(read_failed)
+    }
+
     fn remaining_range(
         &self,
         scan: &EventualScanRequest,
@@ -381,5 +395,6 @@ fn query(scan: &EventualScanRequest) -> u64 {
     let bound: &[u8] = to.map_or(&[], |to| to);
     let shape = [u8::from(scan.reverse), u8::from(to.is_some())];
     let skip = (scan.prefix_bytes as u64).to_be_bytes();
-    query_hash(&[b"eventual", from, bound, &shape, &skip, &delimiter])
+    let kind: &[u8] = if scan.siblings_only { b"siblings" } else { b"eventual" };
+    query_hash(&[kind, from, bound, &shape, &skip, &delimiter])
 }

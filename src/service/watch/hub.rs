@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::changes_epoch::EpochReader;
 use crate::cursor::Vector;
+use crate::eventual::Feeds;
 use crate::limits::{
     CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY, WATCH_TICK_PHASES,
     WATCHES_MAX, WATCHES_RESERVE_DIVISOR,
@@ -58,7 +59,8 @@ pub(crate) struct WatchHub {
     groups: Mutex<BTreeMap<GroupId, Arc<FollowedGroup>>>,
     pub(crate) places: SharedPlaces,
     next_id: AtomicU64,
-    pub(super) closing: CancellationToken,
+    pub(crate) closing: CancellationToken,
+    pub(crate) feeds: Feeds,
     ticks: Vec<watch::Sender<Option<Arc<IdleBookmark>>>>,
     ticking: AtomicBool,
 }
@@ -161,6 +163,7 @@ impl WatchHub {
             places: SharedPlaces::new(WATCHES_MAX, WATCHES_MAX / WATCHES_RESERVE_DIVISOR),
             next_id: AtomicU64::new(0),
             closing: CancellationToken::new(),
+            feeds: Feeds::default(),
             ticks: (0..WATCH_TICK_PHASES).map(|_| watch::channel(None).0).collect(),
             ticking: AtomicBool::new(false),
         })

@@ -29,10 +29,40 @@ pub(super) const WATCH_SEEK_BYTES: usize = crate::limits::WATCH_READ_BYTES + 102
 pub(super) const WATCH_SEEK_ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
 /// The number of watches of one prefix at one node from which their reads are spaced.
-pub(super) const WATCH_PACE_WATCHES_MIN: usize = 32;
+pub(crate) const WATCH_PACE_WATCHES_MIN: usize = 32;
 
 /// What each of them adds to the time between two reads: a few times the cost of a write to a socket.
-pub(super) const WATCH_PACE_PER_WATCH: Duration = Duration::from_micros(50);
+pub(crate) const WATCH_PACE_PER_WATCH: Duration = Duration::from_micros(50);
 
 /// The longest such time.
 pub(super) const WATCH_PACE_MAX: Duration = Duration::from_millis(25);
+
+/// The newest actors of each member that the cursor of an eventual watch lists.
+pub(crate) const WATCH_CURSOR_RUNS: usize = 8;
+
+/// How long an eventual watch that resumes waits for the writes that another node has shown it.
+pub(crate) const FEED_RESUME_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The bytes that are reserved to read a page of names from a shard: a step of a scan, or a long record.
+pub(crate) const FEED_READ_MEMORY: usize = 3 * 1024 * 1024;
+
+/// The most keys on a page of an initial state or of expiring keys.
+pub(crate) const FEED_LIST_KEYS: usize = 128;
+
+/// The approximate memory of such a page beside its names.
+pub(crate) const FEED_PAGE_OVERHEAD: usize = 512;
+
+/// The most bytes of pages of one kind that are kept for the other watches of a namespace.
+pub(crate) const FEED_KEPT_BYTES: usize = 1024 * 1024;
+
+/// The time for which they are kept.
+pub(crate) const FEED_KEPT: Duration = Duration::from_secs(1);
+
+/// The approximate memory of an event of an eventual watch beside its key and values.
+pub(crate) const FEED_EVENT_OVERHEAD: usize = 1024;
+
+/// The steps in which eventual watches look for expired keys, in milliseconds.
+pub(crate) const FEED_EXPIRY_STEP_MS: u64 = 1_000;
+
+/// The longest time by which the watches of one eventual namespace space their rounds.
+pub(crate) const FEED_PACE_MAX: Duration = Duration::from_millis(500);
