@@ -49,6 +49,9 @@ pub(super) struct ScanArgs {
     /// Reads a consistent snapshot across all groups, so no transaction is seen in part.
     #[arg(long)]
     snapshot: bool,
+    /// Only keys that have several values, in a namespace of the type `mv`.
+    #[arg(long, conflicts_with = "snapshot")]
+    siblings: bool,
 }
 
 #[derive(Debug, Args)]
@@ -61,6 +64,9 @@ pub(super) struct CountArgs {
     /// Reads a consistent snapshot across all groups, so no transaction is seen in part.
     #[arg(long)]
     snapshot: bool,
+    /// Only keys that have several values, in a namespace of the type `mv`.
+    #[arg(long, conflicts_with = "snapshot")]
+    siblings: bool,
 }
 
 #[derive(Debug, Args)]
@@ -143,6 +149,7 @@ pub(super) async fn scan(args: ScanArgs, env: &Env) -> Result<(), CommandError> 
         ..args.range.scan_request()?
     };
     let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
+    let client = client.with_sibling_scans(args.siblings);
     print_items(&client, &args.namespace, request).await
 }
 
@@ -175,6 +182,7 @@ pub(super) async fn print_items(
 
 pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError> {
     let client = args.namespace.connection.client(env)?.with_snapshot_scans(args.snapshot);
+    let client = client.with_sibling_scans(args.siblings);
     let count = client.count(&args.namespace.ns, &args.range.scan_request()?).await;
     let count = count.map_err(|error| CommandError::read(&error))?;
     if args.namespace.json {

@@ -209,6 +209,7 @@ pub struct Client {
     /// The node from which the endpoints relay.
     relayed_to: Option<u64>,
     scans_snapshots: bool,
+    scans_siblings: bool,
     has_minimal_patches: bool,
 }
 
@@ -331,6 +332,7 @@ impl Client {
             expected: None,
             relayed_to: None,
             scans_snapshots: false,
+            scans_siblings: false,
             has_minimal_patches: false,
         })
     }

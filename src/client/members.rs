@@ -42,6 +42,7 @@ async fn follow(inner: Weak<Inner>) {
         let (policy, http_version) = (RetryPolicy::default(), HttpVersion::Http1);
         pause = Client {
             scans_snapshots: false,
+            scans_siblings: false,
             has_minimal_patches: false,
             inner,
             policy,

@@ -121,6 +121,9 @@ impl ScanRequest {
         if client.scans_snapshots {
             query.add("snapshot", "1");
         }
+        if client.scans_siblings {
+            query.add("siblings", "1");
+        }
         query.add("fields", fields);
         if let Some(limit) = limit {
             query.add("limit", limit.to_string());
@@ -142,6 +145,13 @@ impl Client {
     #[must_use]
     pub fn with_snapshot_scans(self, scans_snapshots: bool) -> Self {
         Self { scans_snapshots, ..self }
+    }
+
+    /// Returns a client whose scans and counts find only the keys that have several values. They need a
+    /// namespace of the type `mv`.
+    #[must_use]
+    pub fn with_sibling_scans(self, scans_siblings: bool) -> Self {
+        Self { scans_siblings, ..self }
     }
 
     /// Reads one page of a scan, with at most `request.limit` items. `cursor` is the `next` of the

@@ -26,8 +26,8 @@ use tetrarch_runtime::limits::{
     HTTP_CONNECTIONS_MAX, KEY_BYTES_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, SESSION_TEXT_BYTES_MAX,
 };
 use tetrarch_service::limits::{
-    CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX, TXN_BYTES_MAX,
-    TXN_OPS_MAX, WATCH_BOOKMARK_EVERY,
+    CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
+    SMALL_KEY_BYTES, TXN_BYTES_MAX, TXN_OPS_MAX, WATCH_BOOKMARK_EVERY,
 };
 use tetrarch_service::{HISTORY_PAGE_VERSIONS_MAX, WATCH_UNCONFIRMED_MAX};
 use tetrarch_storage::limits::HISTORY_BYTES;
@@ -119,6 +119,7 @@ fn sizes() -> Vec<LimitEntry> {
         bytes("cursor_bytes", CURSOR_TEXT_BYTES_MAX, "Longest cursor that is accepted"),
         bytes("scan_page_bytes", SCAN_PAGE_BYTES_MAX, "Size at which a scan's page ends"),
         bytes("watch_poll_bytes", limits::WATCH_POLL_BYTES, "Size at which a poll ends"),
+        bytes("watch_key_bytes", SMALL_KEY_BYTES, "Memory to read a set or map for an event"),
         bytes(
             "history_bytes",
             HISTORY_BYTES,

@@ -5,12 +5,14 @@
 //! time. The last event has the reason for the end.
 
 mod encoding;
+mod eventual;
 mod limits;
 mod poll;
 mod sender;
 
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
@@ -68,24 +70,34 @@ pub(super) async fn watch(
     let offers: &[&str] = if wait.is_some() { &["application/json"] } else { &[SSE, NDJSON] };
     let form = Accept::of(&parts.headers).best(offers)?;
     let permit = state.permits.watch(&request_ctx.access)?;
-    let watch = state.service.watch(&namespace, request, request_ctx.context()).await?;
-    let mut response = if let Some(wait) = wait {
-        poll::respond(state, watch, wait.min(REQUEST_TIMEOUT_MAX), permit).await?
+    let (service, context, is_sse) = (&state.service, request_ctx.context(), form == SSE);
+    let mut response = if let Some(found) = service.eventual(&namespace, &context).await? {
+        let watch = service.watch_eventual(&namespace, found, request, &context).await?;
+        Box::pin(eventual::respond(service, watch, wait, is_sse, permit)).await
     } else {
-        let (api, is_sse) = (state.clone(), form == SSE);
-        let send = move |sender| async move { send_events(api, watch, is_sse, &sender).await };
-        let mut response = Response::new(body_of(&state.service, permit, send));
-        let headers = response.headers_mut();
-        let kind = if is_sse { SSE } else { NDJSON };
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-        // Proxies that buffer responses would delay events.
-        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-        response
+        let watch = service.watch(&namespace, request, context).await?;
+        if let Some(wait) = wait {
+            poll::respond(state, watch, wait.min(REQUEST_TIMEOUT_MAX), permit).await?
+        } else {
+            let api = state.clone();
+            let send = move |sender| async move { send_events(api, watch, is_sse, &sender).await };
+            stream_response(body_of(service, permit, send), is_sse)
+        }
     };
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     KvHeaders::default().insert_headers(headers, state, request_ctx);
     Ok(response)
+}
+
+fn stream_response(body: Body, is_sse: bool) -> Response {
+    let mut response = Response::new(body);
+    let headers = response.headers_mut();
+    let kind = if is_sse { SSE } else { NDJSON };
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    // Proxies that buffer responses would delay events.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
 }
 
 fn parse_watch(parts: &Parts) -> Result<WatchRequest, HttpError> {

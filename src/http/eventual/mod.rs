@@ -16,7 +16,7 @@ pub(super) mod convergence;
 pub(super) mod export;
 pub(super) mod keys;
 pub(super) mod losses;
-mod render;
+pub(super) mod render;
 pub(super) mod scan;
 pub(super) mod write_requests;
 

@@ -84,7 +84,7 @@ pub(super) fn timestamp_text(hlc: Hlc) -> String {
 }
 
 /// Returns the envelope of a key; with the values only if `with_value` is set.
-pub(super) fn row(
+pub(crate) fn row(
     key: &[u8],
     namespace: NamespaceId,
     view: &KeyView,

@@ -28,7 +28,9 @@ use super::super::parse::accept::Accept;
 use super::super::scan::{link, prefix_to_delete, range_of, room_in_link, short_line};
 use super::super::server::error::HttpError;
 use super::{EventualRequest, read_query, render};
-use crate::parameters::query::{CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SNAPSHOT};
+use crate::parameters::query::{
+    CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SIBLINGS, SNAPSHOT,
+};
 use crate::parameters::sets;
 use crate::server::json_text::JsonText;
 use crate::server::memory::hold;
@@ -52,8 +54,16 @@ pub(in super::super) async fn list(
     let cursor = query.get(&CURSOR)?;
     let reverse = query.flag(&REVERSE)?;
     let delimiter = query.get(&DELIMITER)?.flatten();
-    let keys_only = fields == Fields::Key;
-    let scan = EventualScanRequest { range, prefix_bytes, reverse, delimiter, need, keys_only };
+    let (keys_only, siblings_only) = (fields == Fields::Key, query.flag(&SIBLINGS)?);
+    let scan = EventualScanRequest {
+        range,
+        prefix_bytes,
+        reverse,
+        delimiter,
+        need,
+        keys_only,
+        siblings_only,
+    };
     // The items of a page are envelopes already, so the media type of envelopes is accepted too.
     let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;
     let whole = limit.is_none() && cursor.is_none();

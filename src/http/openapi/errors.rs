@@ -45,6 +45,7 @@ pub(crate) const WATCH: &[Code] = &[
     Code::ViewGone,
     Code::WatchOff,
     Code::TooManyWatches,
+    Code::SessionBehind,
 ];
 /// Errors of writes to eventual namespaces.
 pub(crate) const EVENTUAL_WRITE: &[Code] = &[

@@ -108,6 +108,7 @@ pub(super) fn document() -> Value {
     one_of(&mut document, "BatchLine", &OP_VERBS);
     one_of(&mut document, "KvOp", &["add", "max", "min", "append"]);
     with_sets(&mut document);
+    with_eventual_events(&mut document);
     if let Some(fields) = document.pointer_mut("/components/schemas/Problem/properties") {
         let what = "The earliest time of the history, if a request names an older state (`history_trimmed`).";
         fields["earliest"] = json!({ "type": "string", "description": what });
@@ -126,6 +127,19 @@ fn with_sets(document: &mut Value) {
         kinds.push(of_sets);
         kinds.push(json!({ "required": ["fields"] }));
     }
+}
+
+/// Adds the fields that the events of a watch have only in eventual namespaces.
+fn with_eventual_events(document: &mut Value) {
+    let row = document.pointer("/components/schemas/EventualRow/properties");
+    let row = row.and_then(Value::as_object).cloned().unwrap_or_default();
+    let event = document.pointer_mut("/components/schemas/WatchEvent/properties");
+    let Some(event) = event.and_then(Value::as_object_mut) else { return };
+    for (name, schema) in row {
+        event.entry(name).or_insert(schema);
+    }
+    let what = "True for a set or a map that is too large for an event: read the key.";
+    event.insert("value_omitted".to_owned(), json!({ "type": "boolean", "description": what }));
 }
 
 const OP_VERBS: [&str; 8] =
@@ -379,7 +393,7 @@ fn headers_of(path: &str, method: &str, status: &str) -> Value {
         add("KV-Partial", text("`?1`: the key was deleted while its fields were written."));
     }
     if path.ends_with("/watch") && matches!(status, "200" | "204") {
-        add("KV-Cursor", text("Long polls: the cursor to resume from."));
+        add("KV-Cursor", text("Long polls and eventual namespaces: the cursor to resume from."));
     }
     if status == "201" {
         add("Location", text("The URL of the new resource, unless it is very long."));

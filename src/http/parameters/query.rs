@@ -78,6 +78,9 @@ pub(crate) const SINGLE_GROUP: QueryParameter<bool> = flag("single_group")
 pub(crate) const REVERSE: QueryParameter<bool> = flag("reverse").describe("`1`: in reverse order.");
 pub(crate) const SNAPSHOT: QueryParameter<bool> = flag("snapshot")
     .describe("`1`: shows one state of all groups, with each transaction whole or not at all.");
+pub(crate) const SIBLINGS: QueryParameter<bool> = flag("siblings")
+    .describe("Namespaces of the type `mv`, `1`: only keys that have several values.")
+    .eventual_only();
 pub(crate) const LIMIT: QueryParameter<usize> = custom("limit", parse_limit)
     .describe("Maximum number of items on a page.")
     .integer()

@@ -71,6 +71,7 @@ sets! {
         query::FIELDS,
         query::DELIMITER,
         query::SNAPSHOT,
+        query::SIBLINGS,
         query::CURSOR,
         query::READ
             .describe("`linearizable` (the default), `stale` or `session`.")
