@@ -20,6 +20,7 @@
 pub mod access;
 mod backup;
 mod catalog_change;
+mod causal_cut;
 mod changes;
 pub mod cluster;
 mod current_routes;

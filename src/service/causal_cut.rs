@@ -1,0 +1,96 @@
+//! Finds an index of each group at which a namespace has no half of a transaction.
+//!
+//! A transaction across groups is prepared, decided and finished, in this order. A *causal cut* has the intents of each
+//! of its decisions, and the decision of each of its finishes. Its state is the view at its indexes plus the *late*
+//! finishes of its decisions, whose keys were locked until then.
+//!
+//! Promises: the result depends on no clock, and no writer waits. Relies on the marks of transactions: the caller
+//! begins after the last transaction without them.
+
+mod limits;
+pub(crate) mod lineage;
+mod search;
+#[cfg(test)]
+pub(crate) mod test_logs;
+#[cfg(test)]
+mod tests;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use tetrarch_model::mark::{CHANGE_TXN_MARK, TxnMark};
+use tetrarch_model::{CodecError, GroupId};
+use tetrarch_storage::state::Change;
+
+use crate::cursor::Vector;
+use crate::limits::CUT_READS_MAX;
+use crate::memory::Purpose;
+use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::{Context, Service, ServiceError};
+
+use limits::MARK_PAGES_MEMORY_BYTES;
+use search::Search;
+
+/// A state of a namespace with whole transactions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CausalCut {
+    /// The index of each group. They are the present groups, or those before a resharding.
+    pub(crate) at: Vector,
+    /// The finishes after `at` whose decision is within it, ascending. At most `INTENTS_MAX` for each group.
+    pub(crate) late: Vec<(GroupId, u64)>,
+}
+
+impl Service {
+    /// Returns the least causal cut at or after `from`, which has only indexes that were committed before the call.
+    /// `namespace` has the present groups, `from` these or earlier ones.
+    pub(crate) async fn causal_cut(
+        &self,
+        namespace: &NamespaceGroups,
+        mut from: Vector,
+        context: &Context,
+    ) -> Result<CausalCut, ServiceError> {
+        // Each round adds only entries that precede one of `from`, so new transactions cause no further rounds.
+        loop {
+            let cut = Box::pin(self.cut_round(namespace, &from, context)).await?;
+            if cut.at == from {
+                return Ok(cut);
+            }
+            from = cut.at;
+        }
+    }
+
+    /// Returns `from` with the entries on which it depends directly, and the late finishes of `from` itself.
+    pub(crate) async fn cut_round(
+        &self,
+        namespace: &NamespaceGroups,
+        from: &Vector,
+        context: &Context,
+    ) -> Result<CausalCut, ServiceError> {
+        if namespace.slot.is_some() {
+            return Ok(CausalCut { at: from.clone(), late: Vec::new() });
+        }
+        let (queries, id, deadline) = (&*self.query_context, namespace.id, context.deadline);
+        // The read indexes fail if this catalog has retired one of the groups.
+        let catalog = queries.catalog_at(namespace.epoch, deadline).await?;
+        let after_intents = move |(group, index): (GroupId, u64)| async move {
+            queries.index_after_intents((group, index), id, context).await.map(|end| (group, end))
+        };
+        let now = self.indexes(&namespace.groups, context).await?;
+        let ends = stream::iter(now).map(after_intents).buffer_unordered(CUT_READS_MAX);
+        let end: Vector = ends.try_collect().await?;
+        let spans = lineage::spans(&catalog, from, &end)?;
+        let bytes = MARK_PAGES_MEMORY_BYTES + spans.len() * from.len() * size_of::<u64>();
+        let wait = deadline.since(self.env().clock.now()) / 2;
+        let _memory = self.memory().reserve_for(Purpose::Scan, bytes, wait).await?;
+        Search::new(&*queries.reader, &catalog, id, from, deadline).run(spans).await
+    }
+}
+
+/// Returns whether a change is the mark of a transaction.
+pub(crate) const fn is_txn_mark(change: &Change) -> bool {
+    change.change_kind == CHANGE_TXN_MARK
+}
+
+/// Decodes such a change.
+pub(crate) fn txn_mark(change: &Change) -> Result<TxnMark, CodecError> {
+    TxnMark::decode(&change.before.clone().unwrap_or_default())
+}

@@ -1,0 +1,88 @@
+//! Follows the indexes of a namespace with keys in all groups through reshardings.
+//!
+//! Relies on the indexes of a child being above those of its parents. Pure.
+
+use tetrarch_model::{GroupId, Slot, SlotRange};
+use tetrarch_placement::{Catalog, Lineage};
+
+use crate::cursor::Vector;
+use crate::{ErrorKind, ExpiredCursor, ServiceError};
+
+/// The slots of some groups, which may be retired.
+#[derive(Debug, Default)]
+pub(crate) struct SlotOwners(Vec<(SlotRange, GroupId)>);
+
+impl SlotOwners {
+    pub(crate) fn of(catalog: &Catalog, groups: &[GroupId]) -> Self {
+        let owned = |group: &GroupId| Some((catalog.placed_group(*group)?.range()?, *group));
+        let mut ranges: Vec<_> = groups.iter().filter_map(owned).collect();
+        ranges.sort_unstable();
+        Self(ranges)
+    }
+
+    /// Returns the group of a slot; `None` if it was dropped.
+    pub(crate) fn group(&self, slot: Slot) -> Option<GroupId> {
+        let (range, group) = self.0.get(self.0.partition_point(|(range, _)| range.last < slot))?;
+        range.contains(slot).then_some(*group)
+    }
+}
+
+/// The entries of a group after one index and up to another.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Span {
+    pub(crate) group: GroupId,
+    pub(crate) slots: SlotRange,
+    pub(crate) after: u64,
+    pub(crate) up_to: u64,
+}
+
+/// Returns the entries between two vectors, with parents before their children. `end` has the present groups.
+pub(crate) fn spans(
+    catalog: &Catalog,
+    from: &Vector,
+    end: &Vector,
+) -> Result<Vec<Span>, ServiceError> {
+    let span = |at: &Vector, group: GroupId, up_to: u64| {
+        let slots = catalog.placed_group(group)?.range()?;
+        Some(Span { group, slots, after: up_to.min(*at.get(&group)?), up_to })
+    };
+    let (mut at, mut spans) = (from.clone(), Vec::new());
+    for past in &catalog.resharding.lineage {
+        spans.extend(past.parents.iter().filter_map(|(group, (_, seal))| span(&at, *group, *seal)));
+        enter_children(&mut at, past);
+    }
+    if !at.keys().eq(end.keys()) {
+        let reason = "a resharding has replaced groups, and their history has expired".to_owned();
+        let expired = ExpiredCursor::History;
+        return Err(ErrorKind::CursorGone { expired, reason, restart: None }.into());
+    }
+    spans.extend(end.iter().filter_map(|(group, up_to)| span(&at, *group, *up_to)));
+    Ok(spans)
+}
+
+/// Returns the least vector that has all entries of `from` and these entries of its spans.
+pub(crate) fn raised(catalog: &Catalog, from: &Vector, entries: &Vector) -> Vector {
+    let (mut at, lineage) = (from.clone(), &catalog.resharding.lineage);
+    let is_needed = |past: &Lineage| past.children.keys().any(|child| entries.contains_key(child));
+    for past in lineage.iter().take(lineage.iter().rposition(is_needed).map_or(0, |last| last + 1))
+    {
+        enter_children(&mut at, past);
+    }
+    for (group, index) in &mut at {
+        *index = entries.get(group).copied().unwrap_or(0).max(*index);
+    }
+    at
+}
+
+/// Returns the operation that has created a group, as long as its parents exist.
+pub(crate) fn origin(catalog: &Catalog, group: GroupId) -> Option<&Lineage> {
+    catalog.resharding.lineage.iter().find(|past| past.children.contains_key(&group))
+}
+
+/// Replaces the parents of an operation by the starts of its children, if the vector has them.
+fn enter_children(at: &mut Vector, past: &Lineage) {
+    if past.parents.keys().all(|parent| at.contains_key(parent)) {
+        at.retain(|group, _| !past.parents.contains_key(group));
+        at.extend(past.children.iter().map(|(child, (_, start))| (*child, *start)));
+    }
+}

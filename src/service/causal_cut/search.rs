@@ -1,0 +1,242 @@
+//! Reads the marks after a vector, and finds those that are linked to an entry within it.
+//!
+//! The marks also order the logs: a decision follows its intents, a finish its decision, and a child its parents. Once
+//! an entry of a group is known to follow the whole vector, and all intents up to it have ended, no later mark of that
+//! group is linked to the vector. Its reading stops there. Without such an entry it goes on to the present.
+
+use futures_util::future::try_join_all;
+
+use tetrarch_model::mark::{MarkedPart, TxnMark, mark_rows};
+use tetrarch_model::{GroupId, NamespaceId, Slot};
+use tetrarch_placement::Catalog;
+use tetrarch_runtime::Moment;
+
+use super::limits::{MARK_PAGE_BYTES, MARK_PAGES_MAX};
+use super::lineage::{SlotOwners, Span, origin, raised};
+use super::{CausalCut, is_txn_mark, txn_mark};
+use crate::ServiceError;
+use crate::cursor::Vector;
+use crate::replica_read::{
+    ChangesQuery, ReplicaReadError, ReplicaReader, read_changes, scan_error,
+};
+
+/// One pass over the marks after a vector.
+pub(super) struct Search<'a> {
+    reader: &'a dyn ReplicaReader,
+    catalog: &'a Catalog,
+    namespace: NamespaceId,
+    from: &'a Vector,
+    deadline: Moment,
+    owners: SlotOwners,
+    readings: Vec<Reading>,
+    /// The last entry of each group that `from` lacks and depends on.
+    needed: Vector,
+    late: Vec<(GroupId, u64)>,
+}
+
+/// What is known of one span.
+struct Reading {
+    span: Span,
+    /// The index up to which the marks were read.
+    read: u64,
+    /// All intents up to this index have ended within those entries.
+    ended: u64,
+    /// For each group of the vector, an index here that does not precede its entry; `u64::MAX` without one.
+    follows: Vec<u64>,
+}
+
+impl Reading {
+    fn is_done(&self) -> bool {
+        self.read >= self.span.up_to || self.follows.iter().all(|index| *index <= self.ended)
+    }
+}
+
+/// Successive marks of a group, with their indexes.
+struct Page {
+    group: GroupId,
+    marks: Vec<(u64, TxnMark)>,
+    up_to: u64,
+}
+
+impl<'a> Search<'a> {
+    pub(super) fn new(
+        reader: &'a dyn ReplicaReader,
+        catalog: &'a Catalog,
+        namespace: NamespaceId,
+        from: &'a Vector,
+        deadline: Moment,
+    ) -> Self {
+        let groups: Vec<GroupId> = from.keys().copied().collect();
+        let owners = SlotOwners::of(catalog, &groups);
+        let (readings, needed, late) = (Vec::new(), Vector::new(), Vec::new());
+        Self { reader, catalog, namespace, from, deadline, owners, readings, needed, late }
+    }
+
+    /// Reads a page of each group in turn, since each learns from the others where it may stop.
+    pub(super) async fn run(mut self, spans: Vec<Span>) -> Result<CausalCut, ServiceError> {
+        for span in spans {
+            let own = |group: &GroupId| if *group == span.group { span.after } else { u64::MAX };
+            let follows = self.from.keys().map(own).collect();
+            // A child begins without intents.
+            let ended = if self.from.contains_key(&span.group) { 0 } else { span.after };
+            self.readings.push(Reading { span, read: span.after, ended, follows });
+        }
+        loop {
+            let unread = self.unread();
+            if unread.is_empty() {
+                self.late.sort_unstable();
+                let at = raised(self.catalog, self.from, &self.needed);
+                return Ok(CausalCut { at, late: self.late });
+            }
+            for some in unread.chunks(MARK_PAGES_MAX) {
+                for page in self.pages(some).await.map_err(scan_error)? {
+                    self.find_links(&page).await.map_err(scan_error)?;
+                    self.note_order(&page);
+                }
+                // A local replica answers without waiting.
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Passes what is known of parents to their children, and returns the entries that may still matter.
+    fn unread(&mut self) -> Vec<Span> {
+        let catalog = self.catalog;
+        for past in &catalog.resharding.lineage {
+            for (child, (_, start)) in &past.children {
+                for (parent, (_, seal)) in &past.parents {
+                    self.order((*parent, *seal), (*child, *start));
+                }
+            }
+        }
+        let open = self.readings.iter().filter(|reading| !reading.is_done());
+        open.map(|reading| Span { after: reading.read, ..reading.span }).collect()
+    }
+
+    async fn pages(&self, spans: &[Span]) -> Result<Vec<Page>, ReplicaReadError> {
+        let reads: Vec<_> =
+            spans.iter().map(|it| self.page(it.group, it.after, it.up_to)).collect();
+        try_join_all(reads).await
+    }
+
+    async fn page(&self, group: GroupId, after: u64, up_to: u64) -> Result<Page, ReplicaReadError> {
+        let ((from, to), bytes_max) = (mark_rows(self.namespace), MARK_PAGE_BYTES);
+        let query = ChangesQuery { after, from, to, bytes_max, at_least: up_to, wait_ms: 0 };
+        let found = read_changes(self.reader, group, query, self.deadline).await?;
+        let mut marks = Vec::new();
+        for change in found.changes.iter().filter(|it| it.index <= up_to && is_txn_mark(it)) {
+            let mark = txn_mark(change)
+                .map_err(|error| ReplicaReadError::Broken { group, reason: error.to_string() })?;
+            marks.push((change.index, mark));
+        }
+        Ok(Page { group, marks, up_to: found.upto.min(up_to) })
+    }
+
+    /// Notes the late finishes of a page, and the last entry that the vector needs for it.
+    async fn find_links(&mut self, page: &Page) -> Result<(), ReplicaReadError> {
+        // The last needed decision spares the reads for all earlier ones.
+        for (index, mark) in page.marks.iter().rev() {
+            match mark {
+                TxnMark::Finished {
+                    home, intent, decided_at: Some(at), is_recorded: true, ..
+                } => {
+                    if self.within(*home, *at).is_none() {
+                        continue;
+                    }
+                    match self.from.get(&page.group) >= Some(intent) {
+                        true => self.late.push((page.group, *index)),
+                        false => self.need(page.group, *intent),
+                    }
+                }
+                // The history lacks a part of this transaction, or its link.
+                TxnMark::Finished { .. } => self.need(page.group, *index),
+                TxnMark::Decided { parts, .. } => {
+                    for part in parts {
+                        let is_needed = self.needed.get(&page.group) >= Some(index);
+                        if !is_needed && self.may_have_finish(*part).await? {
+                            self.need(page.group, *index);
+                        }
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn need(&mut self, group: GroupId, index: u64) {
+        let needed = self.needed.entry(group).or_default();
+        *needed = index.max(*needed);
+    }
+
+    /// Returns the group and the index that the vector has for a slot, if it has this entry of the slot.
+    fn within(&self, slot: Slot, index: u64) -> Option<(GroupId, u64)> {
+        let group = self.owners.group(slot)?;
+        self.from.get(&group).filter(|at| **at >= index).map(|at| (group, *at))
+    }
+
+    /// Returns whether the vector has a finish of a part, or the history no longer tells.
+    async fn may_have_finish(&self, part: MarkedPart) -> Result<bool, ReplicaReadError> {
+        let Some((group, up_to)) = self.within(part.slot, part.intent) else { return Ok(false) };
+        let child = origin(self.catalog, group).and_then(|past| past.children.get(&group));
+        if child.is_some_and(|(_, start)| part.intent <= *start) {
+            // A parent is sealed without intents.
+            return Ok(true);
+        }
+        let mut after = part.intent;
+        while after < up_to {
+            let page = match self.page(group, after, up_to).await {
+                Err(ReplicaReadError::Gone { .. }) => return Ok(true),
+                page => page?,
+            };
+            let ends_part = |(_, mark): &(u64, TxnMark)| {
+                mark.open_from() > part.intent
+                    || matches!(mark, TxnMark::Finished { intent, .. } if *intent == part.intent)
+            };
+            if page.marks.iter().any(ends_part) {
+                return Ok(true);
+            }
+            after = page.up_to;
+        }
+        Ok(false)
+    }
+
+    /// Notes what a page shows of the order of the logs.
+    fn note_order(&mut self, page: &Page) {
+        for (index, mark) in &page.marks {
+            let later = (page.group, *index);
+            match mark {
+                TxnMark::Decided { parts, .. } => {
+                    parts.iter().for_each(|part| self.order_after(part.slot, part.intent, later));
+                }
+                TxnMark::Finished { home, decided_at: Some(at), .. } => {
+                    self.order_after(*home, *at, later);
+                }
+                TxnMark::Finished { .. } => {}
+            }
+        }
+        if let Some(reading) = self.readings.iter_mut().find(|it| it.span.group == page.group) {
+            let ended = page.marks.last().map_or(0, |(_, mark)| mark.open_from().saturating_sub(1));
+            (reading.read, reading.ended) = (page.up_to, reading.ended.max(ended));
+        }
+    }
+
+    fn order_after(&mut self, slot: Slot, index: u64, later: (GroupId, u64)) {
+        let has_it = |it: &Span| it.slots.contains(slot) && (it.after..=it.up_to).contains(&index);
+        let span = self.readings.iter().map(|reading| reading.span).find(has_it);
+        if let Some(span) = span {
+            self.order((span.group, index), later);
+        }
+    }
+
+    /// Notes that an entry follows one of another group, and so all that this one follows.
+    fn order(&mut self, earlier: (GroupId, u64), later: (GroupId, u64)) {
+        let place = |group: GroupId| self.readings.iter().position(|it| it.span.group == group);
+        let (Some(source), Some(target)) = (place(earlier.0), place(later.0)) else { return };
+        let Ok([source, target]) = self.readings.get_disjoint_mut([source, target]) else { return };
+        for (there, here) in source.follows.iter().zip(&mut target.follows) {
+            if *there <= earlier.1 {
+                *here = later.1.min(*here);
+            }
+        }
+    }
+}
