@@ -185,6 +185,8 @@ pub enum Bug {
     BatchIgnoresEarlier,
     /// An event of a watch replaces those that wait in its frame.
     WatchFrameOverwritten,
+    /// A unit of a watch lacks one part of its transaction.
+    UnitEndsEarly,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -18,6 +18,7 @@ use tetrarch_model::{GroupId, NamespaceId, sealed_text};
 
 const SCAN: u8 = 0x11;
 const WATCH: u8 = 0x21;
+const WATCH_IN_UNITS: u8 = 0x22;
 pub(super) const EVENTUAL_WATCH: u8 = 0x28;
 pub(super) const VERIFY: u8 = 0x61;
 
@@ -66,6 +67,23 @@ pub(super) struct WatchCursor {
     pub(super) parts: Vec<(GroupId, u64, u32)>,
     /// The hash of the query and the next row key, while the initial state is not complete.
     pub(super) initial: Option<(u64, Bytes)>,
+}
+
+/// The position of a watch in units.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct UnitCursor {
+    /// The causal cut after the last complete unit.
+    pub(super) watch: WatchCursor,
+    pub(super) open: Option<OpenUnit>,
+}
+
+/// A unit that is not delivered completely.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OpenUnit {
+    /// The group whose next entry is the unit, or has decided it; `None` for the initial state.
+    pub(super) head: Option<GroupId>,
+    /// The last change that was delivered: group, index, and number.
+    pub(super) done: Option<(GroupId, u64, u32)>,
 }
 
 /// An encoded vector: ids as differences, so that a thousand groups take a few kilobytes.
@@ -140,8 +158,40 @@ impl WatchCursor {
 
     /// Parses a cursor of this namespace.
     pub(super) fn decode(text: &str, scope: CursorScope) -> Result<Self, CursorError> {
-        let cursor: Self = open(WATCH, text)?;
+        let cursor: Self = open(WATCH, text).map_err(|error| {
+            let other = CursorError { why: "it is from a watch with units=1" };
+            open::<UnitCursor>(WATCH_IN_UNITS, text).map_or(error, |_| other)
+        })?;
         check_scope(cursor.scope, scope)?;
+        Ok(cursor)
+    }
+}
+
+impl UnitCursor {
+    /// Returns the text of the cursor.
+    pub(super) fn encode(&self) -> String {
+        seal(WATCH_IN_UNITS, self)
+    }
+
+    /// Parses a cursor of this namespace.
+    pub(super) fn decode(text: &str, scope: CursorScope) -> Result<Self, CursorError> {
+        let cursor: Self = open(WATCH_IN_UNITS, text).map_err(|error| {
+            let other = CursorError { why: "it is from a watch without units=1" };
+            open::<WatchCursor>(WATCH, text).map_or(error, |_| other)
+        })?;
+        let watch = &cursor.watch;
+        check_scope(watch.scope, scope)?;
+        let fits = match cursor.open.map(|unit| unit.head) {
+            Some(None) => true,
+            Some(Some(head)) => {
+                watch.initial.is_none()
+                    && watch.at.vector().is_some_and(|at| at.contains_key(&head))
+            }
+            None => watch.initial.is_none(),
+        };
+        if !fits || !watch.parts.is_empty() {
+            return Err(CursorError { why: "its content cannot be read" });
+        }
         Ok(cursor)
     }
 }

@@ -158,6 +158,7 @@ async fn unknown_namespace_refreshes_the_catalog() {
             initial: false,
             previous: false,
             kinds: Kinds::ALL,
+            units: false,
         };
         other.watch(NAME, request, within(&other, 5_000)).await
     };
@@ -417,6 +418,7 @@ async fn cursors_expire_when_history_is_disabled() {
             initial: false,
             previous: false,
             kinds: Kinds::ALL,
+            units: false,
         };
         service.watch(NAME, request, within(&service, 2_000))
     };

@@ -47,6 +47,11 @@ impl ChangeNotifier {
         Some((group, entries))
     }
 
+    /// Removes all notifications.
+    pub(super) fn take_all(&self) -> BTreeMap<GroupId, EntryRange> {
+        std::mem::take(&mut *self.dirty.lock())
+    }
+
     /// Returns whether there are no notifications.
     pub(super) fn is_empty(&self) -> bool {
         self.dirty.lock().is_empty()

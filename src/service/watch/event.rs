@@ -99,6 +99,11 @@ pub enum WatchEvent {
         /// The cursor after the initial state.
         cursor: Arc<str>,
     },
+    /// The changes since the last such event, or since `Synced`, are whole transactions. Only in units.
+    Commit {
+        /// The cursor after them.
+        cursor: Arc<str>,
+    },
     /// All changes up to this cursor are delivered.
     Bookmark {
         /// The cursor.

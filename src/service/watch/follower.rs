@@ -125,11 +125,13 @@ async fn follow_local(hub: &WatchHub, followed: &FollowedGroup) {
 
 /// Notifies the watches of new entries; returns false when no entry could be processed.
 fn process_entries(hub: &WatchHub, followed: &FollowedGroup, position: u64, applied: u64) -> bool {
-    if hub.index.read().is_empty() {
+    let index = hub.index.read();
+    if index.is_empty() {
         // A watch that starts now begins by reading for itself.
         followed.publish(applied);
         return true;
     }
+    drop(index);
     let (from, to) = all_rows();
     let within = (from.as_ref(), Some(to.as_ref()));
     match hub.local_groups.changes(followed.group, position, within, WATCH_DISPATCH_BYTES) {
@@ -150,16 +152,17 @@ fn process_entries(hub: &WatchHub, followed: &FollowedGroup, position: u64, appl
     }
 }
 
+/// Publishes under the lock of the index, so that a new watch is either notified or sees the new position.
 fn notify_watches(hub: &WatchHub, followed: &FollowedGroup, changes: &[Change], up_to: u64) {
-    if !changes.is_empty() {
-        hub.index.read().notify(followed.group, changes);
-    }
+    let index = hub.index.read();
+    index.notify(followed.group, changes);
     followed.publish(up_to);
 }
 
 fn notify_all_watches(hub: &WatchHub, followed: &FollowedGroup, position: u64, floor: u64) {
     let entries = EntryRange { first: position.saturating_add(1), last: floor };
-    hub.index.read().notify_all(followed.group, entries);
+    let index = hub.index.read();
+    index.notify_all(followed.group, entries);
     followed.publish(floor);
 }
 

@@ -54,6 +54,7 @@ impl Watch {
             next.seals.iter().all(is_delivered) || planted::active(Bug::WatchSkipsParents)
         };
         self.handover.as_deref().is_some_and(is_due)
+            && self.units.as_ref().is_none_or(|units| !units.is_open())
     }
 
     /// Replaces the parents by the children. Returns the reason if the watch must end.
@@ -72,6 +73,9 @@ impl Watch {
         }
         self.mark_all_groups();
         let catalog = hub.local_groups.catalog().borrow().clone()?;
+        if let Some(units) = &mut self.units {
+            units.set_groups(&catalog, &self.namespace.groups);
+        }
         self.plan_handover(&catalog);
         None
     }

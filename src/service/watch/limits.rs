@@ -66,3 +66,18 @@ pub(crate) const FEED_EXPIRY_STEP_MS: u64 = 1_000;
 
 /// The longest time by which the watches of one eventual namespace space their rounds.
 pub(crate) const FEED_PACE_MAX: Duration = Duration::from_millis(500);
+
+/// The memory of the reads that a watch in units keeps, beside its newest one.
+pub(super) const UNIT_WINDOWS_BYTES: usize = 4 * crate::limits::WATCH_READ_BYTES;
+
+/// What each of them counts beside its changes.
+pub(super) const UNIT_WINDOW_OVERHEAD: usize = 256;
+
+/// The least bytes that such a read asks for.
+pub(super) const UNIT_READ_BYTES_MIN: usize = 2 * 1024;
+
+/// How often a new watch in units looks for its start, if the history is trimmed meanwhile.
+pub(super) const UNIT_START_ATTEMPTS: u32 = 3;
+
+/// The time that `since=start` leaves out after the last transaction without marks, since clocks differ.
+pub(super) const UNIT_START_MARGIN_MS: u64 = 60_000;

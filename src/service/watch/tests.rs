@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::testing::World;
-use crate::{Condition, KeyRequest, KeyStep, Step, TxnRequest};
+use crate::{Condition, ExpiredCursor, KeyRequest, KeyStep, Step, TxnRequest};
 use tetrarch_model::{ReturnRow, WriteOp, split_data_key};
 use tetrarch_runtime::Moment;
 
@@ -35,6 +35,7 @@ fn request(prefix: &str, since: Since) -> WatchRequest {
         initial: false,
         previous: true,
         kinds: Kinds::ALL,
+        units: false,
     }
 }
 

@@ -19,28 +19,26 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::limits::{
-    REPLICA_READ_RETRY, SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX,
-    WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES, WATCH_SEEK_MAX,
+    SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX, WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES,
 };
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::{ChangesQuery, ChangesResponse, ReplicaReadError, read_changes};
 use crate::scan::merge::{MergeScan, edge_of};
 use crate::scan::{Item, KeyRange, Scan, item};
 use tetrarch_model::floor::FLOOR_MIN;
-use tetrarch_model::{GroupId, NamespaceId, Row, split_data_key};
+use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_runtime::Moment;
-use tetrarch_storage::state::{Change, HistoryTrimmed};
 
-use super::change_buffer::cost;
 use super::change_notifier::{ChangeNotifier, EntryRange};
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
 use super::handover::Handover;
-use super::hub::{IdleBookmark, WatchHub, WatchRegistration};
-use super::limits::{WATCH_HOLD_MAX, WATCH_SEEK_ATTEMPT_MAX, WATCH_SEEK_BYTES};
+use super::hub::{IdleBookmark, WatchRegistration};
+use super::limits::WATCH_HOLD_MAX;
 use super::memory::{WatchReservation, WatchShare};
 use super::pace::Pace;
 use super::position::Position;
+use super::read::reason_of;
+use super::units::Units;
 use super::{continue_scan, scan_of};
 
 /// The filter of a watch.
@@ -81,18 +79,20 @@ pub struct Watch {
     pub(super) seeking_since: Option<Moment>,
     /// The children in which the watch goes on, once a resharding has replaced some of its groups.
     pub(super) handover: Option<Box<Handover>>,
+    /// Set if the watch delivers whole transactions.
+    pub(super) units: Option<Box<Units>>,
     pub(super) ended: bool,
 }
 
 /// An event, and the position after it.
 #[derive(Debug)]
 pub(super) struct Queued {
-    event: Watched,
-    kind: QueuedKind,
+    pub(super) event: Watched,
+    pub(super) kind: QueuedKind,
 }
 
 #[derive(Debug)]
-enum QueuedKind {
+pub(super) enum QueuedKind {
     /// The first key that is not delivered yet.
     Initial {
         edge: Bytes,
@@ -100,12 +100,17 @@ enum QueuedKind {
     Change {
         last_of_entry: bool,
     },
+    /// The position moves only at the end of the unit.
+    InUnit,
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
         let mut index = self.registration.hub.index.write();
         index.remove(self.namespace.id, &self.prefix, self.registration.id);
+        if self.units.is_some() {
+            index.remove_for_marks(self.namespace.id, self.registration.id);
+        }
     }
 }
 
@@ -135,7 +140,9 @@ impl Watch {
                 }
                 continue;
             }
-            self.reserved = None;
+            if self.units.is_none() {
+                self.reserved = None;
+            }
             if self.is_handover_due() {
                 match Box::pin(self.hand_over()).await {
                     Some(reason) => return Some(self.end(reason)),
@@ -144,6 +151,12 @@ impl Watch {
             }
             if self.pace.is_drained && !self.notifier.is_empty() {
                 self.wait_for_turn().await;
+            }
+            if self.units.is_some() {
+                match self.step_in_units().await {
+                    Some(event) => return Some(event),
+                    None => continue,
+                }
             }
             if let Some((group, entries)) = self.notifier.take(self.last_group) {
                 self.last_group = group;
@@ -157,13 +170,17 @@ impl Watch {
                 }
                 continue;
             }
-            self.pace.is_drained = true;
-            // The hub also ticks when it closes.
-            tokio::select! {
-                biased;
-                () = self.notifier.notified() => {}
-                _ = self.ticks.changed() => { self.ticks.mark_changed(); }
-            }
+            self.wait_for_news().await;
+        }
+    }
+
+    /// Waits for a notification or a tick. The hub also ticks when it closes.
+    pub(super) async fn wait_for_news(&mut self) {
+        self.pace.is_drained = true;
+        tokio::select! {
+            biased;
+            () = self.notifier.notified() => {}
+            _ = self.ticks.changed() => { self.ticks.mark_changed(); }
         }
     }
 
@@ -174,7 +191,11 @@ impl Watch {
 
     /// Returns the cursor after all events that were returned.
     pub fn cursor(&self) -> Arc<str> {
-        self.position.cursor(&self.namespace).encode().into()
+        let cursor = self.position.cursor(&self.namespace);
+        match &self.units {
+            Some(units) => units.cursor(cursor).encode().into(),
+            None => cursor.encode().into(),
+        }
     }
 
     /// Ends the watch if one of its groups was not confirmed recently. A caller that reports that
@@ -198,6 +219,8 @@ impl Watch {
             let (query_context, namespace) = (&*self.query_context, &self.namespace);
             let scan = Scan { query_context, namespace, request: &scan_of(&self.filter.range) };
             *merge = continue_scan(&scan, &self.position, edge);
+        } else if let Some(units) = &mut self.units {
+            units.release();
         } else if let Some(next) = unsent.front()
             && let Some((group, last)) = self.read.take()
         {
@@ -220,7 +243,7 @@ impl Watch {
 
     /// Reserves memory for a read, unless the watch has some. Returns false if there is none before
     /// the next bookmark is due.
-    async fn reserve(&mut self, bytes: usize) -> bool {
+    pub(super) async fn reserve(&mut self, bytes: usize) -> bool {
         if self.reserved.is_none() {
             let memory = &self.registration.hub.memory;
             self.reserved =
@@ -230,7 +253,7 @@ impl Watch {
         self.reserved.is_some()
     }
 
-    fn end(&mut self, reason: EndReason) -> WatchEvent {
+    pub(super) fn end(&mut self, reason: EndReason) -> WatchEvent {
         self.ended = true;
         WatchEvent::End { reason, cursor: self.cursor() }
     }
@@ -265,6 +288,10 @@ impl Watch {
         {
             return end;
         }
+        if let Some(units) = &mut self.units {
+            units.skip_idle(&self.notifier, &mut self.position, &tick.vector);
+            return WatchEvent::Bookmark { cursor: self.cursor() };
+        }
         // Positions are published after the watches are notified, so no notification now means that
         // all changes up to the tick are delivered.
         let idle = self.queue.is_empty() && self.read.is_none() && self.notifier.is_empty();
@@ -287,6 +314,11 @@ impl Watch {
             }
             QueuedKind::Change { last_of_entry: false } => {
                 self.position.reach_part(event.group, event.index, event.seq);
+            }
+            QueuedKind::InUnit => {
+                if let Some(units) = &mut self.units {
+                    units.delivered(&event);
+                }
             }
         }
         event.cursor = self.cursor();
@@ -311,7 +343,8 @@ impl Watch {
             self.reserved = None;
             self.position.initial = None;
             self.mark_all_groups();
-            return Some(WatchEvent::Synced { cursor: self.cursor() });
+            // In units, the late finishes of the view come first.
+            return self.units.is_none().then(|| WatchEvent::Synced { cursor: self.cursor() });
         }
         for merged in taken {
             let edge = edge_of(&merged, false).unwrap_or_else(|| self.bounds.1.clone());
@@ -350,143 +383,5 @@ impl Watch {
             let last = followed.reached().unwrap_or(0);
             self.notifier.notify(followed.group, EntryRange { first, last });
         }
-    }
-
-    /// Reads the next changes of a group; returns the reason if the watch must end.
-    async fn read_changes(
-        &mut self,
-        hub: &WatchHub,
-        group: GroupId,
-        entries: EntryRange,
-    ) -> Option<EndReason> {
-        let after = self.position.of_group(group).max(entries.first.saturating_sub(1));
-        let local = hub.read(group, after, &self.bounds.0, &self.bounds.1, WATCH_READ_BYTES);
-        let (changes, up_to, applied) = match local {
-            Ok(found) if found.applied >= entries.last || found.upto > after => {
-                (found.changes, found.upto, found.applied)
-            }
-            // The local history is trimmed, or the local replica lags behind the notification.
-            Ok(_) | Err(HistoryTrimmed { .. }) => {
-                match Box::pin(self.seek(hub, group, after, entries)).await {
-                    Ok(found) => (found.changes, found.upto, found.applied),
-                    Err(None) => {
-                        self.reserved = None;
-                        self.notifier.notify(group, entries);
-                        tokio::time::sleep(REPLICA_READ_RETRY).await;
-                        return None;
-                    }
-                    Err(reason) => return reason,
-                }
-            }
-        };
-        self.seeking_since = None;
-        self.read_at = Instant::now();
-        if let Some(reserved) = &mut self.reserved {
-            reserved.resize(changes.iter().map(cost).sum());
-        }
-        if changes.is_empty() && up_to <= after && after < applied.max(entries.last) {
-            // The local replica does not advance now: other groups get their turn before it is read
-            // again.
-            tokio::time::sleep(REPLICA_READ_RETRY).await;
-        }
-        // The read covers the entries of the notification; the remaining ones are recorded again.
-        if up_to < applied.max(entries.last) {
-            let rest = EntryRange { first: up_to.saturating_add(1), last: entries.last };
-            self.notifier.notify(group, rest);
-        }
-        if !self.queue_changes(group, changes) {
-            return Some(EndReason::Broken);
-        }
-        self.read = Some((group, up_to));
-        None
-    }
-
-    /// Reads changes that are not available locally from any replica. `Err(None)`: not available
-    /// now, but perhaps soon.
-    async fn seek(
-        &mut self,
-        hub: &WatchHub,
-        group: GroupId,
-        after: u64,
-        entries: EntryRange,
-    ) -> Result<ChangesResponse, Option<EndReason>> {
-        if !self.reserve(WATCH_SEEK_BYTES).await {
-            return Err(None);
-        }
-        let now = hub.env.clock.now();
-        let since = *self.seeking_since.get_or_insert(now);
-        let query = ChangesQuery {
-            after,
-            from: self.bounds.0.clone(),
-            to: self.bounds.1.clone(),
-            bytes_max: WATCH_READ_BYTES,
-            at_least: entries.last,
-            wait_ms: 0,
-        };
-        let deadline = now + WATCH_SEEK_ATTEMPT_MAX;
-        let found = read_changes(hub.reader.as_ref(), group, query, deadline).await;
-        found.map_err(|error| match error {
-            ReplicaReadError::Gone { all: false, .. } | ReplicaReadError::Unavailable { .. }
-                if hub.env.clock.now().since(since) < WATCH_SEEK_MAX =>
-            {
-                None
-            }
-            error => Some(reason_of(&error)),
-        })
-    }
-
-    /// Queues the changes for the client; returns false when a row cannot be decoded.
-    fn queue_changes(&mut self, group: GroupId, changes: Vec<Change>) -> bool {
-        for change in changes {
-            if self.position.is_past(group, change.index, change.seq) {
-                continue;
-            }
-            let Some(event) = self.event(group, &change) else { return false };
-            let Some(event) = event else { continue };
-            if let Some(last) = self.queue.back_mut()
-                && last.event.index == change.index
-            {
-                last.kind = QueuedKind::Change { last_of_entry: false };
-            }
-            self.queue
-                .push_back(Queued { event, kind: QueuedKind::Change { last_of_entry: true } });
-        }
-        true
-    }
-
-    /// Returns the event of a change, `Some(None)` if the filter excludes it; `None` when it cannot
-    /// be decoded.
-    fn event(&self, group: GroupId, change: &Change) -> Option<Option<Watched>> {
-        let Some((namespace, key)) = split_data_key(&change.key) else { return Some(None) };
-        let Some(kind) = Kind::of(change.change_kind) else { return Some(None) };
-        if namespace != self.namespace.id
-            || !self.filter.range.contains(key)
-            || !self.filter.kinds.contains(kind)
-        {
-            return Some(None);
-        }
-        let row = |bytes: &Option<Bytes>| bytes.as_ref().map(Row::decode).transpose().ok();
-        Some(Some(Watched {
-            kind,
-            key: change.key.slice_ref(key),
-            group,
-            tag_group: self.namespace.tags.of_key(key, group),
-            index: change.index,
-            seq: change.seq,
-            row: row(&change.after)?,
-            previous: if self.filter.previous { row(&change.before)? } else { None },
-            initial: false,
-            cursor: Arc::default(),
-        }))
-    }
-}
-
-fn reason_of(error: &ReplicaReadError) -> EndReason {
-    match error {
-        ReplicaReadError::Gone { .. } => EndReason::HistoryTrimmed,
-        ReplicaReadError::Unavailable { .. } | ReplicaReadError::NotOwner { .. } => {
-            EndReason::Unavailable
-        }
-        ReplicaReadError::Broken { .. } => EndReason::Broken,
     }
 }

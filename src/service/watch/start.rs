@@ -1,0 +1,200 @@
+//! Finds the first position of a watch, and checks that the history reaches back to it.
+
+use futures_util::StreamExt;
+
+use tetrarch_model::GroupId;
+
+use super::hub::WatchRegistration;
+use super::memory::{WatchReservation, WatchShare};
+use super::position::Position;
+use super::{Since, WatchRequest, continue_scan, scan_of};
+use crate::cursor::{Vector, WatchCursor};
+use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
+use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX};
+use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::replica_read::{ChangesQuery, ReplicaReadError, read_changes, scan_error};
+use crate::scan::Scan;
+use crate::scan::merge::MergeScan;
+use crate::{Context, Service};
+
+/// The position of a new watch, the scan of its initial state, and the memory of the rows that the
+/// scan has read.
+type Started = (Position, Option<MergeScan>, Option<WatchReservation>);
+
+/// A watch that is being started.
+pub(super) struct WatchStart<'a> {
+    pub(super) service: &'a Service,
+    pub(super) namespace: &'a NamespaceGroups,
+    pub(super) request: &'a WatchRequest,
+    pub(super) context: &'a Context,
+}
+
+impl WatchStart<'_> {
+    pub(super) async fn position(&self, now: Vector) -> Result<Started, ServiceError> {
+        let cursor = match &self.request.since {
+            Since::Cursor(text) => Some(self.cursor(text, &now).await?),
+            Since::Now | Since::Start => None,
+        };
+        if let Some((cursor, position)) = cursor {
+            let merge = self.resume_initial_scan(&cursor, &position)?;
+            return Ok((position, merge, None));
+        }
+        if self.request.initial {
+            if self.request.since == Since::Start {
+                return Err(initial_from_start());
+            }
+            return self.begin_initial_scan().await;
+        }
+        if self.request.since == Since::Start {
+            return Ok((Position::at(self.floors(&now).await?), None, None));
+        }
+        let seen =
+            |(group, index): (GroupId, u64)| (group, index.max(self.context.session.of(group)));
+        Ok((Position::at(now.into_iter().map(seen).collect()), None, None))
+    }
+
+    async fn cursor(
+        &self,
+        text: &str,
+        now: &Vector,
+    ) -> Result<(WatchCursor, Position), ServiceError> {
+        let invalid = |reason: String| ErrorKind::InvalidCursor { reason };
+        let cursor = WatchCursor::decode(text, self.namespace.scope())
+            .map_err(|error| invalid(error.to_string()))?;
+        if cursor.scope.recorded_since != self.namespace.recorded_since {
+            let reason = "the history was disabled and enabled since the cursor".to_owned();
+            let restart = Some(Position::at(now.clone()).cursor(self.namespace).encode());
+            return Err(
+                ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart }.into()
+            );
+        }
+        let is_dropped =
+            |group: &GroupId| self.service.catalog().is_some_and(|it| it.is_dropped(*group));
+        if cursor.at.vector().is_some_and(|vector| vector.keys().any(is_dropped)) {
+            let reason = "a resharding has replaced the groups of the cursor, and their history \
+                          has expired or was given up with their nodes"
+                .to_owned();
+            let oldest = Position::at_or_after(self.floors(now).await?, &cursor);
+            let restart = Some(oldest.cursor(self.namespace).encode());
+            return Err(
+                ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart }.into()
+            );
+        }
+        let position = Position::of(&cursor, self.namespace).ok_or_else(|| {
+            invalid("the cursor is not valid for this request: it has other groups".into())
+        })?;
+        Ok((cursor, position))
+    }
+
+    /// Returns the scan for the rest of an initial state that was not delivered completely.
+    fn resume_initial_scan(
+        &self,
+        cursor: &WatchCursor,
+        position: &Position,
+    ) -> Result<Option<MergeScan>, ServiceError> {
+        let Some((query, edge)) = &cursor.initial else { return Ok(None) };
+        let request = scan_of(&self.request.range);
+        let query_context = &self.service.query_context;
+        let scan = Scan { query_context, namespace: self.namespace, request: &request };
+        if scan.query() != *query {
+            let reason = "the cursor belongs to an initial state of other keys".into();
+            return Err(ErrorKind::InvalidCursor { reason }.into());
+        }
+        Ok(Some(continue_scan(&scan, position, edge)))
+    }
+
+    async fn begin_initial_scan(&self) -> Result<Started, ServiceError> {
+        let request = scan_of(&self.request.range);
+        let query_context = &self.service.query_context;
+        let scan = Scan { query_context, namespace: self.namespace, request: &request };
+        let mut merge = scan.begin(usize::MAX, self.context).await?;
+        let deadline = self.context.deadline;
+        let wait = deadline.since(query_context.env.clock.now());
+        let memory = self.service.watch_memory();
+        let mut reserved = memory.reserve(WatchShare::Reads, SCAN_BUFFER_BYTES, wait).await?;
+        let more = memory.fit_read(&mut merge, &reserved);
+        // This reads from every group, which determines the view.
+        merge.has_more(deadline).await.map_err(scan_error)?;
+        reserved.resize(merge.buffered_bytes().max(SCAN_BUFFER_BYTES));
+        drop(more);
+        if !self.service.query_context.is_current(self.namespace, merge.epoch(), deadline).await? {
+            // The namespace was looked up a moment ago and has been replaced: a repeated request
+            // finds the new one.
+            return Err(ErrorKind::NamespaceNotFound { name: self.namespace.name.clone() }.into());
+        }
+        let mut position = Position::at(merge.view());
+        let from = self.request.range.row_bounds(self.namespace.id).0;
+        position.initial = Some((scan.query(), from));
+        Ok((position, Some(merge), Some(reserved)))
+    }
+
+    /// Returns for each group the oldest position after which all changes are retained.
+    pub(super) async fn floors(&self, now: &Vector) -> Result<Vector, ServiceError> {
+        let query_context = &self.service.query_context;
+        let mut floors = Vector::new();
+        for (group, now) in now {
+            let query = self.changes_query(0);
+            let found =
+                read_changes(query_context.reader.as_ref(), *group, query, self.context.deadline)
+                    .await;
+            let floor = match found {
+                Ok(found) => found.floor,
+                Err(ReplicaReadError::Gone { floor, .. }) => floor.min(*now),
+                Err(error) => return Err(scan_error(error)),
+            };
+            floors.insert(*group, floor);
+        }
+        Ok(floors)
+    }
+
+    /// Succeeds if some replica has the next changes of each group; otherwise the error has a
+    /// cursor that continues after the gap.
+    pub(super) async fn check_history_kept(
+        &self,
+        registration: &WatchRegistration,
+        position: &Position,
+    ) -> Result<(), ServiceError> {
+        let query_context = &self.service.query_context;
+        let mut restart = position.clone();
+        let mut lost = None;
+        let (from, to) = self.request.range.row_bounds(self.namespace.id);
+        let missing = self.namespace.groups.iter().copied().filter(|group| {
+            let after = position.of_group(*group);
+            registration.hub.read(*group, after, &from, &to, 1).is_err()
+        });
+        let mut responses = futures_util::stream::iter(missing)
+            .map(|group| {
+                let query = self.changes_query(position.of_group(group));
+                let reader = query_context.reader.as_ref();
+                async move { read_changes(reader, group, query, self.context.deadline).await }
+            })
+            .buffer_unordered(SCAN_PARALLEL_MAX);
+        while let Some(found) = responses.next().await {
+            match found {
+                Ok(_) => {}
+                Err(error @ ReplicaReadError::Gone { group, floor, .. }) => {
+                    restart.reach(group, floor);
+                    lost = Some((group, error.to_string()));
+                }
+                Err(error) => return Err(scan_error(error)),
+            }
+        }
+        let Some((group, reason)) = lost else { return Ok(()) };
+        let restart = Some(restart.cursor(self.namespace).encode());
+        let kind = ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart };
+        Err(ServiceError::from(kind).with_group(group, None))
+    }
+
+    /// Returns a query that shows whether a replica has the changes after an index. Its range is
+    /// empty, so that the response has no rows.
+    fn changes_query(&self, after: u64) -> ChangesQuery {
+        let (from, _) = self.request.range.row_bounds(self.namespace.id);
+        ChangesQuery { after, to: from.clone(), from, bytes_max: 1, at_least: 0, wait_ms: 0 }
+    }
+}
+
+/// Returns the refusal of an initial state with [`Since::Start`].
+pub(super) fn initial_from_start() -> ServiceError {
+    let reason = "initial=1 starts with the current keys, not with the oldest changes";
+    ErrorKind::Invalid { reason: reason.into() }.into()
+}

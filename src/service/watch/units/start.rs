@@ -1,0 +1,209 @@
+//! Starts a watch in units: as an ordinary watch from the cursor of a causal cut.
+//!
+//! Promises: a new watch begins after the transactions that have no marks. A refusal names no cursor to restart from,
+//! which would be no cut.
+
+use std::sync::Arc;
+
+use tetrarch_model::mark::mark_rows;
+use tetrarch_placement::{Catalog, Feature};
+use tetrarch_storage::state::TimeIndex;
+
+use super::sequencer::Sequencer;
+use super::{Units, Windows};
+use crate::causal_cut::lineage::{Span, origin, raised, spans};
+use crate::cursor::{OpenUnit, UnitCursor, Vector, WatchCursor};
+use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::replica_read::{PageQuery, ReplicaQuery, read_page, scan_error};
+use crate::scan::Scan;
+use crate::watch::limits::{UNIT_START_ATTEMPTS, UNIT_START_MARGIN_MS};
+use crate::watch::start::{WatchStart, initial_from_start};
+use crate::watch::{Since, Watch, WatchRequest, scan_of};
+use crate::{Context, ErrorKind, ExpiredCursor, Service, ServiceError};
+
+impl Service {
+    pub(in crate::watch) async fn begin_unit_watch(
+        &self,
+        name: &str,
+        request: &WatchRequest,
+        context: &Context,
+    ) -> Result<Watch, ServiceError> {
+        self.require_format(Feature::Marks.min_format(), context).await?;
+        let mut attempts =
+            if matches!(request.since, Since::Cursor(_)) { 1 } else { UNIT_START_ATTEMPTS };
+        loop {
+            let namespace = self.groups_with_history(name, context).await?;
+            let start = WatchStart { service: self, namespace: &namespace, request, context };
+            let mut error = match Box::pin(start.in_units()).await {
+                Ok(watch) => return Ok(watch),
+                Err(error) => error,
+            };
+            let ErrorKind::CursorGone { expired, restart, .. } = &mut error.kind else {
+                return Err(error);
+            };
+            (*expired, *restart) = (ExpiredCursor::History, None);
+            attempts -= 1;
+            if attempts == 0 {
+                return Err(error);
+            }
+        }
+    }
+}
+
+impl WatchStart<'_> {
+    async fn in_units(&self) -> Result<Watch, ServiceError> {
+        let Self { service, namespace, request, context } = *self;
+        let (cursor, late) = if let Since::Cursor(text) = &request.since {
+            let cursor = UnitCursor::decode(text, namespace.scope())
+                .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
+            (cursor, None)
+        } else {
+            let from = Box::pin(self.first_indexes()).await?;
+            let cut = service.causal_cut(namespace, from, context).await?;
+            (self.first_cursor(&cut.at), Some(cut.late))
+        };
+        let since = Since::Cursor(cursor.watch.encode());
+        let plain = WatchRequest { since, initial: false, ..request.clone() };
+        let mut watch =
+            Box::pin(service.begin_watch(&namespace.name, plain, context.clone())).await?;
+        let late = match (late, cursor.watch.at.vector()) {
+            (None, Some(at)) if cursor.open.is_some_and(|open| open.head.is_none()) => {
+                Box::pin(service.cut_round(namespace, &at, context)).await?.late
+            }
+            (late, _) => late.unwrap_or_default(),
+        };
+        let catalog = service.query_context.catalog_at(0, context.deadline).await?;
+        let mut sequencer = Sequencer::new(cursor.open, late, &watch.position);
+        sequencer.set_groups(&catalog, &watch.namespace.groups);
+        watch.units = Some(Box::new(Units { sequencer, windows: Windows::default() }));
+        let (hub, notifier) = (&service.query_context.hub, Arc::clone(&watch.notifier));
+        hub.index.write().add_for_marks(watch.namespace.id, watch.registration.id, notifier);
+        watch.mark_all_groups();
+        Ok(watch)
+    }
+
+    fn first_cursor(&self, at: &Vector) -> UnitCursor {
+        let Self { service, namespace, request, .. } = *self;
+        let query_context = &*service.query_context;
+        let query = Scan { query_context, namespace, request: &scan_of(&request.range) }.query();
+        let initial = request.initial.then(|| (query, request.range.row_bounds(namespace.id).0));
+        UnitCursor {
+            watch: WatchCursor {
+                scope: namespace.scope(),
+                at: at.into(),
+                parts: Vec::new(),
+                initial,
+            },
+            open: request.initial.then_some(OpenUnit { head: None, done: None }),
+        }
+    }
+
+    /// Returns the indexes at or after which a new watch begins.
+    async fn first_indexes(&self) -> Result<Vector, ServiceError> {
+        let Self { service, namespace, request, context } = *self;
+        if request.since == Since::Start {
+            return if request.initial { Err(initial_from_start()) } else { self.oldest().await };
+        }
+        let queries = &*service.query_context;
+        let catalog = queries.catalog_at(namespace.epoch, context.deadline).await?;
+        if !catalog.allows(Feature::Marks) || catalog.history_start_ms(namespace.id).is_none() {
+            // The start is dated when the last transaction without marks has ended.
+            Box::pin(service.history_of(&namespace.name, context)).await?;
+        }
+        let now = service.indexes(&namespace.groups, context).await?;
+        if let Some((group, index)) = now.first_key_value() {
+            // This node may not know yet that the namespace was deleted.
+            let query = ReplicaQuery::Page(PageQuery::of_keys(mark_rows(namespace.id), *index));
+            let page = read_page(&*queries.reader, *group, query, context.deadline).await;
+            let epoch = page.map_err(scan_error)?.epoch;
+            if !queries.is_current(namespace, epoch, context.deadline).await? {
+                return Err(ErrorKind::NamespaceNotFound { name: namespace.name.clone() }.into());
+            }
+        }
+        Ok(now)
+    }
+
+    /// Returns the oldest indexes after which all changes are retained, and all transactions have marks.
+    async fn oldest(&self) -> Result<Vector, ServiceError> {
+        let Self { service, namespace, context, .. } = *self;
+        let (_, catalog, _) = Box::pin(service.history_of(&namespace.name, context)).await?;
+        let now = service.indexes(&namespace.groups, context).await?;
+        let earliest = namespace.earlier_groups(&catalog).last();
+        let groups = earliest.unwrap_or_else(|| namespace.groups.clone());
+        if namespace.slot.is_some() {
+            let unbounded: Vector = groups.into_iter().map(|group| (group, u64::MAX)).collect();
+            return self.floors(&unbounded).await;
+        }
+        let first: Vector = groups.into_iter().map(|group| (group, 0)).collect();
+        let all = spans(&catalog, &first, &now)?;
+        let ends: Vector = all.iter().map(|span| (span.group, span.up_to)).collect();
+        let mut floors = self.floors(&ends).await?;
+        for span in &all {
+            if floors.get(&span.group) <= Some(&span.after) {
+                floors.remove(&span.group);
+            }
+        }
+        let retained = raised(&catalog, &first, &floors);
+        let before = self.before_history(&catalog, spans(&catalog, &retained, &now)?).await?;
+        Ok(raised(&catalog, &retained, &before))
+    }
+
+    /// Returns the last entry of each span that precedes the start of the history.
+    async fn before_history(
+        &self,
+        catalog: &Catalog,
+        all: Vec<Span>,
+    ) -> Result<Vector, ServiceError> {
+        let mut before = Vector::new();
+        let Some(start_ms) = catalog.history_start_ms(self.namespace.id) else {
+            return Err(
+                ErrorKind::Unavailable { reason: "the history is just beginning".into() }.into()
+            );
+        };
+        if start_ms == 0 {
+            return Ok(before);
+        }
+        // A namespace from before catalog format 4 has transactions that only their times reveal.
+        let has_unmarked = !catalog.has_own_members(self.namespace.id);
+        let at_ms = start_ms.saturating_add(if has_unmarked { UNIT_START_MARGIN_MS } else { 0 });
+        // The first resharding after that time. Its children, and those of later ones, have nothing older.
+        let mut later_operation = u64::MAX;
+        for span in all {
+            if origin(catalog, span.group).is_some_and(|past| past.id >= later_operation) {
+                continue;
+            }
+            let found = self.first_after(span, at_ms).await?;
+            if has_unmarked && found.oldest_ms.is_some_and(|oldest_ms| oldest_ms <= start_ms) {
+                let reason =
+                    "the clocks of the nodes have differed too much to tell where the history \
+                              of whole transactions begins: watch with initial=1"
+                        .to_owned();
+                let expired = ExpiredCursor::History;
+                return Err(ErrorKind::CursorGone { expired, reason, restart: None }.into());
+            }
+            let mut lineage = catalog.resharding.lineage.iter();
+            let retiring = lineage.find(|past| past.parents.contains_key(&span.group));
+            if let Some(past) = retiring.filter(|_| found.first_later.is_some()) {
+                later_operation = later_operation.min(past.id);
+            }
+            let last = found.first_later.map_or(span.up_to, |first| span.up_to.min(first - 1));
+            before.extend((last > span.after).then_some((span.group, last)));
+        }
+        Ok(before)
+    }
+
+    /// Finds the first entry of a group after a time, or after that of its expired changes.
+    async fn first_after(&self, span: Span, mut at_ms: u64) -> Result<TimeIndex, ServiceError> {
+        let Self { service, namespace, context, .. } = *self;
+        loop {
+            match service.index_at(namespace.id, (span.group, span.up_to), at_ms, context).await {
+                Err(ServiceError { kind: ErrorKind::BeforeHistory { earliest_ms }, .. })
+                    if earliest_ms > at_ms =>
+                {
+                    at_ms = earliest_ms;
+                }
+                found => return found,
+            }
+        }
+    }
+}
