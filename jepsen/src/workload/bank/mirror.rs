@@ -155,9 +155,6 @@ impl Follower<'_> {
             page.get("events").and_then(Json::as_array).map(Vec::as_slice).unwrap_or_default();
         for event in events.iter().take(events.len().saturating_sub(dropped).max(1)) {
             if let Some(reason) = text(event, "reason") {
-                if reason == "history_trimmed" {
-                    self.mirror = Mirror::default();
-                }
                 return Err(reason.to_owned());
             }
             has_changed |= event.get("key").is_some();
