@@ -215,7 +215,7 @@ pub fn apply(
         Command::Settle(asked) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = transaction::settle(&mut batch, asked)?;
-            Ok(batch.finish(reply))
+            with_ttls(batch.finish(reply), view)
         }
         Command::Inherited(change) => inherited::apply(view, change),
         Command::HistoryGap => Ok(load::note_gap(index)),
@@ -317,7 +317,13 @@ fn apply_request(
     if request.idempotency_key.is_some() && is_result && !reply.is_over_quota() {
         records::retain(&mut batch, command, &reply)?;
     }
-    Ok(with_time(batch.finish(reply), command))
+    with_ttls(with_time(batch.finish(reply), command), view)
+}
+
+/// Records the deadlines of the TTLs that an entry has removed.
+fn with_ttls(mut outcome: Outcome, view: &dyn View) -> Result<Outcome, ApplyError> {
+    super::ttl_mark::add(view, &mut outcome.effects)?;
+    Ok(outcome)
 }
 
 /// Records the time of the removals of a command, if it is one of catalog format 4.

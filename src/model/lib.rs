@@ -38,6 +38,7 @@ pub mod rows;
 pub mod sealed_text;
 pub mod transaction;
 pub mod ttl_index;
+pub mod ttl_mark;
 pub mod txn_outcome;
 pub mod usage;
 pub mod zone;
