@@ -133,6 +133,8 @@ pub enum Bug {
     SnapshotUnvalidated,
     /// A cut may lie between the decision of a transaction and its end.
     CutAcceptsIntents,
+    /// A rollback takes each group back by its own times, without regard to transactions.
+    RollbackSkipsCut,
     /// A full disk refuses the renewal of a lease.
     RenewalNeedsRoom,
     /// The TTL index counts each TTL from the start of the lease clock.

@@ -236,8 +236,17 @@ pub(super) fn seal(version: u8, cursor: &impl Serialize) -> String {
 }
 
 pub(super) fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
+    open_within(version, text, CURSOR_TEXT_BYTES_MAX)
+}
+
+/// Parses a cursor of a kind that has its own limit.
+pub(super) fn open_within<T: DeserializeOwned>(
+    version: u8,
+    text: &str,
+    text_bytes_max: usize,
+) -> Result<T, CursorError> {
     let wrong = |why| CursorError { why };
-    let (found, content) = sealed_text::open(text, CURSOR_TEXT_BYTES_MAX).map_err(wrong)?;
+    let (found, content) = sealed_text::open(text, text_bytes_max).map_err(wrong)?;
     if found != version {
         return Err(wrong("it is from another kind or release"));
     }

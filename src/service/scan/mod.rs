@@ -225,7 +225,7 @@ impl Service {
     }
 
     /// Reserves the memory of a scan; waits for at most half of the remaining time.
-    async fn reserve_for_scan(
+    pub(crate) async fn reserve_for_scan(
         &self,
         bytes: usize,
         context: &Context,

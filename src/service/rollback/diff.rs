@@ -1,0 +1,326 @@
+//! Compares the two states of a plan, key by key.
+//!
+//! Promises: a key with its earlier value, content type and kind of expiry is no change, so a second rollback to the
+//! same time finds only what the first has left. Each step compares at least one key.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+
+use tetrarch_model::{GroupId, KeyExpiry, Row, WriteOp, split_data_key};
+use tetrarch_storage::state::Change;
+
+use super::cursor::{Cursor, Plan, Target, gone, invalid};
+use super::expiry::Expiries;
+use super::limits::{
+    ROLLBACK_LATE_BYTES_MAX, ROLLBACK_READ_BYTES, ROLLBACK_SCAN_BYTES, ROLLBACK_STEP_BYTES,
+};
+use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep};
+use crate::causal_cut::SlotOwners;
+use crate::cursor::Vector;
+use crate::limits::{BATCH_PORTION, TXN_BYTES_MAX};
+use crate::memory::Reservation;
+use crate::replica_read::{ChangesQuery, RowFields, read_changes, scan_error};
+use crate::scan::item;
+use crate::scan::merge::{MergePlan, MergeScan, ScanStart};
+use crate::{EntityTag, ErrorCode, ErrorKind, Item, KeyRange, ServiceError, Session, internal};
+
+/// A row with the group that its ETag names.
+type TaggedRow = (Row, GroupId);
+
+/// The rows of one view, in order.
+struct Rows<'a> {
+    rollback: Rollback<'a>,
+    merge: MergeScan,
+    queue: VecDeque<(Bytes, TaggedRow)>,
+}
+
+impl<'a> Rows<'a> {
+    fn new(rollback: Rollback<'a>, mut view: Vector, range: &KeyRange) -> Self {
+        // A parent refuses views from its seal on. The seal changes no key.
+        for (group, index) in &mut view {
+            if let Some((_, seal)) = rollback.catalog.retired(*group) {
+                *index = seal.saturating_sub(1).min(*index);
+            }
+        }
+        let (from, to) = range.row_bounds(rollback.namespace.id);
+        let (fields, hint) = (RowFields::Rows, BATCH_PORTION);
+        let plan =
+            MergePlan { from, to, reverse: false, fields, grouping: None, views: true, hint };
+        let reader = Arc::clone(&rollback.service.query_context.reader);
+        let mut merge = MergeScan::new(reader, plan, ScanStart::View(view));
+        merge.fit_into(ROLLBACK_SCAN_BYTES, ROLLBACK_READ_BYTES);
+        Self { rollback, merge, queue: VecDeque::new() }
+    }
+
+    /// Returns the next key without taking it.
+    async fn peek(&mut self) -> Result<Option<Bytes>, ServiceError> {
+        if self.queue.is_empty() {
+            let Rollback { service, namespace, context, .. } = self.rollback;
+            let taken = self.merge.take(BATCH_PORTION, ROLLBACK_READ_BYTES, context.deadline);
+            let taken = taken.boxed().await.map_err(scan_error)?;
+            let epoch = self.merge.epoch();
+            if !service.query_context.is_current(namespace, epoch, context.deadline).await? {
+                return Err(gone("the namespace was replaced"));
+            }
+            for merged in taken {
+                let source = merged.group;
+                let Item::Key { key, group, row: Some(row) } = item(merged, namespace.tags)? else {
+                    return Err(internal(source, "a scan found a key without its row"));
+                };
+                self.queue.push_back((key, (row, group)));
+            }
+        }
+        Ok(self.queue.front().map(|(key, _)| key.clone()))
+    }
+
+    /// Takes the row that [`Self::peek`] has found, if it has this key.
+    fn take(&mut self, key: &Bytes) -> Option<TaggedRow> {
+        self.queue.front().filter(|(first, _)| first == key)?;
+        self.queue.pop_front().map(|(_, row)| row)
+    }
+}
+
+/// The comparison of one step.
+struct Diff<'a> {
+    rollback: Rollback<'a>,
+    plan: &'a Plan,
+    /// The keys whose earlier state is not in the view, each with the entry that has it.
+    late: BTreeMap<Bytes, (GroupId, u64)>,
+    expiries: Expiries,
+    changes: Vec<RollbackChange>,
+    bytes: usize,
+}
+
+impl Rollback<'_> {
+    /// Compares the next keys, and decides whether to write them now.
+    pub(super) async fn step(
+        &self,
+        cursor: Cursor,
+        memory: Reservation,
+    ) -> Result<RollbackStep, ServiceError> {
+        let Cursor { plan, edge, deferred } = cursor;
+        let earlier = deferred.as_ref().map(|it| it.keys.clone()).unwrap_or_default();
+        let mut diff = Diff {
+            rollback: *self,
+            plan: &plan,
+            late: self.late_keys(&plan.target).boxed().await?,
+            expiries: Expiries::default(),
+            changes: Vec::new(),
+            bytes: 0,
+        };
+        let edge = match (self.keys, &plan.target) {
+            (RollbackKeys::Prefix(prefix), Target::Cut(cut)) => {
+                let rest = KeyRange::new(prefix, &edge, None);
+                diff.add_range(&cut.view, &rest, BATCH_PORTION - earlier.len()).boxed().await?
+            }
+            (RollbackKeys::Prefix(_), _) => return Err(invalid("it belongs to one key")),
+            (RollbackKeys::Key(key), _) => {
+                diff.add_key(key).boxed().await?;
+                None
+            }
+        };
+        let deferred = deferred.and_then(|it| it.with(&diff.changes));
+        let is_atomic = if deferred.is_some() && edge.is_some() {
+            diff.changes.retain(|change| !change.is_planned());
+            None
+        } else {
+            diff.add_deferred(&earlier).boxed().await?;
+            Some(deferred.is_some())
+        };
+        let changes = diff.changes;
+        Ok(RollbackStep {
+            changes,
+            is_atomic,
+            start: Cursor::start(plan.clone()).encode(),
+            next: edge.map(|edge| Cursor { plan: plan.clone(), edge, deferred }.encode()),
+            seen: Session::default(),
+            memory,
+            plan: plan.clone(),
+        })
+    }
+
+    async fn late_keys(
+        &self,
+        target: &Target,
+    ) -> Result<BTreeMap<Bytes, (GroupId, u64)>, ServiceError> {
+        let (mut keys, mut bytes) = (BTreeMap::new(), 0);
+        let Target::Cut(cut) = target else { return Ok(keys) };
+        let range = self.keys.range();
+        for (group, index) in &cut.late {
+            for change in self.entry(*group, *index, &range).await? {
+                if let Some((_, key)) = split_data_key(&change.key).filter(|_| !change.is_mark()) {
+                    bytes += key.len() + size_of::<(Bytes, GroupId, u64)>();
+                    keys.insert(Bytes::copy_from_slice(key), (*group, *index));
+                }
+            }
+            if bytes > ROLLBACK_LATE_BYTES_MAX {
+                let reason = "too many transactions were unfinished at that time: choose another time, or a longer \
+                              prefix";
+                let reason = reason.to_owned();
+                return Err(ErrorKind::Rejected { code: ErrorCode::Refused, reason }.into());
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Returns the changes of one log entry within a range.
+    pub(super) async fn entry(
+        &self,
+        group: GroupId,
+        index: u64,
+        range: &KeyRange,
+    ) -> Result<Vec<Change>, ServiceError> {
+        self.check_deadline()?;
+        let ((from, to), after) = (range.row_bounds(self.namespace.id), index.saturating_sub(1));
+        let query = ChangesQuery { after, from, to, bytes_max: 1, at_least: index, wait_ms: 0 };
+        let reader = self.service.query_context.reader.as_ref();
+        let found = read_changes(reader, group, query, self.context.deadline).await;
+        let mut found = found.map_err(scan_error)?;
+        if found.upto < index {
+            let reason = format!("the replica of group {group} has not sent entry {index}");
+            return Err(ErrorKind::Unavailable { reason }.into());
+        }
+        found.changes.retain(|change| change.index == index);
+        Ok(found.changes)
+    }
+
+    /// Fails after the deadline, which reads of a local replica do not notice.
+    pub(super) fn check_deadline(&self) -> Result<(), ServiceError> {
+        if self.service.env().clock.now() < self.context.deadline {
+            return Ok(());
+        }
+        let reason = "the history was not read in time: retry with a longer timeout".to_owned();
+        Err(ErrorKind::Unavailable { reason }.into())
+    }
+
+    /// Returns the group of a view that has a key, with its index.
+    pub(super) fn owner(&self, view: &Vector, key: &[u8]) -> Result<(GroupId, u64), ServiceError> {
+        let groups: Vec<GroupId> = view.keys().copied().collect();
+        let group = SlotOwners::of(self.catalog, &groups).group(self.namespace.tags.slot(key));
+        let owner = group.and_then(|group| Some((group, *view.get(&group)?)));
+        owner.ok_or_else(|| gone("the groups of the namespace have changed"))
+    }
+
+    async fn row_in(&self, view: &Vector, key: &Bytes) -> Result<Option<TaggedRow>, ServiceError> {
+        let view = Vector::from([self.owner(view, key)?]);
+        let mut rows = Rows::new(*self, view, &KeyRange::of_key(key));
+        rows.peek().await?;
+        Ok(rows.take(key))
+    }
+}
+
+impl Diff<'_> {
+    /// Compares keys until the step is full or half of its time is over. Returns the next key, if there is one.
+    async fn add_range(
+        &mut self,
+        view: &Vector,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<Option<Bytes>, ServiceError> {
+        let rollback = self.rollback;
+        let clock = &rollback.service.env().clock;
+        let until = clock.now() + rollback.context.deadline.since(clock.now()) / 2;
+        let mut old = Rows::new(rollback, view.clone(), range);
+        let mut now = Rows::new(rollback, self.plan.now.clone(), range);
+        let mut late: VecDeque<Bytes> =
+            self.late.keys().filter(|key| range.contains(key)).cloned().collect();
+        let mut is_full = false;
+        loop {
+            let heads = [old.peek().await?, now.peek().await?, late.front().cloned()];
+            let key = match heads.into_iter().flatten().min() {
+                Some(key) if !is_full => key,
+                next => return Ok(next),
+            };
+            if late.front() == Some(&key) {
+                late.pop_front();
+            }
+            self.add(&key, old.take(&key).map(|(row, _)| row), now.take(&key)).await?;
+            is_full = self.changes.len() >= limit
+                || self.bytes >= ROLLBACK_STEP_BYTES
+                || clock.now() >= until;
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    /// Compares the keys again that earlier steps have left unwritten.
+    async fn add_deferred(&mut self, keys: &[Bytes]) -> Result<(), ServiceError> {
+        let (later, bytes_max) = (self.changes.len(), self.bytes + TXN_BYTES_MAX);
+        for key in keys {
+            if self.bytes > bytes_max {
+                return Err(invalid("its keys do not fit into a transaction"));
+            }
+            self.add_key(key).boxed().await?;
+        }
+        self.changes.rotate_left(later);
+        Ok(())
+    }
+
+    async fn add_key(&mut self, key: &Bytes) -> Result<(), ServiceError> {
+        let (rollback, plan) = (self.rollback, self.plan);
+        let old = match &plan.target {
+            Target::Key(at) => {
+                let (name, context) = (&rollback.namespace.name, rollback.context.clone());
+                rollback.service.get_version(name, key.clone(), *at, context).boxed().await?.0
+            }
+            Target::Cut(cut) => rollback.row_in(&cut.view, key).await?.map(|(row, _)| row),
+        };
+        let now = rollback.row_in(&plan.now, key).await?;
+        self.add(key, old, now).await
+    }
+
+    /// Adds the change of a key, if it needs one.
+    async fn add(
+        &mut self,
+        key: &Bytes,
+        mut old: Option<Row>,
+        now: Option<TaggedRow>,
+    ) -> Result<(), ServiceError> {
+        if let Some((group, index)) = self.late.get(key).copied() {
+            let change = self.rollback.entry(group, index, &KeyRange::of_key(key)).await?.pop();
+            let change = change.ok_or_else(|| internal(group, "an entry has lost a change"))?;
+            let row = change.after.as_ref().map(Row::decode).transpose();
+            old = row.map_err(|error| internal(group, &error.to_string()))?;
+        }
+        let tag = now.as_ref().map(|(row, group)| EntityTag { group: *group, at: row.write_index });
+        let write = match old {
+            Some(old) => self.put(key, old, now.map(|(row, _)| row)).await?,
+            None => tag.map(|_| (WriteOp::Delete, RollbackStatus::Planned)),
+        };
+        if let Some((op, status)) = write {
+            let change = RollbackChange { key: Bytes::copy_from_slice(key), tag, op, status };
+            self.bytes += change.bytes();
+            self.changes.push(change);
+        }
+        Ok(())
+    }
+
+    /// Returns the write that restores a row, unless the present one is as good.
+    async fn put(
+        &mut self,
+        key: &Bytes,
+        old: Row,
+        now: Option<Row>,
+    ) -> Result<Option<(WriteOp, RollbackStatus)>, ServiceError> {
+        let held = now.as_ref().and_then(|row| row.lease);
+        let is_equal =
+            now.is_some_and(|row| row.value == old.value && row.content_type == old.content_type);
+        let expiry = match old.lease {
+            lease if is_equal && lease == held => return Ok(None),
+            None => Some(KeyExpiry::None),
+            Some(id) if !id.is_own() => self.expiries.lease(&self.rollback, id).boxed().await?,
+            Some(_) if held.is_some_and(|id| id.is_own()) => Some(KeyExpiry::Keep),
+            Some(_) => self.expiries.ttl(&self.rollback, self.plan, key).boxed().await?,
+        };
+        let status = match expiry {
+            None | Some(KeyExpiry::Keep) if is_equal => return Ok(None),
+            None if !self.plan.options.keep_expired => RollbackStatus::Expired,
+            _ => RollbackStatus::Planned,
+        };
+        // A copy, because the value may share its memory with a whole page.
+        let (value, content_type) = (Bytes::copy_from_slice(&old.value), old.content_type);
+        Ok(Some((WriteOp::Put { value, content_type, expiry: expiry.unwrap_or_default() }, status)))
+    }
+}

@@ -1,0 +1,211 @@
+//! Writes the changes of a step.
+//!
+//! Promises: each write has the condition that its key is as in the plan. A key that has its earlier state counts as
+//! done, so a step may be repeated after an unknown outcome. The deadline is [strict](crate::strict_deadline).
+
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+
+use tetrarch_model::{KeyExpiry, Row, WriteOp};
+
+use super::cursor::{Plan, gone};
+use super::limits::ROLLBACK_READS_PARALLEL_MAX;
+use super::{RollbackChange, RollbackStatus, RollbackStep};
+use crate::scan::delete::error_to_report;
+use crate::{
+    BatchOp, Condition, Context, ErrorCode, ErrorKind, KeyRequest, KeyStep, ReadMode, Service,
+    ServiceError, Session, Step, TxnRequest,
+};
+
+impl RollbackChange {
+    fn step(&self) -> KeyStep {
+        let precondition = self.tag.map_or(Condition::Missing, |tag| Condition::Any(vec![tag]));
+        let request = KeyRequest { precondition, ..self.op.clone().into() };
+        KeyStep { key: self.key.clone(), step: Step::Write(request) }
+    }
+
+    /// Returns the status of the change if its key has this row.
+    fn status_at(&self, row: Option<&Row>) -> RollbackStatus {
+        if row.map(|row| row.write_index) == self.tag.map(|tag| tag.at) {
+            return RollbackStatus::Planned;
+        }
+        let is_done = match (&self.op, row) {
+            (WriteOp::Put { value, content_type, expiry }, Some(row)) => {
+                let has_expiry = match expiry {
+                    KeyExpiry::None => row.lease.is_none(),
+                    KeyExpiry::Lease(id) => row.lease == Some(*id),
+                    _ => row.lease.is_some_and(|id| id.is_own()),
+                };
+                has_expiry && row.value == *value && row.content_type == *content_type
+            }
+            (op, row) => *op == WriteOp::Delete && row.is_none(),
+        };
+        if is_done { RollbackStatus::Done } else { RollbackStatus::Conflict }
+    }
+}
+
+impl RollbackStep {
+    fn planned(&mut self) -> impl Iterator<Item = &mut RollbackChange> {
+        self.changes.iter_mut().filter(|change| change.is_planned())
+    }
+
+    fn first_with(&self, status: RollbackStatus) -> Option<&RollbackChange> {
+        self.changes.iter().find(|change| change.status == status)
+    }
+}
+
+impl Service {
+    /// Writes the planned changes of a step, and sets their status.
+    ///
+    /// # Errors
+    ///
+    /// `precondition_failed` for a conflict of an atomic rollback. [`ServiceError::outcome`] shows whether this call
+    /// has written anything.
+    pub async fn apply_rollback(
+        &self,
+        name: &str,
+        step: &mut RollbackStep,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let writes: Vec<KeyStep> = step.planned().map(|change| change.step()).collect();
+        if writes.is_empty() {
+            return Ok(());
+        }
+        let context = self.coordinator.with_strict_deadline(context)?;
+        let context = Context { idempotency_key: None, ..context };
+        self.wait_for_undo_time(&step.plan, &context).await?;
+        let routes = self.coordinator.linearizable_routing_table(name, &context).await?;
+        if routes.writable(name)?.id != step.plan.scope.namespace {
+            return Err(gone("the namespace was replaced"));
+        }
+        let is_atomic = step.is_atomic == Some(true);
+        // The longest value with its key is too long for a transaction.
+        let mut result = match is_atomic && writes.len() > 1 {
+            true => self.roll_back_at_once(name, step, writes, &context).boxed().await,
+            false => self.roll_back_each(name, step, writes, &context).boxed().await,
+        };
+        let has_written = step.first_with(RollbackStatus::Done).is_some();
+        if result.is_ok() {
+            result = self.read_unwritten(name, step, &context).boxed().await;
+        }
+        result.map_err(|error| if has_written { partly_written(error) } else { error })?;
+        if is_atomic {
+            return check_all_done(step);
+        }
+        // Such a key was created and deleted again.
+        step.planned().for_each(|change| change.status = RollbackStatus::Conflict);
+        Ok(())
+    }
+
+    /// Waits until this node dates writes after the plan, so that a rollback to that time undoes all of them.
+    async fn wait_for_undo_time(&self, plan: &Plan, context: &Context) -> Result<(), ServiceError> {
+        let clock = &self.env().clock;
+        while let Some(behind_ms) = plan.undo_at_ms.checked_sub(clock.wall_ms()) {
+            let wait = Duration::from_millis(behind_ms.saturating_add(1));
+            if wait <= context.deadline.since(clock.now()) / 2 {
+                tokio::time::sleep(wait).await;
+            } else if plan.options.ignore_clocks {
+                break;
+            } else {
+                let reason = format!(
+                    "the clock of this node is {behind_ms} ms behind the time at which the rollback was planned: \
+                     retry at another node, or start the rollback again"
+                );
+                return Err(ErrorKind::Unavailable { reason }.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a transaction. If a condition fails, all changes stay planned.
+    async fn roll_back_at_once(
+        &self,
+        name: &str,
+        step: &mut RollbackStep,
+        then: Vec<KeyStep>,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let request = TxnRequest { then, ..TxnRequest::default() };
+        match self.txn(name, request, context.clone()).boxed().await {
+            Ok(done) => {
+                step.seen = done.seen.unwrap_or_default();
+                step.seen.note(done.group, done.index);
+                step.planned().for_each(|change| change.status = RollbackStatus::Done);
+                Ok(())
+            }
+            Err(ServiceError { kind: ErrorKind::PreconditionFailed { .. }, .. }) => Ok(()),
+            Err(error) => Err(ServiceError { op: None, ..error }),
+        }
+    }
+
+    /// Writes a batch. A change whose condition fails stays planned.
+    async fn roll_back_each(
+        &self,
+        name: &str,
+        step: &mut RollbackStep,
+        writes: Vec<KeyStep>,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let ops = (0..).zip(writes).map(|(number, write)| BatchOp::new(number, write)).collect();
+        let results = self.batch(name).run(ops, context.clone()).await;
+        let (mut seen, mut errors) = (Session::default(), Vec::new());
+        for (change, result) in step.planned().zip(results) {
+            match result {
+                Ok(done) => {
+                    seen.note(done.group, done.index);
+                    change.status = RollbackStatus::Done;
+                }
+                Err(ServiceError { kind: ErrorKind::PreconditionFailed { .. }, .. }) => {}
+                Err(ServiceError { kind: ErrorKind::NoLease { .. }, .. }) => {
+                    change.status = RollbackStatus::Expired;
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+        step.seen = seen;
+        error_to_report(errors).map_or(Ok(()), Err)
+    }
+
+    /// Finds out which of the changes that are still planned an earlier try has made, and which have a conflict.
+    async fn read_unwritten(
+        &self,
+        name: &str,
+        step: &mut RollbackStep,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        let mut reads = Vec::new();
+        for change in step.planned() {
+            reads.push(async move {
+                let read = self
+                    .get(name, change.key.clone(), ReadMode::Linearizable, context.clone())
+                    .boxed();
+                let read = read.await?;
+                change.status = change.status_at(read.row.as_ref());
+                Ok::<_, ServiceError>((read.group, read.index))
+            });
+        }
+        let seen: Vec<_> =
+            stream::iter(reads).buffer_unordered(ROLLBACK_READS_PARALLEL_MAX).try_collect().await?;
+        seen.into_iter().for_each(|(group, index)| step.seen.note(group, index));
+        Ok(())
+    }
+}
+
+/// Fails unless an atomic step is complete, and names a key that has changed.
+fn check_all_done(step: &RollbackStep) -> Result<(), ServiceError> {
+    let unwritten = step.first_with(RollbackStatus::Planned);
+    // If there is no conflict, another client has given some keys their earlier state.
+    let changed = unwritten.map(|first| step.first_with(RollbackStatus::Done).unwrap_or(first));
+    let Some(change) = step.first_with(RollbackStatus::Conflict).or(changed) else { return Ok(()) };
+    let reason = format!(
+        "the key {:?} has changed since the rollback was planned: check it, and start the rollback again",
+        String::from_utf8_lossy(&change.key)
+    );
+    Err(ErrorKind::Rejected { code: ErrorCode::PreconditionFailed, reason }.into())
+}
+
+fn partly_written(error: ServiceError) -> ServiceError {
+    let reason = format!("some keys are rolled back, then the request failed: {error}; retry it");
+    ServiceError { kind: ErrorKind::OutcomeUnknown { reason }, ..error }
+}
