@@ -305,13 +305,17 @@ fn confirm(count: u64, prefix: &[u8], ns: &str) -> Result<(), CommandError> {
             "{which} would be deleted; give --yes to confirm"
         )));
     }
-    print::note(format!("this deletes {which}; type yes to continue:"));
-    let mut typed = String::new();
-    let read = std::io::stdin().read_line(&mut typed);
-    if read.is_ok() && matches!(typed.trim(), "yes" | "y") {
+    if is_confirmed(&format!("this deletes {which}")) {
         return Ok(());
     }
     Err(CommandError::failed("not confirmed; nothing was deleted"))
+}
+
+/// Says what is about to happen, and returns whether the user types yes.
+pub(super) fn is_confirmed(what: &str) -> bool {
+    print::note(format!("{what}; type yes to continue:"));
+    let mut typed = String::new();
+    std::io::stdin().read_line(&mut typed).is_ok() && matches!(typed.trim(), "yes" | "y")
 }
 
 pub(super) async fn delete(args: DeleteArgs, env: &Env) -> Result<(), CommandError> {

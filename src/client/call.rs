@@ -114,6 +114,8 @@ pub(super) struct Call<'a> {
     pub(super) optional_key: Option<String>,
     /// Whether a try under `optional_key` has had no response, so that a node may still execute it.
     pub(super) has_open_try: bool,
+    /// Whether the refusal of a try says nothing about the earlier ones.
+    pub(super) is_each_try_separate: bool,
     /// The first endpoint at which a try may have taken effect.
     pub(super) tried_at: Option<String>,
 }
@@ -152,6 +154,7 @@ impl<'a> Call<'a> {
             needs_probe: false,
             optional_key: None,
             has_open_try: false,
+            is_each_try_separate: false,
             tried_at: None,
         }
     }

@@ -237,7 +237,8 @@ impl Client {
         let leader = leader.filter(|_| first && !inner.options.pinned);
         state.hint = leader.or_else(|| state.hint.take());
         state.avoid = Some(endpoint.to_owned());
-        state.is_from_check = call.optional_key.is_some() && answer.header(KV_GROUP).is_none();
+        state.is_from_check = call.is_each_try_separate
+            || (call.optional_key.is_some() && answer.header(KV_GROUP).is_none());
         ClientError::of(answer, call.method == Method::HEAD)
     }
 

@@ -49,7 +49,7 @@ impl Class {
         match entry.path.rsplit('/').next() {
             Some("rows" | "trace") => Self::Admin,
             Some("keys") if need == Need::Cluster => Self::Transfer,
-            Some("changes" | "export" | "import") => Self::Transfer,
+            Some("changes" | "export" | "import" | "rollback") => Self::Transfer,
             _ if Need::is_admin(need) && !request.method().is_safe() => Self::Admin,
             _ => Self::Other,
         }

@@ -1,0 +1,64 @@
+//! Bodies of rollbacks.
+
+use serde::{Deserialize, Serialize};
+use serde_with::skip_serializing_none;
+
+/// A step of a rollback: exactly one of `at`, `version` and `cursor`.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RollbackBody {
+    /// The time to go back to: RFC 3339, or an age such as `10m`.
+    pub at: Option<String>,
+    /// For one key: the `id` of a version in its history.
+    pub version: Option<u64>,
+    /// The `start` or `next` of an earlier step.
+    pub cursor: Option<String>,
+    /// Lists the changes without writing them. It holds for this step only.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// Restores keys whose TTL or lease has expired, as permanent keys. A cursor keeps the choice of its plan.
+    #[serde(default)]
+    pub keep_expired: bool,
+    /// Goes on although clocks disagree. A cursor keeps the choice of its plan.
+    #[serde(default)]
+    pub ignore_clocks: bool,
+}
+
+/// The result of one step of a rollback.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RollbackStep {
+    /// The time to which the keys go back (RFC 3339); missing for a version.
+    pub at: Option<String>,
+    /// For a prefix: the lowest time that an undone change may have.
+    pub undoes_from: Option<String>,
+    /// The time to which a second rollback must go to undo this one.
+    pub undo_at: String,
+    /// Whether the whole rollback is one atomic write; missing while that is open, and nothing is written.
+    pub atomic: Option<bool>,
+    /// The cursor of the same plan from its first key.
+    pub start: String,
+    /// The cursor of the next step; missing after the last one.
+    pub next: Option<String>,
+    /// The changes of this step. There may be none although more steps follow.
+    pub changes: Vec<RollbackChange>,
+}
+
+/// A key that differs from its earlier state.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RollbackChange {
+    /// The key, if it is UTF-8.
+    pub key: Option<String>,
+    /// The key in base64url, if it is not UTF-8.
+    pub key64: Option<String>,
+    /// `create`, `update` or `delete`.
+    pub action: String,
+    /// `planned` in a dry run, or `done`. Not written: `conflict` if the key has changed since the plan, `expired` if
+    /// its TTL or lease has.
+    pub status: String,
+}
