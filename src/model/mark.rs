@@ -35,6 +35,8 @@ pub enum TxnMark {
         at_ms: u64,
         /// The intents that remain to be finished. Those of a batch at its home have the index of this entry.
         parts: Vec<MarkedPart>,
+        /// See [`TxnMark::open_from`].
+        open_from: u64,
     },
     /// A group has applied its part, which may have changed nothing.
     Finished {
@@ -48,6 +50,8 @@ pub enum TxnMark {
         decided_at: Option<u64>,
         /// Whether the history has the changes of the part.
         is_recorded: bool,
+        /// See [`TxnMark::open_from`].
+        open_from: u64,
     },
 }
 
@@ -81,6 +85,12 @@ impl TxnMark {
     pub const fn at_ms(&self) -> u64 {
         let (Self::Decided { at_ms, .. } | Self::Finished { at_ms, .. }) = self;
         *at_ms
+    }
+
+    /// Returns the index of the namespace's oldest intent in the group after the entry, or else that of the entry.
+    pub const fn open_from(&self) -> u64 {
+        let (Self::Decided { open_from, .. } | Self::Finished { open_from, .. }) = self;
+        *open_from
     }
 }
 

@@ -259,7 +259,7 @@ pub(super) fn commit(
         results.clear();
     } else {
         let (id, coordinator, intents) = (part.id, part.coordinator, intents.clone());
-        marks::decided(batch, space, &intents);
+        marks::decided(batch, space, &intents)?;
         let outcome = Committed { succeeded, decided_at: marks::decided_at(batch, space) };
         let decision = Decision { id, coordinator, outcome, intents };
         batch.metadata.decisions.get_mut(batch.view)?.push(decision);
@@ -317,7 +317,7 @@ pub(super) fn settle(batch: &mut EntryWriteBatch<'_>, asked: &Settle) -> Result<
                 return Ok(Reply::TxnStatus(TxnStatus::Absent));
             };
             let reply = finish(batch, &found.command, outcome.succeeded)?;
-            marks::finished(batch, &found, outcome.decided_at);
+            marks::finished(batch, &found, outcome.decided_at)?;
             records::retain_unless_taken(batch, &found.command, &reply)?;
             return Ok(reply);
         }

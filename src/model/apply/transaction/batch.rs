@@ -85,7 +85,7 @@ pub(in crate::apply) fn run(
         }
     };
     entry.clear();
-    marks::decided(entry, space, &chain.committed);
+    marks::decided(entry, space, &chain.committed)?;
     for Admitted { command, locks, .. } in chain.members {
         store_intent(entry, locks, &command)?;
     }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::apply::ApplyError;
 use crate::apply::write_batch::EntryWriteBatch;
 use crate::command::{Command, RequestRules};
 use crate::id::Slot;
@@ -29,28 +30,43 @@ pub(super) fn decided(
     batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
     intents: &[(Slot, u64)],
-) {
+) -> Result<(), ApplyError> {
     if intents.is_empty() || !is_marked(batch.rules, space) {
-        return;
+        return Ok(());
     }
     let mut parts = BTreeMap::new();
     for &(slot, intent) in intents {
         parts.entry((slot, intent)).or_insert(MarkedPart { slot, intent, finishes: 0 }).finishes +=
             1;
     }
-    let mark = TxnMark::Decided { at_ms: batch.at_ms, parts: parts.into_values().collect() };
+    let open_from = open_from(batch, space)?;
+    let mark =
+        TxnMark::Decided { at_ms: batch.at_ms, parts: parts.into_values().collect(), open_from };
     record(batch, space, &mark);
+    Ok(())
 }
 
 /// Marks an entry that has finished an intent.
-pub(super) fn finished(batch: &mut EntryWriteBatch<'_>, intent: &Intent, decided_at: Option<u64>) {
+pub(super) fn finished(
+    batch: &mut EntryWriteBatch<'_>,
+    intent: &Intent,
+    decided_at: Option<u64>,
+) -> Result<(), ApplyError> {
     if let (Command::RequestV2(stored), Some((space, asked))) = (&intent.command, intent.prepared())
         && (decided_at.is_some() || is_marked(stored.rules, space))
     {
         let (at_ms, home, is_recorded) = (stored.request.at_ms, asked.home, space.recorded);
-        let mark = TxnMark::Finished { at_ms, home, intent: intent.index, decided_at, is_recorded };
+        let (intent, open_from) = (intent.index, open_from(batch, space)?);
+        let mark = TxnMark::Finished { at_ms, home, intent, decided_at, is_recorded, open_from };
         record(batch, space, &mark);
     }
+    Ok(())
+}
+
+fn open_from(batch: &mut EntryWriteBatch<'_>, space: &NamespaceSpec) -> Result<u64, ApplyError> {
+    let (index, table) = (batch.index, batch.metadata.locks.get(batch.view)?);
+    let open = table.locks.iter().filter(|locks| locks.namespace == space.id);
+    Ok(open.map(|locks| locks.intent).fold(index, u64::min))
 }
 
 fn record(batch: &mut EntryWriteBatch<'_>, space: &NamespaceSpec, mark: &TxnMark) {

@@ -34,7 +34,7 @@ fn a_decision_and_its_finish_name_each_other_from_format_4_on() {
         let parts = vec![MarkedPart { slot: slot(50), intent, finishes: 1 }];
         assert_eq!(
             mark_of(&mut home, &commit),
-            is_new.then_some(TxnMark::Decided { at_ms: 7, parts })
+            is_new.then_some(TxnMark::Decided { at_ms: 7, parts, open_from: 2 })
         );
         let decided_at = is_new.then_some(home.index);
         let outcome = Committed { succeeded: true, decided_at };
@@ -44,8 +44,14 @@ fn a_decision_and_its_finish_name_each_other_from_format_4_on() {
         );
         let finish = Command::Settle(Settle::Finish { id: id(0), intent, outcome });
         assert_eq!(finish.min_format(), 3 + u64::from(is_new));
-        let mark =
-            TxnMark::Finished { at_ms: 7, home: slot(0), intent, decided_at, is_recorded: true };
+        let mark = TxnMark::Finished {
+            at_ms: 7,
+            home: slot(0),
+            intent,
+            decided_at,
+            is_recorded: true,
+            open_from: intent + 1,
+        };
         assert_eq!(mark_of(&mut other, &finish), is_new.then_some(mark));
         assert_eq!(mark_of(&mut other, &finish), None, "a retry");
     }
@@ -57,7 +63,9 @@ fn the_mark_of_a_batch_counts_its_committed_members() {
     let candidates = (0..3).map(candidate).collect();
     let decide = Decide { coordinator: NodeId(1), candidates, forget: Vec::new() };
     let mut home = Group::new();
+    home.run(&prepare(9, only(add("b"))));
+    let open_from = home.index;
     let mark = mark_of(&mut home, &batch(["a"; 3].map(add).map(only), Some(decide)));
     let parts = vec![MarkedPart { slot: slot(0), intent: home.index, finishes: 2 }];
-    assert_eq!(mark, Some(TxnMark::Decided { at_ms: 7, parts }));
+    assert_eq!(mark, Some(TxnMark::Decided { at_ms: 7, parts, open_from }));
 }
