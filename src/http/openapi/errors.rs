@@ -33,8 +33,13 @@ pub(crate) const LEASE: &[Code] = &[Code::LeaseNotFound];
 /// Errors of requests that create leases.
 pub(crate) const NEW_LEASE: &[Code] = &[Code::LeaseExists, Code::LeasesExceeded];
 /// Errors of transactions.
-pub(crate) const TXN: &[Code] =
-    &[Code::CrossGroup, Code::DuplicateKey, Code::ResultTooLarge, Code::Unacknowledged];
+pub(crate) const TXN: &[Code] = &[
+    Code::CrossGroup,
+    Code::DuplicateKey,
+    Code::Refused,
+    Code::ResultTooLarge,
+    Code::Unacknowledged,
+];
 /// Errors of requests for a past state.
 pub(crate) const HISTORY: &[Code] = &[Code::HistoryTrimmed, Code::Refused, Code::WatchOff];
 /// Errors of watches.
