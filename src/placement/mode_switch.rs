@@ -50,7 +50,7 @@ pub struct ModeSwitch {
     pub siblings: Siblings,
     /// When it began, in milliseconds since 1970, by the clock of the node that requested it.
     pub began_ms: u64,
-    /// The number of copied keys, once all are copied.
+    /// The number of copied keys, once all are copied. Until then, how often the hidden namespace was replaced.
     pub keys: u64,
 }
 
@@ -134,9 +134,9 @@ pub enum ModeSwitchStep {
 }
 
 impl ModeSwitch {
-    /// Returns whether the hidden namespace is from a [`ModeSwitchStep::ReplaceTarget`].
+    /// Returns whether the rows are being copied after a [`ModeSwitchStep::ReplaceTarget`].
     pub fn is_target_replaced(&self) -> bool {
-        self.to.epoch != self.job
+        self.phase == ModeSwitchPhase::Copying && self.keys > 0
     }
 
     /// Returns whether the switch is in progress, so that the namespace accepts no writes.
@@ -294,6 +294,7 @@ impl Catalog {
             {
                 self.check_room_for_target()?;
                 (to.to.id, to.to.epoch) = (self.next_namespace, epoch);
+                to.keys += 1;
                 self.inherit_floor(*target, to.to.id);
                 self.deleted_namespaces.insert(*target, epoch);
                 self.next_namespace = NamespaceId(self.next_namespace.0 + 1);
@@ -318,6 +319,7 @@ impl Catalog {
             }
             (ModeSwitchStep::Stop { reason }, _) if switch.is_active() => {
                 next.epoch = epoch;
+                to.keys = if switch.is_sealed() { switch.keys } else { 0 };
                 self.deleted_namespaces.insert(switch.to.id, epoch);
                 let reason: String = reason.chars().take(SWITCH_REASON_BYTES_MAX / 4).collect();
                 ModeSwitchPhase::Stopped { reason }

@@ -139,7 +139,7 @@ impl SwitchJob<'_> {
                 name,
                 switch,
                 from,
-                owns_target: replaced_at == Some(switch.to.epoch),
+                owns_target: replaced_at == Some(switch.epoch),
                 progress: &progress,
             };
             let epoch = match switch.phase {
