@@ -84,6 +84,30 @@ async fn ttl_and_its_lease_id_outlast_a_resharding_and_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn ttl_outlasts_mode_switches_an_export_and_an_import() {
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    let at = cluster.url(1);
+    let cli = async |args: &[&str]| run(&[args, &["--endpoint", &at]].concat()).await;
+    let check = async || {
+        let left = remaining(&cluster, "session").await.unwrap();
+        assert!(HOUR / 2 < left && left < 2 * HOUR, "{left:?}");
+        assert_eq!(remaining(&cluster, "plain").await, Some(Duration::MAX));
+    };
+    cli(&["kv", "put", "plain", "v"]).await;
+    cli(&["kv", "put", "session", "v", "--ttl", "1h"]).await;
+    cli(&["ns", "switch", "default", "--to", "eventual", "--type", "lww"]).await;
+    cli(&["kv", "put", "session", "w", "--keep-ttl"]).await;
+    check().await;
+    let file = tempfile::Builder::new().suffix(".ndjson").tempfile().unwrap();
+    std::fs::write(file.path(), cli(&["kv", "export"]).await).unwrap();
+    cli(&["kv", "put", "session", "without a ttl"]).await;
+    cli(&["kv", "import", file.path().to_str().unwrap()]).await;
+    check().await;
+    cli(&["ns", "switch", "default", "--to", "linearizable"]).await;
+    check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: two nodes under full load"]
 async fn bench_ttl_measures_both_nodes_and_the_expiry() {
     let dir = tempfile::tempdir().unwrap();

@@ -256,6 +256,12 @@ fn swarm_finds_an_event_that_is_lost_in_a_joined_frame() {
 }
 
 #[test]
+fn swarm_finds_an_expiry_by_one_wrong_clock() {
+    let is_needed = |kind: &FaultKind| matches!(kind, FaultKind::WrongYear(_, 1..));
+    feature_finds("eventual_ttls", "expiry-trusts-clock", is_needed, "has expired early");
+}
+
+#[test]
 fn swarm_finds_a_key_that_expires_early() {
     feature_finds("ttls", "ttl-indexed-early", |_| true, "ended before");
 }

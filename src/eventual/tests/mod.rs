@@ -8,6 +8,7 @@ mod actors;
 mod clocks;
 mod crash;
 mod exchange;
+mod expiry;
 mod idempotency;
 mod large_keys;
 mod losses;
@@ -115,6 +116,7 @@ fn settings(nodes: u64) -> ShardSettings {
         replica_state: super::ReplicaState::Complete,
         stores_duplicates: true,
         tracks_removals: true,
+        allows_ttls: true,
         epoch: 1,
     }
 }

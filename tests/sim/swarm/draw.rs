@@ -18,8 +18,16 @@ const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
 const FULL_DISKS: &str = "full_disks";
 
 /// The features that [`plan`] draws last, each by a rule of its own.
-const DRAWN_LAST: &[&str] =
-    &[FULL_DISKS, access::NAME, SITES, HOT_KEYS, ETCD_LARGE, BATCHES, LARGE_KEYS];
+const DRAWN_LAST: &[&str] = &[
+    FULL_DISKS,
+    access::NAME,
+    features::EVENTUAL_TTLS,
+    SITES,
+    HOT_KEYS,
+    ETCD_LARGE,
+    BATCHES,
+    LARGE_KEYS,
+];
 
 /// The first draws of a seed, which cost much less than its plan.
 struct FirstDraws {
@@ -106,8 +114,17 @@ pub fn plan(seed: u64) -> Plan {
     if rng.u8(0..6) == 0 {
         plan.features.push(LARGE_KEYS);
     }
+    add_eventual_ttls(&mut plan);
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan
+}
+
+/// Adds TTLs in an eventual namespace to a plan that has TTLs, unless wrong clocks can become a majority.
+fn add_eventual_ttls(plan: &mut Plan) {
+    let wrong = (1..=plan.nodes).filter(|node| plan.has_wrong_clock(*node)).count();
+    if plan.features.contains(&"ttls") && wrong <= usize::from(plan.nodes >= 3) {
+        plan.features.push(features::EVENTUAL_TTLS);
+    }
 }
 
 fn add(plan: &mut Plan, kind: FaultKind, rng: &mut Rng) {

@@ -13,7 +13,7 @@ use crate::export::{
     ExportFormatError, ImportError, ImportErrorKind, ImportOptions, ImportSummary, NamespaceExport,
     take,
 };
-use tetrarch_model::eventual::{DataType, KeyChange, Vector};
+use tetrarch_model::eventual::{DataType, KeyChange, Ttl, Vector};
 use tetrarch_placement::Topology;
 use tetrarch_runtime::Rng;
 
@@ -182,6 +182,22 @@ fn mismatched_import_is_refused_before_merging() {
         assert_eq!(import(&other, 1, &all).await.unwrap().applied, 0);
         assert_eq!(other.value(1, "late").as_deref(), Some("v"));
         until("it is everywhere", || other.value(3, "late").is_some()).await;
+        let allow_ttls = |world: &World, allows_ttls| {
+            let shard = world.shard(1);
+            shard.set_settings(crate::ShardSettings { allows_ttls, ..shard.settings() });
+        };
+        allow_ttls(&one, true);
+        let put = KeyChange::put("v".into(), None, Some(Ttl::of_ms(3_600_000)));
+        one.write(1, "expires", put).await.unwrap();
+        let with_ttl = export(&one, 1, &before).await;
+        allow_ttls(&other, false);
+        assert!(matches!(
+            why(import(&other, 1, &with_ttl).await),
+            ImportErrorKind::TtlNotFinalized
+        ));
+        allow_ttls(&other, true);
+        import(&other, 1, &with_ttl).await.unwrap();
+        assert_eq!(other.shard(1).stats().expiring, 1);
     });
 }
 

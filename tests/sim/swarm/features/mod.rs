@@ -6,6 +6,7 @@ mod batches;
 mod etcd;
 mod etcd_large;
 mod eventual;
+mod eventual_ttls;
 mod exports;
 mod full_disks;
 mod hot_keys;
@@ -32,6 +33,8 @@ use super::user::{User, Verdict};
 pub const SITES: &str = "sites";
 /// The feature with contended transactions.
 pub const HOT_KEYS: &str = "hot_keys";
+/// The feature with TTLs in an eventual namespace, which needs a majority of right clocks.
+pub const EVENTUAL_TTLS: &str = "eventual_ttls";
 /// The feature with retried batches.
 pub const BATCHES: &str = "batches";
 /// The feature with the most data, which is rare and excludes some others.
@@ -67,6 +70,7 @@ pub const ALL: &[(&str, SetUp)] = features![
     hot_keys,
     batches,
     etcd_large,
+    eventual_ttls,
     large_keys
 ];
 
