@@ -270,6 +270,18 @@ impl Catalog {
         })
     }
 
+    /// Gives a switch a new hidden namespace with the same settings, and deletes the old one.
+    fn replace_target(&mut self, switch: &mut ModeSwitch) -> Result<(), CatalogRejection> {
+        self.check_room_for_target()?;
+        let old = std::mem::replace(&mut switch.to.id, self.next_namespace);
+        switch.to.epoch = switch.epoch;
+        switch.keys += 1;
+        self.inherit_floor(old, switch.to.id);
+        self.deleted_namespaces.insert(old, switch.epoch);
+        self.next_namespace = NamespaceId(self.next_namespace.0 + 1);
+        Ok(())
+    }
+
     pub(super) fn step_switch(
         &mut self,
         name: &str,
@@ -292,12 +304,7 @@ impl Catalog {
             (ModeSwitchStep::ReplaceTarget { target }, ModeSwitchPhase::Copying)
                 if *target == switch.to.id =>
             {
-                self.check_room_for_target()?;
-                (to.to.id, to.to.epoch) = (self.next_namespace, epoch);
-                to.keys += 1;
-                self.inherit_floor(*target, to.to.id);
-                self.deleted_namespaces.insert(*target, epoch);
-                self.next_namespace = NamespaceId(self.next_namespace.0 + 1);
+                self.replace_target(&mut to)?;
                 ModeSwitchPhase::Copying
             }
             (ModeSwitchStep::SealTarget { target, keys }, ModeSwitchPhase::Copying)

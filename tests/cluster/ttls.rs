@@ -95,7 +95,7 @@ async fn ttl_outlasts_mode_switches_an_export_and_an_import() {
     };
     cli(&["kv", "put", "plain", "v"]).await;
     cli(&["kv", "put", "session", "v", "--ttl", "1h"]).await;
-    cli(&["ns", "switch", "default", "--to", "eventual", "--type", "lww"]).await;
+    cli(&["ns", "switch", "default", "--to", "eventual", "--type", "lww", "--wait"]).await;
     cli(&["kv", "put", "session", "w", "--keep-ttl"]).await;
     check().await;
     let file = tempfile::Builder::new().suffix(".ndjson").tempfile().unwrap();
@@ -103,7 +103,7 @@ async fn ttl_outlasts_mode_switches_an_export_and_an_import() {
     cli(&["kv", "put", "session", "without a ttl"]).await;
     cli(&["kv", "import", file.path().to_str().unwrap()]).await;
     check().await;
-    cli(&["ns", "switch", "default", "--to", "linearizable"]).await;
+    cli(&["ns", "switch", "default", "--to", "linearizable", "--wait"]).await;
     check().await;
 }
 
