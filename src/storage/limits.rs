@@ -297,8 +297,63 @@ pub const NEGLIGIBLE_SEGMENT_PART: u64 = 16;
 /// What is added to the time of a history when only the wall clock tells the age of its files.
 pub const HISTORY_CLOCK_MARGIN_MS: u64 = 60_000;
 
-/// Most bytes of the block indexes of history files in memory: those of about 2 GiB of files.
-pub const HISTORY_INDEX_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Most bytes of the block indexes of history files in memory: those of about 4 GiB of files.
+pub const HISTORY_INDEX_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// How far in the future the time of a change may be before a search by time ignores it. A replica whose clock is
+/// behind by less finds the same entry as the others.
+pub const HISTORY_FUTURE_MS_MAX: u64 = 24 * 3_600_000;
+
+/// Most versions that one call of `key_changes` returns or skips.
+pub const KEY_CHANGES_VERSIONS_MAX: usize = 4096;
+
+/// Bytes of rows after which such a call skips no more versions.
+pub const KEY_CHANGES_SKIPPED_BYTES: usize = 16 * 1024 * 1024;
+
+/// Most history files that such a call searches.
+pub const KEY_CHANGES_FILES_MAX: usize = 64;
+
+/// History files of a group above which small ones are merged. Tests have few.
+pub const HISTORY_MERGE_FILES_MIN: usize = if cfg!(test) { 8 } else { 64 };
+
+/// Most bytes of the history files of one merge, which holds their changes in memory.
+pub const HISTORY_MERGE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// Most checkpoints whose history files one merge reads.
+pub const HISTORY_MERGE_CHECKPOINTS_MAX: usize = 256;
+
+/// A merged history file spans at most this part of its retention, by which its oldest changes stay longer.
+pub const HISTORY_MERGE_RETENTION_PART: u64 = 32;
+
+/// Shortest retention for which the history index has the keys of a file.
+pub const HISTORY_INDEXED_MS_MIN: u64 = 3_600_000;
+
+/// The cache of sled for the history index.
+pub const HISTORY_INDEX_CACHE_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Rows that one step of the history index inserts or verifies: some milliseconds. Tests have few keys.
+pub const HISTORY_INDEX_STEP_ROWS: usize = if cfg!(test) { 4 } else { 2048 };
+
+/// Steps of the history index for each call of `compact` in a state without threads.
+pub const HISTORY_INDEX_INLINE_STEPS: usize = 16;
+
+/// After a step, the thread of the history index waits so many times as long: it uses a quarter of a core.
+pub const HISTORY_INDEX_WAIT_FACTOR: u32 = 3;
+
+/// Most files that are indexed before all files are listed again.
+pub const HISTORY_INDEX_QUEUE_FILES: usize = 64;
+
+/// Rows that a lookup first reads from the history index. Each further scan reads twice as many.
+pub const HISTORY_INDEX_LOOKUP_ROWS: usize = 16;
+
+/// Rows of removed files above which the history index is rebuilt, if they are also most of its rows.
+pub const HISTORY_INDEX_GARBAGE_ROWS_MIN: u64 = if cfg!(test) { 16 } else { 256 * 1024 };
+
+/// How long the history index is not written after a failure, or after it was removed for room.
+pub const HISTORY_INDEX_RETRY: Duration = Duration::from_secs(60);
+
+/// Longest wait for a step of the history index before history is given up in its place.
+pub const HISTORY_INDEX_REMOVAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Bytes of history files after which one call of `changes` returns: a few milliseconds.
 pub const CHANGES_READ_BYTES: usize = 1024 * 1024;

@@ -172,7 +172,7 @@ impl<'a> Directory<'a> {
         let mut without_history = |index, error| lose_history(&mut floor, index, error);
         let mut parts =
             self.files.open_parts(&manifest, &mut |name| self.kept(name), &mut without_history)?;
-        parts.floors.all = parts.floors.all.max(floor);
+        parts.floors.raise(floor);
         Ok(parts)
     }
 }
@@ -180,12 +180,14 @@ impl<'a> Directory<'a> {
 /// Checks every checksum, and leaves out the history files that are damaged.
 fn verify(parts: &mut Parts) -> Result<(), StorageError> {
     parts.rows.iter().try_for_each(|file| file.table.verify())?;
+    let mut floor = 0;
     for file in std::mem::take(&mut parts.history) {
         match file.read_table().and_then(|table| table.verify()) {
             Ok(()) => parts.history.push(file),
-            Err(error) => lose_history(&mut parts.floors.all, file.index, error)?,
+            Err(error) => lose_history(&mut floor, file.index, error)?,
         }
     }
+    parts.floors.raise(floor);
     Ok(())
 }
 

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::directory::number_of;
 use super::format::{FOOTER_BYTES, corrupt};
 use super::open_files::OpenFiles;
 use super::stored_file::StoredFile;
 use super::{LinkedSegment, Table, reader};
-use crate::limits::HISTORY_INDEX_BYTES_MAX;
+use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_FUTURE_MS_MAX, HISTORY_INDEX_BYTES_MAX};
 use crate::{GroupId, StorageError};
 
 /// The changes of one partition in a file.
@@ -31,11 +32,59 @@ pub(crate) struct PartitionSummary {
 /// The partitions of a file.
 pub(crate) type Summary = BTreeMap<Bytes, PartitionSummary>;
 
+/// The times that the changes of one partition carry, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PartitionTimes {
+    /// `None` if no change has a time.
+    pub(crate) oldest_ms: Option<u64>,
+    /// 0 if no change has a time.
+    pub(crate) newest_ms: u64,
+    /// Whether there is a mark that has more than a time.
+    pub(crate) has_marks: bool,
+}
+
+/// The times of some changes by partition.
+pub(crate) type Times = BTreeMap<Bytes, PartitionTimes>;
+
+/// The byte that precedes the times in a header.
+const TIMES_VERSION: u8 = 1;
+
+/// What the header of a history file has in place of an applied state.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct HistoryHeader {
+    pub(crate) written_ms: u64,
+    pub(crate) partitions: Summary,
+    /// `None` until the upgrade is finalized.
+    pub(crate) times: Option<Times>,
+}
+
+impl HistoryHeader {
+    pub(crate) fn encode(&self) -> Bytes {
+        let released = (self.written_ms, &self.partitions);
+        let encoded = match &self.times {
+            None => postcard::to_stdvec(&released),
+            Some(times) => postcard::to_stdvec(&(released, TIMES_VERSION, times)),
+        };
+        encoded.expect("a summary is plain data").into()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let ((written_ms, partitions), rest) = postcard::take_from_bytes(bytes).ok()?;
+        let times = match rest {
+            [TIMES_VERSION, times @ ..] => Some(postcard::from_bytes(times).ok()?),
+            _ => None,
+        };
+        Some(Self { written_ms, partitions, times })
+    }
+}
+
 /// A history file, whose block index is read when it is needed.
 #[derive(Debug)]
 pub(crate) struct HistoryFile {
     pub(super) stored: StoredFile,
-    pub(super) group: GroupId,
+    pub(crate) group: GroupId,
+    /// The number in its name, which no other file of the node has at the same time.
+    pub(crate) number: u64,
     /// The applied index of the checkpoint that has added it.
     pub(crate) index: u64,
     /// Its length, with the values that are in segments of the log.
@@ -45,6 +94,7 @@ pub(crate) struct HistoryFile {
     /// The wall clock when it was written, in milliseconds since 1970.
     pub(crate) written_ms: u64,
     pub(crate) partitions: Summary,
+    times: Option<Times>,
     table: Mutex<Option<Arc<Table>>>,
     tables: Arc<HistoryTables>,
 }
@@ -72,19 +122,24 @@ impl HistoryTables {
         let (file, segments) = reader::open_complete(stored.shared_disk(), stored.path())?;
         stored.set_segments(segments.iter().map(|segment| segment.number));
         let found = reader::read_header(&*file, stored.path())?;
-        let (written_ms, partitions) = postcard::from_bytes(&found.applied.metadata)
-            .map_err(|_invalid| corrupt(stored.path(), 0, "the list of partitions is not valid"))?;
+        let header = HistoryHeader::decode(&found.applied.metadata);
+        let HistoryHeader { written_ms, partitions, times } = header
+            .ok_or_else(|| corrupt(stored.path(), 0, "the list of partitions is not valid"))?;
+        let name = stored.path().file_name().unwrap_or_default();
+        let number = number_of(name.as_ref()).unwrap_or(0);
         let (group, index, bytes) =
             (found.group, found.applied.index, found.footer_offset + FOOTER_BYTES as u64);
         let (table, tables) = (Mutex::new(None), Arc::clone(self));
         Ok(Arc::new(HistoryFile {
             stored,
             group,
+            number,
             index,
             bytes,
             segments,
             written_ms,
             partitions,
+            times,
             table,
             tables,
         }))
@@ -112,6 +167,19 @@ impl HistoryTables {
 }
 
 impl HistoryFile {
+    /// Returns the times of a partition's changes, if the header has them.
+    pub(crate) fn times(&self, partition: &[u8]) -> Option<&PartitionTimes> {
+        self.times.as_ref()?.get(partition)
+    }
+
+    /// Returns the latest time of a partition's changes. The age of the file stands in for one that is unknown, or
+    /// far after `now_ms`.
+    pub(crate) fn newest_ms(&self, partition: &[u8], now_ms: u64) -> u64 {
+        let newest = self.times(partition).map(|times| times.newest_ms);
+        let newest = newest.filter(|ms| ms.saturating_sub(now_ms) <= HISTORY_FUTURE_MS_MAX);
+        newest.unwrap_or(self.written_ms.saturating_add(HISTORY_CLOCK_MARGIN_MS))
+    }
+
     /// Returns the bytes that the file keeps on the disk. Of its segments it counts those above the number
     /// `counted`, and raises that number for the next file.
     pub(crate) fn kept_bytes(&self, counted: &mut u64) -> u64 {
@@ -140,7 +208,25 @@ impl HistoryFile {
     }
 
     /// Reads the block index, without keeping it.
-    pub(super) fn read_table(&self) -> Result<Table, StorageError> {
+    pub(crate) fn read_table(&self) -> Result<Table, StorageError> {
         Table::stored(&self.stored, &self.tables.files).inspect_err(|_| self.stored.suspect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_follow_the_released_header() {
+        let summary = PartitionSummary { last: 9, replaced_bytes: 8, counted_after: 7 };
+        let times = PartitionTimes { oldest_ms: Some(3), newest_ms: 4, has_marks: true };
+        let bytes: &[u8] = &[5, 1, 1, b'p', 9, 8, 7, 1, 1, 1, b'p', 1, 3, 4, 1];
+        for (times, len) in [(None, 7), (Some(Times::from([(Bytes::from("p"), times)])), 15)] {
+            let partitions = Summary::from([(Bytes::from("p"), summary)]);
+            let header = HistoryHeader { written_ms: 5, partitions, times };
+            assert_eq!(header.encode(), bytes[..len]);
+            assert_eq!(HistoryHeader::decode(&bytes[..len]), Some(header));
+        }
     }
 }

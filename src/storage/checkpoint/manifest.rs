@@ -1,7 +1,7 @@
 //! The manifest: the list of the files of a group's checkpoint.
 //!
 //! ```text
-//! copy   version u8 | postcard of `Manifest` | CRC-32C of both
+//! copy   version u8 | postcard of `Manifest` | in version 2: postcard of `FloorTimes` | CRC-32C of all before
 //! file   copy | copy
 //! ```
 //!
@@ -22,6 +22,7 @@ use crate::{Disk, GroupId, StorageError};
 /// The name of the file in the directory of its group.
 pub(super) const MANIFEST: &str = "manifest";
 const VERSION: u8 = 1;
+const TIMED_VERSION: u8 = 2;
 
 /// The content of a manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,12 +55,74 @@ pub(crate) struct HistoryFloors {
     pub(crate) partitions: BTreeMap<Bytes, u64>,
     /// Whether there are no such files, and the history is in the base, as in a whole checkpoint.
     pub(crate) is_in_base: bool,
+    /// `None` in version 1.
+    #[serde(skip)]
+    pub(crate) times: Option<FloorTimes>,
+}
+
+/// For each floor a time that no change up to it exceeds, in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FloorTimes {
+    /// `None` if it is not known.
+    pub(crate) all: Option<u64>,
+    pub(crate) partitions: BTreeMap<Bytes, u64>,
+}
+
+impl HistoryFloors {
+    /// Returns the time of the floor of all partitions, if it is known.
+    pub(crate) fn all_ms(&self) -> Option<u64> {
+        self.times.as_ref()?.all
+    }
+
+    /// Returns the time of a partition's own floor, if it is known; 0 without such a floor.
+    pub(crate) fn partition_ms(&self, partition: &[u8]) -> Option<u64> {
+        if !self.partitions.contains_key(partition) {
+            return Some(0);
+        }
+        self.times.as_ref()?.partitions.get(partition).copied()
+    }
+
+    /// Returns whether a floor has no time.
+    pub(crate) fn lack_times(&self) -> bool {
+        self.all_ms().is_none() && (self.all > 0 || !self.partitions.is_empty())
+    }
+
+    /// Raises the floor of all partitions above changes whose times are not known.
+    pub(super) fn raise(&mut self, index: u64) {
+        if let Some(times) = self.times.as_mut().filter(|_| index > self.all) {
+            times.all = None;
+        }
+        self.all = self.all.max(index);
+    }
+
+    /// Raises the floor of a partition above changes that are not later than `newest_ms`.
+    pub(crate) fn raise_partition(&mut self, partition: &Bytes, index: u64, newest_ms: u64) {
+        let raise = |values: &mut BTreeMap<Bytes, u64>, value: u64| {
+            let known = values.entry(partition.clone()).or_default();
+            *known = value.max(*known);
+        };
+        raise(&mut self.partitions, index);
+        if let Some(times) = &mut self.times {
+            raise(&mut times.partitions, newest_ms);
+        }
+    }
+
+    /// Gives each floor a time, which needs version 2. An unknown time becomes `now_ms`.
+    pub(crate) fn set_times(&mut self, all_ms: Option<u64>, now_ms: u64) {
+        let timed = |name: &Bytes| (name.clone(), self.partition_ms(name).unwrap_or(now_ms));
+        let partitions = self.partitions.keys().map(timed).collect();
+        self.times = Some(FloorTimes { all: Some(all_ms.unwrap_or(now_ms)), partitions });
+    }
 }
 
 impl Manifest {
     /// Returns one copy.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_io(self, vec![VERSION]).expect("a manifest is plain data");
+        let encoded = match &self.floors.times {
+            None => postcard::to_io(self, vec![VERSION]),
+            Some(times) => postcard::to_io(&(self, times), vec![TIMED_VERSION]),
+        };
+        let mut bytes = encoded.expect("a manifest is plain data");
         bytes.put_u32_le(crc32c::crc32c(&bytes));
         bytes
     }
@@ -72,11 +135,11 @@ impl Manifest {
         let Some((found, rest)) = checked.and_then(|(rest, _)| rest.split_first()) else {
             return Err(corrupt(path, 0, "the manifest's checksum does not match"));
         };
-        if *found != VERSION {
+        if ![VERSION, TIMED_VERSION].contains(found) {
             return Err(StorageError::Version {
                 path: path.to_owned(),
                 found: *found,
-                known: VERSION,
+                known: TIMED_VERSION,
             });
         }
         let is_plain = |file: &FileEntry| {
@@ -84,10 +147,13 @@ impl Manifest {
         };
         let is_valid =
             |manifest: &Self| !manifest.rows.is_empty() && manifest.files().all(is_plain);
-        postcard::from_bytes(rest)
-            .ok()
-            .filter(is_valid)
-            .ok_or_else(|| corrupt(path, 0, "the manifest is not valid"))
+        let decoded = postcard::take_from_bytes::<Self>(rest).and_then(|(mut manifest, rest)| {
+            if *found == TIMED_VERSION {
+                manifest.floors.times = Some(postcard::from_bytes(rest)?);
+            }
+            Ok(manifest)
+        });
+        decoded.ok().filter(is_valid).ok_or_else(|| corrupt(path, 0, "the manifest is not valid"))
     }
 
     /// Reads the manifest of a group from either copy.
@@ -133,6 +199,22 @@ mod tests {
             assert_eq!(Manifest::read(&disk, path, 3).unwrap(), manifest);
         }
         Manifest::read(&disk, path, 4).unwrap_err();
+    }
+
+    #[test]
+    fn times_of_floors_follow_the_bytes_of_version_1() {
+        let mut manifest = naming("r");
+        manifest.floors.raise(5);
+        manifest.floors.raise_partition(&Bytes::from("p"), 7, 20);
+        let content = |manifest: &Manifest| {
+            let bytes = manifest.encode();
+            assert_eq!(&Manifest::decode(Path::new(MANIFEST), &bytes).unwrap(), manifest);
+            bytes[..bytes.len() - 4].to_vec()
+        };
+        let released: &[u8] = &[3, 9, 0, 1, 1, b'r', 9, 100, 0, 5, 1, 1, b'p', 7, 0];
+        assert_eq!(content(&manifest), [&[1][..], released].concat());
+        manifest.floors.set_times(Some(10), 30);
+        assert_eq!(content(&manifest), [&[2][..], released, &[1, 10, 1, 1, b'p', 30][..]].concat());
     }
 
     #[test]

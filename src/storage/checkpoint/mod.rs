@@ -58,7 +58,7 @@ pub use examine::{ExaminedCheckpoint, FileKind, examine};
 pub(crate) use format::HISTORY;
 pub use format::RowTotals;
 pub use frozen_rows::CheckpointRows;
-pub(crate) use history_file::{HistoryFile, PartitionSummary, Summary};
+pub(crate) use history_file::{HistoryFile, HistoryHeader, PartitionSummary, Summary, Times};
 pub(crate) use linked_file::{Extent, LinkedSegment};
 pub(crate) use manifest::HistoryFloors;
 pub use receive::CheckpointReceiver;
@@ -88,10 +88,15 @@ pub(crate) struct CheckpointFile {
 
 /// A handle to a checkpoint; cheap to clone. Its files are kept as long as a handle exists.
 #[derive(Clone, Debug)]
-pub struct Checkpoint(Arc<Parts>, Arc<MetadataRows>);
+pub struct Checkpoint(Arc<Parts>, Arc<Cached>);
 
-/// The rows with a low key of one byte, such as the ownership, once they were read.
-type MetadataRows = [OnceLock<Option<Bytes>>; METADATA_ROWS];
+/// What is read or computed once for a checkpoint.
+#[derive(Debug, Default)]
+struct Cached {
+    /// The rows with a low key of one byte, such as the ownership.
+    metadata: [OnceLock<Option<Bytes>>; METADATA_ROWS],
+    history_bytes: OnceLock<u64>,
+}
 
 /// What a checkpoint consists of.
 #[derive(Clone, Debug)]
@@ -182,7 +187,7 @@ impl Checkpoint {
     }
 
     pub(crate) fn history_files_bytes(&self) -> u64 {
-        self.0.history.iter().map(|file| file.bytes).sum()
+        *self.1.history_bytes.get_or_init(|| self.0.history.iter().map(|file| file.bytes).sum())
     }
 
     /// Returns the number of rows. A row that is in several files counts for each.
@@ -213,7 +218,7 @@ impl Checkpoint {
 
     /// Returns the value of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
-        let cached = if let [byte] = key { self.1.get(usize::from(*byte)) } else { None };
+        let cached = if let [byte] = key { self.1.metadata.get(usize::from(*byte)) } else { None };
         let Some(cached) = cached else { return self.read(key) };
         if let Some(row) = cached.get() {
             return Ok(row.clone());

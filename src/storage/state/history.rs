@@ -85,6 +85,8 @@ pub(super) struct History {
     sealed: VecDeque<Arc<Chunk>>,
     open: Chunk,
     floor: u64,
+    /// A time that no change up to the floor exceeds, if one is known.
+    floor_ms: Option<u64>,
     changes: usize,
     row_bytes: usize,
     shared_bytes: usize,
@@ -94,13 +96,33 @@ pub(super) struct History {
 
 impl History {
     /// Creates an empty history that is complete after `floor`.
-    pub(super) fn starting_at(floor: u64) -> Self {
-        Self { floor, ..Self::default() }
+    pub(super) fn starting_at(floor: u64, floor_ms: Option<u64>) -> Self {
+        Self { floor, floor_ms, ..Self::default() }
     }
 
     /// Returns the floor: the history is complete after this index.
     pub(super) const fn floor(&self) -> u64 {
         self.floor
+    }
+
+    /// Returns a time that no change up to the floor exceeds, if one is known.
+    pub(super) const fn floor_ms(&self) -> Option<u64> {
+        if self.floor == 0 { Some(0) } else { self.floor_ms }
+    }
+
+    /// Gives the floor the present time, unless it has one.
+    pub(super) fn date_floor(&mut self, now_ms: u64) {
+        self.floor_ms = self.floor_ms.or(Some(now_ms));
+    }
+
+    /// Raises the floor. The time must hold for all changes up to it, those in files too.
+    fn raise_floor(&mut self, floor: u64, floor_ms: Option<u64>) {
+        if floor > self.floor {
+            (self.floor, self.floor_ms) = (floor, floor_ms);
+        }
+        if floor == self.floor {
+            self.floor_ms = self.floor_ms.into_iter().chain(floor_ms).min();
+        }
     }
 
     /// Returns about the memory that the history takes. A shared value whose first change was dropped is
@@ -185,7 +207,7 @@ impl History {
             self.seal();
         }
         let chunk = self.take_oldest()?;
-        self.floor = self.floor.max(chunk.last());
+        self.raise_floor(chunk.last(), None);
         Some(chunk)
     }
 
@@ -204,8 +226,8 @@ impl History {
     }
 
     /// Raises the floor, and drops the chunks that are completely below it.
-    pub(super) fn trim(&mut self, floor: u64) -> Vec<Arc<Chunk>> {
-        self.floor = self.floor.max(floor);
+    pub(super) fn trim(&mut self, floor: u64, floor_ms: Option<u64>) -> Vec<Arc<Chunk>> {
+        self.raise_floor(floor, floor_ms);
         let mut forgotten = Vec::new();
         if self.open.last() <= self.floor {
             self.seal();

@@ -2,7 +2,7 @@
 //! file of a clean stop.
 //!
 //! ```text
-//! floor   key: prefix | 0x80                            value: floor u64
+//! floor   key: prefix | 0x80                            value: floor u64 | optional: its time u64
 //! change  key: prefix | 0x81 | index u64 | number u32   value: note u8 | flags u8 (1: before, 2: after) | key length u32 | before length u32 | key | before | after
 //! ```
 //!
@@ -40,12 +40,15 @@ const REFERS: u8 = 4;
 #[derive(Debug)]
 pub(super) struct FrozenHistory {
     pub(super) floor: u64,
+    /// The time of the floor, if it is known and may be stored.
+    pub(super) floor_ms: Option<u64>,
     pub(super) chunks: Vec<Arc<Chunk>>,
 }
 
 impl FrozenHistory {
-    pub(super) fn of(history: &mut History) -> Self {
-        Self { floor: history.floor(), chunks: history.freeze() }
+    pub(super) fn of(history: &mut History, has_times: bool) -> Self {
+        let floor_ms = history.floor_ms().filter(|_| has_times);
+        Self { floor: history.floor(), floor_ms, chunks: history.freeze() }
     }
 
     /// Writes the changes after the index `after` and up to `up_to`.
@@ -59,7 +62,9 @@ impl FrozenHistory {
         let mut key = BytesMut::new();
         key.put_slice(prefix);
         key.put_u8(HISTORY);
-        writer.push_history(&key, &[&self.floor.to_be_bytes()])?;
+        let floor = std::iter::once(self.floor).chain(self.floor_ms);
+        let floor: Vec<u8> = floor.flat_map(u64::to_be_bytes).collect();
+        writer.push_history(&key, &[floor.as_slice()])?;
         let after = after.max(self.floor);
         let changes = self.chunks.iter().flat_map(|chunk| chunk.since(after));
         for change in changes.take_while(|change| change.index() <= up_to) {
@@ -173,7 +178,8 @@ pub(super) fn write_change(
 
 /// A decoded row of a history.
 enum HistoryRow {
-    Floor(u64),
+    /// The floor, and its time.
+    Floor(u64, Option<u64>),
     Change(Change),
     /// A change without its old value, and the change that has it.
     Referring(Change, Position),
@@ -182,7 +188,7 @@ enum HistoryRow {
 /// Decodes a row whose key has no prefix any more; returns `None` if it is not valid.
 fn decode(mut key: &[u8], mut value: Bytes) -> Option<HistoryRow> {
     match key.try_get_u8().ok()? {
-        HISTORY => Some(HistoryRow::Floor(value.try_get_u64().ok()?)),
+        HISTORY => Some(HistoryRow::Floor(value.try_get_u64().ok()?, value.try_get_u64().ok())),
         CHANGE => {
             let (index, seq) = (key.try_get_u64().ok()?, key.try_get_u32().ok()?);
             let (change_kind, flags) = (value.try_get_u8().ok()?, value.try_get_u8().ok()?);
@@ -209,12 +215,14 @@ fn decode(mut key: &[u8], mut value: Bytes) -> Option<HistoryRow> {
 pub(super) fn of_checkpoint(table: &Table, bytes_max: usize) -> Result<History, StorageError> {
     let applied = table.applied().index;
     // A file without a row for the floor has no history.
-    let mut history = History::starting_at(applied);
+    let mut history = History::starting_at(applied, None);
     for number in table.history_blocks() {
         for (key, value) in table.block(number)? {
             let wrong = || table.corrupt(number, "a row of the history is not valid");
             match decode(&key, value).ok_or_else(wrong)? {
-                HistoryRow::Floor(floor) => history = History::starting_at(floor.min(applied)),
+                HistoryRow::Floor(floor, ms) => {
+                    history = History::starting_at(floor.min(applied), ms);
+                }
                 HistoryRow::Change(change) => history.push(&change),
                 HistoryRow::Referring(..) => return Err(wrong()),
             }
@@ -264,7 +272,7 @@ pub(super) fn add_stop(disk: &dyn Disk, groups: &mut BTreeMap<GroupId, Layers>, 
     }
     for (group, applied) in missing {
         if let Some(layers) = groups.get_mut(&group) {
-            layers.history = History::starting_at(applied);
+            layers.history = History::starting_at(applied, None);
         }
     }
 }
@@ -285,9 +293,9 @@ fn read_stop(
             let kept = decode(key, value).ok_or_else(wrong)?;
             let Some(layers) = groups.get_mut(&group) else { continue };
             match kept {
-                HistoryRow::Floor(floor) => {
+                HistoryRow::Floor(floor, ms) => {
                     missing.remove(&group);
-                    drop(layers.history.trim(floor));
+                    drop(layers.history.trim(floor, ms));
                 }
                 HistoryRow::Change(change) => layers.history.push(&change),
                 HistoryRow::Referring(..) => return Err(wrong()),
