@@ -52,7 +52,7 @@ use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_runtime::{Clock, Env, Tasks};
 use tetrarch_service::{mode_switch, usage};
-use tetrarch_storage::engine::SledSideStore;
+use tetrarch_storage::engine::{SledSideStore, is_panic_tolerated};
 
 pub use administrator::AdminToken;
 pub use error::AppError;
@@ -310,7 +310,11 @@ fn watch_for_panics(env: &Env) {
         }
         default_hook(panic);
         // The threads of backups and of the timeline share no state with the node, and report a panic as an error.
-        if !tetrarch_backup::Schedule::owns_this_thread() && !SledSideStore::owns_this_thread() {
+        // So does a call of the history index.
+        if !tetrarch_backup::Schedule::owns_this_thread()
+            && !SledSideStore::owns_this_thread()
+            && !is_panic_tolerated()
+        {
             tasks.fail(format!("a task panicked: {panic}"));
         }
     }));

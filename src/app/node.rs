@@ -399,6 +399,7 @@ fn open_files<'a>(
             opens_without_damaged: true,
             headroom_bytes: HEADROOM_SEGMENTS * log.segment_bytes(),
             log: log.durable_entries(),
+            time_of: model::change_time::time_of,
             ..state_options
         };
         let state =

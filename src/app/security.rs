@@ -36,7 +36,7 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
 }
 
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 11] = [
+pub(super) const DATA: [&str; 12] = [
     "LOCK",
     "identity",
     "founded",
@@ -47,6 +47,7 @@ pub(super) const DATA: [&str; 11] = [
     "log",
     "checkpoints",
     "index",
+    tetrarch_storage::state::HISTORY_INDEX_DIR,
     super::platform::TIMELINE_DIR,
 ];
 

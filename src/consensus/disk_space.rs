@@ -111,7 +111,7 @@ impl Groups {
         let (sizes, budget) = (state.stats(), state.disk_budget());
         let mut usage = DiskUsage {
             keys: sizes.index_disk_bytes,
-            history: sizes.history_disk_bytes,
+            history: sizes.history_disk_bytes + sizes.history_index_bytes,
             log: self.log().disk_bytes(),
             reserved: budget.reserved(),
             available: budget.available(),

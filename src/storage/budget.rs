@@ -82,7 +82,7 @@ pub struct DiskBudget {
     pub(crate) refused_base: Option<u64>,
     /// Whether a resharding runs, which ends before a history is given up for it.
     pub(crate) has_copy: bool,
-    /// What is used, but free for a compaction: old segments, history files, and the output of running merges.
+    /// What is used, but free for a compaction: old segments, history files, their index, and the output of running merges.
     pub(crate) reclaimable: u64,
     /// What histories leave available, so that writes go on while space is freed.
     pub(crate) headroom: u64,
@@ -149,7 +149,7 @@ impl DiskBudget {
 pub struct DiskUsage {
     /// The rows of the groups that serve, and of eventual namespaces.
     pub keys: u64,
-    /// The history files of these groups.
+    /// The history files of these groups, and the history index.
     pub history: u64,
     /// The segments of the log.
     pub log: u64,

@@ -193,7 +193,9 @@ async fn short_or_missing_file_is_refused_or_loses_nothing() {
 /// Returns the files below a directory that a start after a crash needs.
 fn durable_files(dir: &Path) -> Vec<PathBuf> {
     let is_read = |name: &str| {
-        !["index", "timeline", "LOCK", "spare-"].iter().any(|unread| name.starts_with(unread))
+        !["index", "history-index", "timeline", "LOCK", "spare-"]
+            .iter()
+            .any(|unread| name.starts_with(unread))
     };
     let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
     let paths = entries

@@ -63,6 +63,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
             if allows_marks {
                 groups.log().allow_marks();
                 state.allow_large_reserve();
+                state.allow_history_times();
             }
             let last = purgeable(&groups, system, budget / LOG_KEPT_PART);
             if purge(&groups, system, last, budget).await {

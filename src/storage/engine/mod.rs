@@ -22,8 +22,8 @@ use bytes::Bytes;
 pub use fail_stop::{Failure, GuardedEngine};
 pub use memory::MemoryEngine;
 pub use side_store::{SideRows, SideStore, SledSideStore};
-pub use sled::SledEngine;
-pub(crate) use sled::contain;
+pub use sled::{SledEngine, is_panic_tolerated};
+pub(crate) use sled::{contain, tolerate_panic};
 
 use super::StorageError;
 

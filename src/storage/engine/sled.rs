@@ -9,9 +9,11 @@
 //! Measured: single inserts cost a third to a fifth of small batches, and a file grows to about
 //! five times the size of its rows, so it holds only rows newer than a checkpoint.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -21,6 +23,10 @@ use super::{Engine, EngineRow, Keyspace};
 use crate::StorageError;
 use crate::limits::INDEX_SCAN_BYTES;
 use tetrarch_runtime::task::panic_text;
+
+thread_local! {
+    static TOLERATES_PANIC: Cell<bool> = const { Cell::new(false) };
+}
 
 /// An engine on a sled database, with one tree for each keyspace.
 #[derive(Debug)]
@@ -180,9 +186,31 @@ impl Engine for SledEngine {
 
 /// Runs a call of sled on a separate thread, so that a panic becomes an error.
 pub(crate) fn contain<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, StorageError> {
-    std::thread::scope(|scope| scope.spawn(work).join()).map_err(|panic| StorageError::Index {
-        reason: format!("sled panicked: {}", panic_text(&*panic)),
-    })
+    let is_tolerated = is_panic_tolerated();
+    let work = move || {
+        TOLERATES_PANIC.set(is_tolerated);
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(work).join()).map_err(|panic| panicked(&*panic))
+}
+
+/// Runs calls of a database that the node can do without. A panic becomes an error, and does not stop the node.
+pub(crate) fn tolerate_panic<T>(
+    work: impl FnOnce() -> Result<T, StorageError>,
+) -> Result<T, StorageError> {
+    let outer = TOLERATES_PANIC.replace(true);
+    let result = catch_unwind(AssertUnwindSafe(work));
+    TOLERATES_PANIC.set(outer);
+    result.unwrap_or_else(|panic| Err(panicked(&*panic)))
+}
+
+/// Returns whether the calling thread is in a call of the history index, which is rebuilt after a panic.
+pub fn is_panic_tolerated() -> bool {
+    TOLERATES_PANIC.get()
+}
+
+fn panicked(panic: &(dyn std::any::Any + Send)) -> StorageError {
+    StorageError::Index { reason: format!("sled panicked: {}", panic_text(panic)) }
 }
 
 /// Copies rows until their values reach [`INDEX_SCAN_BYTES`].

@@ -54,7 +54,7 @@ impl State {
     }
 
     /// Returns the recorded changes of the keys from the first bound on and below the second, like
-    /// [`State::changes`].
+    /// [`State::changes`]. For the key of marks alone, it may leave out those that only have a time.
     ///
     /// # Errors
     ///
@@ -131,7 +131,13 @@ impl State {
     /// Drops a group's changes up to `floor`, in whole chunks; no reader can get them any more. It
     /// never drops changes after the applied index.
     pub fn trim_history(&self, group: GroupId, floor: u64) {
-        self.0.inner.trim_history(group, floor);
+        self.0.inner.trim_history(group, floor, None);
+    }
+
+    /// Drops changes like [`State::trim_history`]. The caller knows that none of them is later than
+    /// `older_than_ms`, so the history still reaches back to that time.
+    pub fn trim_history_older(&self, group: GroupId, floor: u64, older_than_ms: u64) {
+        self.0.inner.trim_history(group, floor, Some(older_than_ms));
     }
 
     /// Returns the index after which a group's history is complete; 0 for an unknown group.
@@ -188,12 +194,12 @@ impl Taken {
 }
 
 impl Inner {
-    fn trim_history(&self, group: GroupId, floor: u64) {
+    fn trim_history(&self, group: GroupId, floor: u64, floor_ms: Option<u64>) {
         let Some(found) = self.find(group) else { return };
         let forgotten = {
             let mut layers = found.layers.write();
             let floor = floor.min(layers.index());
-            let forgotten = layers.history.trim(floor);
+            let forgotten = layers.history.trim(floor, floor_ms);
             self.count_history(&found, &layers);
             forgotten
         };
@@ -214,7 +220,7 @@ impl Inner {
             "a history file cannot be read: this replica serves watches and views only after index {floor}; check the disk"
         );
         self.metrics.history_forgotten.inc();
-        self.trim_history(checkpoint.group(), floor);
+        self.trim_history(checkpoint.group(), floor, None);
         Ok(HistoryTrimmed { floor })
     }
 

@@ -11,6 +11,8 @@ use bytes::Bytes;
 
 use super::history::{Change, ReplacedBytes, add_replaced, partition_of};
 use super::history_format::Position;
+use super::times::{TimeOf, times_of};
+use crate::checkpoint::Times;
 use crate::limits::{HISTORY_BLOCK_BYTES, HISTORY_CHANGE_OVERHEAD, HISTORY_COPIED_BYTES_MAX};
 use crate::window::Window;
 use tetrarch_runtime::MARK_KIND_MIN;
@@ -32,6 +34,7 @@ pub(super) struct Chunk {
     by_key: OnceLock<Vec<u32>>,
     /// Computed at the first use as well.
     replaced: OnceLock<ReplacedBytes>,
+    times: OnceLock<Times>,
 }
 
 #[derive(Debug)]
@@ -140,6 +143,11 @@ impl Chunk {
         })
     }
 
+    /// Returns the times of the changes of a sealed chunk.
+    pub(super) fn times(&self, time_of: TimeOf) -> &Times {
+        self.times.get_or_init(|| times_of(self.since(0), time_of))
+    }
+
     fn change(&self, number: u32) -> Option<ChangeRef<'_>> {
         self.records.get(number as usize).map(|record| ChangeRef { chunk: self, record })
     }
@@ -220,13 +228,34 @@ impl<'a> ChangeRef<'a> {
         self.before().map_or(0, |before| (self.key().len() + before.len()) as u64)
     }
 
+    /// Returns the time that the change itself carries.
+    pub(super) fn time(self, time_of: TimeOf) -> Option<u64> {
+        time_of(self.change_kind(), self.key(), self.before(), self.after())
+    }
+
+    /// Returns the time of a mark that the change's entry has for its partition.
+    pub(super) fn marked_time(self, time_of: TimeOf) -> Option<u64> {
+        let chunk = self.chunk;
+        let end = chunk.records.partition_point(|record| record.index <= self.index());
+        let earlier = chunk.records.split_at(end).0.iter().rev();
+        earlier
+            .map(|record| Self { chunk, record })
+            .take_while(|it| it.index() == self.index() && it.is_mark())
+            .filter(|mark| mark.partition() == self.partition())
+            .find_map(|mark| mark.time(time_of))
+    }
+
+    pub(super) fn owned_after(self) -> Option<Bytes> {
+        self.record.after.map(|part| self.chunk.owned(part))
+    }
+
     pub(super) fn owned_before(self) -> Option<Bytes> {
         self.record.before.map(|part| self.chunk.owned(part))
     }
 
     pub(super) fn to_change(self) -> Change {
-        let Record { index, seq, change_kind, key, after, .. } = *self.record;
-        let (key, after) = (self.chunk.owned(key), after.map(|part| self.chunk.owned(part)));
+        let Record { index, seq, change_kind, key, .. } = *self.record;
+        let (key, after) = (self.chunk.owned(key), self.owned_after());
         Change { index, seq, key, before: self.owned_before(), after, change_kind }
     }
 }

@@ -81,7 +81,7 @@ impl Drop for MergedBytes<'_> {
 }
 
 impl State {
-    /// Does the background work of a state without threads: merges files, and removes garbage and
+    /// Does the background work of a state without threads: merges and indexes files, and removes garbage and
     /// expired history. With threads it returns at once.
     ///
     /// # Errors
@@ -98,6 +98,7 @@ impl State {
         }
         while inner.merge_groups(u64::MAX)? {}
         inner.measure();
+        inner.index_history_inline();
         Ok(())
     }
 }
@@ -141,6 +142,7 @@ impl Inner {
         self.stored_chunks.tick();
         let groups = self.all_groups();
         let checked = groups.iter().try_for_each(|group| {
+            self.date_floor(group);
             self.remove_expired_history(group, groups.len())?;
             self.retry_base_with_room(group);
             self.estimate(group, groups.len())
@@ -219,6 +221,8 @@ impl Inner {
         let mut merged = false;
         for group in self.all_groups() {
             merged |= self.merge(&group, bytes_max)?;
+            // Only one of the two threads merges history files.
+            merged |= bytes_max == u64::MAX && self.merge_history(&group)?;
         }
         Ok(merged)
     }

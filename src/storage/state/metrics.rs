@@ -24,9 +24,40 @@ pub struct StateMetrics {
     pub(super) merge_written_bytes: Counter,
     pub(super) rows_files: Gauge,
     pub(super) history_disk_bytes: Gauge,
+    pub(super) history_files: HistoryFileMetrics,
     pub(super) apply_waits: Counter,
     pub(super) prefetches: Counter,
     pub(super) rebuilds: Counter,
+}
+
+/// Metrics of the history files and of their index.
+#[derive(Clone, Debug)]
+pub(super) struct HistoryFileMetrics {
+    pub(super) all: Gauge,
+    pub(super) unindexed: Gauge,
+    pub(super) index_bytes: Gauge,
+    pub(super) searched: Counter,
+}
+
+impl HistoryFileMetrics {
+    fn new(metrics: &Metrics) -> Self {
+        metrics.register(|r| {
+            let mut gauge = |name, help| r.add(name, help, Gauge::default());
+            let all = gauge("state_history_files", "History files of all checkpoints");
+            let unindexed = gauge(
+                "state_history_unindexed_files",
+                "Files of long histories that the history index lacks",
+            );
+            let index_bytes =
+                gauge("state_history_index_bytes", "Bytes of the history index on disk");
+            let searched = r.add(
+                "state_history_searched_files",
+                "History files that were searched for a key or a time",
+                Counter::default(),
+            );
+            Self { all, unindexed, index_bytes, searched }
+        })
+    }
 }
 
 impl StateMetrics {
@@ -34,6 +65,7 @@ impl StateMetrics {
     pub fn new(metrics: &Metrics) -> Self {
         // From 1 ms to about 16 s.
         let histogram = || Histogram::new(exponential_buckets(0.001, 2.0, 15));
+        let history_files = HistoryFileMetrics::new(metrics);
         metrics.register(|r| {
             let mut gauge = |name, help| r.add(name, help, Gauge::default());
             let memtable_bytes = gauge("state_memtable_bytes", "Bytes of all memtables");
@@ -66,6 +98,7 @@ impl StateMetrics {
                 history_bytes,
                 history_changes,
                 history_disk_bytes,
+                history_files,
                 flush_seconds,
                 checkpoint_seconds,
                 merge_seconds,

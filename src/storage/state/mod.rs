@@ -13,7 +13,8 @@
 //! Promises: `get` and `scan` reflect exactly the index that they return. Memory is bounded: above
 //! `memtable_bytes_max`, `apply` waits. After an unclean stop `applied` is that of the newest
 //! checkpoint, and the caller applies the log again from there. Recorded changes can be followed,
-//! and rows read at an earlier index, for a while (`history`, `changes`, `page`).
+//! and rows read at an earlier index, for a while (`history`, `changes`, `page`). They can be searched
+//! by key and by time (`key_changes`, `times`).
 //! Relies on: callers that purge the log only up to a durable checkpoint.
 
 mod applying;
@@ -28,6 +29,9 @@ mod garbage;
 mod group;
 mod history;
 mod history_format;
+mod history_index;
+mod history_merge;
+mod key_changes;
 mod logged_values;
 mod memtable;
 mod merge;
@@ -41,6 +45,7 @@ mod snapshot;
 mod space;
 mod stored_chunks;
 mod stored_history;
+mod times;
 
 #[cfg(test)]
 mod tests;
@@ -55,6 +60,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use self::checkpoint_policy::GroupSize;
 use self::group::{Group, Layers};
+use self::history_index::HistoryIndex;
 use self::space::Space;
 use self::stored_chunks::StoredChunks;
 use super::checkpoint::{Applied, Checkpoint, CheckpointReceiver, CheckpointStore};
@@ -67,10 +73,13 @@ pub use self::applying::Applying;
 pub use self::changes::Changes;
 pub use self::digest::{Digest, DigestRange, RunningDigest};
 pub use self::history::{Change, ReplacedBytes};
+pub use self::history_index::HISTORY_INDEX_DIR;
+pub use self::key_changes::{KeyChanges, KeyChangesQuery, KeyVersion};
 pub use self::metrics::StateMetrics;
 pub use self::options::{IndexRebuild, Read, RebuildProgress, StateOptions, StateStats};
 pub use self::page::{HistoryTrimmed, Page, PageRows};
 pub use self::retention::Retention;
+pub use self::times::{TimeIndex, TimeOf};
 pub use crate::checkpoint::CheckpointRows;
 
 /// A handle to the applied state of a node; cheap to clone. Dropping the last one ends the
@@ -101,6 +110,9 @@ struct Inner {
     /// Bytes of the histories of all groups.
     history_bytes: AtomicUsize,
     stored_chunks: StoredChunks,
+    history_index: HistoryIndex,
+    /// See [`State::allow_history_times`].
+    has_times: AtomicBool,
     /// Whether the disk had no room for a flush in the last second.
     lacks_room: AtomicBool,
     /// Held while history is given up, so that two threads do not both make the missing room.
@@ -296,9 +308,7 @@ impl State {
     /// Returns whether the memtables or the histories are so far above their limit that callers should
     /// accept fewer writes.
     pub fn is_overloaded(&self) -> bool {
-        let inner = &*self.0.inner;
-        inner.memtable_bytes.load(Ordering::Relaxed) > 2 * inner.options.memtable_bytes
-            || inner.has_history_above(inner.options.history_bytes / 8 * 7)
+        self.0.inner.is_overloaded()
     }
 
     /// Returns why the working index was removed at open, if it was.
@@ -313,6 +323,11 @@ impl State {
 }
 
 impl Inner {
+    fn is_overloaded(&self) -> bool {
+        self.memtable_bytes.load(Ordering::Relaxed) > 2 * self.options.memtable_bytes
+            || self.has_history_above(self.options.history_bytes / 8 * 7)
+    }
+
     fn find(&self, group: GroupId) -> Option<Arc<Group>> {
         self.groups.read().get(&group).cloned()
     }
@@ -333,6 +348,8 @@ impl Inner {
             index_disk_bytes: self.engine.disk_bytes(),
             checkpoint_bytes: self.checkpoints.bytes(),
             history_bytes: self.history_bytes.load(Ordering::Relaxed) as u64,
+            history_unindexed_files: self.history_index.unindexed_files(),
+            history_index_bytes: self.history_index.disk_bytes(),
             ..StateStats::default()
         };
         for group in groups {
@@ -344,6 +361,7 @@ impl Inner {
                 stats.rows += base.rows();
                 stats.rows_files += base.parts().rows.len() as u64;
                 stats.history_disk_bytes += base.history_files_bytes();
+                stats.history_files += base.parts().history.len() as u64;
             }
             stats.index_rows += layers.delta.rows;
             stats.history_changes += layers.history.len() as u64;
@@ -363,6 +381,9 @@ impl Inner {
             (&m.history_disk_bytes, stats.history_disk_bytes),
             (&m.history_bytes, stats.history_bytes),
             (&m.history_changes, stats.history_changes),
+            (&m.history_files.all, stats.history_files),
+            (&m.history_files.unindexed, stats.history_unindexed_files),
+            (&m.history_files.index_bytes, stats.history_index_bytes),
         ] {
             gauge.set(metrics::gauge_value(value));
         }

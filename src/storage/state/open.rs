@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::group::{Group, Layers};
 use super::history_format::{self, FrozenHistory};
+use super::history_index::HistoryIndex;
 use super::options::{IndexRebuild, RebuildProgress, StateOptions};
 use super::snapshot::from_checkpoint;
 use super::stored_chunks::StoredChunks;
@@ -104,6 +105,8 @@ impl State {
         let history_bytes = groups.values().map(|layers| layers.history.bytes()).sum();
         let group = |(id, layers)| (id, Arc::new(Group::new(id, layers)));
         let inner = Arc::new(Inner {
+            has_times: (checkpoints.has_increments() && groups.values().any(has_times)).into(),
+            history_index: HistoryIndex::new(real_root.as_deref()),
             disk,
             env: env.clone(),
             options,
@@ -155,7 +158,7 @@ impl State {
             let base = inner.checkpoints.current(group.id).map(|base| base.applied().index);
             let mut layers = group.layers.write();
             let Some(Applied { index, metadata }) = layers.applied.clone() else { continue };
-            let history = FrozenHistory::of(&mut layers.history);
+            let history = FrozenHistory::of(&mut layers.history, inner.has_times());
             histories.push((group.id, history, (base.unwrap_or(0), index)));
             let RowTotals { rows, digest, bytes } = layers.delta;
             let totals = IndexTotals { index, metadata, base, rows, digest, bytes };
@@ -177,6 +180,11 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Returns whether the manifest of a group shows that the times of histories may be stored.
+fn has_times(layers: &Layers) -> bool {
+    layers.base.as_ref().is_some_and(|base| base.parts().floors.times.is_some())
 }
 
 /// Decides which checkpoints are checked before the node serves.
@@ -218,6 +226,7 @@ fn start_threads(inner: &Arc<Inner>, unverified: Vec<GroupId>) -> Vec<JoinHandle
         start("state-flush", Box::new(Inner::flush_in_background)),
         start("state-merge", Box::new(|inner| inner.merge_in_background(true))),
         start("state-merge-long", Box::new(|inner| inner.merge_in_background(false))),
+        start("state-history", Box::new(Inner::index_history_in_background)),
         start("state-verify", Box::new(verify)),
     ]
 }

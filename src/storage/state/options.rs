@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::times::TimeOf;
 use crate::limits::{
     HISTORY_BYTES, HISTORY_FILES_MAX, INDEX_CACHE_BYTES, LINK_UNUSED_BYTES, MEMTABLE_BYTES,
     MEMTABLE_BYTES_MAX, VERIFY_AT_START_BYTES,
@@ -36,6 +37,8 @@ pub struct StateOptions {
     pub log: DurableEntries,
     /// Bytes of these segments that a class of histories may leave unused.
     pub unused_segment_bytes: u64,
+    /// Reads the time of a recorded change.
+    pub time_of: TimeOf,
 }
 
 impl Default for StateOptions {
@@ -52,6 +55,7 @@ impl Default for StateOptions {
             copies_checkpoints: false,
             log: DurableEntries::default(),
             unused_segment_bytes: LINK_UNUSED_BYTES,
+            time_of: |_, _, _, _| None,
         }
     }
 }
@@ -110,4 +114,10 @@ pub struct StateStats {
     pub history_bytes: u64,
     /// Number of changes in them.
     pub history_changes: u64,
+    /// Number of history files.
+    pub history_files: u64,
+    /// Number of those that the history index should have and lacks.
+    pub history_unindexed_files: u64,
+    /// Bytes of the history index on disk.
+    pub history_index_bytes: u64,
 }

@@ -36,8 +36,9 @@ pub trait Retention: Debug + Send + Sync {
 pub(super) struct Expiry {
     retention: Option<Arc<dyn Retention>>,
     expired: BTreeMap<u64, u64>,
-    /// The checkpoint with the history files, and the wall clock.
-    stored: Option<(Checkpoint, u64)>,
+    /// The checkpoint with the history files.
+    stored: Option<Checkpoint>,
+    now_ms: u64,
     /// A partition whose files up to an index must make room.
     given_up: Option<(Bytes, u64)>,
     /// A class whose files must make room if they link to a segment up to this number.
@@ -46,7 +47,8 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    fn kept_ms(&self, partition: &[u8]) -> Option<u64> {
+    /// Returns how long the history of a partition is kept, if that is known.
+    pub(super) fn kept_ms(&self, partition: &[u8]) -> Option<u64> {
         let retention = self.retention.as_ref()?;
         Some(retention.promised_ms(partition)?.max(retention.least_ms()))
     }
@@ -58,8 +60,8 @@ impl Expiry {
 
     /// Returns the index of a history file that is at least so old by the wall clock.
     fn stored(&self, ms: u64) -> Option<u64> {
-        let (checkpoint, now_ms) = self.stored.as_ref()?;
-        let latest = now_ms.checked_sub(ms.saturating_add(HISTORY_CLOCK_MARGIN_MS))?;
+        let checkpoint = self.stored.as_ref()?;
+        let latest = self.now_ms.checked_sub(ms.saturating_add(HISTORY_CLOCK_MARGIN_MS))?;
         let files = &checkpoint.parts().history;
         let old = files.partition_point(|file| file.written_ms <= latest);
         Some(files.get(old.checked_sub(1)?)?.index)
@@ -80,7 +82,7 @@ impl Expiry {
         file.partitions.keys().map(|name| self.class(name)).min().unwrap_or(u32::MAX)
     }
 
-    fn has_expired(&self, file: &HistoryFile) -> bool {
+    pub(super) fn has_expired(&self, file: &HistoryFile) -> bool {
         let has =
             |(name, last): &(Bytes, u64)| file.index <= *last && file.partitions.contains_key(name);
         let links = |(class, last): (u32, u64)| {
@@ -160,7 +162,8 @@ impl Inner {
         Expiry {
             retention: self.retention.lock().clone(),
             expired: group.expired.lock().clone(),
-            stored: self.checkpoints.current(group.id).zip(Some(self.env.clock.wall_ms())),
+            stored: self.checkpoints.current(group.id),
+            now_ms: self.env.clock.wall_ms(),
             given_up: None,
             given_up_segments: None,
             floor,
@@ -214,7 +217,10 @@ impl Inner {
     /// also if its files are in use and stay. The caller does not hold `moving`.
     pub(super) fn give_up_for_room(&self, groups: &[Arc<Group>]) -> Result<bool, StorageError> {
         let _making_room = self.making_room.lock();
-        let budget = self.measure();
+        let mut budget = self.measure();
+        if budget.missing() > 0 && self.remove_history_index_for_room() {
+            budget = self.measure();
+        }
         let (free, missing) = (budget.free, budget.missing());
         if missing == 0 {
             return Ok(false);
@@ -321,31 +327,34 @@ impl Inner {
     }
 
     /// Replaces the checkpoint of a group by what `shortened` makes of it and of the floor of its history,
-    /// unless its rows are moving. It also writes a manifest that had no room earlier.
+    /// unless its rows are moving. It also writes a manifest that had no room earlier, or lacks times.
     fn remove_history(
         &self,
         group: &Group,
         shortened: impl FnOnce(&Checkpoint, u64) -> Option<Parts>,
     ) -> Result<(), StorageError> {
         let is_outdated = || self.checkpoints.has_outdated_manifest(group.id);
-        let has_files = |base: &Checkpoint| !base.parts().history.is_empty();
-        if !group.layers.read().base.as_ref().is_some_and(has_files) && !is_outdated() {
+        let lacks_times = |base: &Checkpoint| self.has_times() && base.parts().floors.lack_times();
+        let has_work = |base: &Checkpoint| !base.parts().history.is_empty() || lacks_times(base);
+        if !group.layers.read().base.as_ref().is_some_and(has_work) && !is_outdated() {
             return Ok(());
         }
         let Some(_moving) = group.moving.try_lock() else { return Ok(()) };
         self.check()?;
-        let (base, floor) = {
+        let (base, floor, floor_ms) = {
             let layers = group.layers.read();
-            (layers.base.clone(), layers.history.floor())
+            (layers.base.clone(), layers.history.floor(), layers.history.floor_ms())
         };
         let Some(base) = base else { return Ok(()) };
-        let (is_shorter, parts) = match shortened(&base, floor) {
+        let (is_changed, mut parts) = match shortened(&base, floor) {
             Some(parts) => (true, parts),
+            None if lacks_times(&base) => (true, base.parts().clone()),
             None if is_outdated() => (false, base.parts().clone()),
             None => return Ok(()),
         };
         drop(base);
-        if is_shorter {
+        self.date_floors(&mut parts.floors, floor_ms);
+        if is_changed {
             self.replace_checkpoint(group, parts.clone())?;
         }
         // The files that were just removed may have made the room.
@@ -419,8 +428,7 @@ fn without_expired(checkpoint: &Checkpoint, expiry: &Expiry, mut allowed: u64) -
         } else if is_readable {
             allowed = 0;
             for (name, partition) in &file.partitions {
-                let known = floors.partitions.entry(name.clone()).or_default();
-                *known = partition.last.max(*known);
+                floors.raise_partition(name, partition.last, file.newest_ms(name, expiry.now_ms));
             }
         }
     }

@@ -35,7 +35,7 @@ struct FrozenView {
 
 impl FrozenView {
     /// Freezes the layers of a group. The caller holds `moving`.
-    fn of(group: &Group) -> Result<Self, StorageError> {
+    fn of(group: &Group, has_times: bool) -> Result<Self, StorageError> {
         let mut layers = group.layers.write();
         layers.freeze();
         Ok(Self {
@@ -43,7 +43,7 @@ impl FrozenView {
             frozen: layers.frozen.iter().cloned().collect(),
             delta: layers.delta,
             base: layers.base.clone(),
-            history: FrozenHistory::of(&mut layers.history),
+            history: FrozenHistory::of(&mut layers.history, has_times),
         })
     }
 
@@ -96,7 +96,7 @@ impl State {
         let found = inner.find(group).ok_or(StorageError::NoGroup)?;
         let _moving = found.moving.lock();
         inner.check()?;
-        let view = FrozenView::of(&found)?;
+        let view = FrozenView::of(&found, inner.has_times())?;
         if view.delta.bytes > inner.options.memtable_bytes_max as u64 {
             return Err(no_room);
         }
@@ -157,6 +157,10 @@ impl State {
         inner.check()?;
         let installed = inner.checkpoints.adopt(&received).and_then(|checkpoint| {
             drop(received);
+            // Such a sender knows that the upgrade is finalized.
+            if checkpoint.parts().floors.times.is_some() {
+                self.allow_history_times();
+            }
             // The sender's history is taken even if it starts earlier than the local one: it has no gap.
             let layers = from_checkpoint(checkpoint, inner.options.history_bytes)?;
             inner.replace_layers(&found, |_old| layers)?;
@@ -226,7 +230,7 @@ impl Inner {
     /// Writes a checkpoint, also if the last one has the same index. The caller holds `moving`.
     pub(super) fn checkpoint(&self, group: &Group) -> Result<Checkpoint, StorageError> {
         let started = self.env.clock.now();
-        let mut view = FrozenView::of(group)?;
+        let mut view = FrozenView::of(group, self.has_times())?;
         if planted::active(Bug::SnapshotMissesLast) {
             std::thread::park_timeout(std::time::Duration::from_millis(200));
             let later = group.layers.read().applied.clone();
@@ -260,6 +264,7 @@ impl Inner {
         let stored = view.base.as_ref().map_or(0, Checkpoint::history_stored_up_to);
         let history = FrozenHistory {
             floor: view.history.floor.max(stored),
+            floor_ms: view.history.floor_ms.filter(|_| view.history.floor >= stored),
             chunks: view.history.chunks.clone(),
         };
         let checkpoint = self.checkpoints.write_whole(group, view.applied.clone(), |writer| {
@@ -294,11 +299,15 @@ impl Inner {
             written += file.table.bytes();
             rows.push(file);
         }
-        let added = self.store_history(group, &view.history, view.applied.index)?;
+        let (floor, now_ms) = (view.history.floor, self.env.clock.wall_ms());
+        let changes = view.history.chunks.iter().flat_map(|chunk| chunk.since(floor));
+        let expiry = self.expiry(group, floor);
+        let added = self.store_history(group.id, changes, &expiry, view.applied.index, now_ms)?;
         written += added.iter().map(|file| file.written_bytes()).sum::<u64>();
         history.extend(added);
         self.metrics.checkpoint_written_bytes.inc_by(written);
-        let floors = HistoryFloors { all: view.history.floor, is_in_base: false, ..floors };
+        let mut floors = HistoryFloors { all: floor, is_in_base: false, ..floors };
+        self.date_floors(&mut floors, view.history.floor_ms);
         let applied = view.applied.clone();
         self.checkpoints.commit(Parts {
             group: group.id,
@@ -370,7 +379,7 @@ pub(super) fn from_checkpoint(
     let floors = &checkpoint.parts().floors;
     let history = match floors.is_in_base {
         true => history_format::of_checkpoint(&checkpoint.base().table, history_bytes_max)?,
-        false => History::starting_at(floors.all),
+        false => History::starting_at(floors.all, floors.all_ms()),
     };
     Ok(Layers {
         history,

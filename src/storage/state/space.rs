@@ -125,7 +125,8 @@ impl Inner {
                 * self.options.log.segment_bytes().unwrap_or(LOG_SEGMENT_BYTES),
             ..DiskBudget::default()
         };
-        let mut used = log.surplus;
+        budget.reclaimable += self.history_index.disk_bytes();
+        let mut used = log.surplus + self.history_index.disk_bytes();
         for group in self.all_groups() {
             let compaction = group.compaction.lock();
             let layers = group.layers.read();

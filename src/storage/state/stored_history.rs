@@ -6,9 +6,9 @@
 //! ```
 //!
 //! A checkpoint adds one file for the partitions whose histories are kept about equally long, so that
-//! a long history does not keep a short one on the disk. Promises: each change is written once, and only a
-//! short value is repeated as the old value of a change in the same file. Long new values may stay in the
-//! log (`logged_values`). Reads take a bounded amount of memory.
+//! a long history does not keep a short one on the disk. Promises: only the changes of small files are written
+//! again (`history_merge`), and only a short value is repeated as the old value of a change in the same file. Long
+//! new values may stay in the log (`logged_values`). Reads take a bounded amount of memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,30 +19,32 @@ use indexmap::IndexMap;
 
 use super::Inner;
 use super::chunk::ChangeRef;
-use super::group::{Group, Layers};
+use super::group::Layers;
 use super::history::{Change, Overlay, partition_of};
-use super::history_format::{
-    FrozenHistory, Position, StoredChange, change_key, take_position, write_change,
-};
-use crate::StorageError;
+use super::history_format::{Position, StoredChange, change_key, take_position, write_change};
+use super::retention::Expiry;
+use super::times::times_of;
 use crate::checkpoint::{
-    Applied, Checkpoint, Extent, HistoryFile, PartitionSummary, Summary, Table, TableCursor, Writer,
+    Applied, Checkpoint, Extent, HistoryFile, HistoryHeader, PartitionSummary, Summary, Table,
+    TableCursor, Writer,
 };
-use crate::limits::HISTORY_REFERENCE_BYTES_MIN;
+use crate::limits::{HISTORY_PARTITION_BYTES, HISTORY_REFERENCE_BYTES_MIN};
 use crate::window::{Window, long_key_head};
+use crate::{GroupId, StorageError};
 
 impl Inner {
-    /// Writes the changes of a frozen history to new files, for the checkpoint at `index`.
-    pub(super) fn store_history(
+    /// Writes changes to new files, for the checkpoint with this index and time.
+    pub(super) fn store_history<'a>(
         &self,
-        group: &Group,
-        history: &FrozenHistory,
+        group: GroupId,
+        changes: impl Iterator<Item = ChangeRef<'a>>,
+        expiry: &Expiry,
         index: u64,
+        written_ms: u64,
     ) -> Result<Vec<Arc<HistoryFile>>, StorageError> {
-        let expiry = self.expiry(group, history.floor);
         let mut partitions: BTreeMap<&[u8], (u32, PartitionSummary)> = BTreeMap::new();
         let mut classes: BTreeMap<u32, Vec<ChangeRef<'_>>> = BTreeMap::new();
-        for change in history.chunks.iter().flat_map(|chunk| chunk.since(history.floor)) {
+        for change in changes {
             let partition = change.partition();
             let (class, summary) = partitions.entry(partition).or_insert_with(|| {
                 let counted_after =
@@ -63,12 +65,12 @@ impl Inner {
             let summary: Summary = of_class
                 .map(|(name, (_, summary))| (Bytes::copy_from_slice(name), *summary))
                 .collect();
-            let metadata = postcard::to_stdvec(&(self.env.clock.wall_ms(), summary))
-                .expect("a summary is plain data")
-                .into();
-            let logged = self.logged_values(group.id, &changes, (&expiry, class));
+            let times =
+                self.has_times().then(|| times_of(changes.iter().copied(), self.options.time_of));
+            let metadata = HistoryHeader { written_ms, partitions: summary, times }.encode();
+            let logged = self.logged_values(group, &changes, (expiry, class));
             let (header, segments) = (Applied { index, metadata }, logged.segments.into_values());
-            self.checkpoints.write_history(group.id, header, segments, |writer| {
+            self.checkpoints.write_history(group, header, segments, |writer| {
                 write_changes(writer, &changes, &logged.extents)
             })
         };
@@ -163,8 +165,11 @@ fn files_after<'a>(
 ) -> impl Iterator<Item = &'a Arc<HistoryFile>> {
     let files = &checkpoint.parts().history;
     let newer = files.iter().skip(files.partition_point(|file| file.index <= after));
+    let is_mark_key = window.from.len() == HISTORY_PARTITION_BYTES
+        && window.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(&window.from[..]);
     newer.filter(move |file| {
         within(&file.partitions, window).any(|partition| partition.last > after)
+            && (!is_mark_key || file.times(&window.from).is_none_or(|times| times.has_marks))
     })
 }
 
