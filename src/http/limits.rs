@@ -342,6 +342,12 @@ pub const WATCH_POLL_EVENTS: usize = 1_000;
 /// Bytes after which a response to a long poll takes no more events.
 pub const WATCH_POLL_BYTES: usize = 1024 * 1024;
 
+/// The same within the first unit of a response. The next poll continues a larger unit.
+pub const WATCH_POLL_UNIT_BYTES: usize = 8 * 1024 * 1024;
+
+/// The time for which a long poll waits for the rest of that unit.
+pub const WATCH_POLL_UNIT_WAIT: Duration = Duration::from_secs(2);
+
 /// Shortest token that a client may choose, in bytes: a random one of this length cannot be guessed.
 pub const TOKEN_BYTES_MIN: usize = 32;
 

@@ -119,6 +119,7 @@ fn sizes() -> Vec<LimitEntry> {
         bytes("cursor_bytes", CURSOR_TEXT_BYTES_MAX, "Longest cursor that is accepted"),
         bytes("scan_page_bytes", SCAN_PAGE_BYTES_MAX, "Size at which a scan's page ends"),
         bytes("watch_poll_bytes", limits::WATCH_POLL_BYTES, "Size at which a poll ends"),
+        bytes("watch_poll_unit_bytes", limits::WATCH_POLL_UNIT_BYTES, "Size of a unit in one poll"),
         bytes("watch_key_bytes", SMALL_KEY_BYTES, "Memory to read a set or map for an event"),
         bytes(
             "history_bytes",

@@ -34,7 +34,7 @@ use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
 use crate::parameters::query::{
-    END, END64, INITIAL, KEY, KEY64, KINDS, PREFIX, PREFIX64, PREV, SINCE, START, START64,
+    END, END64, INITIAL, KEY, KEY64, KINDS, PREFIX, PREFIX64, PREV, SINCE, START, START64, UNITS,
 };
 use crate::parameters::sets;
 
@@ -119,7 +119,7 @@ fn parse_watch(parts: &Parts) -> Result<WatchRequest, HttpError> {
     }
     let previous = query.flag(&PREV)?;
     let kinds = query.get(&KINDS)?.unwrap_or(Kinds::ALL);
-    Ok(WatchRequest { range, since, initial, previous, kinds })
+    Ok(WatchRequest { range, since, initial, previous, kinds, units: query.flag(&UNITS)? })
 }
 
 /// Returns the key or range that the query selects.

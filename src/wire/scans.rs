@@ -78,7 +78,8 @@ pub struct PrefixDeleted {
 }
 
 /// One event of a watch. `type` is `put`, `delete` or `expire` (a change), `synced` (the initial
-/// state is complete), `bookmark` (all changes up to here were sent) or `end`.
+/// state is complete), `commit` (with `units=1`: a unit is complete),
+/// `bookmark` (all changes up to here were sent) or `end`.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -44,6 +44,7 @@ pub(crate) const TXN: &[Code] = &[
 pub(crate) const HISTORY: &[Code] = &[Code::HistoryTrimmed, Code::Refused, Code::WatchOff];
 /// Errors of watches.
 pub(crate) const WATCH: &[Code] = &[
+    Code::Refused,
     Code::InvalidCursor,
     Code::NotAcceptable,
     Code::HistoryTrimmed,

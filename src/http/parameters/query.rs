@@ -104,6 +104,9 @@ pub(crate) const SINCE: QueryParameter<String> =
     text("since").describe("`now` (the default), `start`, or a cursor.").max(CURSOR_LENGTH_MAX);
 pub(crate) const INITIAL: QueryParameter<bool> =
     flag("initial").describe("`1`: begins with the current rows.");
+pub(crate) const UNITS: QueryParameter<bool> = flag("units").describe(
+    "`1`: sends whole transactions, each followed by `commit`. Only in linearizable namespaces.",
+);
 pub(crate) const KINDS: QueryParameter<Kinds> = custom("kinds", parse_kinds)
     .describe("Only these kinds, separated by commas: `put`, `delete`, `expire`.")
     .pattern("^(put|delete|expire)(,(put|delete|expire))*$");

@@ -102,6 +102,7 @@ sets! {
         query::INITIAL,
         query::PREV.describe("`1`: each change includes the previous row."),
         query::KINDS,
+        query::UNITS,
         headers::LAST_EVENT_ID,
         headers::PREFER
             .describe("`wait=30`: a long poll, which is answered after at most this many seconds."),

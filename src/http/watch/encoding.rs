@@ -161,6 +161,9 @@ impl SharedEvents {
             WatchEvent::Synced { cursor } => {
                 return Ok(EncodedEvent::plain("synced", None, cursor));
             }
+            WatchEvent::Commit { cursor } => {
+                return Ok(EncodedEvent::plain("commit", None, cursor));
+            }
             WatchEvent::Bookmark { cursor } => {
                 return Ok(EncodedEvent { kind: "bookmark", text: Text::Bookmark, cursor });
             }

@@ -1,7 +1,8 @@
 //! A long poll: the events that are available, or the first one that arrives, in one response.
 //!
 //! Promises: a response without events is sent only while all groups of the watch are confirmed.
-//! The response is made of the shared events; when memory is short, it has fewer of them.
+//! The response is made of the shared events; when memory is short, it has fewer of them. It ends
+//! within a unit only if that is its first one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,9 @@ use tokio::time::{Instant, timeout_at};
 use super::encoding::EncodedEvent;
 use super::sender::{FrameSender, TooSlow, body_of};
 use crate::ApiState;
-use crate::limits::{WATCH_POLL_BYTES, WATCH_POLL_EVENTS};
+use crate::limits::{
+    WATCH_POLL_BYTES, WATCH_POLL_EVENTS, WATCH_POLL_UNIT_BYTES, WATCH_POLL_UNIT_WAIT,
+};
 use crate::server::error::HttpError;
 use tetrarch_model::Row;
 use tetrarch_service::memory::MemoryExhausted;
@@ -98,19 +101,41 @@ async fn poll(
     let mut cursor = Arc::clone(first.cursor());
     let reserved = memory.charge(WatchShare::Events, own_bytes(&first));
     let mut events = vec![(first, reserved)];
-    // After the first event, only those that are available at once are added.
-    while !is_over && events.len() < WATCH_POLL_EVENTS && bytes < WATCH_POLL_BYTES {
-        let Some(event) = next_event(&mut watch, Instant::now()).await else {
+    let unit_deadline = Instant::now() + WATCH_POLL_UNIT_WAIT;
+    // The number of events before the open unit.
+    let mut whole = 0;
+    loop {
+        if !watch.is_in_unit() {
+            whole = events.len();
+        }
+        // After the first event or unit, only those that are available at once are added.
+        let (until, is_full) = match whole {
+            0 => (unit_deadline, bytes >= WATCH_POLL_UNIT_BYTES),
+            _ => (Instant::now(), events.len() >= WATCH_POLL_EVENTS || bytes >= WATCH_POLL_BYTES),
+        };
+        if is_over || is_full {
+            break;
+        }
+        let Some(event) = next_event(&mut watch, until).await else {
             cursor = watch.cursor();
             break;
         };
         bytes += size(&event);
-        let Ok(Ok(event)) = timeout_at(Instant::now(), encode(event)).await else { break };
-        let Some(reserved) = memory.try_reserve(WatchShare::Events, own_bytes(&event)) else {
-            break;
+        let Ok(Ok(event)) = timeout_at(until, encode(event)).await else { break };
+        let reserved = match memory.try_reserve(WatchShare::Events, own_bytes(&event)) {
+            None if whole == 0 => {
+                let wait = until.saturating_duration_since(Instant::now());
+                Box::pin(memory.reserve(WatchShare::Events, own_bytes(&event), wait)).await.ok()
+            }
+            reserved => reserved,
         };
+        let Some(reserved) = reserved else { break };
         cursor = Arc::clone(event.cursor());
         events.push((event, reserved));
+    }
+    if (1..events.len()).contains(&whole) {
+        events.truncate(whole);
+        cursor = events.last().map_or(cursor, |(last, _)| Arc::clone(last.cursor()));
     }
     Ok(Polled { events, cursor })
 }

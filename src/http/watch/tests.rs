@@ -2,6 +2,7 @@
 
 mod frames;
 mod memory;
+mod units;
 
 use std::time::Duration;
 
