@@ -74,6 +74,8 @@ tetrarch kv scan --keys-only --delimiter /
 tetrarch kv count users/
 # Watch one key
 tetrarch kv watch config/limit
+# Watch whole transactions
+tetrarch kv watch --units --prefix db/
 # Print the existing keys with a prefix, then their changes
 tetrarch kv watch --initial --prefix config/
 # Run a transaction, and exit with 7 if a condition fails

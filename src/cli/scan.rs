@@ -10,7 +10,7 @@ use serde_json::json;
 use super::key::{NamespaceArgs, Selection, SelectionArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{
-    ChangeKind, Client, ClientError, Event, Item, ScanRequest, Since, WatchRequest, to_text,
+    ChangeKind, Client, ClientError, Event, Item, ScanRequest, Since, Unit, WatchRequest, to_text,
 };
 use tetrarch_runtime::Env;
 
@@ -90,7 +90,10 @@ pub(super) struct WatchArgs {
     /// Only these kinds of changes.
     #[arg(long, value_delimiter = ',', value_parser = kind)]
     kinds: Vec<ChangeKind>,
-    /// Exits after this many changes.
+    /// Prints whole transactions, each followed by a line `commit`.
+    #[arg(long)]
+    units: bool,
+    /// Exits after this many changes; with --units, at the end of their unit.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     /// Exits when no node has responded for this long.
@@ -210,8 +213,15 @@ pub(super) async fn watch(args: WatchArgs, env: &Env) -> Result<(), CommandError
         patience: args.patience,
         ..watched
     };
-    let events = args.namespace.connection.client(env)?.watch(&args.namespace.ns, request);
-    let shown = show_events(events, args.namespace.json, args.count.unwrap_or(u64::MAX));
+    let client = args.namespace.connection.client(env)?;
+    let (ns, as_json, count) =
+        (&args.namespace.ns, args.namespace.json, args.count.unwrap_or(u64::MAX));
+    let shown = async {
+        match args.units {
+            true => show_units(client.watch_units(ns, request), as_json, count).await,
+            false => show_events(client.watch(ns, request), as_json, count).await,
+        }
+    };
     tokio::select! {
         ended = shown => ended,
         _ = tokio::signal::ctrl_c() => Ok(()),
@@ -235,24 +245,59 @@ async fn show_events(
         if matches!(event, Event::Change(_)) {
             remaining -= 1;
         }
-        if as_json {
-            print::json(&event_json(&event));
+        show_event(event, as_json);
+    }
+    Ok(())
+}
+
+async fn show_units(
+    units: impl Stream<Item = Result<Unit, ClientError>>,
+    as_json: bool,
+    mut remaining: u64,
+) -> Result<(), CommandError> {
+    let mut units = std::pin::pin!(units);
+    while remaining > 0 {
+        let Some(unit) = units.next().await else { return Ok(()) };
+        let Unit { changes, cursor, is_initial, .. } = unit.map_err(|error| match &error {
+            ClientError::Gone { .. } => {
+                CommandError::failed(format!("{error}\nwatch again with --initial"))
+            }
+            _ => CommandError::read(&error),
+        })?;
+        if changes.is_empty() && !is_initial {
+            show_event(Event::Bookmark { cursor }, as_json);
             continue;
         }
-        match event {
-            Event::Change(change) => {
-                let (kind, key) = (change.kind.name(), quote::key(&change.row.key));
-                match change.row.value.as_deref() {
-                    None | Some(b"") => print::line(format!("{kind}\t{key}")),
-                    Some(value) => print::line(format!("{kind}\t{key}\t{}", quote::value(value))),
-                }
-            }
-            Event::Synced { .. } => print::note("all existing keys are listed; changes follow"),
-            Event::Restarted => print::note("the connection broke and the watch started over"),
-            Event::Bookmark { .. } => {}
+        remaining = remaining.saturating_sub(changes.len() as u64);
+        for change in changes {
+            show_event(Event::Change(change), as_json);
+        }
+        let kind = if is_initial { "synced" } else { "commit" };
+        match as_json {
+            true => print::json(&json!({"type": kind, "cursor": cursor})),
+            false => print::line(kind),
         }
     }
     Ok(())
+}
+
+fn show_event(event: Event, as_json: bool) {
+    if as_json {
+        print::json(&event_json(&event));
+        return;
+    }
+    match event {
+        Event::Change(change) => {
+            let (kind, key) = (change.kind.name(), quote::key(&change.row.key));
+            match change.row.value.as_deref() {
+                None | Some(b"") => print::line(format!("{kind}\t{key}")),
+                Some(value) => print::line(format!("{kind}\t{key}\t{}", quote::value(value))),
+            }
+        }
+        Event::Synced { .. } => print::note("all existing keys are listed; changes follow"),
+        Event::Restarted => print::note("the connection broke and the watch started over"),
+        Event::Bookmark { .. } => {}
+    }
 }
 
 fn event_json(event: &Event) -> serde_json::Value {

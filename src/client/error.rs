@@ -102,7 +102,7 @@ pub enum ClientError {
 }
 
 /// Returns the problem document for an error that came without one.
-fn problem_of(status: u16, code: &str, detail: &str, outcome: Outcome) -> Problem {
+pub(super) fn problem_of(status: u16, code: &str, detail: &str, outcome: Outcome) -> Problem {
     Problem {
         kind: format!("urn:tetrarch:problem:{code}"),
         title: String::new(),

@@ -48,7 +48,7 @@
 //! | list and count keys | [`Client::scan`], [`Client::count`] |
 //! | change several keys at once, or none | [`Txn`], [`Client::txn`] |
 //! | write many keys fast | [`Client::batch`] |
-//! | follow changes | [`Client::watch`] |
+//! | follow changes | [`Client::watch`], [`Client::watch_units`] |
 //! | let keys expire when a process exits | [`Client::grant_lease`], [`LeaseKeeper`] |
 //! | let one process at a time work | [`Client::lock`], [`LockGuard`] |
 //! | record the requests of clients | [`Client::trace`] |
@@ -135,7 +135,7 @@ use session::Session;
 pub use trace::TraceRequest;
 pub use ttl::Expiry;
 pub use txn::{Txn, ops};
-pub use watch::{Change, ChangeKind, Event, Since, WatchRequest};
+pub use watch::{Change, ChangeKind, Event, Since, Unit, WatchRequest};
 
 pub use tetrarch_runtime::Env;
 use tetrarch_runtime::Moment;

@@ -115,3 +115,6 @@ pub const CLIENT_RESTORE_KEYS_BYTES: usize = 1024 * 1024;
 
 /// Most keys in such a request, or leases without keys.
 pub const CLIENT_RESTORE_KEYS_MAX: usize = 1_024;
+
+/// Most bytes of one unit of a watch, which the client collects in memory. The initial state is one unit.
+pub const CLIENT_UNIT_BYTES_MAX: usize = 1024 * 1024 * 1024;

@@ -28,12 +28,14 @@
 //! # Ok(()) }
 //! ```
 
+mod units;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_stream::stream;
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, TryStreamExt};
 use serde::Deserialize;
 
 use super::call::Call;
@@ -43,6 +45,7 @@ use super::row::{Fields, Row};
 use super::{Client, ClientError};
 use crate::limits;
 use tetrarch_wire::{KV_CURSOR, NDJSON};
+pub use units::Unit;
 
 /// The start of a watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -145,6 +148,13 @@ pub enum Event {
     Restarted,
 }
 
+/// An event, or the end of a unit with its cursor.
+#[allow(clippy::large_enum_variant, reason = "most are the large variant")]
+enum Received {
+    Event(Event),
+    Commit(String),
+}
+
 #[derive(Deserialize)]
 struct Line {
     #[serde(rename = "type")]
@@ -175,35 +185,39 @@ struct Position {
     returns_existing: bool,
     /// The cursor with which a node ended the watch among the existing rows; the rest follows it.
     rest_of_existing: Option<String>,
+    /// Whether the changes come in units, and so not in the order of their groups.
+    has_units: bool,
 }
 
 impl Position {
     /// Converts a line to an event. `None`: the line has nothing new; `Err`: the server ends the
     /// watch.
-    fn take(&mut self, line: Line) -> Result<Option<Event>, ()> {
+    fn take(&mut self, line: Line) -> Result<Option<Received>, ()> {
         let cursor = line.cursor.clone();
         if cursor.is_some() && !line.initial {
             self.cursor.clone_from(&cursor);
         }
-        match line.kind.as_str() {
+        let event = match line.kind.as_str() {
+            "commit" => return Ok(cursor.map(Received::Commit)),
             "synced" => {
                 self.returns_existing = false;
-                Ok(Some(Event::Synced { cursor }))
+                Some(Event::Synced { cursor })
             }
-            "bookmark" => Ok(cursor.map(|cursor| Event::Bookmark { cursor })),
+            "bookmark" => cursor.map(|cursor| Event::Bookmark { cursor }),
             "end" => {
                 // After other ends the view of the rows is gone.
                 let moves = matches!(line.reason.as_deref(), Some("unavailable" | "node_stopping"));
                 self.rest_of_existing = cursor.filter(|_| self.returns_existing && moves);
-                Err(())
+                return Err(());
             }
-            kind => Ok(ChangeKind::of(kind).and_then(|kind| self.change(kind, line))),
-        }
+            kind => ChangeKind::of(kind).and_then(|kind| self.change(kind, line)),
+        };
+        Ok(event.map(Received::Event))
     }
 
     fn change(&mut self, kind: ChangeKind, line: Line) -> Option<Event> {
         let position = (line.index, line.seq);
-        if !line.initial {
+        if !line.initial && !self.has_units {
             if self.returned.get(&line.group).is_some_and(|newest| *newest >= position) {
                 return None;
             }
@@ -257,6 +271,9 @@ impl WatchRequest {
         if position.returns_existing && position.rest_of_existing.is_none() {
             query.add("initial", "1");
         }
+        if position.has_units {
+            query.add("units", "1");
+        }
         if self.previous {
             query.add("prev", "1");
         }
@@ -275,8 +292,24 @@ impl Client {
         ns: &str,
         request: WatchRequest,
     ) -> impl Stream<Item = Result<Event, ClientError>> + Send + 'static {
+        self.receive_watch(ns, request, false).try_filter_map(|received| {
+            std::future::ready(Ok(match received {
+                Received::Event(event) => Some(event),
+                Received::Commit(_) => None,
+            }))
+        })
+    }
+
+    /// Receives a watch over as many connections as it needs.
+    fn receive_watch(
+        &self,
+        ns: &str,
+        request: WatchRequest,
+        has_units: bool,
+    ) -> impl Stream<Item = Result<Received, ClientError>> + Send + use<> {
         let (client, ns) = (self.clone(), ns.to_owned());
-        let mut position = Position { returns_existing: request.initial, ..Position::default() };
+        let mut position =
+            Position { returns_existing: request.initial, has_units, ..Position::default() };
         stream! {
             let mut begun = false;
             let mut last_line_at = client.inner.env.clock.now();
@@ -286,7 +319,7 @@ impl Client {
                 let mut lines = match lines {
                     Ok((lines, restarted)) => {
                         if restarted {
-                            yield Ok(Event::Restarted);
+                            yield Ok(Received::Event(Event::Restarted));
                         }
                         begun = true;
                         lines

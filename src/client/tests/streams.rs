@@ -57,6 +57,25 @@ async fn watch_broken_in_initial_rows_reports_a_restart() {
 }
 
 #[tokio::test]
+async fn unit_is_returned_whole_after_broken_connections() {
+    let line = |kind: &str| format!(r#"{{"type":"{kind}","cursor":"{kind}"}}"#);
+    let initial = put("a", 5, 0).replace(r#""seq""#, r#""initial":true,"seq""#);
+    let (url, script) = serve(vec![
+        Step::Lines(vec![line("bookmark"), initial.clone()], true),
+        Step::Lines(vec![initial, line("synced"), put("b", 9, 0), line("bookmark")], true),
+        Step::Lines(vec![put("c", 9, 1), line("commit"), put("d", 7, 0), line("commit")], true),
+    ])
+    .await;
+    let client = client(&[&url], 60_000);
+    let request = WatchRequest { initial: true, ..WatchRequest::default() };
+    let units =
+        client.watch_units("default", request).map_ok(|it| (it.changes.len(), it.is_initial));
+    let units: Vec<_> = units.take(3).try_collect().await.unwrap();
+    assert_eq!(units, [(1, true), (2, false), (1, false)]);
+    assert_eq!(script.queries.lock()[2], "since=bookmark&units=1");
+}
+
+#[tokio::test]
 async fn trimmed_watch_returns_a_restart_cursor() {
     let (url, _) = serve(vec![
         Step::Lines(vec![put("a", 5, 0)], true),
