@@ -102,6 +102,11 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "half a transfer",
     },
     Detection {
+        bug: "unit-ends-early",
+        scenario: "units::mirrors_keep_the_total_across_a_split",
+        message: "a mirror has half a transfer",
+    },
+    Detection {
         bug: "cut-accepts-intents",
         scenario: "transactions::snapshots_have_whole_transfers",
         message: "half a transfer",

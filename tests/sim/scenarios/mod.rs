@@ -38,6 +38,7 @@ mod round_trips;
 mod snapshots;
 mod timeline;
 mod transactions;
+mod units;
 mod watches;
 
 use std::process::Command;

@@ -102,13 +102,13 @@ async fn grant_with_keys(cluster: &Cluster, prefix: &str) -> String {
     lease
 }
 
-async fn order(cluster: &Cluster, groups: u64) {
+pub(super) async fn order(cluster: &Cluster, groups: u64) {
     let call =
         Call::new(Method::PUT, "/v1/cluster/resharding", &json!({"groups": groups}).to_string());
     cluster.expect(200, &call.header("content-type", "application/json")).await;
 }
 
-async fn wait_for_groups(cluster: &Cluster, groups: u64) {
+pub(super) async fn wait_for_groups(cluster: &Cluster, groups: u64) {
     let is_done = || {
         cluster
             .world

@@ -1,4 +1,4 @@
-//! Concurrent transfers across groups take effect once, and every snapshot has whole ones.
+//! Concurrent transfers across groups take effect once, and every snapshot and unit of a watch has whole ones.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,7 +11,9 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
+use crate::simulation::bank_mirror::BankMirror;
 use crate::simulation::call::Call;
+use crate::simulation::request::RequestOutcome;
 use crate::simulation::swarm::user::{Dataset, Items, User, Verdict, ensure, scan};
 use crate::simulation::world::World;
 
@@ -21,6 +23,7 @@ const ACCOUNTS: usize = 6;
 struct Bank {
     /// The sum of the acknowledged transfers, by account.
     balances: RefCell<BTreeMap<String, i64>>,
+    mirror: RefCell<BankMirror>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
@@ -31,6 +34,23 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
 }
 
 impl Bank {
+    /// Polls once for the mirror, which begins again if its history is gone.
+    async fn follow(&self, user: &User, events_max: u64) -> Verdict {
+        let call = self.mirror.borrow().call("bank").header("prefer", "wait=1");
+        let taken = match user.send(user.node(), &call).await {
+            RequestOutcome::Applied(polled) => {
+                self.mirror.borrow_mut().take_poll(&polled, events_max)
+            }
+            refused if refused.is_refusal() => Err(format!("{call}: {refused:?}")),
+            _ => Ok(()),
+        };
+        if let Err(why) = taken {
+            ensure!(why.contains("history_trimmed"), "{why}");
+            self.mirror.take();
+        }
+        Ok(())
+    }
+
     async fn transfer(&self, user: &User) -> Verdict {
         let mut rng = user.rng();
         let (from, amount) = (rng.usize(0..ACCOUNTS), rng.i64(1..1_000));
@@ -72,7 +92,11 @@ impl Feature for Bank {
             let read = async |call: &Call| user.decide(call).await;
             check_total(&scan("/v1/ns/bank/keys?snapshot=1", read).await?)
         };
-        tokio::try_join!(self.transfer(user), self.transfer(user), snapshot)?;
+        if user.rng().u8(0..16) == 0 {
+            self.mirror.take();
+        }
+        let follow = self.follow(user, user.rng().u64(1..20));
+        tokio::try_join!(self.transfer(user), self.transfer(user), snapshot, follow)?;
         Ok(Step::Done)
     }
 
@@ -82,8 +106,14 @@ impl Feature for Bank {
         let all: Vec<_> = self.balances.borrow().keys().cloned().map(patch).collect();
         user.decide(&Call::post("/v1/ns/bank/txn", &json!({"then": all}))).await?;
         let items = user.until_ok(async || user.items_at(user.node(), "bank").await).await?;
-        let (found, expected) = (balances(&items), self.balances.borrow());
-        ensure!(found == *expected, "the balances are {found:?} instead of {expected:?}");
-        Ok(())
+        let (found, expected) = (balances(&items), self.balances.borrow().clone());
+        ensure!(found == expected, "the balances are {found:?} instead of {expected:?}");
+        let mirrored = user.until_ok(async || {
+            let verdict = self.follow(user, u64::MAX).await;
+            let mirror = self.mirror.borrow();
+            ensure!(verdict.is_err() || mirror.balances == expected, "{mirror:?} lacks changes");
+            Ok(verdict)
+        });
+        mirrored.await?
     }
 }
