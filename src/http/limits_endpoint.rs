@@ -29,7 +29,7 @@ use tetrarch_service::limits::{
     CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
     SMALL_KEY_BYTES, TXN_BYTES_MAX, TXN_OPS_MAX, WATCH_BOOKMARK_EVERY,
 };
-use tetrarch_service::{HISTORY_PAGE_VERSIONS_MAX, WATCH_UNCONFIRMED_MAX};
+use tetrarch_service::{HISTORY_PAGE_VERSIONS_MAX, ROLLBACK_CLOCK_MARGIN, WATCH_UNCONFIRMED_MAX};
 use tetrarch_storage::limits::HISTORY_BYTES;
 use tetrarch_wire::{LimitView, LimitsView};
 
@@ -274,6 +274,7 @@ fn times() -> Vec<LimitEntry> {
             "How long a watch continues without a confirmed leader",
         ),
         time("watch_bookmark", WATCH_BOOKMARK_EVERY, "Interval between bookmarks of a watch"),
+        time("rollback_clock_margin", ROLLBACK_CLOCK_MARGIN, "Clock error that a rollback accepts"),
         time("lease_ttl_min", LEASE_TTL_MIN, "Shortest TTL of a lease or key"),
         time("lease_ttl", LEASE_TTL_MAX, "Longest TTL of a lease or key"),
     ]

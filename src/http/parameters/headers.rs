@@ -42,6 +42,9 @@ pub(super) const CONTEXT: Parameter = header("KV-Context")
     .max(65_536);
 pub(super) const CONFIRM: Parameter =
     header("KV-Confirm").describe("Must be `prefix`.").pattern("^prefix$").required();
+pub(super) const CONFIRM_ALL: Parameter = header("KV-Confirm")
+    .describe("Must be `prefix` to write with an empty prefix.")
+    .pattern("^prefix$");
 pub(super) const LAST_EVENT_ID: Parameter = header("Last-Event-ID")
     .describe(
         "The cursor of the last event that the client received; takes precedence over `since`.",

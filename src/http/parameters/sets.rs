@@ -118,7 +118,7 @@ sets! {
         query::KEY64,
         query::PREFIX.describe("All keys with this prefix; it may be empty."),
         query::PREFIX64,
-        headers::CONFIRM,
+        headers::CONFIRM_ALL,
     ];
     TRACE for "trace" => [query::DURATION, query::RECORDS, query::SALT];
     LIST_LEASE_KEYS for "list_lease_keys" => [query::LIMIT, query::CURSOR];

@@ -18,7 +18,7 @@ use super::limits::{
     ROLLBACK_LATE_BYTES_MAX, ROLLBACK_READ_BYTES, ROLLBACK_SCAN_BYTES, ROLLBACK_STEP_BYTES,
 };
 use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep};
-use crate::causal_cut::SlotOwners;
+use crate::causal_cut::lineage::SlotOwners;
 use crate::cursor::Vector;
 use crate::limits::{BATCH_PORTION, TXN_BYTES_MAX};
 use crate::memory::Reservation;

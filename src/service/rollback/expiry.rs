@@ -16,6 +16,7 @@ use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
 use super::Rollback;
 use super::cursor::Plan;
 use super::limits::{ROLLBACK_READ_BYTES, ROLLBACK_VERSIONS_PAGE};
+use crate::causal_cut::lineage::origin;
 use crate::locks::lease_access::LeaseUse;
 use crate::replica_read::{
     DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, scan_error, unexpected_response,
@@ -145,9 +146,7 @@ impl Rollback<'_> {
 
     /// Returns the group that had a slot before this one, with the index of its seal.
     fn parent(&self, child: GroupId, slot: Slot) -> Option<(GroupId, u64)> {
-        let lineage = &self.catalog.resharding.lineage;
-        let past = lineage.iter().find(|past| past.children.contains_key(&child))?;
-        past.parents.iter().find_map(|(group, (entry, seal))| {
+        origin(self.catalog, child)?.parents.iter().find_map(|(group, (entry, seal))| {
             entry.range()?.contains(slot).then_some((*group, *seal))
         })
     }
