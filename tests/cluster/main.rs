@@ -80,6 +80,7 @@ mod replace;
 mod replay;
 mod resharding;
 mod restores;
+mod rollback;
 mod s3_server;
 mod salvage;
 mod security_cost;

@@ -107,6 +107,11 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "a mirror has half a transfer",
     },
     Detection {
+        bug: "rollback-skips-cut",
+        scenario: "rollback::bank_has_its_total_at_any_time",
+        message: "half a transfer",
+    },
+    Detection {
         bug: "cut-accepts-intents",
         scenario: "transactions::snapshots_have_whole_transfers",
         message: "half a transfer",

@@ -21,6 +21,7 @@ const FULL_DISKS: &str = "full_disks";
 const DRAWN_LAST: &[&str] = &[
     FULL_DISKS,
     access::NAME,
+    features::HISTORY,
     features::EVENTUAL_TTLS,
     SITES,
     HOT_KEYS,
@@ -113,6 +114,9 @@ pub fn plan(seed: u64) -> Plan {
     }
     if rng.u8(0..6) == 0 {
         plan.features.push(LARGE_KEYS);
+    }
+    if plan.features.contains(&"scans") {
+        plan.features.push(features::HISTORY);
     }
     add_eventual_ttls(&mut plan);
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));

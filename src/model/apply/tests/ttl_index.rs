@@ -4,6 +4,7 @@ use super::*;
 use crate::limits::{LEASES_MAX, MAINTENANCE_BYTES_MAX};
 use crate::rows::{LEASE, TOTALS_KEY, TTL_INDEX, split_lease_key};
 use crate::ttl_index::{IndexTtls, TtlEntry, TtlStart, TtlSummary};
+use crate::ttl_mark::TtlMark;
 use crate::{ClockReading, ClockRecord, GroupTotals, LeaseOp, LeaseRow, Maintenance};
 
 /// Returns the command that indexes all keys at a time.
@@ -61,6 +62,26 @@ fn indexed_key_leaves_memory_and_its_lease_id_still_works() {
     assert_eq!(check_index(&group.rows)[0].deadline_ms, 1_850, "the renewal counts");
     group.run(&expire(&check_index(&group.rows)));
     assert_eq!((group.value(&spread(), "a"), check_index(&group.rows)), (None, vec![]));
+}
+
+#[test]
+fn plain_put_marks_only_an_indexed_ttl_that_it_removes() {
+    let mut group = Group::new();
+    let write = |group: &mut Group, expiry| {
+        let outcome = group.outcome(&request(Action::Key(spread(), put_on("a", "1", expiry))));
+        let mark = outcome.effects.into_iter().find(Effect::is_mark);
+        mark.map(|it| TtlMark::decode(&it.history.unwrap().before.unwrap()).unwrap())
+    };
+    write(&mut group, KeyExpiry::Ttl(900));
+    assert_eq!(write(&mut group, KeyExpiry::None), None, "this may be an earlier format");
+    for time_ms in [50, 100] {
+        assert_eq!(write(&mut group, KeyExpiry::Ttl(900)), None);
+        group.run(&index_all(&group.rows, time_ms));
+    }
+    group.run(&index_all(&group.rows, 400));
+    let row = group.row(&spread(), "a").unwrap();
+    let expected = TtlMark(vec![(row.lease.unwrap(), row.modified_ms + 600)]);
+    assert_eq!(write(&mut group, KeyExpiry::None), Some(expected));
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod eventual;
 mod eventual_ttls;
 mod exports;
 mod full_disks;
+mod history;
 mod hot_keys;
 mod large_keys;
 mod locks;
@@ -35,6 +36,8 @@ pub const SITES: &str = "sites";
 pub const HOT_KEYS: &str = "hot_keys";
 /// The feature with TTLs in an eventual namespace, which needs a majority of right clocks.
 pub const EVENTUAL_TTLS: &str = "eventual_ttls";
+/// The feature with versions and rollbacks.
+pub const HISTORY: &str = "history";
 /// The feature with retried batches.
 pub const BATCHES: &str = "batches";
 /// The feature with the most data, which is rare and excludes some others.
@@ -69,6 +72,7 @@ pub const ALL: &[(&str, SetUp)] = features![
     sites,
     hot_keys,
     batches,
+    history,
     etcd_large,
     eventual_ttls,
     large_keys

@@ -1,0 +1,218 @@
+//! Tests of rollbacks in the groups of `testing`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tetrarch_model::{KeyExpiry, Row};
+
+use super::*;
+use crate::limits::TXN_OPS_MAX;
+use crate::testing::World;
+use crate::{ErrorCode, Outcome, ReadMode};
+
+const NAME: &str = "default";
+
+/// A node whose keys with the prefix `p/` are rolled back.
+struct Node {
+    world: Arc<World>,
+    service: Service,
+}
+
+fn prefix() -> RollbackKeys {
+    RollbackKeys::Prefix("p/".into())
+}
+
+fn to(at_ms: u64) -> RollbackStart {
+    RollbackStart::At(VersionAt::Time(at_ms), RollbackOptions::default())
+}
+
+fn count(step: &RollbackStep, status: RollbackStatus) -> usize {
+    step.changes.iter().filter(|change| change.status == status).count()
+}
+
+impl Node {
+    fn new() -> Self {
+        let world = World::new();
+        Self { service: world.service(1, true), world }
+    }
+
+    fn context(&self) -> Context {
+        Context::new(self.service.env().clock.now() + Duration::from_secs(30), "test")
+    }
+
+    /// Returns a time between the earlier and the later writes. Pausing does not stop the wall clock.
+    fn moment(&self) -> u64 {
+        let clock = &self.service.env().clock;
+        let at_ms = clock.wall_ms();
+        while clock.wall_ms() <= at_ms {
+            std::hint::spin_loop();
+        }
+        at_ms
+    }
+
+    async fn write(&self, key: &str, op: WriteOp) {
+        self.service.write(NAME, key.to_owned().into(), op.into(), self.context()).await.unwrap();
+    }
+
+    async fn put_with(&self, key: &str, value: &'static str, expiry: KeyExpiry) {
+        self.write(key, WriteOp::Put { value: value.into(), content_type: None, expiry }).await;
+    }
+
+    async fn put(&self, key: &str, value: &'static str) {
+        self.put_with(key, value, KeyExpiry::None).await;
+    }
+
+    async fn row(&self, key: &str) -> Option<Row> {
+        let key = key.to_owned().into();
+        self.service.get(NAME, key, ReadMode::Linearizable, self.context()).await.unwrap().row
+    }
+
+    async fn values(&self, keys: &[&str]) -> Vec<Bytes> {
+        let mut values = Vec::new();
+        for key in keys {
+            values.push(self.row(key).await.map(|row| row.value).unwrap_or_default());
+        }
+        values
+    }
+
+    async fn plan(&self, start: &RollbackStart) -> RollbackStep {
+        self.service.plan_rollback(NAME, &prefix(), start, &self.context()).await.unwrap()
+    }
+
+    async fn apply(&self, step: &mut RollbackStep) -> Result<(), ServiceError> {
+        self.moment();
+        self.service.apply_rollback(NAME, step, &self.context()).await
+    }
+
+    async fn run(&self, start: &RollbackStart) -> RollbackStep {
+        let mut step = self.plan(start).await;
+        self.apply(&mut step).await.unwrap();
+        step
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_can_be_repeated_and_undone() {
+    let (node, keys) = (Node::new(), ["p/deleted", "p/changed", "p/new", "q"]);
+    for key in ["p/deleted", "p/changed", "p/same", "q"] {
+        node.put(key, "old").await;
+    }
+    let at_ms = node.moment();
+    node.write(keys[0], WriteOp::Delete).await;
+    for key in &keys[1..] {
+        node.put(key, "new").await;
+    }
+    let step = node.run(&to(at_ms)).await;
+    assert_eq!((step.is_atomic, count(&step, RollbackStatus::Done)), (Some(true), 3));
+    assert_eq!(node.values(&keys).await, ["old", "old", "", "new"]);
+    let again = node.run(&RollbackStart::Cursor(step.start.clone())).await;
+    assert_eq!(count(&again, RollbackStatus::Done), 3);
+    assert!(node.plan(&to(at_ms)).await.changes.is_empty());
+    node.run(&to(step.undo_at_ms())).await;
+    assert_eq!(node.values(&keys).await, ["", "new", "new", "new"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn conflict_stops_only_a_rollback_that_fits_a_transaction() {
+    for keys in [TXN_OPS_MAX, TXN_OPS_MAX + 1] {
+        let node = Node::new();
+        let at_ms = node.moment();
+        for number in 0..keys {
+            node.put(&format!("p/{number}"), "bad").await;
+        }
+        let start = RollbackStart::Cursor(node.plan(&to(at_ms)).await.start);
+        node.put("p/7", "mine").await;
+        let mut step = node.plan(&start).await;
+        let result = node.apply(&mut step).await;
+        assert_eq!(step.is_atomic, Some(keys == TXN_OPS_MAX));
+        if keys == TXN_OPS_MAX {
+            let error = result.unwrap_err();
+            assert_eq!(error.error_code(), ErrorCode::PreconditionFailed);
+            assert!(error.to_string().contains("\"p/7\""), "{error}");
+            assert_eq!(node.values(&["p/7", "p/8"]).await, ["mine", "bad"]);
+        } else {
+            result.unwrap();
+            assert_eq!(count(&step, RollbackStatus::Conflict), 1);
+            assert_eq!(node.values(&["p/7", "p/8"]).await, ["mine", ""]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_changes_stay_atomic_over_several_steps() {
+    let node = Node::new();
+    let lease = node.service.lease_grant(Duration::from_secs(60), None, node.context()).await;
+    let lease = lease.unwrap().id;
+    // Expired values fill a step, and need no write.
+    let (value, expiry) = (Bytes::from(vec![0; 1 << 20]), KeyExpiry::Lease(lease));
+    let long = WriteOp::Put { value, content_type: None, expiry };
+    let between = ["p/b", "p/c", "p/d", "p/e"];
+    for key in between {
+        node.write(key, long.clone()).await;
+    }
+    let at_ms = node.moment();
+    for key in between {
+        node.write(key, WriteOp::Delete).await;
+    }
+    node.service.lease_revoke(lease, node.context()).await.unwrap();
+    node.put("p/a", "bad").await;
+    node.put("p/z", "bad").await;
+    let first = node.run(&to(at_ms)).await;
+    assert_eq!((first.is_atomic, count(&first, RollbackStatus::Expired)), (None, 4));
+    assert!(node.row("p/a").await.is_some());
+    let last = node.run(&RollbackStart::Cursor(first.next.unwrap())).await;
+    assert_eq!((last.is_atomic, last.next), (Some(true), None));
+    assert_eq!(node.values(&["p/a", "p/b", "p/z"]).await, [""; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_comes_back_with_its_lease_or_as_a_permanent_one() {
+    let node = Node::new();
+    let lease = node.service.lease_grant(Duration::from_secs(60), None, node.context()).await;
+    let lease = lease.unwrap().id;
+    node.put_with("p/a", "old", KeyExpiry::Lease(lease)).await;
+    let at_ms = node.moment();
+    node.put("p/a", "old").await;
+    node.run(&to(at_ms)).await;
+    assert_eq!(node.row("p/a").await.unwrap().lease, Some(lease));
+    node.write("p/a", WriteOp::Delete).await;
+    node.service.lease_revoke(lease, node.context()).await.unwrap();
+    let options = RollbackOptions { keep_expired: true, ignore_clocks: false };
+    node.run(&RollbackStart::At(VersionAt::Time(at_ms), options)).await;
+    assert_eq!(node.row("p/a").await.unwrap().lease, None);
+    assert!(node.plan(&to(at_ms)).await.changes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_time_and_foreign_cursor_are_refused() {
+    let node = Node::new();
+    let cursor = RollbackStart::Cursor(node.plan(&to(node.moment())).await.start);
+    let version = RollbackStart::At(VersionAt::Id(u64::MAX), RollbackOptions::default());
+    for (keys, start, code) in [
+        (prefix(), to(1), ErrorCode::HistoryTrimmed),
+        (prefix(), version.clone(), ErrorCode::Invalid),
+        (RollbackKeys::Key("p/".into()), version, ErrorCode::KeyNotFound),
+        (RollbackKeys::Key("p/".into()), cursor.clone(), ErrorCode::InvalidCursor),
+        (RollbackKeys::Prefix("p".into()), cursor, ErrorCode::InvalidCursor),
+    ] {
+        let result = node.service.plan_rollback(NAME, &keys, &start, &node.context()).await;
+        assert_eq!(result.unwrap_err().error_code(), code, "{keys:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn quota_refuses_a_rollback() {
+    let node = Node::new();
+    node.put("p/a", "old").await;
+    let at_ms = node.moment();
+    node.write("p/a", WriteOp::Delete).await;
+    node.world.edit_catalog(|catalog| {
+        catalog.namespaces.get_mut(NAME).unwrap().quota = Some(1);
+        catalog.epoch += 1;
+    });
+    let error = node.apply(&mut node.plan(&to(at_ms)).await).await.unwrap_err();
+    assert_eq!(
+        (error.error_code(), error.outcome()),
+        (ErrorCode::QuotaExceeded, Outcome::NotApplied)
+    );
+}
