@@ -37,6 +37,9 @@ pub const EVENTUAL_CUT_ENTRIES: u64 = 4_096;
 /// the beginning of the log.
 pub const EVENTUAL_CUTS_MAX: usize = 512;
 
+/// State syncs across which a watch can resume from a cursor of another node or run.
+pub const SYNC_STARTS_MAX: usize = 16;
+
 /// Minimum time between two stability acks of a node in one namespace. A loss becomes final no
 /// faster than that.
 pub const STABILITY_ACK_EVERY: Duration = Duration::from_secs(1);

@@ -119,7 +119,7 @@ pub struct LocalPosition {
     pub next: u64,
     /// The number of keys of that record that are done.
     keys_done: usize,
-    /// The end of the log when the reader came to it. A later merge is always reported, since it may
+    /// The entry at which the reader joined this log. A later merge is always reported, since it may
     /// repair rows without a new operation.
     came_at: u64,
 }
@@ -249,18 +249,26 @@ impl Shard {
         if !live.vector.includes(&position.shown) {
             return Err(NotLocated::Behind);
         }
-        // What this replica lacks is reported when it arrives.
-        let mut done = position.done.clone();
-        done.0.retain(|actor, counter| {
-            *counter = live.vector.of(*actor).min(*counter);
+        // A state sync logs only the rows that differ here, which need not be all that differ from what
+        // the reader was shown. So the reader joins the log at a moment without unknown synced rows: now,
+        // or before a sync at whose start the replica had all that was shown.
+        let now = log
+            .first_missing_entry(&position.done)
+            .filter(|_| live.local_head.partial_sync.0.is_empty())
+            .map(|next| (next, live.index, &live.vector));
+        let mut starts = log.sync_starts.iter().rev();
+        let earlier = starts
+            .find(|it| {
+                it.vector.includes(&position.shown) && position.done.includes(&it.not_logged)
+            })
+            .map(|start| (log.base().index + 1, start.index, &start.vector));
+        let (next, came_at, vector) = now.or(earlier).ok_or(NotLocated::Trimmed)?;
+        position.local = LocalPosition { actor, next, keys_done: 0, came_at };
+        // What the replica lacked then is reported when it arrives.
+        position.done.0.retain(|actor, counter| {
+            *counter = vector.of(*actor).min(*counter);
             *counter > 0
         });
-        // The rows of an unfinished state sync may be anywhere in the log. A log that was never
-        // trimmed has those of all syncs.
-        let first = log.first_missing_entry(&done).filter(|_| live.vector.includes(&of_rows));
-        let next = first.or((log.base().index == 0).then_some(1)).ok_or(NotLocated::Trimmed)?;
-        position.local = LocalPosition { actor, next, keys_done: 0, came_at: live.index };
-        position.done = done;
         Ok(())
     }
 }

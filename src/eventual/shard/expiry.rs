@@ -69,6 +69,9 @@ impl WriteBatch {
     }
 }
 
+/// Keys, each with the `after` that continues behind it, and the `after` of the next page.
+type ExpiringKeys = (Vec<(Bytes, Bytes)>, Option<Bytes>);
+
 impl Shard {
     /// Returns up to `limit` stored keys whose reads differ between two times, and the `after` of the next
     /// page if there may be one. Blocks.
@@ -82,14 +85,15 @@ impl Shard {
         other_ms: u64,
         after: Option<&Bytes>,
         limit: usize,
-    ) -> Result<(Vec<Bytes>, Option<Bytes>), ReadError> {
+    ) -> Result<ExpiringKeys, ReadError> {
         let from = after.map(|row| rows::after(row)).unwrap_or_default();
         let from = from.max(deadlines_after(one_ms.min(other_ms)));
         let found =
             self.inner.shard_rows.scan(&(from..deadlines_after(one_ms.max(other_ms))), limit)?;
         let last = found.last().filter(|_| found.len() >= limit);
         let next = last.map(|(row, _)| Bytes::copy_from_slice(row));
-        Ok((found.iter().map(|(row, _)| key_of_deadline(row)).collect(), next))
+        let keys = found.iter().map(|(row, _)| (key_of_deadline(row), Bytes::copy_from_slice(row)));
+        Ok((keys.collect(), next))
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::types::LogStart;
-use crate::limits::{EVENTUAL_CUT_ENTRIES, EVENTUAL_CUTS_MAX};
+use crate::limits::{EVENTUAL_CUT_ENTRIES, EVENTUAL_CUTS_MAX, SYNC_STARTS_MAX};
 use tetrarch_model::eventual::Vector;
 
 /// The log start, and some positions behind it.
@@ -16,11 +16,23 @@ use tetrarch_model::eventual::Vector;
 pub(crate) struct LogPositions {
     log_start: LogStart,
     cuts: VecDeque<(u64, Arc<Vector>)>,
+    /// The latest state syncs since the shard was opened or its log was trimmed, the oldest first.
+    pub(super) sync_starts: VecDeque<SyncStart>,
+}
+
+/// A replica just before a state sync, when its vector covered all of its rows.
+#[derive(Debug)]
+pub(super) struct SyncStart {
+    /// Its last log entry.
+    pub(super) index: u64,
+    pub(super) vector: Arc<Vector>,
+    /// The operations that its log did not contain.
+    pub(super) not_logged: Vector,
 }
 
 impl LogPositions {
     pub(crate) fn new(log_start: LogStart) -> Self {
-        Self { log_start, cuts: VecDeque::new() }
+        Self { log_start, cuts: VecDeque::new(), sync_starts: VecDeque::new() }
     }
 
     pub(crate) fn base(&self) -> &LogStart {
@@ -38,6 +50,15 @@ impl LogPositions {
         }
     }
 
+    /// Records that a state sync follows this entry.
+    pub(super) fn begin_sync(&mut self, index: u64, vector: &Arc<Vector>) {
+        let (vector, not_logged) = (Arc::clone(vector), self.log_start.vector.clone());
+        self.sync_starts.push_back(SyncStart { index, vector, not_logged });
+        if self.sync_starts.len() > SYNC_STARTS_MAX {
+            self.sync_starts.pop_front();
+        }
+    }
+
     /// Adds operations that came with a state sync: the log does not contain them.
     pub(crate) fn skip(&mut self, jumped: &Vector) {
         self.log_start.vector.join(jumped);
@@ -47,6 +68,7 @@ impl LogPositions {
     pub(crate) fn move_start(&mut self, log_start: &LogStart) {
         if log_start.index > self.log_start.index {
             self.cuts.retain(|(index, _)| *index > log_start.index);
+            self.sync_starts.clear();
             // State syncs may have raised the vector meanwhile, so it is joined.
             self.log_start.index = log_start.index;
             self.log_start.vector.join(&log_start.vector);

@@ -387,6 +387,12 @@ impl ShardWorker {
         });
         applied.map_err(|error| self.storage_failed(&error))?;
         let mut log_positions = inner.log_positions.lock();
+        if live.local_head.partial_sync.0.is_empty()
+            && (!local_head.partial_sync.0.is_empty()
+                || local_head.synced != live.local_head.synced)
+        {
+            log_positions.begin_sync(live.index, &live.vector);
+        }
         log_positions.skip(&local_head.synced);
         log_positions.record(last, &vector);
         drop(log_positions);
