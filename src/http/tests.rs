@@ -18,6 +18,7 @@ mod clients;
 mod cluster_changes;
 mod cors;
 mod departures;
+mod eventual_watches;
 mod history;
 mod keys;
 mod last_backup;

@@ -152,7 +152,7 @@ fn config(plan: &Plan, node: u64) -> Config {
             segment_bytes: plan.segment_bytes,
             checkpoint_after_bytes: plan.checkpoint_after_bytes,
             keep_entries: plan.keep_entries,
-            eventual_bytes: 64 << 20,
+            eventual_bytes: plan.eventual_log_bytes,
         },
         memory_budget_bytes: Some(256 << 20),
         worker_threads: None,

@@ -68,6 +68,8 @@ pub struct Plan {
     pub checkpoint_after_bytes: u64,
     /// The number of entries retained after a checkpoint.
     pub keep_entries: u64,
+    /// The most bytes of log that a node keeps of an eventual namespace.
+    pub eventual_log_bytes: u64,
     /// The size of the memtables above which rows go to the working index.
     pub memtable_bytes: usize,
     /// The range of the delay of a message.
@@ -250,6 +252,7 @@ impl Plan {
             segment_bytes: *pick(&mut rng, &[64 << 10, 128 << 10, 512 << 10]),
             checkpoint_after_bytes: *pick(&mut rng, &[4 << 10, 16 << 10, 64 << 10, 1 << 20]),
             keep_entries: *pick(&mut rng, &[0, 4, 20, 200]),
+            eventual_log_bytes: 64 << 20,
             memtable_bytes: *pick(&mut rng, &[4 << 10, 32 << 10, 1 << 20]),
             delay: (ms(0), ms(slowest)),
             sites: Sites::default(),

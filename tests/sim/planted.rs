@@ -37,6 +37,11 @@ struct Detection {
 
 const FOUND_BY_SCENARIO: &[Detection] = &[
     Detection {
+        bug: "watch-skips-merges",
+        scenario: "feeds::copies_of_all_types_follow_offline_and_across_a_state_sync",
+        message: "the copy differs",
+    },
+    Detection {
         bug: "takeover-without-poll",
         scenario: "failover::cut_link_deposes_no_leader_of_a_busy_group",
         message: "has caused an election",

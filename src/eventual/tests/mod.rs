@@ -5,6 +5,7 @@
 //! test advances the clock, so nothing waits for real time.
 
 mod actors;
+mod changed_keys;
 mod clocks;
 mod crash;
 mod exchange;

@@ -23,6 +23,7 @@ mod disks;
 mod divergence;
 mod etcd;
 mod failover;
+mod feeds;
 mod fencing;
 mod follower_commit;
 mod full_disks;

@@ -23,6 +23,7 @@ const DRAWN_LAST: &[&str] = &[
     access::NAME,
     features::HISTORY,
     features::EVENTUAL_TTLS,
+    features::feeds::NAME,
     SITES,
     HOT_KEYS,
     ETCD_LARGE,
@@ -119,6 +120,7 @@ pub fn plan(seed: u64) -> Plan {
         plan.features.push(features::HISTORY);
     }
     add_eventual_ttls(&mut plan);
+    add_feeds(&mut plan);
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan
 }
@@ -128,6 +130,13 @@ fn add_eventual_ttls(plan: &mut Plan) {
     let wrong = (1..=plan.nodes).filter(|node| plan.has_wrong_clock(*node)).count();
     if plan.features.contains(&"ttls") && wrong <= usize::from(plan.nodes >= 3) {
         plan.features.push(features::EVENTUAL_TTLS);
+    }
+}
+
+/// Adds watches of an eventual namespace to a plan that has watches.
+fn add_feeds(plan: &mut Plan) {
+    if plan.features.contains(&"watches") {
+        plan.features.push(features::feeds::NAME);
     }
 }
 

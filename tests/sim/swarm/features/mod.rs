@@ -8,6 +8,7 @@ mod etcd_large;
 mod eventual;
 mod eventual_ttls;
 mod exports;
+pub mod feeds;
 mod full_disks;
 mod history;
 mod hot_keys;
@@ -75,6 +76,7 @@ pub const ALL: &[(&str, SetUp)] = features![
     history,
     etcd_large,
     eventual_ttls,
+    feeds,
     large_keys
 ];
 

@@ -1,0 +1,124 @@
+//! Watches of eventual namespaces: offline, across a state sync and a change of node, and with wrong clocks.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::call::Call;
+use super::cluster::{Cluster, Failure, RETRY};
+use super::{plan, run, run_with};
+use crate::simulation::plan::Plan;
+use crate::simulation::request::exchange;
+use crate::simulation::swarm::features::feeds::{WatchedCopy, scanned, write};
+
+/// A namespace that is named after its type, and its copy.
+struct Watched {
+    name: &'static str,
+    copy: WatchedCopy,
+}
+
+impl Watched {
+    async fn create(cluster: &Cluster, name: &'static str) -> Self {
+        let settings = json!({"name": name, "mode": "eventual", "type": name});
+        cluster.expect(201, &Call::post("/v1/namespaces", &settings)).await;
+        let mut watched = Self { name, copy: WatchedCopy::default() };
+        watched.write(cluster, 2, "old?ack=3").await;
+        watched.check(cluster, 1, 1).await;
+        watched
+    }
+
+    async fn write(&self, cluster: &Cluster, node: u64, key: &str) {
+        let response = cluster.decide_at(node, &write(self.name, self.name, key, "v")).await;
+        assert!(response.status <= 300, "{}", response.text());
+    }
+
+    /// Takes all events of a node one by one, and compares the copy with its keys.
+    async fn check(&mut self, cluster: &Cluster, node: u64, keys: usize) {
+        let mut status = 200;
+        while status == 200 {
+            let response = cluster.decide_at(node, &self.copy.poll(self.name)).await;
+            self.copy.apply(&response, 1).unwrap();
+            status = response.status;
+        }
+        let scan = cluster.decide_at(node, &Call::get(&format!("/v1/ns/{}/keys", self.name))).await;
+        assert_eq!(self.copy.contents, scanned(&scan), "the copy differs from node {node}");
+        assert_eq!(self.copy.contents.len(), keys, "{:?}", self.copy);
+    }
+
+    /// Waits until a node has all that another one has now.
+    async fn replicate(&self, cluster: &Cluster, from: u64, to: u64) {
+        let path = format!("/v1/ns/{}/keys?fields=count", self.name);
+        let source = cluster.decide_at(from, &Call::get(&path)).await;
+        let wait = Call::get(&format!("{path}&min_vector={}", source.header("kv-vector").unwrap()));
+        assert_eq!(cluster.decide_at(to, &wait).await.status, 200);
+    }
+}
+
+#[test]
+fn copies_of_all_types_follow_offline_and_across_a_state_sync() {
+    run_with(Plan { eventual_log_bytes: 16 << 10, ..plan() }, async |cluster| {
+        let types = ["lww", "mv", "counter", "set", "map"];
+        let mut all = join_all(types.map(|name| Watched::create(cluster, name))).await;
+        let offline = cluster.fail(1, Failure::Partition);
+        for watched in &mut all {
+            watched.write(cluster, 1, "offline").await;
+            watched.check(cluster, 1, 2).await;
+            let moved = watched.copy.poll(watched.name).timeout(4 * RETRY).request();
+            assert_eq!(exchange(&cluster.world, 2, moved).await.unwrap().code(), "session_behind");
+        }
+        cluster.end(offline);
+        let crash = cluster.fail(1, Failure::Crash);
+        // One long key fills the logs of the other nodes, but its rows do not fill that of node 1.
+        let long = "k".repeat(3_000);
+        for watched in &all {
+            let delete = Call::delete(&format!("/v1/ns/{}/keys/old", watched.name));
+            assert_eq!(cluster.decide_at(2, &delete).await.status, 204);
+            for _ in 0..7 {
+                watched.write(cluster, 2, &long).await;
+            }
+        }
+        sleep(Duration::from_secs(3)).await;
+        cluster.end(crash);
+        for watched in &mut all {
+            watched.replicate(cluster, 2, 1).await;
+            watched.check(cluster, 1, 2).await;
+            watched.write(cluster, 3, "new").await;
+            watched.check(cluster, 3, 3).await;
+        }
+    });
+}
+
+#[test]
+fn offline_expiry_and_a_corrected_clock_reach_the_watch() {
+    run(async |cluster| {
+        let mut watched = Watched::create(cluster, "lww").await;
+        let _outages = [2, 3].map(|node| cluster.fail(node, Failure::Crash));
+        // The node no longer knows the clocks of the others.
+        sleep(Duration::from_secs(35)).await;
+        watched.write(cluster, 1, "short?ttl=2s").await;
+        watched.write(cluster, 1, "long?ttl=1h").await;
+        watched.check(cluster, 1, 3).await;
+        sleep(Duration::from_secs(4)).await;
+        watched.check(cluster, 1, 2).await;
+        for (hours, keys) in [(2, 1), (-2, 2)] {
+            cluster.world.wall_offset(1).fetch_add(hours * 3_600_000, Ordering::Relaxed);
+            watched.check(cluster, 1, keys).await;
+        }
+    });
+}
+
+#[test]
+fn switch_of_the_mode_ends_the_watch() {
+    run(async |cluster| {
+        let watched = Watched::create(cluster, "lww").await;
+        let stream = exchange(&cluster.world, 1, Call::get("/v1/ns/lww/watch").request());
+        let switch = Call::post("/v1/namespaces/lww/switch", &json!({"to": "linearizable"}));
+        let (stream, _) = tokio::join!(stream, cluster.expect(202, &switch));
+        let text = stream.unwrap().text();
+        assert!(text.contains("event: end") && !text.contains("event: delete"), "{text}");
+        assert_eq!(cluster.decide_at(1, &watched.copy.poll("lww")).await.code(), "invalid_cursor");
+    });
+}
