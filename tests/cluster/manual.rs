@@ -121,6 +121,7 @@ pages! {
     clients_run_as_printed: "guides/clients.md", Dev;
     recipes_run_as_printed: "guides/recipes.md", Dev;
     multi_master_runs_as_printed: "guides/multi-master.md", Dev;
+    sessions_and_feeds_run_as_printed: "guides/sessions-and-feeds.md", Dev;
     import_runs_as_printed: "guides/import.md", Dev;
     sizing_runs_as_printed: "guides/sizing.md", Dev;
     monitoring_runs_as_printed: "guides/monitoring.md", Dev;
