@@ -28,6 +28,7 @@ mod parameters;
 mod proxies;
 mod restore_alias;
 mod revocation;
+mod rollback;
 mod sessions;
 mod shared_limits;
 pub(crate) mod sockets;
