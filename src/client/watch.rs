@@ -6,6 +6,8 @@
 //! [`ClientError::Gone`], with the cursor from which a new watch may start, when the required
 //! history is gone. Does not promise: any order between changes of different groups.
 //!
+//! In an eventual namespace, each changed key is returned at least once, with its present state.
+//!
 //! ```no_run
 //! # mod tetrarch { pub use ::tetrarch_client as client; pub use ::{tetrarch_runtime as runtime, tetrarch_wire as wire}; }
 //! use futures_util::StreamExt;
@@ -145,6 +147,8 @@ pub enum Event {
     },
     /// The connection broke before the watch had a position. With `initial` all existing rows
     /// follow again; without it, changes between the two connections were missed.
+    /// A watch of an eventual namespace with `initial` also starts over if no node that responds
+    /// has the writes that it has shown.
     Restarted,
 }
 
@@ -353,6 +357,25 @@ impl Client {
 
     /// Connects again from the watch's position. Returns whether the watch had to start over.
     async fn open_watch(
+        &self,
+        ns: &str,
+        request: &WatchRequest,
+        position: &mut Position,
+        begun: bool,
+    ) -> Result<(Lines, bool), ClientError> {
+        match self.resume_watch(ns, request, position, begun).await {
+            Err(error) if begun && request.initial && error.code() == Some("session_behind") => {}
+            resumed => return resumed,
+        }
+        // In an eventual namespace, only a node that is away may have what the watch has shown.
+        let has_units = position.has_units;
+        let mut fresh = Position { returns_existing: true, has_units, ..Position::default() };
+        let lines = self.request_watch(ns, request, &mut fresh).await?;
+        *position = fresh;
+        Ok((lines, true))
+    }
+
+    async fn resume_watch(
         &self,
         ns: &str,
         request: &WatchRequest,

@@ -76,6 +76,22 @@ async fn unit_is_returned_whole_after_broken_connections() {
 }
 
 #[tokio::test]
+async fn watch_with_initial_rows_restarts_if_all_nodes_are_behind() {
+    let synced = r#"{"type":"synced","cursor":"c0"}"#.to_owned();
+    let (url, script) = serve(vec![
+        Step::Lines(vec![synced.clone(), put("a", 1, 0)], true),
+        // This status ends the call at once, as its timeout does after many a 503.
+        Step::Problem(501, "session_behind", "not_applied"),
+        Step::Lines(vec![synced, put("b", 1, 0)], true),
+    ])
+    .await;
+    let request = WatchRequest { initial: true, ..WatchRequest::default() };
+    let events = take(&client(&[&url], 60_000), request, 5).await;
+    assert_eq!(keys(&events), ["synced", "a", "restarted", "synced", "b"]);
+    assert_eq!(*script.queries.lock(), ["since=now&initial=1", "since=c1", "since=now&initial=1"]);
+}
+
+#[tokio::test]
 async fn trimmed_watch_returns_a_restart_cursor() {
     let (url, _) = serve(vec![
         Step::Lines(vec![put("a", 5, 0)], true),
