@@ -12,7 +12,7 @@ async fn full_poll_ends_with_a_whole_unit() {
     let value = "v".repeat(WATCH_POLL_BYTES / 5 + 1);
     let txn = json!({"then": [{"put": "a", "value": value}, {"put": "b", "value": value}]});
     for _ in 0..3 {
-        assert_eq!(api.request("POST", "/v1/ns/default/txn", &txn.to_string()).await.status, 200);
+        assert_eq!(api.request("POST", "/v1/ns/default/txn", txn.to_string()).await.status, 200);
     }
     let (mut since, mut types) = ("start".to_owned(), Vec::new());
     while types.len() < 9 {

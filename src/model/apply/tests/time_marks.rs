@@ -39,7 +39,7 @@ fn mark_of_a_transaction_needs_no_time_mark() {
     let group = &mut Group::new();
     group.key(&spread(), put("a", "1"));
     let mut effects = write(group, false, vec![delete("a")]);
-    let before = Some(TxnMark::Decided { at_ms: 5, parts: Vec::new() }.encode());
+    let before = Some(TxnMark::Decided { at_ms: 5, parts: Vec::new(), open_from: 1 }.encode());
     let history = Some(Recorded { before, change_kind: CHANGE_TXN_MARK });
     effects.push(Effect { key: mark_key(spread().id), value: None, history });
     mark_removals(&mut effects, 9);

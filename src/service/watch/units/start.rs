@@ -144,12 +144,12 @@ impl WatchStart<'_> {
             }
         }
         let retained = raised(&catalog, &first, &floors);
-        let before = self.before_history(&catalog, spans(&catalog, &retained, &now)?).await?;
+        let before = self.last_unmarked(&catalog, spans(&catalog, &retained, &now)?).await?;
         Ok(raised(&catalog, &retained, &before))
     }
 
-    /// Returns the last entry of each span that precedes the start of the history.
-    async fn before_history(
+    /// Returns the last entry of each span that may belong to a transaction without marks.
+    async fn last_unmarked(
         &self,
         catalog: &Catalog,
         all: Vec<Span>,
@@ -160,12 +160,11 @@ impl WatchStart<'_> {
                 ErrorKind::Unavailable { reason: "the history is just beginning".into() }.into()
             );
         };
-        if start_ms == 0 {
+        // Only a namespace from before catalog format 4 has transactions without marks.
+        if start_ms == 0 || catalog.has_own_members(self.namespace.id) {
             return Ok(before);
         }
-        // A namespace from before catalog format 4 has transactions that only their times reveal.
-        let has_unmarked = !catalog.has_own_members(self.namespace.id);
-        let at_ms = start_ms.saturating_add(if has_unmarked { UNIT_START_MARGIN_MS } else { 0 });
+        let at_ms = start_ms.saturating_add(UNIT_START_MARGIN_MS);
         // The first resharding after that time. Its children, and those of later ones, have nothing older.
         let mut later_operation = u64::MAX;
         for span in all {
@@ -173,7 +172,7 @@ impl WatchStart<'_> {
                 continue;
             }
             let found = self.first_after(span, at_ms).await?;
-            if has_unmarked && found.oldest_ms.is_some_and(|oldest_ms| oldest_ms <= start_ms) {
+            if found.oldest_ms.is_some_and(|oldest_ms| oldest_ms <= start_ms) {
                 let reason =
                     "the clocks of the nodes have differed too much to tell where the history \
                               of whole transactions begins: watch with initial=1"
