@@ -115,6 +115,7 @@ pages! {
     keys_run_as_printed: "guides/keys.md", Dev;
     transactions_run_as_printed: "guides/transactions.md", Dev;
     watches_run_as_printed: "guides/watches.md", Dev;
+    whole_transactions_run_as_printed: "guides/whole-transactions.md", Dev;
     history_runs_as_printed: "guides/history.md", Dev;
     locks_run_as_printed: "guides/locks.md", Dev;
     retries_run_as_printed: "guides/retries.md", Dev;
