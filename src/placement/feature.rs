@@ -10,7 +10,8 @@ use tetrarch_model::Command;
 use super::access_changes::AccessCommand;
 use super::catalog::Catalog;
 use super::command::{CatalogCommand, PlacementCommand};
-use super::mode_switch::ModeSwitchStep;
+use super::mode_switch::{ModeSwitchStep, ModeSwitchTarget};
+use super::topology::Topology;
 
 /// The newest format of the catalog that this release knows.
 ///
@@ -103,6 +104,8 @@ pub enum Feature {
     Marks,
     /// The condition of a transaction that a lock is held with a fencing token.
     LockConditions,
+    /// The topology `zones` of eventual namespaces.
+    ZoneTopology,
 }
 
 impl Feature {
@@ -147,6 +150,7 @@ impl Feature {
             | Self::KeyHistory
             | Self::Marks
             | Self::LockConditions
+            | Self::ZoneTopology
             | Self::FirstPages
             | Self::RestoreBlocks
             | Self::TrackedRemovals => 4,
@@ -194,6 +198,12 @@ impl CatalogCommand {
     /// Returns the format of the command without one that it wraps.
     fn own_format(&self) -> u64 {
         match self {
+            Self::CreateNamespace { topology: Topology::Zones, .. }
+            | Self::ChangeNamespace { topology: Some(Topology::Zones), .. }
+            | Self::SwitchNamespace {
+                to: ModeSwitchTarget { topology: Topology::Zones, .. },
+                ..
+            } => Feature::ZoneTopology.min_format(),
             Self::CreateNamespace { layout, .. } if layout.is_etcd() => 3,
             Self::StepSwitch {
                 step: ModeSwitchStep::ReplaceTarget { .. } | ModeSwitchStep::SealTarget { .. },

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::catalog::{NodeEntry, NodeState};
+use super::catalog::{Catalog, NodeEntry, NodeState};
 use super::topology::{LinkMode, Topology};
 use tetrarch_model::NodeId;
 
@@ -51,10 +51,21 @@ pub fn holders(nodes: &BTreeMap<NodeId, NodeEntry>) -> BTreeSet<NodeId> {
     present.map(|(&node, _)| node).collect()
 }
 
+/// Returns the site of each holder, named by its lowest node id. Nodes share a site if their zones have the same
+/// first part. A node without a zone is a site of its own.
+pub fn sites(catalog: &Catalog) -> BTreeMap<NodeId, NodeId> {
+    let mut lowest = BTreeMap::new();
+    let with_site = |node: NodeId| match catalog.zone(node).split('/').next() {
+        None | Some("") => (node, node),
+        Some(name) => (node, *lowest.entry(name).or_insert(node)),
+    };
+    holders(&catalog.nodes).into_iter().map(with_site).collect()
+}
+
 /// Returns every link of a topology between these nodes.
 pub fn links(topology: &Topology, nodes: &BTreeSet<NodeId>) -> Vec<Link> {
     match topology {
-        Topology::Mesh => mesh(nodes),
+        Topology::Mesh | Topology::Zones => mesh(nodes),
         Topology::Ring => ring(nodes),
         Topology::Hub(hub) if nodes.contains(hub) => star(*hub, nodes),
         // Without its hub the topology would connect no nodes.

@@ -22,7 +22,7 @@ impl Catalog {
             return stored;
         }
         match &entry.topology {
-            Topology::Mesh | Topology::Ring => stored,
+            Topology::Mesh | Topology::Ring | Topology::Zones => stored,
             Topology::Hub(hub) => {
                 Cow::Owned(Topology::Hub(self.successor_of(*hub).unwrap_or(*hub)))
             }
@@ -131,7 +131,7 @@ impl Topology {
                     remove_repeated(links);
                 }
             }
-            Self::Mesh | Self::Ring | Self::Hub(_) | Self::Links(_) => return false,
+            Self::Mesh | Self::Ring | Self::Zones | Self::Hub(_) | Self::Links(_) => return false,
         }
         true
     }

@@ -24,6 +24,8 @@ pub enum Topology {
     Hub(NodeId),
     /// These links and no others.
     Links(Vec<SiteLink>),
+    /// The links of a mesh, of which only one carries a write into each other site.
+    Zones,
 }
 
 /// One direction of one link.
@@ -62,7 +64,7 @@ impl Topology {
             false => Err(format!("the topology names node {node}, which there is not")),
         };
         match self {
-            Self::Mesh | Self::Ring => Ok(()),
+            Self::Mesh | Self::Ring | Self::Zones => Ok(()),
             Self::Hub(node) => known(node),
             Self::Links(links) if links.len() > SITE_LINKS_MAX => {
                 Err(format!("a topology has at most {SITE_LINKS_MAX} links, not {}", links.len()))

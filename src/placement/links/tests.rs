@@ -96,6 +96,20 @@ fn holders_exclude_only_removed_nodes() {
 }
 
 #[test]
+fn topology_by_zones_needs_a_finalized_upgrade() {
+    let change = |topology| crate::CatalogCommand::ChangeNamespace {
+        name: "notes".to_owned(),
+        if_epoch: None,
+        key_bytes_max: None,
+        value_bytes_max: None,
+        quota: None,
+        history_ms: None,
+        topology: Some(topology),
+    };
+    assert_eq!([Topology::Ring, Topology::Zones].map(|it| change(it).min_format()), [1, 4]);
+}
+
+#[test]
 fn connects_all_needs_permanent_push_paths() {
     let push = |from, to| SiteLink { mode: LinkMode::Push, hours: None, ..site(from, to) };
     let circle = vec![push(1, 2), push(2, 3), push(3, 1)];
