@@ -92,6 +92,8 @@ pub enum Bug {
     EventualSyncUnion,
     /// A state sync advances the version vector before its rows have arrived (rule R1).
     EventualVectorEarly,
+    /// No other node takes over when the one that receives the writes of another site fails.
+    CarrierNotReplaced,
     /// A watch of an eventual namespace misses the keys that a state sync changes.
     WatchSkipsMerges,
     /// A follower quiesces before it has applied all entries that its leader has applied.

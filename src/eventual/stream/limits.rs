@@ -39,6 +39,13 @@ pub const RELAY_PUT_OFF_MAX: Duration = Duration::from_secs(120);
 /// it.
 pub const PRIMARY_KEPT: Duration = Duration::from_secs(2);
 
+/// How long the carrier to another site may get no credit before a standby takes over. A broken connection is
+/// noticed sooner.
+pub const CARRIER_STALL_MAX: Duration = Duration::from_secs(5);
+
+/// How often a source ends the relays that bypass a carrier. Those that are still needed begin again.
+pub const SITE_RELAYS_END_EVERY: Duration = Duration::from_secs(60);
+
 /// Operations of one namespace that wait for those they depend on.
 pub const REORDER_BUFFER_OPS_MAX: usize = 64 * 1024;
 

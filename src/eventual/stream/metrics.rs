@@ -49,6 +49,8 @@ pub struct StreamMetrics {
     pub(super) redundant: Counter,
     /// Received operations that were new.
     pub(super) received: Counter,
+    /// Operations that came directly from another site, new or not.
+    pub(super) cross_site: Counter,
     /// Operations that wait for others, or for the time of their timestamps.
     pub(super) held: Gauge,
     /// Streams that ended because too many operations would have waited.
@@ -99,6 +101,11 @@ impl StreamMetrics {
                 received: r.add(
                     "received_ops",
                     "Received operations that were new",
+                    Counter::default(),
+                ),
+                cross_site: r.add(
+                    "cross_site_ops",
+                    "Operations received from another site",
                     Counter::default(),
                 ),
                 held: r.add("held_ops", "Operations that wait for others", Gauge::default()),

@@ -12,6 +12,7 @@
 //!   convergence_check   are the replicas converged, lagging or diverged?
 //!   clock_exchange      is this node's clock ahead of the others?
 //!   first_sync          has this node received what it got by joining?
+//!   sites               which stream carries this node's writes to another site?
 //!   handover            do the others have what this node has accepted?
 //! ```
 //!
@@ -44,6 +45,8 @@ mod row_sync;
 mod rpc_channels;
 mod rpc_server;
 mod seed;
+mod site_rows;
+mod sites;
 mod source;
 mod subscriber;
 mod supervisor;

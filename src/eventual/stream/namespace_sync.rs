@@ -22,6 +22,7 @@ use super::open_streams::OpenStreams;
 use super::preferred_source::PreferredSources;
 use super::rate_limit::RateLimiter;
 use super::reorder_buffer::{ReorderBuffer, ReorderBufferFull};
+use super::sites::Sites;
 use crate::export::MergedSources;
 use crate::shard::Shard;
 use crate::shard::types::{Digest, ShardStopped};
@@ -40,14 +41,16 @@ pub struct NamespaceSync {
     skew: Mutex<ClockSkew>,
     preferred_sources: Mutex<PreferredSources>,
     pub(super) open_streams: Mutex<OpenStreams>,
+    /// Locked before `peers`.
+    pub(super) sites: Mutex<Sites>,
     peers: Mutex<BTreeMap<NodeId, PeerProgress>>,
     /// The rate limiters of the links to peers, each for all streams of its link.
     pacers: Mutex<BTreeMap<NodeId, RateLimiter>>,
-    syncing: Semaphore,
+    pub(super) syncing: Semaphore,
     /// The vector to which a running state sync leads.
     sync_to: Mutex<Option<Vector>>,
     /// Read-locked while operations are on their way to the shard.
-    under_way: RwLock<()>,
+    pub(super) under_way: RwLock<()>,
     /// The peers with a link from or to this node. Other peers report no vectors and digests.
     linked: Mutex<BTreeSet<NodeId>>,
     /// Peers for whose links a pass was requested.
@@ -102,6 +105,7 @@ impl NamespaceSync {
             skew: Mutex::default(),
             preferred_sources: Mutex::default(),
             open_streams: Mutex::default(),
+            sites: Mutex::default(),
             peers: Mutex::default(),
             pacers: Mutex::default(),
             syncing: Semaphore::new(1),
@@ -232,6 +236,8 @@ impl NamespaceSync {
         }
         // The peer sends only what it has flushed and applied, and has all before that.
         self.record_peer_vector(from, &reached);
+        let needless = self.sites.lock().record_arrival(from, &reached);
+        self.preferred_sources.lock().prune(needless);
         self.buffer(late)?;
         Ok(fresh)
     }
@@ -288,11 +294,14 @@ impl NamespaceSync {
     }
 
     /// Returns the actors of which a source has more than this node, and which it need not relay: their
-    /// operations wait on the connection from their origin.
+    /// operations wait on the connection from their origin, or it is in another site and rows are arriving.
     pub(super) fn under_way_from_origin(&self, source: NodeId) -> Vec<Actor> {
         let (now, have) = (self.env.clock.now(), self.shard.vector());
         let has = self.peers.lock().get(&source).map(|peer| peer.has.clone()).unwrap_or_default();
         let lacking = has.0.into_iter().filter(|(actor, counter)| have.of(*actor) < *counter);
+        if self.receives_rows() && self.sites.lock().is_remote(source) {
+            return lacking.map(|(actor, _)| actor).collect();
+        }
         let mut streams = self.open_streams.lock();
         let others = lacking.map(|(actor, _)| actor).filter(|actor| actor.node != source.0);
         others.filter(|actor| streams.is_delivering(NodeId(actor.node), now)).collect()

@@ -3,7 +3,7 @@
 //! An operation that arrives twice costs twice, so the slower source can stop sending it. If two
 //! sources are first by turns, the subscriber must not stop both, or it waits for seconds.
 //! Promises: the preferred source of an actor is never stopped. Another one replaces it only after
-//! it was silent for a while, or its stream has ended.
+//! it was silent for a while, when its stream has ended, or if that saves a copy between sites.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +37,14 @@ impl PreferredSources {
             }
         } else if !is_new {
             self.pruned.entry(from).or_default().insert(actor);
+        }
+    }
+
+    /// Lets sources stop sending an actor's operations, which another source delivers.
+    pub(super) fn prune(&mut self, needless: Vec<(NodeId, Actor)>) {
+        for (source, actor) in needless {
+            self.first.remove(&actor);
+            self.pruned.entry(source).or_default().insert(actor);
         }
     }
 

@@ -19,6 +19,8 @@ use tetrarch_model::eventual::{Actor, Vector};
 #[derive(Debug)]
 pub(super) struct Relay {
     all: bool,
+    /// Whether only relayed operations are sent, since another stream serves the subscriber's site.
+    pub(super) is_standby: bool,
     rank: u32,
     grafted: BTreeSet<Actor>,
     pruned: BTreeSet<Actor>,
@@ -44,6 +46,7 @@ impl Relay {
     pub(super) fn new(all: bool, rank: u32) -> Self {
         Self {
             all,
+            is_standby: false,
             rank,
             grafted: BTreeSet::new(),
             pruned: BTreeSet::new(),
@@ -52,9 +55,15 @@ impl Relay {
         }
     }
 
-    /// Returns whether an actor's operations are sent at once; this node's own always are.
+    /// Returns whether an actor's operations are sent at once; this node's own are, except by a standby.
     pub(super) fn is_eager(&self, actor: Actor, is_own: bool) -> bool {
-        is_own || self.grafted.contains(&actor) || (self.all && !self.pruned.contains(&actor))
+        let is_subscribed = is_own || (self.all && !self.pruned.contains(&actor));
+        self.grafted.contains(&actor) || (is_subscribed && !self.is_standby)
+    }
+
+    /// Stops relaying these actors, until the subscriber is found to lack their operations again.
+    pub(super) fn end_relays(&mut self, ends: impl Fn(Actor) -> bool) {
+        self.grafted.retain(|actor| !ends(*actor));
     }
 
     /// Returns whether the subscriber gets an actor's operations in time from another source.

@@ -127,6 +127,7 @@ pub(super) async fn take(
     }
     let mut pages = LossesFirst::default();
     loop {
+        sync.record_rows();
         match reader.receive(sync).await? {
             (SourceMessage::Page(page), bytes) => {
                 if page.buckets.as_ref() != Some(&wanted) {

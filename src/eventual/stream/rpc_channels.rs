@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::convergence_check::ReplicaStatus;
 use super::message::{ReplicaDigest, Subscribe};
+use super::site_rows::LocalRows;
 use tetrarch_model::NamespaceId;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::eventual::Vector;
@@ -30,6 +31,9 @@ pub(super) const BUCKET_DIGESTS: CallChannel<NamespaceId, Vec<u128>> =
 /// For each of these vectors, the age of the oldest operation that a node has and the vector lacks.
 pub(super) const OLDEST_MISSING: CallChannel<(NamespaceId, Vec<Vector>), Vec<Option<u64>>> =
     CallChannel::new(33, Data, Encoding::tagged::<3>(), Encoding::POSTCARD);
+/// Whether a node of the same site has rows for a replica with this vector. Only the topology `zones` uses it.
+pub(super) const LOCAL_ROWS: CallChannel<(NamespaceId, Vector), LocalRows> =
+    CallChannel::new(33, Data, Encoding::tagged::<4>(), Encoding::POSTCARD);
 
 fn encode_state((digest, status): &(ReplicaDigest, ReplicaStatus)) -> Bytes {
     codec::seal(digest, &[&codec::seal(status, &[])])

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::convergence_check::{buckets, here, oldest, state};
 use super::rpc_channels::{
-    self, BUCKET_DIGESTS, CONVERGE_STREAM, OLDEST_MISSING, REPLICA_STATE, WALL_CLOCK,
+    self, BUCKET_DIGESTS, CONVERGE_STREAM, LOCAL_ROWS, OLDEST_MISSING, REPLICA_STATE, WALL_CLOCK,
 };
 use super::source::{SourceEnd, StreamSource};
 use super::supervisor::Streams;
@@ -56,6 +56,7 @@ impl PeerRequestHandler for EventualRpcServer {
         serve_calls!(from, channel, &body, {
             WALL_CLOCK(()) => self.streams.env().clock.wall_ms(),
             REPLICA_STATE(namespace) => state(&*replica(namespace)?),
+            LOCAL_ROWS((namespace, vector)) => replica(namespace)?.rows_for(&vector),
             BUCKET_DIGESTS(namespace) => buckets(&*replica(namespace)?),
             OLDEST_MISSING((namespace, vectors)) => oldest(&*replica(namespace)?, &vectors).await,
         })

@@ -7,6 +7,7 @@
 //! directions cannot block each other. Relies on the subscriber to end the stream when it cannot
 //! follow.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -17,11 +18,12 @@ use super::metrics::Kind;
 use super::namespace_sync::NamespaceSync;
 use super::relay::Relay;
 use super::row_sync;
+use super::sites::{Role, StreamProgress};
 use crate::shard::log_trim::LogHold;
 use crate::shard::types::{LogUnavailable, LoggedOp, ReadError};
 use crate::stream::limits::{
-    STATE_SYNC_PART_BYTES, STATE_SYNC_STALL_MAX, STREAM_BATCH_BYTES, STREAM_MESSAGE_COST,
-    STREAM_SILENCE_MAX, VECTOR_EVERY,
+    SITE_RELAYS_END_EVERY, STATE_SYNC_PART_BYTES, STATE_SYNC_STALL_MAX, STREAM_BATCH_BYTES,
+    STREAM_MESSAGE_COST, STREAM_SILENCE_MAX, VECTOR_EVERY,
 };
 use tetrarch_model::NodeId;
 use tetrarch_model::codec::CodecError;
@@ -57,6 +59,11 @@ pub(super) struct StreamSource {
     pub(super) options: StreamOptions,
     stream: PeerStream,
     relay: Relay,
+    role: Role,
+    progress: Arc<StreamProgress>,
+    relays_end_at: Moment,
+    /// Actors of which the cursor has passed an operation that the subscriber may lack.
+    skipped: BTreeSet<Actor>,
     /// The log index at which the source continues.
     cursor: u64,
     /// Keeps what follows the rows of a state sync, until it is sent.
@@ -90,6 +97,10 @@ impl StreamSource {
         let source = Self {
             peer,
             relay: Relay::new(options.all, options.rank),
+            role: Role::Plain,
+            progress: StreamProgress::new(peer, stream.backlog.clone(), lively_at),
+            relays_end_at: lively_at + SITE_RELAYS_END_EVERY,
+            skipped: BTreeSet::new(),
             options,
             stream,
             cursor: 0,
@@ -111,9 +122,13 @@ impl StreamSource {
         let goal = self.sync.shard.log_tail();
         // The first message confirms that the subscriber's request has arrived.
         self.send_state().await?;
+        self.update_role();
         self.begin().await?;
         loop {
             vectors.borrow_and_update();
+            if self.update_role() {
+                self.begin().await?;
+            }
             self.send_ops().await?;
             if self.cursor > self.sync.shard.log_tail() {
                 self.held = None;
@@ -146,6 +161,46 @@ impl StreamSource {
                 () = tokio::time::sleep(wait), if self.must_tick() => {}
             }
         }
+    }
+
+    /// Updates the role of the stream; returns whether it has changed.
+    fn update_role(&mut self) -> bool {
+        let (sync, peer, now) = (&self.sync, self.peer, self.sync.env.clock.now());
+        let has_all_of = |other| sync.is_known_to_have(peer, &sync.peer_vector(other));
+        let mut sites = sync.sites.lock();
+        let role = sites.assign(&self.progress, now, has_all_of);
+        let has_changed = std::mem::replace(&mut self.role, role) != role;
+        if has_changed {
+            tracing::debug!(%peer, ?role, "a stream has a new role");
+            self.relay.is_standby = role == Role::Standby;
+        }
+        // A relay that is faster than the regular path would never be pruned.
+        if has_changed || now >= self.relays_end_at {
+            self.relays_end_at = now + SITE_RELAYS_END_EVERY;
+            self.relay.end_relays(|actor| {
+                role == Role::Standby
+                    || (role == Role::Local && sites.is_remote(NodeId(actor.node)))
+            });
+        }
+        has_changed
+    }
+
+    /// Returns whether this node forwards what follows an operation within its site.
+    fn forwards(&self, actor: Actor, after: u64) -> bool {
+        self.role == Role::Local && after < self.sync.sites.lock().entered.of(actor)
+    }
+
+    /// Returns the part of this node's vector that the stream may relay. A standby relays only what has reached
+    /// the subscriber's site: the rest is still to be sent on the carrier.
+    fn relayable(&self, vector: &Vector) -> Vector {
+        if self.role != Role::Standby {
+            return vector.clone();
+        }
+        let carrier = self.sync.sites.lock().carrier_for(self.peer);
+        let carried = carrier.map(|node| self.sync.peer_vector(node)).unwrap_or_default();
+        Vector(
+            vector.0.iter().map(|(&actor, &last)| (actor, last.min(carried.of(actor)))).collect(),
+        )
     }
 
     /// Returns whether ticks are needed: an idle stream has none.
@@ -182,12 +237,14 @@ impl StreamSource {
             }
             // Other nodes' operations most likely come from another source; if not, a tick will
             // show it.
-            if self.options.pass || self.sync.is_own(actor) {
+            let sends_own = self.sync.is_own(actor) && self.role != Role::Standby;
+            if self.options.pass || sends_own || self.forwards(actor, has.of(actor)) {
                 return false;
             }
             self.relay.prune(actor);
         }
         self.cursor = self.sync.shard.first_missing_entry(&has).unwrap_or(base.index + 1);
+        self.skipped.clear();
         true
     }
 
@@ -196,7 +253,9 @@ impl StreamSource {
     fn log_has_gap(&self) -> bool {
         let (has, base) = (self.has(), self.sync.shard.base().vector);
         base.0.into_iter().any(|(actor, counter)| {
-            has.of(actor) < counter && self.relay.is_eager(actor, self.sync.is_own(actor))
+            has.of(actor) < counter
+                && (self.relay.is_eager(actor, self.sync.is_own(actor))
+                    || self.forwards(actor, has.of(actor)))
         })
     }
 
@@ -216,18 +275,22 @@ impl StreamSource {
                 return Ok(());
             }
             self.cursor = part.next;
-            let ops = self.select_ops(part.ops);
+            let (ops, must_rewind) = self.select_ops(part.ops);
             if ops.is_empty() {
                 // Much of the log may be skipped; other tasks need the thread, too.
                 tokio::task::yield_now().await;
             } else {
                 self.push_counted(Kind::Ops, SourceMessage::Ops(ops)).await?;
             }
+            if must_rewind {
+                self.begin().await?;
+            }
         }
         Ok(())
     }
 
-    fn select_ops(&mut self, ops: Vec<LoggedOp>) -> Vec<Bytes> {
+    /// Returns the operations to send, and whether the cursor must go back for skipped ones before the next.
+    fn select_ops(&mut self, ops: Vec<LoggedOp>) -> (Vec<Bytes>, bool) {
         let known = self.sync.peer_vector(self.peer);
         let mut chosen = Vec::with_capacity(ops.len());
         for op in ops {
@@ -238,16 +301,26 @@ impl StreamSource {
             }
             // Operations that entered the cluster here have no other source; but no gap may be
             // skipped.
-            let is_adopted = op.dot.counter == had + 1
+            let is_next = op.dot.counter == had + 1;
+            let is_adopted = is_next
+                && self.role != Role::Standby
                 && !self.relay.is_pruned(actor)
                 && self.sync.is_adopted(actor);
-            if !is_adopted && !self.relay.is_eager(actor, self.sync.is_own(actor)) {
+            let is_forwarded = self.forwards(actor, op.dot.counter - 1);
+            if is_forwarded && !is_next && self.skipped.contains(&actor) {
+                return (chosen, true);
+            }
+            let is_eager = self.relay.is_eager(actor, self.sync.is_own(actor));
+            if !(is_eager || is_adopted || (is_forwarded && is_next)) {
+                if !is_forwarded {
+                    self.skipped.insert(actor);
+                }
                 continue;
             }
             self.sent.0.insert(actor, op.dot.counter);
             chosen.push(op.bytes);
         }
-        chosen
+        (chosen, false)
     }
 
     async fn tick(&mut self) -> Result<(), SourceEnd> {
@@ -260,7 +333,8 @@ impl StreamSource {
         }
         let (vector, known) = (self.sync.shard.vector(), self.sync.peer_vector(self.peer));
         let sync = Arc::clone(&self.sync);
-        let lacking = self.relay.tick(&vector, &known, |actor| sync.is_own(actor));
+        let relayable = self.relayable(&vector);
+        let lacking = self.relay.tick(&relayable, &known, |actor| sync.is_own(actor));
         let (has, base) = (self.has(), self.sync.shard.base().vector);
         let in_log = |actor: Actor| base.of(actor) <= has.of(actor);
         let wants_rows = lacking.iter().any(|lacks| lacks.for_long && !in_log(lacks.actor));
@@ -298,11 +372,13 @@ impl StreamSource {
         match SubscriberMessage::decode(&request.ok_or(SourceEnd::Gone)?)? {
             SubscriberMessage::Credit { bytes, reached, pruned } => {
                 self.outstanding = self.outstanding.saturating_sub(bytes);
+                if bytes > 0 {
+                    *self.progress.waits_since.lock() =
+                        (self.outstanding > 0).then_some(self.lively_at);
+                }
                 self.sync.record_peer_vector(self.peer, &Vector(reached.into_iter().collect()));
                 for actor in pruned {
-                    if !self.sync.is_own(actor) {
-                        self.relay.prune(actor);
-                    }
+                    self.relay.prune(actor);
                 }
             }
             SubscriberMessage::State(state) => {
@@ -358,6 +434,9 @@ impl StreamSource {
     /// Sends a message at the link's rate.
     pub(super) async fn push(&mut self, kind: Kind, bytes: Bytes) -> Result<(), SourceEnd> {
         self.sync.metrics.sent(kind, bytes.len());
+        if self.outstanding > 0 {
+            self.progress.waits_since.lock().get_or_insert(self.sync.env.clock.now());
+        }
         loop {
             let wait = self.sync.rate_limit(self.peer, self.options.pace, bytes.len());
             if wait.is_zero() {

@@ -43,6 +43,8 @@ enum StreamEnd {
     Overflow,
     #[error("a state sync from another source is running")]
     Busy,
+    #[error("another node of this site will send the rows")]
+    RowsDeclined,
     #[error("the source closed the stream")]
     Gone,
     #[error("the source does not answer")]
@@ -124,7 +126,11 @@ impl Subscriber {
                     tracing::warn!(%from, %end, "ended a stream with an invalid message");
                     self.sync.metrics.broken.inc();
                 }
-                StreamEnd::Gone | StreamEnd::Silent | StreamEnd::Peer(_) | StreamEnd::Cut(_) => {}
+                StreamEnd::Gone
+                | StreamEnd::Silent
+                | StreamEnd::RowsDeclined
+                | StreamEnd::Peer(_)
+                | StreamEnd::Cut(_) => {}
             }
             let lived = self.sync.env.clock.now().since(began);
             failures = if lived > STREAM_RETRY_MAX { 0 } else { failures + 1 };
@@ -243,6 +249,9 @@ impl Subscriber {
                 let ops: Vec<Op> = raw.iter().map(decode_op).collect::<Result<_, _>>()?;
                 let actors: Vec<Actor> = ops.iter().map(|op| op.dot.actor).collect();
                 self.sync.open_streams.lock().received(self.link.from, self.sync.env.clock.now());
+                if self.sync.sites.lock().is_remote(self.link.from) {
+                    self.sync.metrics.cross_site.inc_by(ops.len() as u64);
+                }
                 if self.sync.take(self.link.from, ops).await? == IntakeResult::Overflow {
                     return Err(StreamEnd::Overflow);
                 }
@@ -255,8 +264,13 @@ impl Subscriber {
             }
             SourceMessage::LogTrimmed => {
                 let Some(_permit) = self.sync.may_sync() else { return Err(StreamEnd::Busy) };
+                if !self.sync.accepts_rows(self.link.from, &*self.transport).await {
+                    return Err(StreamEnd::RowsDeclined);
+                }
                 let timeout = STATE_SYNC_STALL_MAX + self.timeout_at_rate();
-                row_sync::take(&self.sync, stream, timeout).await.map_err(StreamEnd::Cut)
+                row_sync::take(&self.sync, stream, timeout).await.map_err(StreamEnd::Cut)?;
+                self.sync.forward_rows(self.link.from);
+                Ok(())
             }
             SourceMessage::Passed => Err(StreamEnd::Passed),
             SourceMessage::OfferRows(..)

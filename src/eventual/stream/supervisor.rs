@@ -22,7 +22,7 @@ use crate::shards::Shards;
 use crate::stream::limits::LAG_TICK;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_peer::Transport;
-use tetrarch_placement::links::{Link, holders, links};
+use tetrarch_placement::links::{Link, holders, links, sites};
 use tetrarch_placement::{Catalog, LinkMode, Topology};
 use tetrarch_runtime::Env;
 
@@ -199,16 +199,19 @@ impl Streams {
         let nodes = holders(&catalog.nodes);
         let topologies: BTreeMap<NamespaceId, _> =
             catalog.entries().map(|entry| (entry.id, catalog.topology_of(entry))).collect();
+        let (all_sites, no_sites) = (sites(&catalog), BTreeMap::new());
         let shards = self.shards.all();
         let here: BTreeSet<NamespaceId> = shards.iter().map(|shard| shard.namespace()).collect();
         running.retain(|namespace, _| here.contains(namespace));
         for shard in shards {
             let Some(topology) = topologies.get(&shard.namespace()) else { continue };
-            let plans = plans(topology, &nodes, self.me);
+            let sites = if **topology == Topology::Zones { &all_sites } else { &no_sites };
+            let plans = plans(topology, &nodes, sites, self.me);
             let entry = running.entry(shard.namespace()).or_insert_with(|| NamespaceStreams {
                 sync: Arc::new(NamespaceSync::new(shard, self.env.clone(), self.metrics.clone())),
                 reading: BTreeMap::new(),
             });
+            entry.sync.sites.lock().set(self.me, sites);
             entry.sync.set_peers(&nodes, linked(topology, &nodes, self.me));
             if !catalog.is_leaving(self.me) {
                 // After a cancelled removal, the next one hands over what has arrived since.
@@ -281,13 +284,15 @@ fn linked(topology: &Topology, nodes: &BTreeSet<NodeId>, me: NodeId) -> BTreeSet
 fn plans(
     topology: &Topology,
     nodes: &BTreeSet<NodeId>,
+    sites: &BTreeMap<NodeId, NodeId>,
     me: NodeId,
 ) -> BTreeMap<NodeId, StreamPlan> {
     let links = links(topology, nodes);
     let back: BTreeSet<NodeId> =
         links.iter().filter(|link| link.from == me).map(|link| link.to).collect();
     let mut here: Vec<Link> = links.into_iter().filter(|link| link.to == me).collect();
-    here.sort_by_key(|link| link.from);
+    // The nodes of this site relay first.
+    here.sort_by_key(|link| (sites.get(&link.from) != sites.get(&me), link.from));
     let ranked = here.into_iter().zip(0..);
     ranked
         .map(|(link, rank)| {
