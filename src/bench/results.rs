@@ -107,7 +107,7 @@ pub struct Run {
     pub workload: String,
     /// The round trip time between sites.
     pub rtt_ms: u64,
-    /// How the nodes of an eventual namespace are linked: `mesh`, `ring`, `hub`; the first node is the hub.
+    /// How the nodes of an eventual namespace are linked: `mesh`, `ring`, `hub`, `zones`; the first node is the hub.
     pub topology: String,
     /// `none`, `partition`, `partition-1-1-1`, `node-down`, `clock-off`.
     pub fault: String,

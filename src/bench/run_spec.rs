@@ -25,11 +25,13 @@ pub enum Topology {
     Ring,
     /// Between the first node and each other one.
     Hub,
+    /// Between all nodes, with one copy of a write for the other of two sites.
+    Zones,
 }
 
 impl Topology {
     /// All topologies.
-    pub const ALL: [Self; 3] = [Self::Mesh, Self::Ring, Self::Hub];
+    pub const ALL: [Self; 4] = [Self::Mesh, Self::Ring, Self::Hub, Self::Zones];
 
     /// Returns its name in reports.
     pub const fn name(self) -> &'static str {
@@ -37,6 +39,7 @@ impl Topology {
             Self::Mesh => "mesh",
             Self::Ring => "ring",
             Self::Hub => "hub",
+            Self::Zones => "zones",
         }
     }
 
@@ -46,6 +49,7 @@ impl Topology {
             Self::Mesh => wire::Topology::Mesh,
             Self::Ring => wire::Topology::Ring,
             Self::Hub => wire::Topology::Hub(1),
+            Self::Zones => wire::Topology::ZONES,
         }
     }
 }

@@ -41,16 +41,16 @@ pub(super) struct NamespaceSettingsArgs {
     /// The maximum length of a value.
     #[arg(long, value_name = "BYTES", value_parser = parse_size)]
     value_bytes: Option<u64>,
-    /// Eventual namespaces: the links between the nodes: mesh, ring, or JSON such as `{"hub":1}`.
+    /// Eventual namespaces: the links between the nodes: mesh, ring, zones, or JSON such as `{"hub":1}`.
     #[arg(long, value_parser = topology)]
     topology: Option<Topology>,
 }
 
 fn topology(text: &str) -> Result<Topology, String> {
     let bare = serde_json::Value::String(text.to_owned());
-    serde_json::from_value(bare)
-        .or_else(|_not_a_name| serde_json::from_str(text))
-        .map_err(|error| format!("give mesh, ring, {{\"hub\":1}} or {{\"links\":[…]}}: {error}"))
+    serde_json::from_value(bare).or_else(|_not_a_name| serde_json::from_str(text)).map_err(
+        |error| format!("give mesh, ring, zones, {{\"hub\":1}} or {{\"links\":[…]}}: {error}"),
+    )
 }
 
 #[derive(Debug, Subcommand)]

@@ -97,9 +97,30 @@ pub struct NamespaceChange {
 
 /// How the nodes of an eventual namespace are linked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "TopologyJson", into = "TopologyJson")]
+pub enum Topology {
+    /// Each node with every other one.
+    Mesh,
+    /// Each node with its neighbours in the order of ids.
+    Ring,
+    /// All nodes with this one, unless the value is [`Topology::ZONES`].
+    Hub(u64),
+    /// Exactly these links.
+    Links(Vec<SiteLink>),
+}
+
+impl Topology {
+    /// One copy of a write crosses to each other site; `"zones"` in JSON.
+    ///
+    /// It is a constant, so that applications which match all variants still compile. Match it before `Hub`.
+    pub const ZONES: Self = Self::Hub(u64::MAX);
+}
+
+/// How the nodes of an eventual namespace are linked.
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
-pub enum Topology {
+enum TopologyJson {
     /// Each node with every other one.
     Mesh,
     /// Each node with its neighbours in the order of ids.
@@ -108,6 +129,49 @@ pub enum Topology {
     Hub(u64),
     /// Exactly these links.
     Links(Vec<SiteLink>),
+    /// One copy of a write crosses to each other site, which is the first part of a zone.
+    Zones,
+}
+
+impl From<Topology> for TopologyJson {
+    fn from(topology: Topology) -> Self {
+        match topology {
+            Topology::Mesh => Self::Mesh,
+            Topology::Ring => Self::Ring,
+            Topology::ZONES => Self::Zones,
+            Topology::Hub(node) => Self::Hub(node),
+            Topology::Links(links) => Self::Links(links),
+        }
+    }
+}
+
+impl TryFrom<TopologyJson> for Topology {
+    type Error = &'static str;
+
+    fn try_from(json: TopologyJson) -> Result<Self, Self::Error> {
+        Ok(match json {
+            TopologyJson::Mesh => Self::Mesh,
+            TopologyJson::Ring => Self::Ring,
+            TopologyJson::Zones => Self::ZONES,
+            TopologyJson::Hub(u64::MAX) => return Err("the id of the hub is too large"),
+            TopologyJson::Hub(node) => Self::Hub(node),
+            TopologyJson::Links(links) => Self::Links(links),
+        })
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::PartialSchema for Topology {
+    fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+        <TopologyJson as utoipa::PartialSchema>::schema()
+    }
+}
+
+#[cfg(feature = "openapi")]
+impl utoipa::ToSchema for Topology {
+    fn schemas(schemas: &mut Vec<(String, utoipa::openapi::RefOr<utoipa::openapi::Schema>)>) {
+        <TopologyJson as utoipa::ToSchema>::schemas(schemas);
+    }
 }
 
 /// One direction of a link.

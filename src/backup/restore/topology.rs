@@ -37,7 +37,8 @@ async fn set(
             (present != *topology).then_some("the namespace that it replaces had another one")
         );
     }
-    if *topology != Topology::Ring && client.cluster().await?.cluster != target.source.cluster {
+    let names_nodes = ![Topology::Ring, Topology::ZONES].contains(topology);
+    if names_nodes && client.cluster().await?.cluster != target.source.cluster {
         return Ok(Some("it names nodes of another cluster"));
     }
     if !tokio::time::timeout(TOPOLOGY_WAIT_MAX, reaches_all_nodes(name, client))

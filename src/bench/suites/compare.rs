@@ -28,7 +28,7 @@ use crate::resource_usage;
 use crate::results::{FILE, Generator, Load, Report, Run, VERSION};
 use crate::results_file::{ResultsFileError, near, read_report, write_report};
 use crate::run::{RunContext, run};
-use crate::run_spec::{RunSpec, TRACE};
+use crate::run_spec::{RunSpec, TRACE, Topology};
 use crate::run_stats::RunStats;
 use crate::stats::ratio;
 use crate::targets::NullTarget;
@@ -143,7 +143,7 @@ pub async fn compare(
             if let Some((old, _)) = cluster.take() {
                 old.stop().await;
             }
-            let ClusterShape { rtt, nodes, faults } = shape;
+            let ClusterShape { rtt, nodes, faults, .. } = shape;
             progress.on_event(ProgressEvent::Step(format!(
                 "starting nodes, round-trip time {} ms",
                 rtt.as_millis()
@@ -161,7 +161,8 @@ pub async fn compare(
                 root,
                 seed,
             };
-            cluster = Some((TestCluster::start(options, env).await?, shape));
+            cluster =
+                Some((TestCluster::start_with_flags(options, &shape.flags(), env).await?, shape));
         }
         let Some((running, _)) = &cluster else { continue };
         progress.on_event(ProgressEvent::Began { number, name });
@@ -242,6 +243,7 @@ struct ClusterShape {
     rtt: Duration,
     nodes: u64,
     faults: bool,
+    has_zones: bool,
 }
 
 impl ClusterShape {
@@ -250,7 +252,14 @@ impl ClusterShape {
             rtt: spec.rtt,
             nodes: spec.nodes.unwrap_or(default_nodes),
             faults: spec.fault != Fault::None,
+            has_zones: spec.topology == Topology::Zones,
         }
+    }
+
+    /// Returns the zone of each node as a flag, if the nodes have zones.
+    fn flags(self) -> Vec<String> {
+        let nodes = (0..self.nodes).filter(|_| self.has_zones);
+        nodes.map(|node| format!("--zone=site-{}", node % 2)).collect()
     }
 }
 

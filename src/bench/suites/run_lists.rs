@@ -143,6 +143,8 @@ pub fn full(options: &RunListOptions) -> Vec<RunSpec> {
     }
     runs.extend(topologies(duration));
     runs.extend(peaks(duration.min(Duration::from_secs(10))));
+    // The position of a run gives its seed, which must stay the same for a report that is continued.
+    runs.sort_by_key(|run| run.topology == Topology::Zones);
     apply_options(runs, options)
 }
 
@@ -310,7 +312,7 @@ mod tests {
         let expected = ["a/rtt10", "f/rtt10", "a/rtt80", "f/rtt80"];
         assert_eq!(names, expected.map(|run| format!("lww/ycsb-{run}/none")));
         for options in [RunListOptions { topologies: true, ..options }, RunListOptions::default()] {
-            assert_eq!(full(&options).iter().filter(|run| run.nodes == Some(5)).count(), 3);
+            assert_eq!(full(&options).iter().filter(|run| run.nodes == Some(5)).count(), 4);
         }
     }
 

@@ -46,7 +46,7 @@ pub(crate) struct CompareArgs {
     /// Only these faults: none, partition, partition-1-1-1, node-down, clock-off.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Fault>,
-    /// Adds three five-node runs that compare the mesh, ring and hub topologies. The full list has
+    /// Adds four five-node runs that compare the mesh, ring, hub and zones topologies. The full list has
     /// them unless it is filtered.
     #[arg(long, conflicts_with = "quick")]
     topologies: bool,

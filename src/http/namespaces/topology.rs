@@ -27,6 +27,7 @@ pub(crate) fn from_wire(requested: wire::Topology) -> Result<Topology, HttpError
     Ok(match requested {
         wire::Topology::Mesh => Topology::Mesh,
         wire::Topology::Ring => Topology::Ring,
+        wire::Topology::ZONES => Topology::Zones,
         wire::Topology::Hub(node) => Topology::Hub(NodeId(node)),
         wire::Topology::Links(links) => {
             Topology::Links(links.into_iter().map(link).collect::<Result<_, _>>()?)
@@ -51,6 +52,7 @@ pub(crate) fn to_wire(topology: &Topology) -> wire::Topology {
     match topology {
         Topology::Mesh => wire::Topology::Mesh,
         Topology::Ring => wire::Topology::Ring,
+        Topology::Zones => wire::Topology::ZONES,
         Topology::Hub(node) => wire::Topology::Hub(node.0),
         Topology::Links(links) => wire::Topology::Links(links.iter().map(link_to_wire).collect()),
     }
@@ -77,6 +79,7 @@ mod tests {
         for text in [
             r#""mesh""#,
             r#""ring""#,
+            r#""zones""#,
             r#"{"hub":3}"#,
             r#"{"links":[{"from":1,"to":2,"mode":"push"},{"from":2,"to":1,"mode":{"interval":"5m"},"bytes_per_s":1000,"hours":[22,6]},{"from":1,"to":3,"mode":"manual"}]}"#,
         ] {
