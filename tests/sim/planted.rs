@@ -182,6 +182,11 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "a stale read",
     },
     Detection {
+        bug: "carrier-not-replaced",
+        scenario: "zones::site_receives_writes_after_its_first_node_crashes",
+        message: "never decided",
+    },
+    Detection {
         bug: "older-term-counted",
         scenario: "follower_commit::entries_of_an_older_term_stay_uncommitted_on_two_disks",
         message: "leader completeness",

@@ -167,8 +167,17 @@ impl TestNode {
             let address = SocketAddr::new(self.listen.ip(), etcd_port(self.listen.port()));
             command.arg(format!("--etcd-listen={name}={address}"));
         }
-        command.args(self.flags());
+        for flag in self.flags() {
+            command.arg(self.own_zone(flag).as_deref().unwrap_or(flag));
+        }
         command
+    }
+
+    /// Returns this node's flag for `--zone=a,b`, whose zones go to the nodes in turn.
+    fn own_zone(&self, flag: &str) -> Option<String> {
+        let zones: Vec<&str> = flag.strip_prefix("--zone=")?.split(',').collect();
+        let turn = usize::try_from(self.server.saturating_sub(1)).ok()? % zones.len();
+        Some(format!("--zone={}", zones.get(turn)?))
     }
 
     /// Returns the shared flags; for a node that joins, without those that only founding members

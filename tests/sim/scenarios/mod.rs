@@ -41,6 +41,7 @@ mod timeline;
 mod transactions;
 mod units;
 mod watches;
+mod zones;
 
 use std::process::Command;
 use std::sync::Arc;

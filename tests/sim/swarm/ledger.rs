@@ -85,9 +85,13 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Does the same for an eventual namespace.
+    /// Does the same for an eventual namespace, which is replicated by zones if nodes share one.
     pub async fn eventual(user: &User, name: &str, data_type: &'static str) -> Verdict<Rc<Self>> {
-        let settings = json!({"name": name, "mode": "eventual", "type": data_type});
+        let plan = &user.world.plan;
+        let topology =
+            if (1..plan.nodes).contains(&(plan.zones.len() as u64)) { "zones" } else { "mesh" };
+        let settings =
+            json!({"name": name, "mode": "eventual", "type": data_type, "topology": topology});
         Self::create(user, settings, data_type).await
     }
 

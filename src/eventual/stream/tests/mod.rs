@@ -14,6 +14,7 @@ mod naming;
 mod rows;
 mod slow_link;
 mod world;
+mod zones;
 
 use std::cell::Cell;
 use std::future::Future;
