@@ -41,8 +41,6 @@ pub struct EventualRow {
     pub receipt: Option<String>,
     /// The time of the newest write, by the hybrid clock of its node (RFC 3339).
     pub modified: Option<String>,
-    /// When the last of its values expires, in milliseconds since 1970, if all have a TTL.
-    pub expires_at_ms: Option<u64>,
     /// The `KV-Context` of a write that replaces what is shown.
     pub context: String,
     /// Whether the key was deleted while its fields were written.

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use serde::Serialize;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::limits::SIBLINGS_WARN;
@@ -83,13 +84,21 @@ pub(super) fn timestamp_text(hlc: Hlc) -> String {
     rfc3339(hlc.ms())
 }
 
+/// The envelope of a key. A new field of [`EventualRow`] would break the struct literals of client programs.
+#[derive(Debug, Serialize)]
+pub(crate) struct RowJson {
+    #[serde(flatten)]
+    row: EventualRow,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at_ms: Option<u64>,
+}
+
 /// Returns the envelope of a key; with the values only if `with_value` is set.
-pub(crate) fn row(
-    key: &[u8],
-    namespace: NamespaceId,
-    view: &KeyView,
-    with_value: bool,
-) -> EventualRow {
+pub(crate) fn row(key: &[u8], namespace: NamespaceId, view: &KeyView, with_value: bool) -> RowJson {
+    RowJson { row: wire_row(key, namespace, view, with_value), expires_at_ms: view.deadline_ms() }
+}
+
+fn wire_row(key: &[u8], namespace: NamespaceId, view: &KeyView, with_value: bool) -> EventualRow {
     let (key, key64) = text_or_64(key);
     let mut row = EventualRow {
         key,
@@ -98,7 +107,6 @@ pub(crate) fn row(
         modified: view.latest.map(|(_, hlc)| timestamp_text(hlc)),
         context: context(namespace, view),
         partial: view.partial,
-        expires_at_ms: view.deadline_ms(),
         ..EventualRow::default()
     };
     let (value, kind): (&[u8], &str) = match &view.content {

@@ -11,6 +11,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use serde::Serialize;
 
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use tetrarch_model::NamespaceId;
@@ -18,9 +19,7 @@ use tetrarch_model::eventual::Vector;
 use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::{Place, Session};
-use tetrarch_wire::{
-    ENTRY_TYPE, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanName, ScanPage, StreamError,
-};
+use tetrarch_wire::{ENTRY_TYPE, NDJSON, PrefixDeleted, ScanEnd, ScanName, ScanPage, StreamError};
 
 use super::super::keys::envelope::{json, text_or_64};
 use super::super::parse::Query;
@@ -37,6 +36,22 @@ use crate::server::memory::hold;
 use crate::server::response_headers::with_origin;
 
 const JSON: &str = "application/json";
+
+/// A [`tetrarch_wire::ScanItem`] whose row has its deadline.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ItemJson {
+    Row(Box<render::RowJson>),
+    Name(ScanName),
+}
+
+/// A page of such items.
+#[derive(Serialize)]
+struct PageJson {
+    items: Vec<ItemJson>,
+    #[serde(flatten)]
+    rest: ScanPage,
+}
 
 /// Lists keys.
 pub(in super::super) async fn list(
@@ -100,12 +115,9 @@ pub(in super::super) async fn list(
     }
     let link = scanned.next.as_ref().and_then(|next| link(parts, next));
     let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, fields);
-    let page = ScanPage {
-        items: Some(scanned.items.iter().map(item).collect()),
-        count: None,
-        next: scanned.next,
-        view: view(eventual, &scanned.vector),
-    };
+    let view = view(eventual, &scanned.vector);
+    let rest = ScanPage { next: scanned.next, view, ..ScanPage::default() };
+    let page = PageJson { items: scanned.items.iter().map(item).collect(), rest };
     let mut response = hold(&eventual.state, json(StatusCode::OK, &page), Some(scanned.memory));
     if let Some(link) = link {
         response.headers_mut().insert(header::LINK, link);
@@ -129,19 +141,19 @@ fn view(eventual: &EventualRequest, vector: &Vector) -> String {
     with_origin(seen, eventual.state.service.session_origin())
 }
 
-fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> ScanItem {
+fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> ItemJson {
     match found {
         EventualScanItem::Folded { prefix } => {
             let (prefix, prefix64) = text_or_64(prefix);
-            ScanItem::Name(ScanName { prefix, prefix64, ..ScanName::default() })
+            ItemJson::Name(ScanName { prefix, prefix64, ..ScanName::default() })
         }
         EventualScanItem::Key { key, view } if fields != Fields::Key => {
             let with_value = fields == Fields::Value;
-            ScanItem::Held(Box::new(render::row(key, namespace, view, with_value)))
+            ItemJson::Row(Box::new(render::row(key, namespace, view, with_value)))
         }
         EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => {
             let (key, key64) = text_or_64(key);
-            ScanItem::Name(ScanName { key, key64, ..ScanName::default() })
+            ItemJson::Name(ScanName { key, key64, ..ScanName::default() })
         }
     }
 }

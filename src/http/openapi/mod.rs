@@ -108,6 +108,7 @@ pub(super) fn document() -> Value {
     one_of(&mut document, "BatchLine", &OP_VERBS);
     one_of(&mut document, "KvOp", &["add", "max", "min", "append"]);
     with_sets(&mut document);
+    with_deadline(&mut document);
     with_eventual_events(&mut document);
     if let Some(fields) = document.pointer_mut("/components/schemas/Problem/properties") {
         let what = "The earliest time of the history, if a request names an older state (`history_trimmed`).";
@@ -126,6 +127,16 @@ fn with_sets(document: &mut Value) {
     {
         kinds.push(of_sets);
         kinds.push(json!({ "required": ["fields"] }));
+    }
+}
+
+/// Adds the deadline to the envelope of an eventual key.
+fn with_deadline(document: &mut Value) {
+    if let Some(fields) = document.pointer_mut("/components/schemas/EventualRow/properties") {
+        let what =
+            "When the last of its values expires, in milliseconds since 1970, if all have a TTL.";
+        fields["expires_at_ms"] =
+            json!({ "type": "integer", "format": "int64", "minimum": 0, "description": what });
     }
 }
 
