@@ -92,7 +92,9 @@ impl Catalog {
             CatalogCommand::Reshard(command) => self.apply_to_resharding(command),
             CatalogCommand::SetEtcdUrls { node, urls } => self.set_etcd_urls(*node, urls),
             CatalogCommand::SetName(name) => self.set_name(name),
-            CatalogCommand::NoteTime { epoch, at_ms } => Ok(self.note_time(*epoch, *at_ms)),
+            CatalogCommand::NoteTime { epoch, at_ms, except } => {
+                Ok(self.note_time(*epoch, *at_ms, except))
+            }
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {
                 return self.apply_authorized(by, command);

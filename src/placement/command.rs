@@ -4,7 +4,7 @@
 //! the opaque bytes of [`Command::Catalog`](tetrarch_model::Command::Catalog) and
 //! [`Reply::Catalog`](tetrarch_model::Reply::Catalog). New variants go to the end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -219,6 +219,8 @@ pub enum CatalogCommand {
         epoch: u64,
         /// A time after these events, in milliseconds since 1970.
         at_ms: u64,
+        /// The namespaces whose gaps get no time, because a group of theirs may still accept older requests.
+        except: BTreeSet<NamespaceId>,
     },
 }
 

@@ -7,7 +7,7 @@
 //! The catalog has no clock. So an event first has only its epoch, and [`CatalogCommand::NoteTime`] adds the time.
 //! Relies on the proposer of that command to read the clock after the groups reject requests of earlier epochs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -82,8 +82,14 @@ impl Catalog {
 
     /// Returns whether an event waits for [`CatalogCommand::NoteTime`].
     pub fn has_undated(&self) -> bool {
+        self.has_undated_except(&BTreeSet::new())
+    }
+
+    /// Returns whether such an event is not a gap of one of these namespaces.
+    pub fn has_undated_except(&self, except: &BTreeSet<NamespaceId>) -> bool {
         let HistoryTimes { starts, commits, dropped } = &self.history_times;
-        starts.values().chain(commits.values()).chain(dropped).any(|time| time.ms().is_none())
+        let starts = starts.iter().filter(|(id, _)| !except.contains(*id)).map(|(_, time)| time);
+        starts.chain(commits.values()).chain(dropped).any(|time| time.ms().is_none())
     }
 
     /// Returns the namespaces whose last gap has no time yet, each with the epoch at which the gap ended.
@@ -141,10 +147,16 @@ impl Catalog {
         }
     }
 
-    pub(super) fn note_time(&mut self, epoch: u64, at_ms: u64) -> Change {
+    pub(super) fn note_time(
+        &mut self,
+        epoch: u64,
+        at_ms: u64,
+        except: &BTreeSet<NamespaceId>,
+    ) -> Change {
         let HistoryTimes { starts, commits, dropped } = &mut self.history_times;
         let mut change = Change::None;
-        for time in starts.values_mut().chain(commits.values_mut()).chain(dropped) {
+        let starts = starts.iter_mut().filter(|(id, _)| !except.contains(*id));
+        for time in starts.map(|(_, time)| time).chain(commits.values_mut()).chain(dropped) {
             if matches!(*time, EventTime::Pending(since) if since <= epoch) {
                 *time = EventTime::At(at_ms);
                 change = Change::Made;

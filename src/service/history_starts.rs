@@ -2,19 +2,22 @@
 //!
 //! The task acts at the leader of the system group, and keeps no state. Promises: the time of a gap is read after the
 //! groups have executed the last request that was routed before its end. Times are the median of the clocks of the
-//! system group, so one wrong clock among three neither hides a history nor deletes one.
+//! system group, so one wrong clock among three neither hides a history nor deletes one. A group without a quorum
+//! leaves only its own namespaces without a time.
 
 mod limits;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use futures_util::{FutureExt, StreamExt, stream};
 
 use self::limits::{CLOCK_CALL_MAX, HISTORY_STARTS_ATTEMPT_MAX, HISTORY_STARTS_TICK};
+use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
 use crate::routing::epoch_fence::holders_of;
 use crate::{Context, Service, ServiceError};
 use tetrarch_eventual::stream::WALL_CLOCK;
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, CatalogCommand, ReshardCommand};
 
 impl Service {
@@ -38,16 +41,13 @@ impl Service {
     }
 
     async fn update_history_starts(&self, catalog: &Catalog) -> Result<(), ServiceError> {
-        let clock = &self.env().clock;
-        let context = Context::new(clock.now() + HISTORY_STARTS_ATTEMPT_MAX, "history");
-        let command = if catalog.has_undated() {
-            let (groups, epoch) = groups_to_fence(catalog);
-            self.coordinator.raise_epoch(groups, epoch, &context).await?;
+        let except = self.fence_undated(catalog).boxed().await;
+        let command = if catalog.has_undated_except(&except) {
             // Of two clocks in the middle, the later one is the safe choice.
             let times = self.system_clocks(catalog).await;
             let median = times.get(times.len() / 2).copied();
-            median.map(|at_ms| CatalogCommand::NoteTime { epoch: catalog.epoch, at_ms })
-        } else if catalog.expired_lineage(clock.wall_ms()).is_some() {
+            median.map(|at_ms| CatalogCommand::NoteTime { epoch: catalog.epoch, at_ms, except })
+        } else if catalog.expired_lineage(self.env().clock.wall_ms()).is_some() {
             // A silent node counts as one whose clock is behind.
             let times = self.system_clocks(catalog).await;
             let of_majority = times.iter().rev().nth(system_voters(catalog).len() / 2).copied();
@@ -57,9 +57,36 @@ impl Service {
             None
         };
         if let Some(command) = command {
-            self.change(&command, &context).await?;
+            self.change(&command, &self.history_starts_context()).await?;
         }
         Ok(())
+    }
+
+    fn history_starts_context(&self) -> Context {
+        Context::new(self.env().clock.now() + HISTORY_STARTS_ATTEMPT_MAX, "history")
+    }
+
+    /// Fences the groups of the namespaces whose gaps have no time. Returns the namespaces for which that has failed.
+    async fn fence_undated(&self, catalog: &Catalog) -> BTreeSet<NamespaceId> {
+        let groups = groups_to_fence(catalog).into_iter();
+        let fences: Vec<_> =
+            groups.map(|(group, epoch)| self.unfenced_group(group, epoch)).collect();
+        let results: Vec<_> =
+            stream::iter(fences).buffer_unordered(EPOCH_FENCE_PARALLEL_MAX).collect().await;
+        let failed: BTreeSet<GroupId> = results.into_iter().flatten().collect();
+        catalog
+            .undated_namespaces()
+            .filter(|(entry, _)| holders_of(catalog, entry).iter().any(|it| failed.contains(it)))
+            .map(|(entry, _)| entry.id)
+            .collect()
+    }
+
+    /// Fences a group, and returns it if that fails.
+    async fn unfenced_group(&self, group: GroupId, epoch: u64) -> Option<GroupId> {
+        let context = self.history_starts_context();
+        let error = self.coordinator.raise_epoch(vec![group], epoch, &context).await.err()?;
+        tracing::debug!(%group, %error, "cannot start the histories of a group, retrying");
+        Some(group)
     }
 
     /// Returns the wall clocks of the voters of the system group that answer, in ascending order.
@@ -83,12 +110,45 @@ fn system_voters(catalog: &Catalog) -> &[NodeId] {
     catalog.groups.get(&GroupId::SYSTEM).map(|entry| entry.replicas.as_slice()).unwrap_or_default()
 }
 
-/// Returns the groups of the namespaces whose gaps have no time, and the epoch at which the last of them ended.
-fn groups_to_fence(catalog: &Catalog) -> (Vec<GroupId>, u64) {
-    let (mut groups, mut newest) = (BTreeSet::new(), 0_u64);
+/// Returns the groups of the namespaces whose gaps have no time, each with the epoch at which its last gap ended.
+fn groups_to_fence(catalog: &Catalog) -> BTreeMap<GroupId, u64> {
+    let mut groups: BTreeMap<GroupId, u64> = BTreeMap::new();
     for (entry, epoch) in catalog.undated_namespaces() {
-        groups.extend(holders_of(catalog, entry));
-        newest = newest.max(epoch);
+        for group in holders_of(catalog, entry) {
+            let newest = groups.entry(group).or_default();
+            *newest = epoch.max(*newest);
+        }
     }
-    (groups.into_iter().collect(), newest)
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+    use tetrarch_placement::{Layout, NamespaceEntry};
+
+    #[tokio::test(start_paused = true)]
+    async fn group_without_a_quorum_delays_only_its_own_namespaces() {
+        let world = World::new();
+        world.edit_catalog(|catalog| {
+            let (id, like) = (catalog.next_namespace, catalog.namespaces["default"].clone());
+            let entry = NamespaceEntry { id, layout: Layout::Ordered, ..like };
+            catalog.namespaces.insert("ordered".to_owned(), entry);
+            catalog.next_namespace = NamespaceId(id.0 + 1);
+            catalog.finalized_format = 3;
+            catalog.apply(&CatalogCommand::Finalize { format: 4 }).epoch().unwrap();
+        });
+        let service = world.service(1, true);
+        let catalog = || world.catalog.borrow().clone().unwrap();
+        let own = holders_of(&catalog(), &catalog().namespaces["ordered"]);
+        let other = [GroupId(1), GroupId(2)].into_iter().find(|group| !own.contains(group));
+        let is_dated =
+            |name: &str| catalog().history_start_ms(catalog().namespaces[name].id).is_some();
+        for (silent, dated) in [(other, [true, false]), (None, [true, true])] {
+            world.silence(silent);
+            service.update_history_starts(&catalog()).await.unwrap();
+            assert_eq!(["ordered", "default"].map(is_dated), dated);
+        }
+    }
 }

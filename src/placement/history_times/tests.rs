@@ -1,7 +1,5 @@
 //! Tests of the events that begin a history, and of the longest history in each format.
 
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::restore::{RestoreSource, RestoreTarget};
 use crate::{CatalogReply, Layout, NamespaceLimits, OnlyNode, RejectionCode};
@@ -45,11 +43,12 @@ fn start(catalog: &Catalog) -> Option<u64> {
 /// Checks that the last change has ended a gap, which only a command of its own epoch dates, and only once.
 fn check_gap(catalog: &mut Catalog) {
     let epoch = catalog.epoch;
-    assert_eq!(apply(catalog, &CatalogCommand::NoteTime { epoch: epoch - 1, at_ms: 1 }), epoch);
+    let note = |epoch, at_ms| CatalogCommand::NoteTime { epoch, at_ms, except: BTreeSet::new() };
+    assert_eq!(apply(catalog, &note(epoch - 1, 1)), epoch);
     assert_eq!((start(catalog), catalog.has_undated()), (None, true));
     assert_eq!(catalog.undated_namespaces().map(|(_, at)| at).collect::<Vec<_>>(), [epoch]);
     for at_ms in [500, 900] {
-        assert_eq!(apply(catalog, &CatalogCommand::NoteTime { epoch, at_ms }), epoch + 1);
+        assert_eq!(apply(catalog, &note(epoch, at_ms)), epoch + 1);
         assert_eq!((start(catalog), catalog.has_undated()), (Some(500), false));
     }
 }
@@ -128,7 +127,7 @@ fn parents_of_a_long_history_expire_by_the_wall_clock() {
     let catalog = &mut founded(4);
     for (operation, at_ms) in [(5, 1_000), (6, 2_000)] {
         catalog.note_commit(operation);
-        catalog.note_time(u64::MAX, at_ms);
+        catalog.note_time(u64::MAX, at_ms, &BTreeSet::new());
     }
     catalog.note_commit(7);
     assert_eq!(catalog.expired_lineage(u64::MAX), None, "the history is short");
@@ -139,6 +138,6 @@ fn parents_of_a_long_history_expire_by_the_wall_clock() {
         catalog.history_times.drop_parents(operation);
         assert_eq!((start(catalog), catalog.committed_ms(operation)), (start_ms, None));
     }
-    catalog.note_time(u64::MAX, 3_000);
+    catalog.note_time(u64::MAX, 3_000, &BTreeSet::new());
     assert_eq!(start(catalog), Some(3_000));
 }
