@@ -18,7 +18,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::connection::{silence, silence_reason};
@@ -27,14 +27,19 @@ use super::handshake::UpgradedConnection;
 use super::serve::refused;
 use super::{Channel, PeerError, PeerOptions, PeerRequestHandler, Priority, Rejected};
 use crate::limits::{
-    PEER_BULK_ANSWER_MAX, PEER_BULK_CHUNK_BYTES, PEER_BULK_QUEUE, PEER_BULK_STALL_MAX,
-    PEER_FRAME_BYTES_MAX, PEER_PING_EVERY, PEER_WRITE_BATCH_BYTES,
+    PEER_BULK_ANSWER_FACTOR, PEER_BULK_ANSWER_MAX, PEER_BULK_CHUNK_BYTES, PEER_BULK_QUEUE,
+    PEER_BULK_STALL_MAX, PEER_FRAME_BYTES_MAX, PEER_PING_EVERY, PEER_WRITE_BATCH_BYTES,
 };
 use tetrarch_model::NodeId;
 
 /// Time for which the rest of the body is read and discarded after an early reply. Closing at once
 /// would reset the connection, and the reply could be lost.
 const DRAIN: Duration = Duration::from_secs(2);
+
+/// Returns how long the reply may take after a body that has just ended.
+pub(super) fn answer_max(began: Instant) -> Duration {
+    PEER_BULK_ANSWER_MAX + began.elapsed() * PEER_BULK_ANSWER_FACTOR
+}
 
 /// Sends a body and waits for the reply.
 pub(super) async fn send(
@@ -75,6 +80,7 @@ async fn exchange(
     }
     let answer = last_frame(&mut reader);
     tokio::pin!(answer);
+    let began = Instant::now();
     let sent = tokio::select! {
         biased;
         // A reply may come before the end of the body: the receiver may reject it without reading
@@ -83,7 +89,7 @@ async fn exchange(
         sent = send_body(&mut writer, body) => sent,
     };
     // A receiver that replied early closes the connection, so a reply may follow a failed write.
-    let wait_max = if sent.is_ok() { PEER_BULK_ANSWER_MAX } else { DRAIN };
+    let wait_max = if sent.is_ok() { answer_max(began) } else { DRAIN };
     match (timeout(wait_max, answer).await, sent) {
         (Ok(Ok(Some(answer))), _) => answered(Ok(Some(answer))),
         (_, Err(reason)) => Err(PeerError::Unknown { reason }),
@@ -219,16 +225,16 @@ async fn receive_body(
     let (deliver, body) = mpsc::channel(PEER_BULK_QUEUE);
     let work = handler.bulk(from, open.channel, open.payload.clone(), body);
     tokio::pin!(work);
+    let began = Instant::now();
     let delivered = tokio::select! {
         biased;
         answer = &mut work => return Ok(answer),
         delivered = deliver_body(reader, deliver) => delivered,
     };
-    let answer = timeout(PEER_BULK_ANSWER_MAX, work).await;
+    let wait_max = answer_max(began);
+    let answer = timeout(wait_max, work).await;
     delivered?;
-    answer.map_err(|_elapsed| {
-        format!("the request handler did not reply within {PEER_BULK_ANSWER_MAX:?}")
-    })
+    answer.map_err(|_elapsed| format!("the request handler did not reply within {wait_max:?}"))
 }
 
 /// Passes on chunks until the end. If the transfer is interrupted, the handler gets the error as

@@ -146,6 +146,10 @@ pub const PEER_BULK_STALL_MAX: Duration = Duration::from_secs(30);
 /// snapshot durable and installs it.
 pub const PEER_BULK_ANSWER_MAX: Duration = Duration::from_secs(300);
 
+/// The receiver also gets so many times as long as the body took: it reads all of a snapshot again, whose history
+/// may have any size.
+pub const PEER_BULK_ANSWER_FACTOR: u32 = 4;
+
 /// Most bytes in flight on one simulated link: a gigabit link with a delay of a quarter of a
 /// second.
 pub const LAB_LINE_BYTES: usize = 32 * 1024 * 1024;

@@ -13,15 +13,14 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::bandwidth::Traffic;
 use super::link::{Sender, carry};
 use super::{MemoryConnection, MemoryNetwork, MemoryNode};
-use crate::limits::{
-    PEER_BULK_ANSWER_MAX, PEER_BULK_QUEUE, PEER_FRAME_BYTES_MAX, PEER_STREAM_QUEUE,
-};
+use crate::bulk::answer_max;
+use crate::limits::{PEER_BULK_QUEUE, PEER_FRAME_BYTES_MAX, PEER_STREAM_QUEUE};
 use crate::{Channel, PeerError, PeerStream, Priority, Rejected, Suspects, Transport};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Moment};
@@ -173,18 +172,20 @@ impl Transport for MemoryTransport {
         let serve = async move { handler.bulk(from, channel, header, received).await };
         let answer = self.exchange((to, 0), serve, &connection, &theirs);
         tokio::pin!(answer);
+        let began = Instant::now();
         let send = send_body(&self.network, (from, to), body, deliver, &connection);
         tokio::select! {
             biased;
             result = &mut answer => return call_result(result),
             sent = send => sent?,
         }
+        let wait_max = answer_max(began);
         tokio::select! {
             biased;
             result = answer => call_result(result),
             () = connection.broken.cancelled() => Err(PeerError::unknown("the connection broke")),
-            () = sleep(PEER_BULK_ANSWER_MAX) => {
-                Err(PeerError::unknown(format!("no answer within {PEER_BULK_ANSWER_MAX:?}")))
+            () = sleep(wait_max) => {
+                Err(PeerError::unknown(format!("no answer within {wait_max:?}")))
             }
         }
     }

@@ -59,6 +59,27 @@ async fn rejected_bulk_transfer_reads_nothing_of_its_body() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reply_to_a_long_bulk_transfer_may_take_longer() {
+    let (ours, theirs) = duplex(64 * 1024);
+    let (options, handler) = (PeerOptions::default(), Arc::new(TestHandler::default()));
+    let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().ok();
+    let pause = Duration::from_secs(20);
+    let slow = body().then(move |chunk| async move {
+        tokio::time::sleep(pause).await;
+        chunk
+    });
+    let send = bulk::send(upgraded(ours), &options, HOLD, Bytes::new(), slow.boxed());
+    let receive = bulk::receive(upgraded(theirs), &options, A, handler.clone(), permit);
+    let release = async {
+        tokio::time::sleep(PEER_BULK_ANSWER_MAX + 3 * pause).await;
+        handler.released.notify_waiters();
+    };
+    let (sent, received, ()) = tokio::join!(send, receive, release);
+    sent.unwrap();
+    received.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn slow_bulk_receiver_sends_keepalives() {
     let (ours, theirs) = duplex(64 * 1024);
     let (options, handler) = (PeerOptions::default(), Arc::new(TestHandler::default()));
