@@ -1,12 +1,14 @@
 //! Measures what the versions of a key cost in a short and in a long history, with and without the history index.
 //!
-//! `cargo run --release -p tetrarch-storage --example history_rate -- [directory] [changes]` needs about 5 GB there.
-//! It writes 100,000 and then 10 million changes of 100 bytes to random keys of one group, ten for each key on
-//! average. Each figure is of 1,000 random keys: at their first lookup, which may read the disk, and at their second.
+//! `cargo run --release -p tetrarch-storage --example history_rate -- [directory] [changes] [other keys]` needs about
+//! 5 GB there. It writes 100,000 changes of 100 bytes to 10,000 random keys of one group. Then it spreads as many over
+//! 10 million changes, whose rest goes to 30,000 other keys. The size of the index and the time to build it grow with
+//! these. Each figure is of 1,000 keys: at their first lookup, which may read the disk, and at their second.
 
 #![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "a measuring tool")]
 #![allow(missing_docs, reason = "a measuring tool")]
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +21,9 @@ use tetrarch_storage::state::{KeyChangesQuery, Retention, State, StateMetrics, S
 use tetrarch_storage::{Applied, Effect, Recorded};
 
 const LOOKUPS: usize = 1000;
+/// The keys that are looked up, and their changes in a history of any length.
+const KEYS: u64 = 10_000;
+const KEY_CHANGES: u64 = 100_000;
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -38,20 +43,21 @@ impl Retention for OneDay {
 fn main() -> Result<(), Failure> {
     let dir = std::env::args().nth(1).unwrap_or_else(|| "history-rate-data".to_owned());
     let long = std::env::args().nth(2).map_or(Ok(10_000_000), |text| text.parse::<u64>())?;
+    let others = std::env::args().nth(3).map_or(Ok(30_000), |text| text.parse::<u64>())?;
     let root = Path::new(&dir);
     if root.exists() {
         return Err(format!("{dir} exists: name a directory that does not").into());
     }
-    for changes in [100_000, long.max(10)] {
+    for changes in [KEY_CHANGES, long.max(KEY_CHANGES)] {
         std::fs::create_dir_all(root)?;
-        let measured = measure(root, changes);
+        let measured = measure(root, changes, others.max(1));
         std::fs::remove_dir_all(root)?;
         measured?;
     }
     Ok(())
 }
 
-fn measure(root: &Path, changes: u64) -> Result<(), Failure> {
+fn measure(root: &Path, changes: u64, others: u64) -> Result<(), Failure> {
     let options = StateOptions {
         time_of: |_, _, _, after| after?.first_chunk().copied().map(u64::from_be_bytes),
         ..StateOptions::default()
@@ -60,24 +66,29 @@ fn measure(root: &Path, changes: u64) -> Result<(), Failure> {
     let state = State::open(disk, Some(root.into()), options, &Env::tokio(), metrics, &|_| {})?;
     state.allow_increments();
     state.allow_history_times();
-    let (keys, rng) = (changes / 10, &mut fastrand::Rng::with_seed(1));
-    println!("{changes} changes of {keys} keys");
-    write(&state, "no index", changes, keys, rng)?;
-    lookups(&state, "no index, newest changes in memory", keys, rng)?;
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut next_key = || {
+        let numbers = if rng.u64(..changes) < KEY_CHANGES { 0..KEYS } else { KEYS..KEYS + others };
+        key(rng.u64(numbers))
+    };
+    let unread = &mut (0..KEYS);
+    println!("{changes} changes: {KEY_CHANGES} of {KEYS} keys, any more of {others} others");
+    write(&state, "no index", changes, &mut next_key)?;
+    lookups(&state, "no index, newest changes in memory", unread)?;
     state.checkpoint(1)?;
-    lookups(&state, "no index, all in files", keys, rng)?;
+    lookups(&state, "no index, all in files", unread)?;
     let started = Instant::now();
     // Only a retention makes the files worth an index.
     state.set_retention(Arc::new(OneDay));
     wait_for_index(&state)?;
     println!("  index built in {:.1?}: {:?}", started.elapsed(), state.stats());
-    lookups(&state, "index, all in files", keys, rng)?;
+    lookups(&state, "index, all in files", unread)?;
     let started = Instant::now();
     state.index_at(1, b"partition", changes / 2)?;
     println!("  search by time: {:.1?}", started.elapsed());
-    write(&state, "index", changes / 10, keys, rng)?;
+    write(&state, "index", changes / 10, &mut next_key)?;
     wait_for_index(&state)?;
-    lookups(&state, "index, a tenth more changes, the newest in memory", keys, rng)?;
+    lookups(&state, "index, a tenth more changes, the newest in memory", unread)?;
     let status = std::fs::read_to_string("/proc/self/status")?;
     println!("  {}", status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default());
     Ok(state.close()?)
@@ -95,7 +106,8 @@ fn wait_for_index(state: &State) -> Result<(), Failure> {
 }
 
 fn key(number: u64) -> Bytes {
-    format!("partition/key/{number:010}").into()
+    // The hash mixes both kinds of keys in the files.
+    format!("partition/key/{:016x}", xxhash_rust::xxh3::xxh3_64(&number.to_be_bytes())).into()
 }
 
 /// Applies one entry for each change, whose time is its index.
@@ -103,12 +115,11 @@ fn write(
     state: &State,
     name: &str,
     changes: u64,
-    keys: u64,
-    rng: &mut fastrand::Rng,
+    next_key: &mut impl FnMut() -> Bytes,
 ) -> Result<(), Failure> {
     let (started, first) = (Instant::now(), state.applied_index(1) + 1);
     for index in first..first + changes {
-        let (key, mut value) = (key(rng.u64(..keys)), index.to_be_bytes().to_vec());
+        let (key, mut value) = (next_key(), index.to_be_bytes().to_vec());
         value.resize(100, b'v');
         state.apply(1, |applying| {
             let history = Some(Recorded { before: applying.get(&key)?, change_kind: 0 });
@@ -121,8 +132,8 @@ fn write(
     Ok(())
 }
 
-fn lookups(state: &State, name: &str, keys: u64, rng: &mut fastrand::Rng) -> Result<(), Failure> {
-    let chosen: Vec<Bytes> = (0..LOOKUPS).map(|_| key(rng.u64(..keys))).collect();
+fn lookups(state: &State, name: &str, unread: &mut Range<u64>) -> Result<(), Failure> {
+    let chosen: Vec<Bytes> = unread.take(LOOKUPS).map(key).collect();
     for pass in ["first", "second"] {
         let (mut times, mut versions) = (Vec::new(), 0);
         for key in &chosen {
