@@ -17,6 +17,7 @@ class Refused extends Error {
     this.status = status;
     this.code = problem.code ?? "";
     this.outcome = problem.outcome ?? "unknown";
+    this.earliest = problem.earliest;
   }
 }
 
@@ -24,16 +25,16 @@ class Refused extends Error {
 const isFinal = (/** @type {Refused} */ error) => error.status >= 400 && error.status < 500;
 
 /**
- * Waits for something from the node, for `SILENCE_MS` at most.
+ * Waits for something from the node, for `silenceMs` at most.
  * @template Result
  * @param {Promise<Result>} step
  * @param {AbortSignal} [signal] whose abort is passed on as it is; every other failure is a `Refused`
  * @returns {Promise<Result>}
  */
-async function inTime(step, signal) {
+async function inTime(step, signal, silenceMs = SILENCE_MS) {
   let timer;
-  const detail = `the node has not responded for ${duration(SILENCE_MS)}: it hangs, or the network does`;
-  const silence = new Promise((_, reject) => (timer = setTimeout(() => reject(new Refused(0, { detail })), SILENCE_MS)));
+  const detail = `the node has not responded for ${duration(silenceMs)}: it hangs, or the network does`;
+  const silence = new Promise((_, reject) => (timer = setTimeout(() => reject(new Refused(0, { detail })), silenceMs)));
   try {
     return await Promise.race([step, silence]);
   } catch (error) {
@@ -45,14 +46,14 @@ async function inTime(step, signal) {
 }
 
 /** Sends a request; every response that is not a success is a `Refused`. */
-async function ask(path, { method = "GET", headers = {}, body, signal } = {}) {
+async function ask(path, { method = "GET", headers = {}, body, signal, silenceMs } = {}) {
   const token = sessionStorage.getItem(TOKEN);
   const sent = token ? { ...headers, authorization: `Bearer ${token}` } : headers;
   const late = new AbortController();
   const either = AbortSignal.any([late.signal, signal].filter(Boolean));
   // Relative to the page, which a proxy may serve under a sub-path.
   const request = fetch(`.${path}`, { method, headers: sent, body, signal: either, cache: "no-store" });
-  const response = await inTime(request, signal).catch((error) => {
+  const response = await inTime(request, signal, silenceMs).catch((error) => {
     late.abort();
     throw error;
   });
@@ -98,9 +99,18 @@ const askJson = async (path, options) => jsonOf(await ask(path, options), option
 /** Sends a write. If no answer arrives it is sent again under the same name, so that it takes effect once. */
 async function write(path, options) {
   const headers = { ...options.headers, "idempotency-key": crypto.getRandomValues(new Uint32Array(4)).join("-") };
+  return retried(() => ask(path, { ...options, headers }));
+}
+
+/**
+ * Retries a request a few times while the node is unavailable or the outcome is unknown.
+ * @template Result
+ * @param {() => Promise<Result>} attempt
+ */
+async function retried(attempt) {
   for (let tries = 1; ; tries += 1) {
     try {
-      return await ask(path, { ...options, headers });
+      return await attempt();
     } catch (error) {
       const isOpen = error.status === 0 || error.status === 503 || error.code === "undetermined";
       if (!isOpen || tries === 4) throw error;
@@ -110,6 +120,27 @@ async function write(path, options) {
 }
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+/** The shortest time between two reads that changes cause. */
+const RELOAD_PAUSE_MS = 500;
+
+/**
+ * Returns a function that starts a read. All calls during that read cause one more after it.
+ * @param {() => Promise<void>} reload
+ * @param {AbortSignal} signal
+ */
+function coalesced(reload, signal) {
+  let [isWanted, isRunning] = [false, false];
+  return async () => {
+    isWanted = true;
+    if (isRunning) return;
+    for (isRunning = true; isWanted && !signal.aborted; await pause(RELOAD_PAUSE_MS)) {
+      isWanted = false;
+      await reload();
+    }
+    isRunning = false;
+  };
+}
 
 /** Yields the JSON lines of a response as they arrive. */
 async function* lines(path, signal) {

@@ -17,8 +17,9 @@ function keyPanel() {
     row && facts("dl.facts", [
       ["Changed", row.modified && moment(Date.parse(row.modified))], ["Type", row.content_type], ["Version", row.version],
       ["Revision", row.revision], ["ETag", row.etag], ["Group", entry.group], ["Lease", row.lease], ["Receipt", row.receipt],
+      ["Expires", row.expires_at_ms && [`in ${duration(row.expires_at_ms - nodeTime())}, at `, moment(row.expires_at_ms)]],
     ]),
-    entry.id !== null && entry.isRead && history());
+    entry.id !== null && entry.isRead && historyPanel());
 }
 
 function download(name, data) {
@@ -46,10 +47,11 @@ function editor(name) {
     el("label.field", {}, siblings.length > 0 ? "One value instead of these" : "Value",
       el("textarea", { name: "value", spellcheck: "false", readonly: !isAllowed || entry.isBusy, value: entry.text ?? "", oninput: (event) => type(event.target.value) })),
     isNew && !["set", "map"].includes(space.type) && el("label.field", {}, "Content type", el("input", { name: "type", value: entry.type, oninput: (event) => { entry.type = event.target.value; draw(); } })),
+    isAllowed && isEventual() && ["lww", "mv"].includes(space.type) && ttlField(),
     fault && el("p.message.warning", { key: "json" }, `The content type is ${entry.type}, but the value is not JSON: ${fault}.`),
     (isAllowed || canDelete) && el("div.row", {},
       isAllowed && el("button.first", { type: "submit", disabled: entry.isBusy || entry.theirs !== null || entry.text === null || (!isNew && !entry.isDirty && siblings.length === 0) }, fault ? "Save anyway" : "Save"),
-      isAllowed && entry.isDirty && !isNew && el("button", { type: "button", onclick: () => { entry.isDirty = false; readAgain(entry.work.signal).catch(tell); } }, "Discard my changes"),
+      isAllowed && entry.isDirty && !isNew && el("button", { type: "button", onclick: () => { Object.assign(entry, { isDirty: false, ttl: "" }); readAgain(entry.work.signal).catch(tell); } }, "Discard my changes"),
       canDelete && el("button.bad", { type: "button", disabled: entry.isBusy, onclick: remove }, "Delete"),
       entry.isBusy && el("span.faint", { role: "status" }, "Waiting for the node…")),
     !isAllowed && el("p.small.faint", {}, `User ${access.user} may read this key and not change it.`));
@@ -87,6 +89,15 @@ function counter(row, isAllowed, canDelete) {
 const nameField = () => el("label.field", {}, "Key",
   el("input.mono", { name: "key", required: true, value: entry.name, oninput: (event) => Object.assign(entry, { name: event.target.value, isDirty: true }) }));
 
+function ttlField() {
+  const placeholder = entry.row?.expires_at_ms ? "unchanged; enter 30m, or none" : "none; for example 30m";
+  const take = (event) => {
+    entry.ttl = event.target.value;
+    if (entry.text !== null) type(entry.text);
+  };
+  return el("label.field", { key: "ttl" }, "TTL", el("input", { name: "ttl", autocomplete: "off", placeholder, readonly: entry.isBusy, value: entry.ttl, oninput: take }));
+}
+
 function conflict() {
   const theirs = entry.theirs.isDeleted ? "(deleted)" : (entry.theirs.value ?? "(binary)");
   return el("div.message.warning", { key: "conflict", role: "alert" },
@@ -96,20 +107,4 @@ function conflict() {
     el("div.row", { style: "margin-top:.7rem" },
       el("button", { type: "button", onclick: () => decide(true) }, "Keep the current value"),
       el("button.bad", { type: "button", onclick: () => decide(false) }, "Replace it with mine")));
-}
-
-function history() {
-  if (entry.isStale) return null;
-  if (isEventual()) return el("p.small.faint", {}, "Eventual namespaces keep no history of keys. ", el("a", { href: address("lost", entry.ns) }, "Lost writes"));
-  if (!may("watch", entry.ns, keyText(entry.id))) return el("p.small.faint", {}, `User ${access.user} lacks the watch permission, which shows the history and follows the key.`);
-  if (entry.watch === "off") return el("p.small.faint", {}, "The key cannot be watched, so the web UI shows no history and does not follow changes.");
-  const canEdit = !isEtcd(entry.space) && may("write", entry.ns, keyText(entry.id));
-  const one = (event) => el("li", { key: `${event.group}-${event.index}-${event.seq ?? 0}` },
-    el("span.small", {}, event.type === "put" ? moment(Date.parse(event.modified)) : event.type === "expire" ? "expired" : "deleted"),
-    el("pre", {}, event.type === "put" ? (event.value ?? "(binary)") : "–"),
-    canEdit && isShown(event.value) && !isMixed(event.value) ? el("button.plain.small", { type: "button", onclick: () => type(event.value, event) }, "Load into the editor") : el("span"));
-  return el("div", { key: "history" }, el("h2", {}, "History"),
-    el("p.small.faint", {}, entry.space.history && !isEtcd(entry.space) ? `The namespace keeps the changes of the last ${entry.space.history}.` : ""),
-    entry.changes.length > 0 ? el("ul.history", {}, entry.changes.map(one))
-      : el("p.faint", {}, entry.watch === "live" ? "No changes in this period." : entry.failure ? "The history is not known." : "Loading…"));
 }

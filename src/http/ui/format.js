@@ -28,6 +28,9 @@ function duration(ms) {
 /** Returns a text whose parts between backquotes are commands and names. */
 const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? el("code", {}, part) : part));
 
+/** Returns a text, or its first characters and an ellipsis. */
+const shortened = (text, max) => (text.length > max ? `${text.slice(0, max)}…` : text);
+
 const seconds = (value) => (isShown(value) ? `${number(value * 1000)} ms` : "–");
 
 /** Returns a moment as an element: the time of day, or the date too if it is another day. */

@@ -1,11 +1,12 @@
 // One key: reading it, following it, and writing it without overwriting what its user has not seen.
 
-const CHANGES_MAX = 50;
+/** The least time that a saved key keeps of its TTL. */
+const TTL_LEFT_MIN_MS = 1000;
 
 const NOTHING = {
   ns: "", id: null, name: null, space: null, row: null, siblings: [], context: null, group: null,
-  text: null, type: "text/plain", isCrlf: false,
-  isDirty: false, isBusy: false, message: null, theirs: null, changes: [], work: null,
+  text: null, type: "text/plain", isCrlf: false, ttl: "",
+  isDirty: false, isBusy: false, message: null, theirs: null, past: null, work: null,
   // `isRead`: a read has succeeded. `failure`: why the last read or watch has failed. `watch`: "live", "off" or null.
   isStale: false, age: null, isRead: false, failure: null, watch: null,
 };
@@ -34,8 +35,10 @@ async function openKey(ns, id, isNew) {
     if (isNew) return;
     await readAgain(signal);
     if (signal.aborted) return;
+    if (!isEventual() && !isStale) entry.past = new KeyHistory(ns, id, signal);
+    if (!isStale && may("watch", ns, keyText(id))) await followKey(signal);
+    // An eventual key is polled only if its watch is refused.
     if (isEventual() || isStale) await poll(signal);
-    else if (may("watch", ns, keyText(id))) await followKey(signal);
   } catch (error) {
     if (!signal.aborted) tell(error);
   }
@@ -63,9 +66,9 @@ async function learnNamespace(ns, signal) {
 
 function closeKey() {
   entry.work?.abort();
-  const { ns, id, name, text, type, isCrlf, row, context, isDirty } = entry;
-  if (isDirty) drafts.set(`${ns}/${id}`, { name, text, type, isCrlf, row, context, isDirty });
-  Object.assign(entry, NOTHING, { changes: [] });
+  const { ns, id, name, text, type, isCrlf, ttl, row, context, isDirty } = entry;
+  if (isDirty) drafts.set(`${ns}/${id}`, { name, text, type, isCrlf, ttl, row, context, isDirty });
+  Object.assign(entry, NOTHING);
 }
 
 function tell(error) {
@@ -111,6 +114,7 @@ async function read(signal) {
   const row = await readRow(entry.ns, entry.id, signal, entry.isStale);
   if (signal.aborted) return;
   Object.assign(entry, { isRead: true, age: row?.age ?? null, group: row?.group ?? entry.group, siblings: row?.siblings ?? [], context: row?.context ?? null });
+  entry.past?.reload();
   if (!entry.isDirty) {
     Object.assign(entry, { row, theirs: null });
     edit(row ? (entry.siblings[0] ?? row) : { value: "" });
@@ -137,41 +141,41 @@ async function poll(signal) {
   }
 }
 
-/** Follows the changes of the key, from the oldest that the namespace keeps. */
+/** Reads the key again whenever it changes, until it is closed or its watch is refused. */
 async function followKey(signal) {
-  const indexOf = (etag) => Number(/-(\d+)"/.exec(etag ?? "")?.[1] ?? 0);
+  const { ns, id, past } = entry;
+  const reload = coalesced(async () => {
+    // The user's own write would look like a conflict.
+    if (entry.isBusy) reload();
+    else await readAgain(signal).catch(tell);
+  }, signal);
+  // Where the watch continues, if it also has to supply the versions.
   let since = "start";
-  let isBehind = false;
   while (!signal.aborted) {
+    const watched = past?.watched;
     try {
-      for await (const event of lines(`${spacePath(entry.ns)}/watch?key64=${entry.id}&since=${since}`, signal)) {
-        since = event.cursor ?? since;
-        if (event.type === "bookmark" && isBehind && !entry.isBusy) {
-          await read(signal);
-          isBehind = false;
-        }
+      for await (const event of lines(withQuery(`${spacePath(ns)}/watch`, { key64: id, ...(watched && { since, prev: "1" }) }), signal)) {
         if (signal.aborted) return;
-        if (event.type === "bookmark" && entry.watch !== "live") {
-          Object.assign(entry, { watch: "live", failure: null });
-          draw();
-        }
-        if (!["put", "delete", "expire"].includes(event.type)) continue;
-        entry.changes.unshift(event);
-        entry.changes.length = Math.min(entry.changes.length, CHANGES_MAX);
-        isBehind ||= (event.type === "put" || entry.row !== null) && event.index > indexOf(entry.row?.etag);
-        draw();
+        if (watched !== past?.watched || event.type === "end") break;
+        if (watched) since = event.cursor;
+        const isChange = ["put", "delete", "expire"].includes(event.type);
+        if (isChange && watched) past.addWatched(event);
+        // The key may also have changed before the watch began.
+        if (isChange || entry.watch !== "live") reload();
+        entry.watch = "live";
       }
+      if (!signal.aborted) entry.watch = null;
     } catch (error) {
       if (signal.aborted) return;
-      const isOff = ["watch_off", "forbidden"].includes(error.code);
+      const isOff = ["watch_off", "forbidden"].includes(error.code) || (isEventual() && isFinal(error));
       const isTrimmed = error.code === "history_trimmed";
       Object.assign(entry, { watch: isOff ? "off" : null, failure: isOff || isTrimmed ? null : error });
       draw();
       if (isOff || [401, 404].includes(error.status)) return;
       // The changes in between are gone.
-      if (isTrimmed) [since, isBehind] = ["now", true];
+      if (isTrimmed) since = "now";
     }
-    await pause(1000);
+    if (watched === past?.watched) await pause(1000);
   }
 }
 
@@ -184,9 +188,13 @@ function textToSend() {
   return entry.isCrlf ? plain.replaceAll("\n", "\r\n") : plain;
 }
 
-/** Writes the text, on condition that the key is as the user has seen it. */
-async function save(event) {
+function save(event) {
   event?.preventDefault();
+  return putValue(textToSend(), entry.type, "Saved.");
+}
+
+/** Writes a value, on condition that the key is as the user has seen it. The key keeps its TTL or lease. */
+async function putValue(body, contentType, done) {
   if (entry.isBusy) return;
   const { row, work } = entry;
   const isNew = entry.id === null;
@@ -205,11 +213,11 @@ async function save(event) {
     return tell(error);
   }
   if (entry.work !== work) return;
-  request.headers = { "content-type": entry.type, ...request.headers };
-  if (left) request.query = `&ttl=${Math.max(1000, left.expires_in_ms ?? left.ttl_ms)}ms`;
+  request.headers = { ...(contentType && { "content-type": contentType }), ...request.headers };
+  if (left) request.query = `&ttl=${Math.max(TTL_LEFT_MIN_MS, left.expires_in_ms ?? left.ttl_ms)}ms`;
   else if (row?.lease) request.headers["kv-lease"] = row.lease;
-  request.body ??= textToSend();
-  await change(request, id, "Saved.");
+  request.body ??= body;
+  await change(request, id, done);
 }
 
 /**
@@ -234,7 +242,15 @@ async function eventualWrite(id, isNew) {
     });
     return { method: "PATCH", headers: { "content-type": "application/merge-patch+json" }, body };
   }
-  return { method: "PUT", headers: context ? { "kv-context": context } : {} };
+  return { method: "PUT", headers: context ? { "kv-context": context } : {}, query: ttlQuery() };
+}
+
+/** Returns the parameter that sets, keeps or removes the TTL of an eventual key. */
+function ttlQuery() {
+  const [wanted, deadline] = [entry.ttl.trim(), entry.row?.expires_at_ms];
+  if (wanted) return wanted === "none" ? "" : `&ttl=${encodeURIComponent(wanted)}`;
+  // With `keep` alone, a key that has just expired would become permanent.
+  return deadline ? `&ttl=keep,${Math.max(TTL_LEFT_MIN_MS, deadline - nodeTime())}ms` : "";
 }
 
 function parsed(text) {
@@ -292,7 +308,7 @@ async function change(request, id, done) {
   try {
     await write(keyPath(ns, id) + (request.query ?? ""), request);
     if (entry.work !== work) return drafts.get(draft)?.text === text && drafts.delete(draft);
-    Object.assign(entry, { isDirty: false, isBusy: false, theirs: null, message: { text: done } });
+    Object.assign(entry, { isDirty: false, isBusy: false, ttl: "", theirs: null, message: { text: done } });
     if (list.isPart && request.method === "DELETE") list.matches = list.matches.filter((item) => idOf(item) !== id);
     if (!list.isPart) list.rows.refresh();
     if (entry.id) return await readAgain(work.signal).catch(tell);
@@ -322,7 +338,7 @@ function decide(isTheirs) {
   const row = entry.theirs.isDeleted ? null : entry.theirs;
   Object.assign(entry, { row, theirs: null, message: null });
   if (!isTheirs) return save();
-  entry.isDirty = false;
+  Object.assign(entry, { isDirty: false, ttl: "" });
   edit(row ? (row.siblings?.[0] ?? row) : { value: "" });
   draw();
 }
@@ -331,7 +347,7 @@ function decide(isTheirs) {
 function type(text, version) {
   if (version) edit(version);
   entry.text = text;
-  const isOther = entry.siblings.length > 0 || textToSend() !== (entry.row?.value ?? "");
+  const isOther = entry.siblings.length > 0 || entry.ttl !== "" || textToSend() !== (entry.row?.value ?? "");
   Object.assign(entry, { isDirty: isOther || entry.id === null, message: null });
   draw();
 }

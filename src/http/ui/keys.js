@@ -3,10 +3,10 @@
 const FOUND_MAX = 500;
 
 /** `rows` is the `Listing`. A search by part puts what it has found so far into `matches`. */
-const list = { ns: "", search: "", isPart: false, isStale: false, rows: null, matches: [], scanned: 0, message: null, age: null };
+const list = { ns: "", search: "", isPart: false, isStale: false, hasSiblings: false, isMv: false, rows: null, matches: [], scanned: 0, message: null, age: null };
 
 /** Returns the address of the list, with these parameters changed. */
-const listAddress = (query = {}) => address("keys", list.ns, { q: list.search, part: list.isPart && "1", stale: list.isStale && "1", ...query });
+const listAddress = (query = {}) => address("keys", list.ns, { q: list.search, part: list.isPart && "1", stale: list.isStale && "1", siblings: list.hasSiblings && "1", ...query });
 
 /** Returns the namespace that a view shows if its address names none. */
 const firstOf = (/** @type {string[]} */ names) => (names.includes("default") ? "default" : (names[0] ?? ""));
@@ -21,13 +21,27 @@ function enterKeys() {
   const { ns: named, query } = place();
   const ns = named || firstOf(state.doc.namespaces.map(({ name }) => name));
   if (!ns) return leaveKeys();
-  const wanted = { ns, search: query.get("q") ?? ownPrefix(ns), isPart: query.has("part"), isStale: query.has("stale") && summaryOf(ns)?.mode !== "eventual" };
+  const { mode, layout } = summaryOf(ns) ?? {};
+  const wanted = {
+    ns, search: query.get("q") ?? ownPrefix(ns), isPart: query.has("part"),
+    isStale: query.has("stale") && mode !== "eventual", hasSiblings: query.has("siblings") && mode === "eventual",
+  };
   if (Object.entries(wanted).some(([name, value]) => list[name] !== value)) {
     list.rows?.stop();
-    Object.assign(list, wanted, { age: null, message: null });
-    list.rows = new Listing(list.isPart ? findPart : findBeginning, { follows: !list.isPart });
+    Object.assign(list, wanted, { age: null, message: null, isMv: list.isMv && list.ns === ns });
+    const needsSnapshot = mode === "linearizable" && layout === "spread" && !list.isPart && !list.isStale;
+    list.rows = new Listing(list.isPart ? findPart : findBeginning, { follows: !list.isPart && !list.hasSiblings, needsSnapshot });
+    if (mode === "eventual") learnListType(ns);
   }
+  if (isRollbackShown()) openRollback();
   openKey(ns, query.get("k"), query.has("new") && !list.isStale);
+}
+
+/** Finds out whether keys can have siblings. The read of the list reports a failure. */
+async function learnListType(ns) {
+  const vector = await askJson(`${spacePath(ns)}/vector`).catch(() => null);
+  if (vector && list.ns === ns) list.isMv = vector.type === "mv";
+  draw();
 }
 
 function leaveKeys() {
@@ -49,8 +63,9 @@ const ownPrefix = (ns, right = "read") =>
   may(right, ns) ? "" : (access.rules.find((rule) => fits(rule.namespace, ns) && rule.rights.includes(right))?.prefix ?? "");
 
 /** @type {ReadPage<object>} */
-async function findBeginning(cursor, signal) {
-  const query = { fields: "key", delimiter: "/", limit: PAGE, prefix: list.search, read: list.isStale && "stale", cursor };
+async function findBeginning(cursor, signal, isSnapshot) {
+  const query = { fields: "key", limit: PAGE, prefix: list.search, read: list.isStale && "stale", snapshot: isSnapshot && "1", cursor };
+  Object.assign(query, list.hasSiblings ? { siblings: "1" } : { delimiter: "/" });
   const response = await ask(withQuery(`${spacePath(list.ns)}/keys`, query), { signal });
   if (!cursor) list.age = ageOf(response);
   return jsonOf(response, signal);
@@ -68,7 +83,7 @@ function ageOf(/** @type {Response} */ response) {
  */
 async function findPart(_cursor, signal) {
   const wanted = list.search.toLowerCase();
-  const query = { fields: "key", prefix: ownPrefix(list.ns), read: list.isStale && "stale" };
+  const query = { fields: "key", prefix: ownPrefix(list.ns), read: list.isStale && "stale", siblings: list.hasSiblings && "1" };
   const items = [];
   Object.assign(list, { matches: items, scanned: 0, message: null });
   for await (const item of lines(withQuery(`${spacePath(list.ns)}/keys`, query), signal)) {
@@ -86,9 +101,10 @@ async function findPart(_cursor, signal) {
 
 function keys() {
   if (!list.rows) return withoutNamespace("Keys", "There is no namespace that you may read.");
-  return [list.isStale && staleNotice(), el(`div.browser${entry.ns ? ".has-key" : ""}`, { key: "browser" },
+  const hasRollback = rollback && isRollbackShown();
+  return [list.isStale && staleNotice(), el(`div.browser${entry.ns || hasRollback ? ".has-key" : ""}`, { key: "browser" },
     el("section.sheet.list", { "aria-label": "Keys" }, searchForm(state.doc.namespaces), found()),
-    keyPanel())];
+    hasRollback ? rollbackPanel() : keyPanel())];
 }
 
 /** Tells that the keys are read from a copy, and how old that can be. */
@@ -113,8 +129,8 @@ function staleOffer(failure, isWaiting) {
 function searchForm(spaces) {
   const go = (event) => {
     event.preventDefault();
-    const { ns, q, part } = event.currentTarget.elements;
-    visit(address("keys", ns.value, { q: q.value, part: part.checked && "1", stale: list.isStale && "1" }));
+    const { ns, q, part, siblings } = event.currentTarget.elements;
+    visit(address("keys", ns.value, { q: q.value, part: part.checked && "1", siblings: siblings?.checked && ns.value === list.ns && "1", stale: list.isStale && "1" }));
   };
   const submit = (event) => event.currentTarget.form.requestSubmit();
   const space = summaryOf(list.ns);
@@ -127,6 +143,7 @@ function searchForm(spaces) {
       el("label.small", {}, el("input", { type: "checkbox", name: "part", checked: list.isPart }), " anywhere in the key"),
       el("div.row", {}, el("button", { type: "submit" }, "Search"),
         canCreate && el("a", { href: listAddress({ new: "1" }) }, "New key"))),
+    (list.isMv || list.hasSiblings) && el("label.small", { key: `siblings${list.hasSiblings}` }, el("input", { type: "checkbox", name: "siblings", checked: list.hasSiblings, onchange: submit }), " only keys with siblings"),
     isEtcd(space) && el("p.small.faint", {}, etcdOnly(space)));
 }
 
@@ -139,6 +156,13 @@ let typed = null;
 addEventListener("hashchange", () => (typed = null));
 
 const ownWritePrefix = () => ownPrefix(list.ns, "write");
+
+/** Returns whether the search names a key that does not exist, and so may have been deleted. */
+function isSearchMissing() {
+  const { ns, search, isPart, isStale, rows } = list;
+  if (!search || search.endsWith("/") || isPart || isStale || summaryOf(ns)?.mode !== "linearizable") return false;
+  return rows.readAt !== null && rows.items[0]?.key !== search;
+}
 
 function found() {
   const row = (item) => {
@@ -158,11 +182,15 @@ function found() {
     draw();
   };
   return [
-    !list.isPart && list.search.endsWith("/") && list.search !== ownPrefix(list.ns) && el("a.small", { href: listAddress({ q: list.search.slice(0, slash + 1) }) }, "One folder up"),
+    el("div.row.small", { key: "links", style: "justify-content:space-between" },
+      !list.isPart && list.search.endsWith("/") && list.search !== ownPrefix(list.ns) && el("a", { href: listAddress({ q: list.search.slice(0, slash + 1) }) }, "One folder up"),
+      canRollBack() && el("a", { href: listAddress({ rollback: "1" }) }, "Roll back…"),
+      isSearchMissing() && el("a", { href: listAddress({ k: key64(list.search) }) }, "History of this exact key")),
     list.message && el("p.message", { role: "alert" }, list.message),
     isSearching ? el("p.small", { role: "status" }, `${plural(list.scanned, "key")} searched `, el("button.plain", { onclick: stop }, "Stop")) : rows.status(),
     staleOffer(rows.failure, rows.isLoading),
-    rows.isEmpty && el("p.faint", {}, list.search ? "No keys found." : list.isStale ? "This replica has no keys." : "There are no keys yet."),
+    rows.snapshotFailure && el("p.small.faint", {}, withCode(`This list may show part of a transaction: ${rows.snapshotFailure.message}.`)),
+    rows.isEmpty && el("p.faint", {}, list.hasSiblings ? "No keys with siblings found." : list.search ? "No keys found." : list.isStale ? "This replica has no keys." : "There are no keys yet."),
     el(rows.failure ? "div.found.old" : "div.found", { key: "found" }, (list.isPart ? list.matches : rows.items).map(row)),
     rows.moreButton(),
   ];

@@ -1,7 +1,7 @@
 // A list that is read from the node in pages, and read again so that it follows changes.
 //
-// It is read again and not watched: only keys of linearizable namespaces with a history have watches, these send every
-// value, and each one takes one of the browser's six connections to the node.
+// It is read again and not watched: a watch sends every value below a folder, and takes one of the browser's six
+// connections to the node.
 // @ts-check
 
 /** The items of a page. */
@@ -12,12 +12,14 @@ const POLL_MS = 2000;
 const POLL_MAX_MS = 30_000;
 /** How many times longer than a read the pause after it is: a long list must not keep a node busy. */
 const POLL_PAUSE_FACTOR = 10;
+/** After so many snapshots in a row, each further one doubles the pause. */
+const SNAPSHOTS_BEFORE_BACKOFF = 3;
 /** The most requests for the items of one page: a node may answer with few items, or with none. */
 const REQUESTS_A_PAGE_MAX = 32;
 
 /**
  * @template Item
- * @typedef {(cursor: string | null, signal: AbortSignal) => Promise<{ items: Item[], next?: string | null }>} ReadPage
+ * @typedef {(cursor: string | null, signal: AbortSignal, isSnapshot: boolean) => Promise<{ items: Item[], next?: string | null }>} ReadPage
  */
 
 /** @template Item */
@@ -32,15 +34,26 @@ class Listing {
   failure = null;
   /** Whether the user waits for items. */
   isLoading = true;
+  /** @type {Refused | null} Why the items are not from a snapshot, although they should be. */
+  snapshotFailure = null;
+  /** Whether a refresh has not ended yet. */
+  #isOutdated = false;
+  /** How many reads in a row have taken a snapshot. */
+  #snapshots = 0;
   #pages = 1;
   #work = new AbortController();
 
   /**
    * Starts to read.
    * @param {ReadPage<Item>} readPage
-   * @param {{ follows: boolean }} options whether it is read again after it has been read once
+   * @param {object} options
+   * @param {boolean} options.follows whether it is read again after it has been read once
+   * @param {boolean} [options.needsSnapshot] whether a plain read can return part of a transaction
+   * @param {number} [options.pageSize]
    */
-  constructor(readPage, { follows }) {
+  constructor(readPage, { follows, needsSnapshot = false, pageSize = PAGE }) {
+    this.needsSnapshot = needsSnapshot;
+    this.pageSize = pageSize;
     this.readPage = readPage;
     this.follows = follows;
     this.refresh();
@@ -54,14 +67,16 @@ class Listing {
 
   /** Reads all pages that are shown again. */
   refresh() {
-    this.#run([], null);
+    this.#isOutdated = true;
+    return this.#run([], null);
   }
 
   /** Adds the next page. */
   more() {
     this.#pages += 1;
     this.isLoading = true;
-    this.#run(this.items, this.next);
+    if (this.needsSnapshot || this.#isOutdated) this.refresh();
+    else this.#run(this.items, this.next);
     draw();
   }
 
@@ -77,15 +92,39 @@ class Listing {
   async #run(known, cursor) {
     this.#work.abort();
     const { signal } = (this.#work = new AbortController());
+    this.#snapshots = 0;
     for (; !signal.aborted; [known, cursor] = [[], null]) {
       const began = Date.now();
-      const read = await this.#read(known, cursor, signal).catch((failure) => ({ failure }));
+      const read = await this.#readConsistent(known, cursor, signal).catch((failure) => ({ failure }));
       if (signal.aborted) return;
       Object.assign(this, read, { isLoading: false });
+      this.#isOutdated &&= this.failure !== null;
       draw();
       // A cursor ends with the history of its namespace (410); the first page needs none.
       if (this.failure ? isFinal(this.failure) && this.failure.status !== 410 : !this.follows) return;
-      await pause(this.failure ? POLL_MS : Math.min(Math.max(POLL_MS, (Date.now() - began) * POLL_PAUSE_FACTOR), POLL_MAX_MS));
+      const shortest = POLL_MS * 2 ** Math.max(0, this.#snapshots - SNAPSHOTS_BEFORE_BACKOFF);
+      await pause(this.failure ? POLL_MS : Math.min(Math.max(shortest, (Date.now() - began) * POLL_PAUSE_FACTOR), POLL_MAX_MS));
+    }
+  }
+
+  /**
+   * Reads items without part of a transaction. A snapshot can pause writes, so it is taken only if they have changed.
+   * @param {Item[]} known
+   * @param {string | null} cursor
+   * @param {AbortSignal} signal
+   */
+  async #readConsistent(known, cursor, signal) {
+    const plain = await this.#read(known, cursor, signal);
+    if (!this.needsSnapshot) return plain;
+    const isSame = this.readAt !== null && JSON.stringify(plain.items) === JSON.stringify(this.items);
+    const isRefused = this.snapshotFailure && isFinal(this.snapshotFailure);
+    const isNeedless = isRefused || (isSame && !this.snapshotFailure);
+    this.#snapshots = isNeedless ? 0 : this.#snapshots + 1;
+    if (isNeedless) return plain;
+    try {
+      return { ...(await this.#read([], null, signal, true)), snapshotFailure: /** @type {Refused | null} */ (null) };
+    } catch (snapshotFailure) {
+      return { ...plain, snapshotFailure };
     }
   }
 
@@ -94,16 +133,16 @@ class Listing {
    * @param {string | null} cursor
    * @param {AbortSignal} signal
    */
-  async #read(known, cursor, signal) {
+  async #read(known, cursor, signal, isSnapshot = false) {
     const items = [...known];
     let next = cursor;
     let left = REQUESTS_A_PAGE_MAX * (cursor ? 1 : this.#pages);
     do {
-      const page = await this.readPage(next, signal);
+      const page = await this.readPage(next, signal, isSnapshot);
       items.push(...page.items);
       next = page.next ?? null;
       left -= 1;
-    } while (next && left > 0 && items.length < this.#pages * PAGE);
+    } while (next && left > 0 && items.length < this.#pages * this.pageSize);
     return { items, next, readAt: Date.now(), failure: /** @type {Refused | null} */ (null) };
   }
 
@@ -115,8 +154,8 @@ class Listing {
   }
 
   /** Shows the button for the next page, if there is one. */
-  moreButton() {
-    return this.next && el("button", { key: "more", type: "button", "aria-busy": this.isLoading && "true", onclick: () => this.isLoading || this.more() }, this.isLoading ? "Loading…" : "Show more");
+  moreButton(label = "Show more") {
+    return this.next && el("button", { key: "more", type: "button", "aria-busy": this.isLoading && "true", onclick: () => this.isLoading || this.more() }, this.isLoading ? "Loading…" : label);
   }
 }
 

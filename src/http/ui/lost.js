@@ -1,7 +1,7 @@
 // Lost writes of eventual namespaces, with a button that restores one; and whether the nodes agree.
 
-/** `rows`, `totals` and `check` are `Listing`s; the last two have one item. `current` has the value of each listed key as text. */
-const losses = { ns: "", search: "", rows: null, totals: null, check: null, results: new Map(), current: new Map() };
+/** `rows`, `totals`, `check` and `space` are `Listing`s; the last three have one item. `current` has the value of each listed key as text. */
+const losses = { ns: "", search: "", rows: null, totals: null, check: null, space: null, results: new Map(), current: new Map() };
 
 /** The most characters of a current value in the list. */
 const CURRENT_SHOWN_MAX = 2000;
@@ -22,19 +22,20 @@ function enterLost() {
     readCurrent(page.conflicts.map(idOf));
     return { items: page.conflicts, next: page.next };
   }, { follows: false });
-  // Each is read by itself: only the comparison waits for other nodes.
-  Object.assign(losses, { ns, search, rows, totals: one("conflicts/totals", { prefix: search }), check: one("convergence", {}), results: new Map(), current: new Map() });
+  const space = new Listing(async (_, signal) => ({ items: [await askJson(`/v1/namespaces/${encodeURIComponent(ns)}`, { signal })] }), { follows: false });
+  // Each is read by itself: the comparison and the description wait for other nodes.
+  Object.assign(losses, { ns, search, rows, space, totals: one("conflicts/totals", { prefix: search }), check: one("convergence", {}), results: new Map(), current: new Map() });
 }
 
 function leaveLost() {
-  for (const listing of [losses.rows, losses.totals, losses.check]) listing?.stop();
+  for (const listing of [losses.rows, losses.totals, losses.check, losses.space]) listing?.stop();
   Object.assign(losses, { ns: "", rows: null });
 }
 
 /** Returns the value of a row as text, or its concurrent values. */
 function currentText(row) {
   const text = row ? (row.siblings ?? [row]).map((one) => one.value ?? "(binary)").join("\n") : "(the key does not exist)";
-  return text.length > CURRENT_SHOWN_MAX ? `${text.slice(0, CURRENT_SHOWN_MAX)}…` : text;
+  return shortened(text, CURRENT_SHOWN_MAX);
 }
 
 /**
@@ -97,10 +98,23 @@ function lost() {
     rows.status(),
     rows.readAt !== null && facts("dl.facts", [
       ["Lost", number(totals?.lost)], ["Pending", number(totals?.pending)], ["Nodes", agreement()], ["Read at", moment(rows.readAt)],
+      ["Topology", topologyText(losses.space.items[0]?.topology)],
     ]),
     rows.isEmpty && el("p", {}, `Node ${state.doc.answered_by} knows of no lost write.`),
     el("ul.history", { key: "rows" }, rows.items.map(loss)),
     rows.moreButton());
+}
+
+/** Says which nodes replicate from which. */
+function topologyText(topology) {
+  if (topology?.hub) return `through node ${topology.hub}`;
+  if (topology?.links) return plural(topology.links.length, "link");
+  if (topology !== "zones") return topology;
+  // A site is the first part of a zone.
+  const zoneOf = ({ id }) => state.doc.placement?.nodes.find((node) => node.id === id)?.zone?.split("/")[0] ?? "";
+  const nodes = state.doc.placement ? members(state.doc) : [];
+  const line = (zone) => el("div.small", {}, `${zone || "no zone, each its own site"}: ${nodeNames(nodes.filter((node) => zoneOf(node) === zone).map(({ id }) => id))}`);
+  return ["by zones", [...new Set(nodes.map(zoneOf))].sort().map(line)];
 }
 
 /** Says whether the nodes have the same data. The node compares only those that answer. */

@@ -11,6 +11,9 @@ const state = { view: "", doc: null, heardAt: 0, failure: null, group: null, cel
 /** Returns whether the state that the page has may have changed without its knowing. */
 const isOld = () => state.doc !== null && (state.failure !== null || Date.now() - state.heardAt > SILENCE_MS);
 
+/** Returns the time by the clock of the node, which the browser's need not agree with. */
+const nodeTime = () => state.doc.wall_ms + Date.now() - state.heardAt;
+
 /** `enter` starts to read what the address names, unless that is being read; `leave` ends this. */
 const VIEWS = {
   "": { title: "Cluster", content: overview, enter: enterTimeline, leave: leaveTimeline },
@@ -55,7 +58,7 @@ function draw() {
     const main = document.querySelector("#view");
     main.classList.toggle("stale", isOld());
     const connecting = !state.failure && el("p.faint", { role: "status", key: "connecting" }, "Connecting…");
-    show(main, notice(), state.doc ? VIEWS[view].content() : connecting);
+    show(main, notice(), rollbackNotice(), state.doc ? VIEWS[view].content() : connecting);
     const mark = state.failure || isOld() ? "Not connected: " : state.doc?.health === "critical" ? "Critical: " : "";
     document.title = mark + [state.doc?.name, "Tetrarch"].filter(Boolean).join(" · ");
   });
@@ -150,7 +153,7 @@ document.querySelector("#skip").addEventListener("click", (event) => {
   document.querySelector("#view").focus();
 });
 addEventListener("beforeunload", (event) => {
-  if (entry.isDirty || drafts.size > 0) event.preventDefault();
+  if (entry.isDirty || drafts.size > 0 || isRollbackUnfinished()) event.preventDefault();
 });
 document.addEventListener("keydown", (event) => {
   const isTyping = event.target.matches("input, textarea, select");
