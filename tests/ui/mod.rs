@@ -4,7 +4,9 @@
 //! runs them; with `TETRARCH_SCREENSHOTS=DIR` it also writes pictures.
 
 mod browser;
+mod eventual;
 mod failures;
+mod history;
 mod keyboard;
 mod keys;
 mod lists;

@@ -1,0 +1,90 @@
+//! A user compares and restores versions of a key, and rolls a prefix back.
+
+use bytes::Bytes;
+use reqwest::Method;
+use serde_json::Value;
+
+use super::browser::{Browser, Screen, css, role};
+use super::lists::send;
+use crate::support::cluster::{Cluster, Shape};
+
+const MESSAGE: &str = "[data-key=message]";
+const RESULT: &str = "[data-key=result]";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium; .ci/run runs it"]
+async fn user_restores_versions_and_rolls_a_prefix_back() {
+    let Some(browser) = Browser::start(Screen::WIDE).await else { return };
+    let cluster = Cluster::start(&Shape::one_node()).await;
+    restore_value_older_than_history(&browser, &cluster).await;
+    restore_deleted_binary_value(&browser, &cluster).await;
+    roll_prefix_back(&browser, &cluster).await;
+    assert_eq!(browser.console_errors().await, [""; 0]);
+}
+
+async fn restore_value_older_than_history(browser: &Browser, cluster: &Cluster) {
+    let url = cluster.url(1);
+    let (spaces, key) = (format!("{url}/v1/namespaces"), format!("{url}/v1/ns/config/keys/a"));
+    let good = "same\r\n<b>good</b>\r\n";
+    send(cluster, Method::POST, &spaces, r#"{"name":"config","history":"0s"}"#).await;
+    send(cluster, Method::PUT, &key, good).await;
+    send(cluster, Method::PATCH, &format!("{spaces}/config"), r#"{"history":"1h"}"#).await;
+    browser.open(&format!("{url}/ui#/keys/config?k=YQ")).await;
+    browser.wait_text(css(".history"), "current").await;
+    send(cluster, Method::PUT, &key, "same\r\nmistake\r\n").await;
+    let versions = browser.wait_text(css(".history"), "mistake").await;
+    assert!(versions.contains("<b>good</b>"), "{versions}");
+    browser.wait_value(role("textbox", "Value"), "same\nmistake\n").await;
+
+    browser.click(role("button", "Diff")).await;
+    assert_eq!(browser.wait_text(css(".diff del"), "mistake").await, "- mistake");
+    assert_eq!(browser.wait_text(css(".diff ins"), "good").await, "+ <b>good</b>");
+    browser.screenshot("diff").await;
+    browser.click(role("button", "Restore")).await;
+    browser.wait_text(css(MESSAGE), "Restored.").await;
+    assert_eq!(send(cluster, Method::GET, &key, "").await.text(), good);
+}
+
+async fn restore_deleted_binary_value(browser: &Browser, cluster: &Cluster) {
+    let (url, value) = (cluster.url(1), Bytes::from_static(b"\xff\x00\xfe"));
+    cluster.api.put_surely(&url, b"logo", value.clone()).await;
+    cluster.api.delete(&url, b"logo").await.unwrap();
+    browser.open(&format!("{url}/ui#/keys/default?q=logo")).await;
+    browser.click(role("link", "History of this exact key")).await;
+    browser.wait_text(css(".history"), "deleted").await;
+    browser.click(role("button", "Restore")).await;
+    browser.wait_text(css(MESSAGE), "Restored.").await;
+    assert_eq!(cluster.api.get(&url, b"logo").await.unwrap().body, value);
+}
+
+async fn roll_prefix_back(browser: &Browser, cluster: &Cluster) {
+    let url = cluster.url(1);
+    let keys = ["app/a", "app/b"].map(|key| format!("{url}/v1/ns/default/keys/{key}"));
+    let [first, _] = &keys;
+    for key in &keys {
+        send(cluster, Method::PUT, key, "good").await;
+    }
+    let history = format!("{url}/v1/ns/default/history?key=app/b");
+    let history = send(cluster, Method::GET, &history, "").await;
+    let history: Value = serde_json::from_slice(&history.body).unwrap();
+    let time = history["versions"][0]["time"].as_str().unwrap();
+    browser.open(&format!("{url}/ui#/keys/default?q=app/")).await;
+    browser.click(role("link", "Roll back…")).await;
+    browser.fill(role("textbox", "Time"), time).await;
+    for key in &keys {
+        send(cluster, Method::DELETE, key, "").await;
+    }
+    browser.click(role("button", "Preview")).await;
+    browser.wait_text(css("[data-key=preview]"), "is atomic").await;
+    browser.screenshot("rollback").await;
+
+    send(cluster, Method::PUT, first, "theirs").await;
+    browser.click(role("button", "Roll back 2 keys")).await;
+    browser.wait_text(css(RESULT), "Nothing was changed.").await;
+    for (preview, stored) in [("Preview again", "good"), ("Undo…", "theirs")] {
+        browser.click(role("button", preview)).await;
+        browser.click(role("button", "Roll back 2 keys")).await;
+        browser.wait_text(css(RESULT), "Rolled back 2 of 2 keys.").await;
+        assert_eq!(send(cluster, Method::GET, first, "").await.text(), stored);
+    }
+}
