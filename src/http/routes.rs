@@ -304,10 +304,10 @@ table! {
     }
     "/v1/leases/{id}" => Request {
         get leases::get => Need::Body, [GROUP, LEASE];
-        delete leases::end => Need::Lease, [GROUP, LEASE, IDEMPOTENCY];
+        delete leases::end => Need::Lease, [GROUP, LEASE, IDEMPOTENCY; Switching];
     }
     "/v1/leases/{id}/keys" => Request { get lists::lease_keys => Need::Body, [GROUP, LEASE; InvalidCursor]; }
-    RENEW_ROUTE => Request { post leases::renew => Need::Lease, [GROUP, LEASE]; }
+    RENEW_ROUTE => Request { post leases::renew => Need::Lease, [GROUP, LEASE; Switching]; }
     LIMITS_PATH => Request { get limits_endpoint::limits => Need::Status, []; }
     OPENAPI_PATH => Request { get openapi::openapi => Need::Nothing, []; }
     CLUSTER_PATH => Request { get admin::cluster => Need::Status, []; }

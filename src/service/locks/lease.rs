@@ -18,6 +18,7 @@ use tetrarch_placement::{Feature, slot_of};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 use super::lease_access::{LeaseCheck, LeaseUse, lease_user};
+use super::switched_ttls::switched_namespaces;
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::rejection::rejection_kind;
 use crate::keys::write::ProposalResult;
@@ -256,8 +257,36 @@ impl Service {
         idempotency_key: Option<&IdempotencyKey>,
         context: &Context,
     ) -> Result<ProposalResult, ServiceError> {
-        self.coordinator.wait_for_catalog(context).await?;
+        loop {
+            let routes = self.coordinator.wait_for_catalog(context).await?;
+            let switched =
+                if id.is_own() { switched_namespaces(&routes.catalog) } else { Vec::new() };
+            if !switched.is_empty() {
+                self.check_not_switched(id, &switched, context).boxed().await?;
+            }
+            let result = self.propose_lease_op(id, op, &switched, idempotency_key, context).await;
+            // Otherwise another switch has begun since the check.
+            if !result.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Switching)) {
+                return result;
+            }
+        }
+    }
+
+    /// Proposes an operation on a lease that is not that of a key in the `checked` namespaces.
+    async fn propose_lease_op(
+        &self,
+        id: LeaseId,
+        op: LeaseOp,
+        checked: &[NamespaceId],
+        idempotency_key: Option<&IdempotencyKey>,
+        context: &Context,
+    ) -> Result<ProposalResult, ServiceError> {
         let router = |routes: &RoutingTable| {
+            if id.is_own()
+                && switched_namespaces(&routes.catalog).iter().any(|it| !checked.contains(it))
+            {
+                return Err(ServiceError::from(ErrorKind::Switching));
+            }
             let target = Target::Slot(id.slot());
             let proposal = self.coordinator.proposal(
                 routes,

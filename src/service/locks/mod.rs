@@ -6,4 +6,5 @@ pub(crate) mod lease_access;
 pub(crate) mod lease_keys;
 pub(crate) mod list;
 pub(crate) mod lock;
+mod switched_ttls;
 pub(crate) mod waiter;

@@ -142,3 +142,22 @@ async fn a_switch_stops_at_a_key_that_cannot_be_converted() {
     assert!(reason.contains("\"k\""), "{reason}");
     put(&service, 1_000).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn switch_refuses_to_renew_or_end_the_ttl_of_a_key() {
+    let world = World::new();
+    let service = world.service(1, true);
+    let context = || within(&service, 5_000);
+    let expiry = tetrarch_model::KeyExpiry::Ttl(60_000);
+    let op = WriteOp::Put { value: Bytes::from_static(b"1"), content_type: None, expiry };
+    service.write(NAME, Bytes::from_static(b"k"), op.into(), context()).await.unwrap();
+    let read = get(&service, ReadMode::Linearizable, 1_000).await.unwrap();
+    let lease = read.row.unwrap().lease.unwrap();
+    let to = ModeSwitchTarget { data_type: Some(DataType::Lww), ..to_counter() };
+    let command = tetrarch_placement::CatalogCommand::SwitchNamespace { name: NAME.to_owned(), to };
+    service.step_switch(NAME, &command, &context()).await.unwrap();
+    assert_eq!(service.lease_renew(lease, context()).await.unwrap_err().code(), "switching");
+    assert_eq!(service.lease_revoke(lease, context()).await.unwrap_err().code(), "switching");
+    service.cancel_switch(NAME, context()).await.unwrap();
+    service.lease_renew(lease, context()).await.unwrap();
+}
