@@ -11,6 +11,7 @@
 //! included, change this node's time. No clock of another node moves it forward.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -46,12 +47,15 @@ impl ClockReading {
 #[derive(Debug, Default)]
 pub(crate) struct ClockOffsets {
     samples: Mutex<BTreeMap<NodeId, VecDeque<ClockReading>>>,
+    /// The newest comparison with each peer, however old.
+    newest: Mutex<BTreeMap<NodeId, ClockReading>>,
 }
 
 impl ClockOffsets {
     /// Records a peer's time, and drops the comparisons by which it would be earlier.
     pub(super) fn record(&self, node: NodeId, reading: ClockReading) {
         let now = reading.answered;
+        self.newest.lock().insert(node, reading);
         let mut samples = self.samples.lock();
         let of_node = samples.entry(node).or_default();
         of_node.retain(|older| older.latest_ms(now) >= reading.earliest_ms(now));
@@ -79,11 +83,16 @@ impl ClockOffsets {
         }
     }
 
-    /// Returns the earliest time that a peer's clock can show now, if the peer has answered lately.
-    pub(super) fn peer_time_ms(&self, node: NodeId, clock: &dyn Clock) -> Option<u64> {
-        let newest = *self.samples.lock().get(&node)?.back()?;
+    /// Returns the earliest time that a peer's clock can show now, if the peer has answered within `age_max`.
+    pub(super) fn peer_time_ms(
+        &self,
+        node: NodeId,
+        age_max: Duration,
+        clock: &dyn Clock,
+    ) -> Option<u64> {
+        let newest = *self.newest.lock().get(&node)?;
         let now = clock.now();
-        (now.since(newest.answered) <= CLOCK_SAMPLE_KEPT).then(|| newest.earliest_ms(now))
+        (now.since(newest.answered) <= age_max).then(|| newest.earliest_ms(now))
     }
 
     /// `wall_ms` must have been read before this call, so that a pause between the two adds no lead.

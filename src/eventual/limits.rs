@@ -73,6 +73,9 @@ pub const MAX_DRIFT_MS: u64 = 500;
 /// How long a node leaves the removal of an expired value to its origin, and to each node with a lower id.
 pub const EXPIRY_GRACE_MS: u64 = 5_000;
 
+/// How long a step forward of the clock must last before the only node of a cluster removes values by it.
+pub const EXPIRY_CLOCK_STEP_WAIT: Duration = Duration::from_secs(24 * 3_600);
+
 /// Deadlines that one step of the expiry checks while no command waits.
 pub const EXPIRY_STEP_KEYS: usize = 256;
 

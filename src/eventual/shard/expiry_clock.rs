@@ -1,32 +1,71 @@
 //! The times by which a shard sets deadlines, hides expired values, and removes them.
 //!
 //! Hiding is local and can be undone, so it uses the best time that the node has. A removal reaches all
-//! nodes, so it uses a time that the clocks of a majority of the cluster have certainly reached.
+//! nodes, so it uses a time that the clocks of a majority of the cluster have certainly reached. The only node of a
+//! cluster checks its wall clock against its monotonic one instead, since a bridge may carry its removals on.
 //!
 //! Promises: the clocks of half of the nodes cause no removal. A node that knows its clock to be far behind
 //! sets no deadline. Relies on `clock_offsets` for the times of the peers.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::types::WriteError;
 use super::{Shard, ShardInner};
-use crate::limits::{AGREED_CLOCKS_SPREAD_MS, MAX_DRIFT_MS};
+use crate::limits::{
+    AGREED_CLOCKS_SPREAD_MS, CLOCK_SAMPLE_KEPT, EXPIRY_CLOCK_STEP_WAIT, MAX_DRIFT_MS,
+};
 use tetrarch_model::eventual::{Cell, Head, KeyChange, KeyWrite};
+use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
+/// A wall time that follows a step forward only after [`EXPIRY_CLOCK_STEP_WAIT`].
+#[derive(Debug)]
+pub(super) struct SteadyTime {
+    /// The last accepted reading.
+    accepted: (Moment, u64),
+    /// The first reading after a step, while the clock stays ahead.
+    stepped: Option<(Moment, u64)>,
+}
+
+impl SteadyTime {
+    /// Starts at the time of the node's last operation, if it has one: a downtime looks like a step.
+    pub(super) const fn new(now: Moment, wall_ms: u64, last_op_ms: u64) -> Self {
+        Self { accepted: (now, if last_op_ms == 0 { wall_ms } else { last_op_ms }), stepped: None }
+    }
+
+    /// Returns the wall time without its recent steps forward.
+    pub(super) fn advance(&mut self, now: Moment, wall_ms: u64) -> u64 {
+        if let Some(lasting) =
+            self.stepped.take_if(|(at, _)| now.since(*at) >= EXPIRY_CLOCK_STEP_WAIT)
+        {
+            self.accepted = lasting;
+        }
+        let (at, at_ms) = self.accepted;
+        let steady_ms = at_ms.saturating_add(now.since(at).as_millis().try_into().unwrap_or(0));
+        if wall_ms > steady_ms.saturating_add(MAX_DRIFT_MS) {
+            self.stepped = self.stepped.or(Some((now, wall_ms)));
+            return steady_ms;
+        }
+        *self = Self { accepted: (now, wall_ms), stepped: None };
+        wall_ms
+    }
+}
+
 impl ShardInner {
-    /// Returns the times of the other nodes that have answered lately, and the number of all other nodes.
-    fn peer_times(&self) -> (Vec<u64>, usize) {
+    /// Returns the times of the other nodes that have answered within `age_max`, and the number of all other nodes.
+    fn peer_times(&self, age_max: Duration) -> (Vec<u64>, usize) {
         let nodes = Arc::clone(&self.settings.read().lasting);
         let others = || nodes.iter().filter(|node| node.0 != self.shard_rows.member.node);
-        let times = others().filter_map(|node| self.clocks.peer_time_ms(*node, &*self.env.clock));
+        let times =
+            others().filter_map(|node| self.clocks.peer_time_ms(*node, age_max, &*self.env.clock));
         (times.collect(), others().count())
     }
 
     /// Returns the latest time that a majority has reached, up to the earliest that a majority has not passed.
     fn majority_time_ms(&self) -> Option<RangeInclusive<u64>> {
-        let (mut times, others) = self.peer_times();
+        let (mut times, others) = self.peer_times(CLOCK_SAMPLE_KEPT);
         times.push(self.env.clock.wall_ms());
         times.sort_unstable();
         let half = others.div_ceil(2);
@@ -64,7 +103,10 @@ impl ShardInner {
         if !self.settings.read().allows_ttls {
             return Err(WriteError::TtlNotFinalized);
         }
-        let theirs_ms = self.peer_times().0.into_iter().min().or_else(|| self.oldest_ack_ms(head));
+        let earliest = |age_max| self.peer_times(age_max).0.into_iter().min();
+        let theirs_ms = earliest(CLOCK_SAMPLE_KEPT)
+            .or_else(|| earliest(Duration::MAX))
+            .or_else(|| self.oldest_ack_ms(head));
         let now_ms = self.expiry_time_ms();
         let behind_ms = theirs_ms.unwrap_or(0).saturating_sub(now_ms);
         if ttl.ms.is_some_and(|ms| behind_ms > ms / 2 + MAX_DRIFT_MS) {

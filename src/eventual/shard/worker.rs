@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::actors::{is_applicable, latest_actor, next_actor};
 use super::commit_batch::{CommitBatch, CommitCallback};
 use super::expiry::ExpiryCursors;
+use super::expiry_clock::SteadyTime;
 use super::local_write::{Progress, WriteStep};
 use super::map_summaries::MapSummaries;
 use super::state_sync::ReceivedPage;
@@ -117,6 +118,7 @@ pub(crate) struct ShardWorker {
     pub(crate) confirmed_members: Option<u64>,
     map_summaries: Option<Arc<Mutex<MapSummaries>>>,
     pub(super) expiry_cursors: ExpiryCursors,
+    pub(super) steady_time: SteadyTime,
 }
 
 impl ShardWorker {
@@ -129,6 +131,7 @@ impl ShardWorker {
         clock.observe(seen, inner.time_ms());
         Self {
             map_summaries: (inner.shard_rows.data_type == DataType::Map).then(Arc::default),
+            steady_time: SteadyTime::new(inner.env.clock.now(), inner.time_ms(), stamp.ms()),
             inner,
             queue,
             clock,

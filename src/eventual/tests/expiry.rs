@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use super::*;
 use crate::KeyPageRequest;
 use crate::clock_offsets::ClockReading;
-use crate::limits::EXPIRY_STEP_KEYS;
+use crate::limits::{EXPIRY_CLOCK_STEP_WAIT, EXPIRY_STEP_KEYS};
 use crate::shard::rows::all_deadlines;
 use tetrarch_model::eventual::{OpRejection, Ttl};
 
@@ -109,6 +109,35 @@ async fn clock_that_is_a_year_behind_sets_no_early_deadline() {
     compare_clocks(&all);
     all[0].put_for("k", "w", HOUR_MS).await;
     assert_eq!(all[0].shown("k").deadline_ms(), Some(all[1].host.clock.wall_ms() + HOUR_MS));
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_node_notices_that_its_clock_has_fallen_behind() {
+    let all = three(DataType::Lww);
+    compare_clocks(&all);
+    all[0].host.clock.advance(Duration::from_millis(9 * HOUR_MS));
+    all[0].put_for("k", "v", HOUR_MS).await;
+    all[0].host.clock.jump_hours(-2);
+    let refused = all[0].write("k", put_of("w", Ttl::of_ms(HOUR_MS))).await;
+    assert!(matches!(refused, Err(WriteError::ClockBehind { .. })), "{refused:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_node_removes_by_a_step_of_its_clock_once_that_has_lasted() {
+    for restarts in [false, true] {
+        let mut replica = TestNode::new(1, DataType::Lww, 1).open();
+        replica.put_for("long", "v", 100 * HOUR_MS).await;
+        replica.put_for("short", "v", 1_000).await;
+        replica.host.clock.jump_hours(YEAR_HOURS);
+        if restarts {
+            replica = replica.crash(1).await.open();
+        }
+        replica.tick().await;
+        assert_eq!(replica.cells_and_deadlines(), (1, 1));
+        replica.host.clock.advance(EXPIRY_CLOCK_STEP_WAIT);
+        replica.tick().await;
+        assert_eq!(replica.cells_and_deadlines(), (0, 0));
+    }
 }
 
 #[tokio::test(start_paused = true)]
