@@ -84,7 +84,7 @@ async fn ttl_and_its_lease_id_outlast_a_resharding_and_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ttl_outlasts_mode_switches_an_export_and_an_import() {
+async fn ttl_outlasts_mode_switches_an_import_and_a_restore() {
     let cluster = Cluster::start(&Shape::one_node()).await;
     let at = cluster.url(1);
     let cli = async |args: &[&str]| run(&[args, &["--endpoint", &at]].concat()).await;
@@ -103,6 +103,18 @@ async fn ttl_outlasts_mode_switches_an_export_and_an_import() {
     cli(&["kv", "put", "session", "without a ttl"]).await;
     cli(&["kv", "import", file.path().to_str().unwrap()]).await;
     check().await;
+    let dir = tempfile::tempdir().unwrap();
+    let backups = dir.path().to_str().unwrap();
+    cli(&["kv", "put", "short", "v", "--ttl", "2s"]).await;
+    cli(&["backup", "create", backups]).await;
+    wait_until("the short key has expired", async || {
+        remaining(&cluster, "short").await.map_or(Ok(()), |left| Err(format!("{left:?}")))
+    })
+    .await;
+    cli(&["backup", "restore", "--ns", "default=restored", backups]).await;
+    let original = cli(&["kv", "export"]).await;
+    assert!(original.contains("expires_at") && !original.contains("short"), "{original}");
+    assert_eq!(cli(&["kv", "export", "--ns", "restored"]).await, original);
     cli(&["ns", "switch", "default", "--to", "linearizable", "--wait"]).await;
     check().await;
 }
