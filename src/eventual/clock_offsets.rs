@@ -114,8 +114,6 @@ impl ClockOffsets {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     /// A clock at a monotonic time and a wall time, both in milliseconds.

@@ -148,7 +148,7 @@ async fn switch_refuses_to_renew_or_end_the_ttl_of_a_key() {
     let world = World::new();
     let service = world.service(1, true);
     let context = || within(&service, 5_000);
-    let expiry = tetrarch_model::KeyExpiry::Ttl(60_000);
+    let expiry = KeyExpiry::Ttl(60_000);
     let op = WriteOp::Put { value: Bytes::from_static(b"1"), content_type: None, expiry };
     service.write(NAME, Bytes::from_static(b"k"), op.into(), context()).await.unwrap();
     let read = get(&service, ReadMode::Linearizable, 1_000).await.unwrap();
