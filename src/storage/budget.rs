@@ -82,7 +82,8 @@ pub struct DiskBudget {
     pub(crate) refused_base: Option<u64>,
     /// Whether a resharding runs, which ends before a history is given up for it.
     pub(crate) has_copy: bool,
-    /// What is used, but free for a compaction: old segments, history files, their index, and the output of running merges.
+    /// What is used, but free for a compaction: old segments, history files, their index, and the output of running
+    /// merges.
     pub(crate) reclaimable: u64,
     /// What histories leave available, so that writes go on while space is freed.
     pub(crate) headroom: u64,

@@ -59,6 +59,32 @@ fn searches_read_only_the_files_with_the_key_or_the_time() {
 }
 
 #[test]
+fn power_cut_or_full_disk_during_a_history_merge_loses_nothing() {
+    for is_cut in [true, false] {
+        let first_merged = (1..200_u64).find(|step| {
+            let disk = SimDisk::new();
+            let (state, _) = open_with_clock(&disk, options());
+            fill(&state, LONG, 10);
+            if is_cut {
+                disk.die_at_operation(disk.operations() + step);
+            } else {
+                disk.set_budget(Some(step * 4_000));
+            }
+            let merged = state.0.inner.merge_history(&state.0.inner.find(1).unwrap());
+            assert!(is_cut || merged.is_ok(), "{merged:?}");
+            drop(state);
+            disk.power_cut(*step);
+            let (state, _) = open_with_clock(&disk, options());
+            assert_eq!((state.history_floor(1), state.applied_index(1)), (0, 10), "step {step}");
+            let (files, is_merged) = (lookup(&state, LONG), merged.unwrap_or(false));
+            assert!(files == 2 || (files == 10 && !is_merged), "{files} files at step {step}");
+            is_merged
+        });
+        assert!(first_merged > Some(1), "{first_merged:?}");
+    }
+}
+
+#[test]
 fn short_history_is_not_indexed() {
     let (state, _) = open_with_clock(&SimDisk::new(), options());
     fill(&state, SHORT, 4);
