@@ -92,8 +92,8 @@ impl Catalog {
             CatalogCommand::Reshard(command) => self.apply_to_resharding(command),
             CatalogCommand::SetEtcdUrls { node, urls } => self.set_etcd_urls(*node, urls),
             CatalogCommand::SetName(name) => self.set_name(name),
-            CatalogCommand::NoteTime { epoch, at_ms, except } => {
-                Ok(self.note_time(*epoch, *at_ms, except))
+            CatalogCommand::NoteTime { epoch, at_ms, except, indexes } => {
+                Ok(self.note_time_and_indexes(*epoch, *at_ms, except, indexes))
             }
             CatalogCommand::Finalize { format } => Ok(self.finalize(*format)),
             CatalogCommand::Authorized { by, command } => {

@@ -221,6 +221,8 @@ pub enum CatalogCommand {
         at_ms: u64,
         /// The namespaces whose gaps get no time, because a group of theirs may still accept older requests.
         except: BTreeSet<NamespaceId>,
+        /// An index of each group with keys, after its last transaction without marks and before the time; or none.
+        indexes: BTreeMap<GroupId, u64>,
     },
 }
 

@@ -17,7 +17,7 @@ use super::command::CatalogCommand;
 use super::feature::Feature;
 use super::restore::RestoreCommand;
 use crate::limits::{HISTORY_MS_MAX, RETIRED_CLOCK_MARGIN_MS, SHORT_HISTORY_MS_MAX};
-use tetrarch_model::{Command, Maintenance, NamespaceId};
+use tetrarch_model::{Command, GroupId, Maintenance, NamespaceId};
 
 /// The time of an event. A pending one is greater than all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,6 +37,18 @@ impl EventTime {
     }
 }
 
+/// The log entries that may belong to transactions without marks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+enum Unmarked {
+    /// The cluster was founded or recovered in a format with marks.
+    #[default]
+    None,
+    /// An upgrade is finalized, and such transactions may still run.
+    Pending,
+    /// They have all ended within these indexes.
+    UpTo(BTreeMap<GroupId, u64>),
+}
+
 /// The times of the events that limit change histories. Empty before format 4.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryTimes {
@@ -46,9 +58,15 @@ pub struct HistoryTimes {
     commits: BTreeMap<u64, EventTime>,
     /// The last commit whose parents are dropped.
     dropped: Option<EventTime>,
+    unmarked: Unmarked,
 }
 
 impl HistoryTimes {
+    /// Notes that the transactions so far have no marks.
+    pub(super) fn begin_marks(&mut self) {
+        self.unmarked = Unmarked::Pending;
+    }
+
     /// Forgets a namespace that is purged.
     pub(super) fn forget(&mut self, namespace: NamespaceId) {
         self.starts.remove(&namespace);
@@ -75,6 +93,22 @@ impl Catalog {
         own.max(self.history_times.dropped).map_or(Some(0), EventTime::ms)
     }
 
+    /// Returns the indexes after which all transactions of a namespace have marks; none if they always had. Their
+    /// groups may be retired. They are known once the history of a namespace in all groups has its start.
+    pub fn last_unmarked(&self, namespace: NamespaceId) -> Option<BTreeMap<GroupId, u64>> {
+        let is_from_format_4 = self.has_own_members(namespace);
+        match &self.history_times.unmarked {
+            Unmarked::Pending if !is_from_format_4 => None,
+            Unmarked::UpTo(indexes) if !is_from_format_4 => Some(indexes.clone()),
+            _ => self.allows(Feature::Marks).then(BTreeMap::new),
+        }
+    }
+
+    /// Returns whether [`Self::last_unmarked`] waits for the indexes of a [`CatalogCommand::NoteTime`].
+    pub const fn lacks_last_unmarked(&self) -> bool {
+        matches!(self.history_times.unmarked, Unmarked::Pending)
+    }
+
     /// Returns a time after the commit of a resharding whose parents are retired, once it is known.
     pub fn committed_ms(&self, lineage: u64) -> Option<u64> {
         self.history_times.commits.get(&lineage)?.ms()
@@ -87,7 +121,7 @@ impl Catalog {
 
     /// Returns whether such an event is not a gap of one of these namespaces.
     pub fn has_undated_except(&self, except: &BTreeSet<NamespaceId>) -> bool {
-        let HistoryTimes { starts, commits, dropped } = &self.history_times;
+        let HistoryTimes { starts, commits, dropped, .. } = &self.history_times;
         let starts = starts.iter().filter(|(id, _)| !except.contains(*id)).map(|(_, time)| time);
         starts.chain(commits.values()).chain(dropped).any(|time| time.ms().is_none())
     }
@@ -137,6 +171,7 @@ impl Catalog {
             starts: recorded.map(|entry| (entry.id, pending)).collect(),
             commits: self.resharding.lineage.iter().map(|past| (past.id, pending)).collect(),
             dropped: None,
+            unmarked: Unmarked::None,
         };
     }
 
@@ -147,13 +182,24 @@ impl Catalog {
         }
     }
 
-    pub(super) fn note_time(
+    /// Applies a [`CatalogCommand::NoteTime`]. Only the first indexes count.
+    pub(super) fn note_time_and_indexes(
         &mut self,
         epoch: u64,
         at_ms: u64,
         except: &BTreeSet<NamespaceId>,
+        indexes: &BTreeMap<GroupId, u64>,
     ) -> Change {
-        let HistoryTimes { starts, commits, dropped } = &mut self.history_times;
+        let change = self.note_time(epoch, at_ms, except);
+        if indexes.is_empty() || !self.lacks_last_unmarked() {
+            return change;
+        }
+        self.history_times.unmarked = Unmarked::UpTo(indexes.clone());
+        Change::Made
+    }
+
+    fn note_time(&mut self, epoch: u64, at_ms: u64, except: &BTreeSet<NamespaceId>) -> Change {
+        let HistoryTimes { starts, commits, dropped, .. } = &mut self.history_times;
         let mut change = Change::None;
         let starts = starts.iter_mut().filter(|(id, _)| !except.contains(*id));
         for time in starts.map(|(_, time)| time).chain(commits.values_mut()).chain(dropped) {

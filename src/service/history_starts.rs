@@ -14,7 +14,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 
 use self::limits::{CLOCK_CALL_MAX, HISTORY_STARTS_ATTEMPT_MAX, HISTORY_STARTS_TICK};
 use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
-use crate::routing::epoch_fence::holders_of;
+use crate::routing::epoch_fence::{groups_with_keys, holders_of};
 use crate::{Context, Service, ServiceError};
 use tetrarch_eventual::stream::WALL_CLOCK;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
@@ -43,10 +43,16 @@ impl Service {
     async fn update_history_starts(&self, catalog: &Catalog) -> Result<(), ServiceError> {
         let except = self.fence_undated(catalog).boxed().await;
         let command = if catalog.has_undated_except(&except) {
+            // A fence of all groups has ended the transactions without marks.
+            let all = groups_with_keys(catalog);
+            let are_ended = except.is_empty() && groups_to_fence(catalog).keys().eq(&all);
+            let asked = if are_ended && catalog.lacks_last_unmarked() { all } else { Vec::new() };
+            let indexes = self.indexes(&asked, &self.history_starts_context()).await?;
             // Of two clocks in the middle, the later one is the safe choice.
             let times = self.system_clocks(catalog).await;
             let median = times.get(times.len() / 2).copied();
-            median.map(|at_ms| CatalogCommand::NoteTime { epoch: catalog.epoch, at_ms, except })
+            let epoch = catalog.epoch;
+            median.map(|at_ms| CatalogCommand::NoteTime { epoch, at_ms, except, indexes })
         } else if catalog.expired_lineage(self.env().clock.wall_ms()).is_some() {
             // A silent node counts as one whose clock is behind.
             let times = self.system_clocks(catalog).await;
@@ -149,6 +155,7 @@ mod tests {
             world.silence(silent);
             service.update_history_starts(&catalog()).await.unwrap();
             assert_eq!(["ordered", "default"].map(is_dated), dated);
+            assert_eq!(catalog().lacks_last_unmarked(), silent.is_some());
         }
     }
 }

@@ -43,7 +43,12 @@ fn start(catalog: &Catalog) -> Option<u64> {
 /// Checks that the last change has ended a gap, which only a command of its own epoch dates, and only once.
 fn check_gap(catalog: &mut Catalog) {
     let epoch = catalog.epoch;
-    let note = |epoch, at_ms| CatalogCommand::NoteTime { epoch, at_ms, except: BTreeSet::new() };
+    let note = |epoch, at_ms| CatalogCommand::NoteTime {
+        epoch,
+        at_ms,
+        except: BTreeSet::new(),
+        indexes: BTreeMap::new(),
+    };
     assert_eq!(apply(catalog, &note(epoch - 1, 1)), epoch);
     assert_eq!((start(catalog), catalog.has_undated()), (None, true));
     assert_eq!(catalog.undated_namespaces().map(|(_, at)| at).collect::<Vec<_>>(), [epoch]);
@@ -74,6 +79,23 @@ fn times_begin_when_the_upgrade_is_finalized() {
     apply(catalog, &CatalogCommand::Finalize { format: 4 });
     check_gap(catalog);
     assert_eq!(catalog.maintenance_command(work.clone(), 7), Command::TimedMaintenance(work, 7));
+}
+
+#[test]
+fn only_namespaces_from_before_an_upgrade_lack_marks() {
+    let catalog = &mut founded(3);
+    let (old, new) = (catalog.namespaces[NAME].id, catalog.next_namespace);
+    assert_eq!(founded(4).last_unmarked(old), Some(BTreeMap::new()));
+    assert_eq!(catalog.last_unmarked(old), None);
+    let epoch = apply(catalog, &CatalogCommand::Finalize { format: 4 });
+    assert_eq!(catalog.last_unmarked(old), None);
+    let at = |index| BTreeMap::from([(GroupId(1), index), (GroupId(2), index)]);
+    for index in [7, 9] {
+        let (except, indexes) = (BTreeSet::new(), at(index));
+        apply(catalog, &CatalogCommand::NoteTime { epoch, at_ms: 1, except, indexes });
+        assert_eq!(catalog.last_unmarked(old), Some(at(7)));
+        assert_eq!(catalog.last_unmarked(new), Some(BTreeMap::new()));
+    }
 }
 
 #[test]
