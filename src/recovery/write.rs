@@ -147,8 +147,6 @@ impl RecoveryPlan {
             for Effect { key, value, .. } in settled {
                 rows.put(&key, value)?;
             }
-            // The history lacks these writes, and its marks may name entries that other groups have lost.
-            state.trim_history(group.0, self.first_entry().index);
             state.checkpoint(group.0).map_err(failed)?;
         }
         Ok(())

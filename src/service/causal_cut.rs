@@ -4,8 +4,8 @@
 //! of its decisions, and the decision of each of its finishes. Its state is the view at its indexes plus the *late*
 //! finishes of its decisions, whose keys were locked until then.
 //!
-//! Promises: the result depends on no clock, and no writer waits. Relies on the marks of transactions: the caller
-//! begins after the last transaction without them.
+//! Promises: the result depends on no clock, and no writer waits. Relies on the marks of transactions, so no cut is
+//! before the finalization of the upgrade that brought them, or before a recovery.
 
 mod limits;
 pub(crate) mod lineage;
@@ -18,6 +18,7 @@ mod tests;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_model::mark::{CHANGE_TXN_MARK, TxnMark};
+use tetrarch_model::recovery::first_index_after;
 use tetrarch_model::{CodecError, GroupId};
 use tetrarch_storage::state::Change;
 
@@ -25,7 +26,7 @@ use crate::cursor::Vector;
 use crate::limits::CUT_READS_MAX;
 use crate::memory::Purpose;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::{Context, Service, ServiceError};
+use crate::{Context, ErrorKind, Service, ServiceError};
 
 use limits::MARK_PAGES_MEMORY_BYTES;
 use search::Search;
@@ -45,9 +46,10 @@ impl Service {
     pub(crate) async fn causal_cut(
         &self,
         namespace: &NamespaceGroups,
-        mut from: Vector,
+        from: Vector,
         context: &Context,
     ) -> Result<CausalCut, ServiceError> {
+        let mut from = self.after_unmarked(namespace, from, context).await?;
         // Each round adds only entries that precede one of `from`, so new transactions cause no further rounds.
         loop {
             let cut = Box::pin(self.cut_round(namespace, &from, context)).await?;
@@ -55,6 +57,33 @@ impl Service {
                 return Ok(cut);
             }
             from = cut.at;
+        }
+    }
+
+    /// Returns `from` with all entries whose marks may be missing, or may name lost entries.
+    async fn after_unmarked(
+        &self,
+        namespace: &NamespaceGroups,
+        mut from: Vector,
+        context: &Context,
+    ) -> Result<Vector, ServiceError> {
+        let mut epoch = namespace.epoch;
+        loop {
+            let catalog = self.query_context.catalog_at(epoch, context.deadline).await;
+            let catalog = catalog.map_err(|_late| ErrorKind::Unavailable {
+                reason: "the history of whole transactions is still being started: retry".into(),
+            })?;
+            // A recovery finishes transactions outside the history.
+            for index in from.values_mut() {
+                *index = first_index_after(catalog.recoveries()).max(*index);
+            }
+            if namespace.slot.is_some() {
+                return Ok(from);
+            }
+            if let Some(last) = catalog.last_unmarked(namespace.id) {
+                return Ok(lineage::raised(&catalog, &from, &last));
+            }
+            epoch = catalog.epoch + 1;
         }
     }
 

@@ -78,6 +78,3 @@ pub(super) const UNIT_READ_BYTES_MIN: usize = 2 * 1024;
 
 /// How often a new watch in units looks for its start, if the history is trimmed meanwhile.
 pub(super) const UNIT_START_ATTEMPTS: u32 = 3;
-
-/// The time that `since=start` leaves out after the last transaction without marks, since clocks differ.
-pub(super) const UNIT_START_MARGIN_MS: u64 = 60_000;

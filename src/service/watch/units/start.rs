@@ -6,17 +6,16 @@
 use std::sync::Arc;
 
 use tetrarch_model::mark::mark_rows;
-use tetrarch_placement::{Catalog, Feature};
-use tetrarch_storage::state::TimeIndex;
+use tetrarch_placement::Feature;
 
 use super::sequencer::Sequencer;
 use super::{Units, Windows};
-use crate::causal_cut::lineage::{Span, origin, raised, spans};
+use crate::causal_cut::lineage::{raised, spans};
 use crate::cursor::{OpenUnit, UnitCursor, Vector, WatchCursor};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{PageQuery, ReplicaQuery, read_page, scan_error};
 use crate::scan::Scan;
-use crate::watch::limits::{UNIT_START_ATTEMPTS, UNIT_START_MARGIN_MS};
+use crate::watch::limits::UNIT_START_ATTEMPTS;
 use crate::watch::start::{WatchStart, initial_from_start};
 use crate::watch::{Since, Watch, WatchRequest, scan_of};
 use crate::{Context, ErrorKind, ExpiredCursor, Service, ServiceError};
@@ -105,11 +104,6 @@ impl WatchStart<'_> {
             return if request.initial { Err(initial_from_start()) } else { self.oldest().await };
         }
         let queries = &*service.query_context;
-        let catalog = queries.catalog_at(namespace.epoch, context.deadline).await?;
-        if !catalog.allows(Feature::Marks) || catalog.history_start_ms(namespace.id).is_none() {
-            // The start is dated when the last transaction without marks has ended.
-            Box::pin(service.history_of(&namespace.name, context)).await?;
-        }
         let now = service.indexes(&namespace.groups, context).await?;
         if let Some((group, index)) = now.first_key_value() {
             // This node may not know yet that the namespace was deleted.
@@ -123,7 +117,7 @@ impl WatchStart<'_> {
         Ok(now)
     }
 
-    /// Returns the oldest indexes after which all changes are retained, and all transactions have marks.
+    /// Returns the oldest indexes after which all changes are retained.
     async fn oldest(&self) -> Result<Vector, ServiceError> {
         let Self { service, namespace, context, .. } = *self;
         let (_, catalog, _) = Box::pin(service.history_of(&namespace.name, context)).await?;
@@ -143,66 +137,6 @@ impl WatchStart<'_> {
                 floors.remove(&span.group);
             }
         }
-        let retained = raised(&catalog, &first, &floors);
-        let before = self.last_unmarked(&catalog, spans(&catalog, &retained, &now)?).await?;
-        Ok(raised(&catalog, &retained, &before))
-    }
-
-    /// Returns the last entry of each span that may belong to a transaction without marks.
-    async fn last_unmarked(
-        &self,
-        catalog: &Catalog,
-        all: Vec<Span>,
-    ) -> Result<Vector, ServiceError> {
-        let mut before = Vector::new();
-        let Some(start_ms) = catalog.history_start_ms(self.namespace.id) else {
-            return Err(
-                ErrorKind::Unavailable { reason: "the history is just beginning".into() }.into()
-            );
-        };
-        // Only a namespace from before catalog format 4 has transactions without marks.
-        if start_ms == 0 || catalog.has_own_members(self.namespace.id) {
-            return Ok(before);
-        }
-        let at_ms = start_ms.saturating_add(UNIT_START_MARGIN_MS);
-        // The first resharding after that time. Its children, and those of later ones, have nothing older.
-        let mut later_operation = u64::MAX;
-        for span in all {
-            if origin(catalog, span.group).is_some_and(|past| past.id >= later_operation) {
-                continue;
-            }
-            let found = self.first_after(span, at_ms).await?;
-            if found.oldest_ms.is_some_and(|oldest_ms| oldest_ms <= start_ms) {
-                let reason =
-                    "the clocks of the nodes have differed too much to tell where the history \
-                              of whole transactions begins: watch with initial=1"
-                        .to_owned();
-                let expired = ExpiredCursor::History;
-                return Err(ErrorKind::CursorGone { expired, reason, restart: None }.into());
-            }
-            let mut lineage = catalog.resharding.lineage.iter();
-            let retiring = lineage.find(|past| past.parents.contains_key(&span.group));
-            if let Some(past) = retiring.filter(|_| found.first_later.is_some()) {
-                later_operation = later_operation.min(past.id);
-            }
-            let last = found.first_later.map_or(span.up_to, |first| span.up_to.min(first - 1));
-            before.extend((last > span.after).then_some((span.group, last)));
-        }
-        Ok(before)
-    }
-
-    /// Finds the first entry of a group after a time, or after that of its expired changes.
-    async fn first_after(&self, span: Span, mut at_ms: u64) -> Result<TimeIndex, ServiceError> {
-        let Self { service, namespace, context, .. } = *self;
-        loop {
-            match service.index_at(namespace.id, (span.group, span.up_to), at_ms, context).await {
-                Err(ServiceError { kind: ErrorKind::BeforeHistory { earliest_ms }, .. })
-                    if earliest_ms > at_ms =>
-                {
-                    at_ms = earliest_ms;
-                }
-                found => return found,
-            }
-        }
+        Ok(raised(&catalog, &first, &floors))
     }
 }
