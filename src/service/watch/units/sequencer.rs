@@ -263,6 +263,8 @@ impl Sequencer {
             unit.parts = Some(self.parts_of(head, position, windows)?);
         }
         for part in unit.parts.iter_mut().flatten() {
+            // An idle group moves on while the unit waits, and no window is kept behind the position.
+            part.read.after = part.read.after.max(position.of_group(part.read.group));
             while part.missing > 0 {
                 let entry = (part.read.group, self.next_finish(part, windows)?);
                 let place = unit.entries.partition_point(|other| *other < entry);

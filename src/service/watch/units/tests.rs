@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use tetrarch_consensus::PendingUpgrade;
-use tetrarch_model::{KeyExpiry, WriteOp};
+use tetrarch_model::{ClusterId, Incarnation, KeyExpiry, NodeId, WriteOp};
+use tetrarch_placement::CatalogCommand;
 use tetrarch_storage::state::Change;
 
 use super::*;
@@ -28,6 +29,7 @@ fn units_of(logs: &TestLogs, bounds: &(Bytes, Bytes), rng: &mut fastrand::Rng) -
         known.iter().for_each(|(group, index)| sequencer.note(*group, *index));
         match sequencer.step(&mut position, &windows) {
             Step::Read(read) => {
+                assert!(read.after >= position.of_group(read.group), "its window may be dropped");
                 let up_to = logs.end[&read.group].min(read.after + rng.u64(1..9));
                 let marks = mark_rows(NAMESPACE);
                 let bounds = if read.stream == Stream::Marks { &marks } else { bounds };
@@ -53,6 +55,13 @@ fn units_of(logs: &TestLogs, bounds: &(Bytes, Bytes), rng: &mut fastrand::Rng) -
             Step::Advanced => {}
             Step::Wait if known == logs.end => return units,
             Step::Wait => {
+                // As at a bookmark, idle groups pass the entries without changes.
+                let before_next = |(group, index): (&GroupId, &u64)| {
+                    let mut changes = logs.changes.get(group).into_iter().flatten();
+                    (*group, changes.find(|it| it.index > *index).map_or(*index, |it| it.index - 1))
+                };
+                let noted: Vector = known.iter().map(before_next).collect();
+                sequencer.skip_idle(&mut position, &noted);
                 let group = groups[rng.usize(..groups.len())];
                 known.insert(group, logs.end[&group].min(known[&group] + rng.u64(1..9)));
             }
@@ -175,6 +184,28 @@ async fn start_leaves_out_a_transaction_that_is_trimmed_in_part() {
     assert_eq!(hop(&services, start, 3).await, ["2", "2", "commit"]);
     let refused = watch(&services[0], Since::Cursor(old), false).await.unwrap_err();
     assert!(matches!(refused.kind, ErrorKind::CursorGone { restart: None, .. }), "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_is_directly_after_the_transactions_without_marks() {
+    let world = World::new();
+    let apply = |command: CatalogCommand| world.edit_catalog(|it| drop(it.apply(&command)));
+    let nodes = (1..=3).map(|n| (NodeId(n), format!("127.0.0.1:710{n}"), Incarnation(n))).collect();
+    world.edit_catalog(|catalog| *catalog = Catalog::unfounded());
+    let cluster = ClusterId(7);
+    apply(CatalogCommand::FoundInFormat { format: 3, cluster, nodes, groups: 8, replicas: 3 });
+    let services = [world.service(1, true)];
+    write_both(&services[0], "1").await;
+    apply(CatalogCommand::Finalize { format: 4 });
+    let indexes = (1..=8).map(|group| (GroupId(group), world.index())).collect();
+    // The clock is wrong.
+    apply(CatalogCommand::NoteTime { epoch: u64::MAX, at_ms: 1, except: BTreeSet::new(), indexes });
+    let start = watch(&services[0], Since::Start, false).await.unwrap();
+    write_both(&services[0], "2").await;
+    let later = watch(&services[0], Since::Start, false).await.unwrap();
+    for watching in [start, later] {
+        assert_eq!(hop(&services, watching, 3).await, ["2", "2", "commit"]);
+    }
 }
 
 #[tokio::test(start_paused = true)]
