@@ -147,8 +147,10 @@ pub enum Event {
     },
     /// The connection broke before the watch had a position. With `initial` all existing rows
     /// follow again; without it, changes between the two connections were missed.
-    /// A watch of an eventual namespace with `initial` also starts over if no node that responds
-    /// has the writes that it has shown.
+    ///
+    /// In an eventual namespace it also means that no node that responds has all writes that the watch has
+    /// shown. With `initial` all rows follow again. Without it the watch goes on with the changes of another
+    /// node, and rows that it has returned may differ from those of that node.
     Restarted,
 }
 
@@ -363,13 +365,18 @@ impl Client {
         position: &mut Position,
         begun: bool,
     ) -> Result<(Lines, bool), ClientError> {
-        match self.resume_watch(ns, request, position, begun).await {
-            Err(error) if begun && request.initial && error.code() == Some("session_behind") => {}
-            resumed => return resumed,
-        }
         // In an eventual namespace, only a node that is away may have what the watch has shown.
+        let restart = match self.resume_watch(ns, request, position, begun).await {
+            Err(ClientError::Refused { problem, .. })
+                if problem.code == "session_behind" && problem.restart.is_some() =>
+            {
+                problem.restart
+            }
+            resumed => return resumed,
+        };
+        let (returns_existing, cursor) = (request.initial, restart.filter(|_| !request.initial));
         let has_units = position.has_units;
-        let mut fresh = Position { returns_existing: true, has_units, ..Position::default() };
+        let mut fresh = Position { cursor, returns_existing, has_units, ..Position::default() };
         let lines = self.request_watch(ns, request, &mut fresh).await?;
         *position = fresh;
         Ok((lines, true))

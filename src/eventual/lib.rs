@@ -30,7 +30,9 @@ use tetrarch_placement::Catalog;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 
 pub use first_sync::not_received;
-pub use shard::changed_keys::{ChangedKeys, FeedPosition, LocalPosition, NotLocated};
+pub use shard::changed_keys::{
+    ChangedKeys, FeedPosition, LocalPosition, NotLocated, RecentRemovals,
+};
 pub use shard::digests::ShardStats;
 pub use shard::duplicates::DuplicatePage;
 pub use shard::offline::{OfflineShard, begin_log};

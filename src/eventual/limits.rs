@@ -40,6 +40,9 @@ pub const EVENTUAL_CUTS_MAX: usize = 512;
 /// State syncs across which a watch can resume from a cursor of another node or run.
 pub const SYNC_STARTS_MAX: usize = 16;
 
+/// The removals that the watches of a node remember, at about 100 bytes each, to report each only once.
+pub const RECENT_REMOVALS_MAX: usize = 16_384;
+
 /// Minimum time between two stability acks of a node in one namespace. A loss becomes final no
 /// faster than that.
 pub const STABILITY_ACK_EVERY: Duration = Duration::from_secs(1);

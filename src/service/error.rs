@@ -179,6 +179,8 @@ pub enum ErrorKind {
     VectorBehind {
         /// The number of missing writes.
         missing: u64,
+        /// For a watch, the cursor that does not require them.
+        restart: Option<String>,
     },
     /// The write is flushed on this node, but not on as many nodes as the request requires.
     #[error("the write {dot} is flushed here, but {nodes} nodes have not confirmed it in time")]

@@ -75,13 +75,16 @@ async fn unit_is_returned_whole_after_broken_connections() {
     assert_eq!(script.queries.lock()[2], "since=bookmark&units=1");
 }
 
+/// Its status ends a call at once, as the timeout does after many a 503.
+const BEHIND: &str = r#"{"type":"t","title":"t","status":501,"detail":"d","code":"session_behind",
+    "outcome":"not_applied","request_id":"r","restart":"c99"}"#;
+
 #[tokio::test]
 async fn watch_with_initial_rows_restarts_if_all_nodes_are_behind() {
     let synced = r#"{"type":"synced","cursor":"c0"}"#.to_owned();
     let (url, script) = serve(vec![
         Step::Lines(vec![synced.clone(), put("a", 1, 0)], true),
-        // This status ends the call at once, as its timeout does after many a 503.
-        Step::Problem(501, "session_behind", "not_applied"),
+        Step::Answer(501, BEHIND),
         Step::Lines(vec![synced, put("b", 1, 0)], true),
     ])
     .await;
@@ -89,6 +92,19 @@ async fn watch_with_initial_rows_restarts_if_all_nodes_are_behind() {
     let events = take(&client(&[&url], 60_000), request, 5).await;
     assert_eq!(keys(&events), ["synced", "a", "restarted", "synced", "b"]);
     assert_eq!(*script.queries.lock(), ["since=now&initial=1", "since=c1", "since=now&initial=1"]);
+}
+
+#[tokio::test]
+async fn watch_without_initial_rows_goes_on_if_all_nodes_are_behind() {
+    let (url, script) = serve(vec![
+        Step::Lines(vec![put("a", 1, 0)], true),
+        Step::Answer(501, BEHIND),
+        Step::Lines(vec![put("b", 2, 0)], true),
+    ])
+    .await;
+    let events = take(&client(&[&url], 60_000), WatchRequest::default(), 3).await;
+    assert_eq!(keys(&events), ["a", "restarted", "b"]);
+    assert_eq!(*script.queries.lock(), ["since=now", "since=c1", "since=c99"]);
 }
 
 #[tokio::test]

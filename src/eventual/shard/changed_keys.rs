@@ -6,15 +6,19 @@
 //! Promises: a reader that reads each key which [`FeedPosition::next_key`] names has the state of the
 //! replica once it is at the end of the log, also if it has moved between replicas with [`Shard::locate`].
 
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
 use super::open::RecordAssembler;
 use super::types::{LogUnavailable, ReadError};
-use tetrarch_model::eventual::{Actor, Dot, OpKind, Record, Vector, is_piece};
+use crate::limits::RECENT_REMOVALS_MAX;
+use tetrarch_model::NamespaceId;
+use tetrarch_model::eventual::{Actor, CellChange, Dot, OpKind, Record, Vector, is_piece};
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The keys that some successive log entries have changed.
@@ -61,12 +65,48 @@ impl Cause {
     }
 }
 
+/// The latest removals that left a marker. An operation that only removes such markers changes no read.
+#[derive(Debug, Default)]
+pub struct RecentRemovals(Mutex<Removals>);
+
+#[derive(Debug, Default)]
+struct Removals {
+    all: BTreeSet<(NamespaceId, Dot)>,
+    oldest_first: VecDeque<(NamespaceId, Dot)>,
+}
+
+impl RecentRemovals {
+    /// Takes note of an operation, and returns whether it may change what reads return.
+    fn observe(&self, namespace: NamespaceId, dot: Dot, changes: &[CellChange]) -> bool {
+        if changes.iter().any(|change| change.put.is_some()) {
+            return true;
+        }
+        let Removals { all, oldest_first } = &mut *self.0.lock();
+        if changes.iter().any(CellChange::is_tracked) && all.insert((namespace, dot)) {
+            oldest_first.push_back((namespace, dot));
+            if all.len() > RECENT_REMOVALS_MAX
+                && let Some(oldest) = oldest_first.pop_front()
+            {
+                all.remove(&oldest);
+            }
+        }
+        changes.iter().flat_map(|it| &it.removes).any(|it| !all.contains(&(namespace, it.dot)))
+    }
+}
+
 /// Returns what a record changes for readers.
-fn changed(index: u64, record: Record) -> Option<Changed<Bytes>> {
+fn changed(
+    namespace: NamespaceId,
+    index: u64,
+    record: Record,
+    removals: &RecentRemovals,
+) -> Option<Changed<Bytes>> {
     let (cause, mut keys) = match record {
         Record::Op(op) => match op.kind {
-            OpKind::Write { key, .. } => (Cause::Op(op.dot), vec![key]),
-            OpKind::StabilityAck { .. } => (Cause::Op(op.dot), Vec::new()),
+            OpKind::Write { key, changes, .. } if removals.observe(namespace, op.dot, &changes) => {
+                (Cause::Op(op.dot), vec![key])
+            }
+            OpKind::Write { .. } | OpKind::StabilityAck { .. } => (Cause::Op(op.dot), Vec::new()),
         },
         Record::Merge(_) if planted::active(Bug::WatchSkipsMerges) => return None,
         Record::Merge(merge) => {
@@ -162,10 +202,37 @@ impl FeedPosition {
             record.cause.add_to(done);
             (local.next, local.keys_done) = (record.index + 1, 0);
         }
-        done.join(&page.vector);
-        (local.next, local.keys_done) = (page.entries.end, 0);
+        self.pass_page(page);
         None
     }
+
+    /// Moves to the end of the page that has the position.
+    pub fn pass_page(&mut self, page: &ChangedKeys) {
+        self.done.join(&page.vector);
+        (self.local.next, self.local.keys_done) = (page.entries.end, 0);
+    }
+
+    /// Moves to another position in the same log, if this one is between an entry and that.
+    pub fn skip(&mut self, from: u64, until: &Self) {
+        if (from..until.local.next).contains(&self.local.next) {
+            self.done.join(&until.done);
+            (self.local.next, self.local.keys_done) = (until.local.next, 0);
+        }
+    }
+
+    /// Forgets the operations beyond a vector, so that a replica with only that is not behind. What the reader
+    /// has seen of them stays in its copy until their keys change at that replica.
+    pub fn forget_beyond(&mut self, vector: &Vector) {
+        limit_to(&mut self.done, vector);
+        limit_to(&mut self.shown, vector);
+    }
+}
+
+fn limit_to(vector: &mut Vector, limit: &Vector) {
+    vector.0.retain(|actor, counter| {
+        *counter = limit.of(*actor).min(*counter);
+        *counter > 0
+    });
 }
 
 /// Why a reader cannot continue at a replica.
@@ -183,7 +250,12 @@ impl Shard {
     /// # Errors
     ///
     /// [`LogUnavailable::Trimmed`] when the log does not have the entry.
-    pub fn keys_since(&self, from: u64, bytes_max: usize) -> Result<ChangedKeys, LogUnavailable> {
+    pub fn keys_since(
+        &self,
+        from: u64,
+        bytes_max: usize,
+        removals: &RecentRemovals,
+    ) -> Result<ChangedKeys, LogUnavailable> {
         let (mut pieces, mut next, mut found) = (RecordAssembler::default(), from, Vec::new());
         loop {
             let entries = self.entries(next, bytes_max)?;
@@ -196,7 +268,7 @@ impl Shard {
                     }
                     whole => whole,
                 };
-                found.extend(record.and_then(|record| changed(index, record)));
+                found.extend(record.and_then(|it| changed(self.namespace(), index, it, removals)));
                 if completes_record && pieces.is_empty() {
                     break;
                 }
@@ -265,10 +337,7 @@ impl Shard {
         let (next, came_at, vector) = now.or(earlier).ok_or(NotLocated::Trimmed)?;
         position.local = LocalPosition { actor, next, keys_done: 0, came_at };
         // What the replica lacked then is reported when it arrives.
-        position.done.0.retain(|actor, counter| {
-            *counter = vector.of(*actor).min(*counter);
-            *counter > 0
-        });
+        limit_to(&mut position.done, vector);
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::{FeedPosition, NotLocated};
+use crate::{FeedPosition, NotLocated, RecentRemovals};
 
 const KEYS: usize = 12;
 
@@ -18,6 +18,7 @@ fn contents(replica: &Replica) -> BTreeMap<String, Option<String>> {
 
 struct Mirror {
     position: FeedPosition,
+    removals: RecentRemovals,
     values: BTreeMap<String, Option<String>>,
 }
 
@@ -25,7 +26,7 @@ impl Mirror {
     fn of(replica: &Replica) -> Self {
         let mut position = replica.shard.feed_position();
         replica.shard.note_shown(&mut position);
-        Self { position, values: contents(replica) }
+        Self { position, removals: RecentRemovals::default(), values: contents(replica) }
     }
 
     /// Reads at most so many keys, and returns their number. Checks the copy if no more have changed.
@@ -33,7 +34,7 @@ impl Mirror {
         let (shard, mut count) = (&replica.shard, 0);
         shard.locate(&mut self.position)?;
         while self.position.local.next <= shard.log_tail() {
-            let page = shard.keys_since(self.position.local.next, 500).unwrap();
+            let page = shard.keys_since(self.position.local.next, 500, &self.removals).unwrap();
             let (all, mut read) = (page.numbers(&Bytes::new(), None), BTreeSet::<usize>::new());
             while let Some(number) = self.position.next_key(&page, &all, |it| read.contains(&it)) {
                 if count == limit {

@@ -217,7 +217,9 @@ fn extras(kind: ErrorKind) -> ErrorExtras {
             let groups = groups.iter().map(|group| group.0).collect();
             ErrorExtras { groups: Some(groups), ..ErrorExtras::default() }
         }
-        ErrorKind::CursorGone { restart, .. } => ErrorExtras { restart, ..ErrorExtras::default() },
+        ErrorKind::VectorBehind { restart, .. } | ErrorKind::CursorGone { restart, .. } => {
+            ErrorExtras { restart, ..ErrorExtras::default() }
+        }
         ErrorKind::BeforeHistory { earliest_ms } => {
             ErrorExtras { earliest: Some(rfc3339(earliest_ms)), ..ErrorExtras::default() }
         }

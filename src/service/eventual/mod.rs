@@ -226,7 +226,7 @@ impl EventualNamespace {
             let wanted = self.shard.obtainable(wanted);
             if !self.shard.wait_for(&wanted, context.deadline).await {
                 let missing = self.shard.vector().missing(&wanted);
-                return Err(ErrorKind::VectorBehind { missing }.into());
+                return Err(ErrorKind::VectorBehind { missing, restart: None }.into());
             }
         }
         self.coordinator.check_admission(&context.admission)

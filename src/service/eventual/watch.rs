@@ -9,6 +9,7 @@
 //! another node waits until that has all writes that it may have shown. There is never a silent gap.
 //! Does not promise every intermediate state, nor any order between keys.
 
+mod dispatcher;
 mod feed;
 mod position;
 mod start;
@@ -18,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -27,16 +27,14 @@ use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::{SMALL_KEY_BYTES, WATCH_BOOKMARK_EVERY};
 use crate::memory::view_bytes;
 use crate::scan::KeyRange;
-use crate::watch::limits::{
-    FEED_EVENT_OVERHEAD, FEED_EXPIRY_STEP_MS, FEED_KEPT_BYTES, FEED_PACE_MAX, WATCH_PACE_PER_WATCH,
-    WATCH_PACE_WATCHES_MIN,
-};
+use crate::watch::limits::{FEED_EVENT_OVERHEAD, FEED_EXPIRY_STEP_MS, FEED_KEPT_BYTES};
 use crate::watch::{EndReason, Kind, Kinds, WatchRegistration, WatchReservation, WatchShare};
 use tetrarch_eventual::{AccessMode, ChangedKeys};
 use tetrarch_model::NamespaceId;
-use tetrarch_model::eventual::{KeyContent, KeyView, Vector, ViewSize};
+use tetrarch_model::eventual::{KeyContent, KeyView, ViewSize};
 
-pub(crate) use feed::Feeds;
+pub(crate) use dispatcher::Feeds;
+use dispatcher::Subscription;
 use feed::{ExpiryQuery, Feed, KeyList, Page};
 use position::{Listing, Position};
 
@@ -89,16 +87,15 @@ pub struct EventualWatch {
     shown_entry: u64,
     /// The last log entry of this round.
     round_end: u64,
-    round_began: Instant,
-    commits: watch::Receiver<Arc<Vector>>,
+    subscription: Subscription,
     closing: CancellationToken,
     _registration: WatchRegistration,
 }
 
 /// Returns the refusal of a cursor from which this node can never continue.
-fn gone(why: &str) -> ServiceError {
+fn gone(why: &str, restart: Option<String>) -> ServiceError {
     let reason = format!("{why}: start again with initial=1");
-    ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart: None }.into()
+    ErrorKind::CursorGone { expired: ExpiredCursor::History, reason, restart }.into()
 }
 
 impl EventualWatch {
@@ -169,30 +166,34 @@ impl EventualWatch {
     async fn wait_for_round(&mut self, until: Instant) {
         self.changed = None;
         let tick = until.min(Instant::now() + WATCH_BOOKMARK_EVERY);
-        // Each commit wakes all watches of the namespace, so many of them space their rounds.
-        let watches = Arc::strong_count(&self.feed);
-        if watches >= WATCH_PACE_WATCHES_MIN {
-            let pace = WATCH_PACE_PER_WATCH * u32::try_from(watches).unwrap_or(u32::MAX);
-            sleep_until(tick.min(self.round_began + pace.min(FEED_PACE_MAX))).await;
-        }
         tokio::select! {
             biased;
-            _ = self.commits.changed() => {}
+            () = self.subscription.changed() => {}
             () = self.closing.cancelled() => {}
             () = sleep_until(tick) => self.feed.trim(FEED_KEPT_BYTES),
         }
+        self.subscription.skip_unrelated(&mut self.position.feed);
         self.begin_round();
     }
 
     /// Sets the log entry and the time up to which the watch now catches up.
     fn begin_round(&mut self) {
         let (shard, position) = (&self.namespace.shard, &mut self.position);
-        self.commits.mark_unchanged();
-        (self.round_end, self.round_began) = (shard.log_tail(), Instant::now());
+        self.round_end = shard.log_tail();
+        if position.listing.is_some() {
+            return;
+        }
         let now_ms = shard.expiry_time_ms();
-        // Whole steps, so that watches share their lists. If the clock went back, keys show again.
-        let to_ms = position.time_ms.clamp(now_ms - now_ms % FEED_EXPIRY_STEP_MS, now_ms);
-        if position.listing.is_some() || to_ms == position.time_ms {
+        let to_ms = if position.read_ms > now_ms {
+            // The clock went back, so keys that any read has hidden may show again.
+            let to_ms = position.time_ms.min(now_ms);
+            position.time_ms = position.time_ms.max(std::mem::take(&mut position.read_ms));
+            to_ms
+        } else {
+            // Whole steps, so that watches share their lists.
+            position.time_ms.clamp(now_ms - now_ms % FEED_EXPIRY_STEP_MS, now_ms)
+        };
+        if to_ms == position.time_ms {
             return;
         }
         if shard.stats().expiring > 0 {
@@ -281,7 +282,7 @@ impl EventualWatch {
         Ok(page)
     }
 
-    /// Reads a key as of a time, and returns its event if the client wants that.
+    /// Reads a key as of a time, or now if that is later, and returns its event if the client wants that.
     async fn event(
         &mut self,
         key: &Bytes,
@@ -315,14 +316,17 @@ impl EventualWatch {
 
     /// Returns the contents of a key, unless it is a large set or map, and the memory of its event.
     async fn read(
-        &self,
+        &mut self,
         key: &Bytes,
         time_ms: u64,
         wait: Duration,
     ) -> Result<(Option<KeyView>, WatchReservation), EndReason> {
-        let (shard, memory) = (self.namespace.shard.as_of(time_ms), &self.feed.memory);
+        let memory = &self.feed.memory;
         let mut awaited: Option<WatchReservation> = None;
         loop {
+            let read_ms = time_ms.max(self.namespace.shard.expiry_time_ms());
+            self.position.read_ms = self.position.read_ms.max(read_ms);
+            let shard = self.namespace.shard.as_of(read_ms);
             let found = shard.get_if(key, is_small).await;
             let view = found.map_err(|error| self.feed.failed(&error))?.map(|(view, _)| view);
             let bytes = 2 * (key.len() + view.as_ref().map_or(0, view_bytes)) + FEED_EVENT_OVERHEAD;

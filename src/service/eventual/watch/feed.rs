@@ -3,8 +3,8 @@
 //! Promises: one read of each kind runs at a time, and its page stays for a moment for the other watches.
 //! A page is charged to the memory budget as long as anything holds it.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Weak};
+use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,13 +17,10 @@ use crate::watch::limits::{
     FEED_KEPT, FEED_KEPT_BYTES, FEED_LIST_KEYS, FEED_PAGE_OVERHEAD, FEED_READ_MEMORY,
 };
 use crate::watch::{EndReason, WatchMemory, WatchReservation, WatchShare};
-use tetrarch_eventual::{ChangedKeys, KeyPageRequest, LogUnavailable, ReadError, Shard};
-use tetrarch_model::NamespaceId;
+use tetrarch_eventual::{
+    ChangedKeys, KeyPageRequest, LogUnavailable, ReadError, RecentRemovals, Shard,
+};
 use tetrarch_runtime::Tasks;
-
-/// The feeds of the namespaces that are being watched.
-#[derive(Debug, Default)]
-pub(crate) struct Feeds(Mutex<BTreeMap<NamespaceId, Weak<Feed>>>);
 
 /// The reader that the watches of one namespace share.
 #[derive(Debug)]
@@ -31,6 +28,7 @@ pub(super) struct Feed {
     shard: Shard,
     tasks: Tasks,
     pub(super) memory: WatchMemory,
+    removals: Arc<RecentRemovals>,
     changed: RecentPages<ChangedKeys>,
     expiring: RecentPages<KeyList>,
 }
@@ -113,27 +111,23 @@ impl<T> RecentPages<T> {
     }
 }
 
-impl Feeds {
-    /// Returns the feed of a shard.
-    pub(super) fn of(&self, shard: &Shard, tasks: &Tasks, memory: &WatchMemory) -> Arc<Feed> {
-        let mut feeds = self.0.lock();
-        if let Some(feed) = feeds.get(&shard.namespace()).and_then(Weak::upgrade) {
-            return feed;
-        }
-        feeds.retain(|_, feed| feed.strong_count() > 0);
-        let feed = Arc::new(Feed {
+impl Feed {
+    pub(super) fn new(
+        shard: &Shard,
+        tasks: &Tasks,
+        memory: &WatchMemory,
+        removals: Arc<RecentRemovals>,
+    ) -> Self {
+        Self {
             shard: shard.clone(),
             tasks: tasks.clone(),
             memory: memory.clone(),
+            removals,
             changed: RecentPages::new(),
             expiring: RecentPages::new(),
-        });
-        feeds.insert(shard.namespace(), Arc::downgrade(&feed));
-        feed
+        }
     }
-}
 
-impl Feed {
     /// Drops the pages that are old, or exceed a size.
     pub(super) fn trim(&self, bytes_max: usize) {
         self.changed.trim(bytes_max);
@@ -171,8 +165,9 @@ impl Feed {
             return Ok(page);
         }
         let memory = self.reserve(wait.saturating_sub(began.elapsed())).await?;
-        let shard = self.shard.clone();
-        match self.tasks.blocking(move || shard.keys_since(entry, WATCH_READ_BYTES)).await {
+        let (shard, removals) = (self.shard.clone(), Arc::clone(&self.removals));
+        let read = move || shard.keys_since(entry, WATCH_READ_BYTES, &removals);
+        match self.tasks.blocking(read).await {
             Ok(keys) => Ok(self.changed.keep(Page::new(keys.bytes(), keys, memory))),
             Err(LogUnavailable::Trimmed) => Err(EndReason::HistoryTrimmed),
             Err(LogUnavailable::Unreadable(error)) => Err(self.failed(&error)),

@@ -41,8 +41,10 @@ pub(super) struct Position {
     pub(super) feed: FeedPosition,
     /// The number of changes.
     pub(super) count: u64,
-    /// The time by which the keys that were sent hide their expired values.
+    /// The time up to which all expiries were sent.
     pub(super) time_ms: u64,
+    /// The latest time by which the read of a key has hidden expired values.
+    pub(super) read_ms: u64,
     pub(super) listing: Option<Listing>,
 }
 
@@ -58,6 +60,7 @@ struct Cursor {
     hash: u64,
     count: u64,
     time_ms: u64,
+    read_ms: u64,
     listing: Option<Listing>,
 }
 
@@ -86,9 +89,10 @@ impl Position {
             omitted.extend(left_out.last().copied());
             actors.extend(listed.iter().map(|it| (*it, done.of(*it), shown.of(*it))));
         }
-        let (count, time_ms, listing) = (self.count, self.time_ms, self.listing.clone());
+        let Self { count, time_ms, read_ms, .. } = *self;
+        let (local, listing) = (*local, self.listing.clone());
         let cursor =
-            Cursor { scope, local: *local, actors, omitted, hash, count, time_ms, listing };
+            Cursor { scope, local, actors, omitted, hash, count, time_ms, read_ms, listing };
         seal(EVENTUAL_WATCH, &cursor)
     }
 
@@ -108,7 +112,7 @@ impl Position {
             }
         }
         if hash != cursor.hash {
-            return Err(gone("this node has other writes of earlier actors than the cursor"));
+            return Err(gone("this node has other writes of earlier actors than the cursor", None));
         }
         let mut shown = done.clone();
         for (actor, in_done, in_shown) in cursor.actors {
@@ -119,7 +123,13 @@ impl Position {
             return Err(invalid(CursorError { why: "it names more writes than can exist" }));
         }
         let feed = FeedPosition { local: cursor.local, done, shown };
-        Ok(Self { feed, count: cursor.count, time_ms: cursor.time_ms, listing: cursor.listing })
+        Ok(Self {
+            feed,
+            count: cursor.count,
+            time_ms: cursor.time_ms,
+            read_ms: cursor.read_ms,
+            listing: cursor.listing,
+        })
     }
 }
 
@@ -137,7 +147,7 @@ mod tests {
         let runs = (1..=500).flat_map(|run| [(actor(1, run), 9), (actor(2, run), 5)]);
         let mut own = Vector(runs.collect());
         let feed = FeedPosition { done: own.clone(), shown: own.clone(), ..Default::default() };
-        let mut position = Position { feed, count: 3, time_ms: 4, listing: None };
+        let mut position = Position { feed, count: 3, time_ms: 4, read_ms: 5, listing: None };
         position.feed.done.0.remove(&actor(2, 490));
         let text = position.encode(SCOPE);
         assert!(text.len() < 300, "{text}");

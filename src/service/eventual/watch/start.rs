@@ -11,7 +11,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::scan::KeyRange;
 use crate::watch::limits::FEED_RESUME_WAIT_MAX;
 use crate::{Context, Service, Since, WatchRequest};
-use tetrarch_eventual::{FeedPosition, NotLocated};
+use tetrarch_eventual::NotLocated;
 
 impl Service {
     /// Starts a watch of the eventual namespace with this name.
@@ -38,20 +38,21 @@ impl Service {
         namespace.wait_for_vector(None, context).await?;
         let position = namespace.watch_position(&request, context).await?;
         let (shard, tasks) = (namespace.shard.clone(), &self.coordinator.env.tasks);
+        let prefix = request.range.shared_prefix();
+        let subscription = hub.feeds.subscribe(&shard, prefix, tasks, self.watch_memory());
         let mut watch = EventualWatch {
             namespace,
             name: name.to_owned(),
             range: request.range,
             kinds: request.kinds,
             position,
-            feed: hub.feeds.of(&shard, tasks, self.watch_memory()),
+            feed: subscription.feed(),
             changed: None,
             listed: None,
             held_since: Instant::now(),
             shown_entry: shard.log_tail(),
             round_end: 0,
-            round_began: Instant::now(),
-            commits: shard.vectors(),
+            subscription,
             closing: hub.closing.child_token(),
             _registration: registration,
         };
@@ -92,7 +93,7 @@ impl EventualNamespace {
             let listing =
                 request.initial.then(|| Listing::Initial { query: hash, from: first.clone() });
             let (feed, time_ms) = (self.shard.feed_position(), self.shard.expiry_time_ms());
-            return Ok(Position { feed, count: 0, time_ms, listing });
+            return Ok(Position { feed, count: 0, time_ms, read_ms: 0, listing });
         };
         let mut position = Position::decode(text, self.scope(), &self.shard.vector())?;
         if let Some(Listing::Initial { query, from }) = &mut position.listing {
@@ -101,29 +102,37 @@ impl EventualNamespace {
             }
             *from = edge_within(from.clone(), first, end);
         }
-        self.locate(&mut position.feed, context).await?;
+        self.locate(&mut position, context).await?;
         Ok(position)
     }
 
     /// Moves a position into the log of this node, and waits a moment for the writes that it has shown.
-    async fn locate(&self, feed: &mut FeedPosition, context: &Context) -> Result<(), ServiceError> {
+    async fn locate(&self, position: &mut Position, context: &Context) -> Result<(), ServiceError> {
         let now = self.coordinator.env.clock.now();
         let deadline = now + FEED_RESUME_WAIT_MAX.min(context.deadline.since(now) / 2);
         loop {
+            let feed = &mut position.feed;
             match self.shard.locate(feed) {
                 Ok(()) => return Ok(()),
                 Err(NotLocated::Trimmed) => {
-                    return Err(gone("the log of this node does not reach back to the cursor"));
+                    let why = "the log of this node does not reach back to the cursor";
+                    return Err(gone(why, None));
                 }
                 Err(NotLocated::Behind) => {}
             }
-            if self.shard.obtainable(&feed.shown) != feed.shown {
-                return Err(gone("the watch may have shown writes that were lost with their node"));
+            let is_lost = self.shard.obtainable(&feed.shown) != feed.shown;
+            if !is_lost && self.shard.wait_for(&feed.shown, deadline).await {
+                continue;
             }
-            if !self.shard.wait_for(&feed.shown, deadline).await {
-                let missing = self.shard.vector().missing(&feed.shown);
-                return Err(ErrorKind::VectorBehind { missing }.into());
+            let vector = self.shard.vector();
+            let missing = vector.missing(&feed.shown);
+            feed.forget_beyond(&vector);
+            let restart = Some(position.encode(self.scope()));
+            if is_lost {
+                let why = "the watch may have shown writes that were lost with their node";
+                return Err(gone(why, restart));
             }
+            return Err(ErrorKind::VectorBehind { missing, restart }.into());
         }
     }
 }
