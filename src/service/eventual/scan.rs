@@ -283,6 +283,7 @@ impl EventualNamespace {
             };
             let page = self.page(scan, request, context).await?;
             let KeyPage { keys, next, next_is_large, .. } = page;
+            let is_out_of_time = scan.siblings_only && keys.is_empty();
             let mut large = next.clone().filter(|_| next_is_large);
             if let Some(key) = &large
                 && !self.shard.exists(key).map_err(read_failed)?
@@ -329,7 +330,7 @@ impl EventualNamespace {
             }
             // A page that the byte limit has ended is returned as it is; a scan that groups keys
             // continues, and so does one that has met a large key.
-            let continues = scan.delimiter.is_some() || next_is_large;
+            let continues = (scan.delimiter.is_some() && !is_out_of_time) || next_is_large;
             if found.items.len() >= limit || bytes >= SCAN_PAGE_BYTES_MAX || !continues {
                 return Ok(found);
             }
