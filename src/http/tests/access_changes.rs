@@ -123,6 +123,19 @@ async fn watch_ends_when_its_access_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn eventual_watch_ends_when_its_token_is_revoked() {
+    let api = TestApi::of_both();
+    let made = json!({"name": "e", "mode": "eventual", "type": "lww"}).to_string();
+    assert_eq!(api.request("POST", "/v1/namespaces", made).await.status, 201);
+    secure(&api.world);
+    assert_eq!(api.answer(get("/v1/ns/e/watch", Some("reader"))).await.status(), 403);
+    let watch = api.answer(get("/v1/ns/e/watch", Some("admin"))).await;
+    assert_eq!(watch.status(), 200);
+    revoke(&api.world, "admin");
+    end_of(watch).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_long_poll_is_refused_when_its_token_is_revoked() {
     let api = TestApi::new(8);
     secure(&api.world);

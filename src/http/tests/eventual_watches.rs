@@ -87,6 +87,8 @@ async fn stream_names_a_large_set_and_ends_with_its_namespace() {
         assert!(text.len() < 20_000, "{text}");
     }
     assert!(text.contains("namespace_deleted") && !text.contains("event: delete"), "{text}");
+    // The dispatcher was aborted, and drops its pages when it is next scheduled.
+    tokio::task::yield_now().await;
     let used =
         [WatchShare::Reads, WatchShare::Events].map(|it| api.service.watch_memory().used(it));
     assert_eq!(used, [0, 0]);

@@ -101,8 +101,14 @@ fn offline_expiry_and_a_corrected_clock_reach_the_watch() {
         watched.write(cluster, 1, "short?ttl=2s").await;
         watched.write(cluster, 1, "long?ttl=1h").await;
         watched.check(cluster, 1, 3).await;
+        let mut paused = Watched { name: "lww", copy: WatchedCopy::default() };
+        let initial = cluster.decide_at(1, &paused.copy.poll("lww")).await;
+        paused.copy.apply(&initial, 1).unwrap();
         sleep(Duration::from_secs(4)).await;
         watched.check(cluster, 1, 2).await;
+        let rest = cluster.decide_at(1, &paused.copy.poll("lww")).await;
+        assert!(!rest.text().contains(r#""put","key":"short""#), "{}", rest.text());
+        paused.check(cluster, 1, 2).await;
         for (hours, keys) in [(2, 1), (-2, 2)] {
             cluster.world.wall_offset(1).fetch_add(hours * 3_600_000, Ordering::Relaxed);
             watched.check(cluster, 1, keys).await;
@@ -111,14 +117,53 @@ fn offline_expiry_and_a_corrected_clock_reach_the_watch() {
 }
 
 #[test]
-fn switch_of_the_mode_ends_the_watch() {
+fn delete_comes_once_and_the_watch_outlives_its_node() {
     run(async |cluster| {
+        let mut watched = Watched::create(cluster, "lww").await;
+        assert_eq!(cluster.decide_at(1, &Call::delete("/v1/ns/lww/keys/old")).await.status, 204);
+        watched.check(cluster, 1, 0).await;
+        // The marker of the removal is removed meanwhile.
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(cluster.decide_at(1, &watched.copy.poll("lww")).await.status, 204);
+
+        let offline = cluster.fail(1, Failure::Partition);
+        watched.write(cluster, 1, "offline").await;
+        watched.check(cluster, 1, 1).await;
+        watched.write(cluster, 2, "meanwhile").await;
+        let moved = watched.copy.poll("lww").timeout(4 * RETRY).request();
+        let refused = exchange(&cluster.world, 2, moved).await.unwrap();
+        watched.copy.cursor = Some(refused.json()["restart"].as_str().unwrap().to_owned());
+        let resumed = cluster.decide_at(2, &watched.copy.poll("lww")).await;
+        watched.copy.apply(&resumed, usize::MAX).unwrap();
+        assert!(watched.copy.contents.contains_key("meanwhile"), "{:?}", watched.copy);
+        cluster.end(offline);
+        watched.replicate(cluster, 1, 2).await;
+        watched.check(cluster, 2, 2).await;
+    });
+}
+
+/// Checks that a call ends an open watch, and makes no key look deleted.
+async fn expect_end(cluster: &Cluster, name: &str, status: u16, call: &Call) {
+    let stream = exchange(&cluster.world, 1, Call::get(&format!("/v1/ns/{name}/watch")).request());
+    let (stream, _) = tokio::join!(stream, async {
+        sleep(RETRY).await;
+        cluster.expect(status, call).await
+    });
+    let text = stream.unwrap().text();
+    assert!(text.contains("event: end") && !text.contains("event: delete"), "{text}");
+}
+
+#[test]
+fn restore_and_switch_of_the_mode_end_the_watch() {
+    run(async |cluster| {
+        let empty = json!({"name": "empty", "mode": "eventual", "type": "lww"});
+        cluster.expect(201, &Call::post("/v1/namespaces", &empty)).await;
         let watched = Watched::create(cluster, "lww").await;
-        let stream = exchange(&cluster.world, 1, Call::get("/v1/ns/lww/watch").request());
+        let source = json!({"backup": "b", "namespace": "empty", "steps": 1});
+        let restore = json!({"namespaces": [{"namespace": empty, "source": source}]});
+        expect_end(cluster, "empty", 200, &Call::post("/v1/restores", &restore)).await;
         let switch = Call::post("/v1/namespaces/lww/switch", &json!({"to": "linearizable"}));
-        let (stream, _) = tokio::join!(stream, cluster.expect(202, &switch));
-        let text = stream.unwrap().text();
-        assert!(text.contains("event: end") && !text.contains("event: delete"), "{text}");
+        expect_end(cluster, "lww", 202, &switch).await;
         assert_eq!(cluster.decide_at(1, &watched.copy.poll("lww")).await.code(), "invalid_cursor");
     });
 }

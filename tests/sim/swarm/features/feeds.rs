@@ -34,7 +34,8 @@ pub type Contents = BTreeMap<String, Value>;
 pub struct WatchedCopy {
     /// The keys.
     pub contents: Contents,
-    cursor: Option<String>,
+    /// The cursor after the last applied event.
+    pub cursor: Option<String>,
     index: u64,
 }
 
