@@ -162,6 +162,7 @@ fn restore_and_switch_of_the_mode_end_the_watch() {
         let source = json!({"backup": "b", "namespace": "empty", "steps": 1});
         let restore = json!({"namespaces": [{"namespace": empty, "source": source}]});
         expect_end(cluster, "empty", 200, &Call::post("/v1/restores", &restore)).await;
+        cluster.expect(204, &Call::delete("/v1/namespaces/empty/restore")).await;
         let switch = Call::post("/v1/namespaces/lww/switch", &json!({"to": "linearizable"}));
         expect_end(cluster, "lww", 202, &switch).await;
         assert_eq!(cluster.decide_at(1, &watched.copy.poll("lww")).await.code(), "invalid_cursor");
