@@ -56,6 +56,7 @@ struct Summary {
     deleted: u64,
     conflicts: u64,
     expired: u64,
+    overwritten: u64,
     #[serde(skip)]
     start: String,
 }
@@ -70,6 +71,7 @@ impl Summary {
                 (_, "delete") => &mut self.deleted,
                 _ => &mut self.updated,
             } += 1;
+            self.overwritten += u64::from(change.status == "overwritten");
         }
         self.atomic = step.atomic == Some(true);
         (self.at, self.undo_at, self.start) = (step.at, step.undo_at, step.start);
@@ -163,6 +165,12 @@ pub(super) async fn run(args: RollbackArgs, env: &Env) -> Result<(), CommandErro
             "{} keys have changed during the rollback, and keep their new state: check them, then {}",
             done.conflicts,
             plan.remedy()
+        )));
+    }
+    if done.overwritten > 0 {
+        return Err(CommandError::failed(format!(
+            "{} keys were restored just after another client had created and deleted them: check them",
+            done.overwritten
         )));
     }
     Ok(())

@@ -137,6 +137,7 @@ fn change_json(change: &RollbackChange) -> wire::RollbackChange {
         RollbackStatus::Done => "done",
         RollbackStatus::Conflict => "conflict",
         RollbackStatus::Expired => "expired",
+        RollbackStatus::Overwritten => "overwritten",
     };
     let (key, key64) = text_or_64(&change.key);
     wire::RollbackChange { key, key64, action: action.to_owned(), status: status.to_owned() }

@@ -25,7 +25,7 @@ use crate::replica_read::{
 };
 use crate::resharding::across_resharding;
 use crate::{Context, ErrorCode, ErrorKind, Kind, ReadMode, ReadResult, Service, ServiceError};
-use limits::PARENT_MARGIN_MS;
+use limits::{PARENT_MARGIN_MS, RETRY_MARGIN_MS_MAX};
 use walk::{KeyLog, Source};
 
 pub use limits::{HISTORY_PAGE_VERSIONS_MAX, HISTORY_READ_BYTES};
@@ -111,6 +111,19 @@ impl Service {
             Ok::<_, ServiceError>(ReadResult { row, expires_in_ms: None, ..log.present })
         };
         across_resharding!(self.coordinator, context, attempt().boxed().await)
+            .map_err(|error| self.with_retry_margin(name, error))
+    }
+
+    /// Makes a refusal name a time that does not expire before the client can retry with it.
+    pub(crate) fn with_retry_margin(&self, name: &str, mut error: ServiceError) -> ServiceError {
+        if let ErrorKind::BeforeHistory { earliest_ms } = &mut error.kind
+            && let Some(Some(history_ms)) =
+                self.with_catalog(|it| it.namespace(name).map(|entry| entry.history_ms))
+        {
+            let age_ms = history_ms - RETRY_MARGIN_MS_MAX.min(history_ms / 10);
+            *earliest_ms = self.env().clock.wall_ms().saturating_sub(age_ms).max(*earliest_ms);
+        }
+        error
     }
 
     /// Returns a past row of a key, or `None` if the key did not exist, and the group that its ETag names.

@@ -9,6 +9,7 @@
 //! make or repeat a step. Does not promise atomicity for more than fits into one transaction.
 
 mod cursor;
+mod deletions;
 mod diff;
 mod expiry;
 mod limits;
@@ -29,7 +30,7 @@ use self::limits::{ROLLBACK_KEY_MEMORY_BYTES, ROLLBACK_MEMORY_BYTES};
 use crate::memory::Reservation;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::resharding::across_resharding;
-use crate::{Context, EntityTag, KeyRange, Service, ServiceError, Session, VersionAt};
+use crate::{Context, EntityTag, ErrorKind, KeyRange, Service, ServiceError, Session, VersionAt};
 
 pub use self::limits::{ROLLBACK_CLOCK_MARGIN, ROLLBACK_CURSOR_BYTES_MAX};
 
@@ -81,6 +82,8 @@ pub enum RollbackStatus {
     Conflict,
     /// It is not written, because the TTL or the lease of the earlier value has expired.
     Expired,
+    /// The key has its earlier state, although another client has written and deleted it since the plan.
+    Overwritten,
 }
 
 /// A key that differs from its earlier state.
@@ -174,6 +177,7 @@ impl Service {
             context,
             self.rollback_step(name, keys, start, context).boxed().await
         )
+        .map_err(|error| self.with_retry_margin(name, error))
     }
 
     async fn rollback_step(
@@ -208,4 +212,13 @@ impl Service {
         let memory = self.reserve_for_scan(bytes, context).await?;
         rollback.step(cursor, memory).boxed().await
     }
+}
+
+/// Fails after the deadline, which reads of a local replica do not notice.
+fn check_deadline(service: &Service, context: &Context) -> Result<(), ServiceError> {
+    if service.env().clock.now() < context.deadline {
+        return Ok(());
+    }
+    let reason = "the history was not read in time: retry with a longer timeout".to_owned();
+    Err(ErrorKind::Unavailable { reason }.into())
 }

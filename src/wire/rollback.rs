@@ -59,6 +59,6 @@ pub struct RollbackChange {
     /// `create`, `update` or `delete`.
     pub action: String,
     /// `planned` in a dry run, or `done`. Not written: `conflict` if the key has changed since the plan, `expired` if
-    /// its TTL or lease has.
+    /// its TTL or lease has. `overwritten`: restored, although another client has just created and deleted it.
     pub status: String,
 }

@@ -199,6 +199,27 @@ async fn interrupted_restore_is_invisible_and_is_continued() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rollback_reaches_back_to_a_restore_and_no_further() {
+    let location = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let dir = location.path().display().to_string();
+    let (old, new) = (filled().await, Cluster::start(&Shape::one_node()).await);
+    let at = new.url(1);
+    run(&old.url(1), &["backup", "create", &dir]).await;
+    run(&at, &["backup", "restore", &dir]).await;
+    let url = format!("{at}/v1/ns/default/rollback?prefix=k");
+    let (status, text) = ask(&new, Method::POST, &url, r#"{"at":"4m"}"#).await;
+    assert_eq!(status, 410, "{text}");
+    let problem: Value = serde_json::from_str(&text).unwrap();
+    run(&at, &["kv", "delete", "--prefix", "k", "--yes"]).await;
+    let versions = run(&at, &["kv", "history", "k1"]).await;
+    assert!(versions.contains("delete") && versions.contains("first"), "{versions}");
+    let to = problem["earliest"].as_str().unwrap();
+    let said = run(&at, &["kv", "rollback", "--prefix", "k", "--to", to, "--yes"]).await;
+    assert!(said.contains(&format!("{KEYS} created")), "{said}");
+    assert_eq!(value_of(&client(&at), "default", "k1").await.unwrap(), "first");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_can_be_given_up_and_its_advice_works() {
     let location = TempDir::with_prefix("tetrarch-test-").unwrap();
     let dir = location.path().display().to_string();

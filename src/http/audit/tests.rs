@@ -118,6 +118,21 @@ async fn with_data_the_keys_of_bodies_are_recorded_without_values() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rollback_is_recorded_with_its_time() {
+    for includes_data in [false, true] {
+        let (node, uri) = (Audited::new(includes_data), "/v1/ns/default/rollback?prefix=a");
+        node.api.ask("admin", ("PUT", "/v1/ns/default/keys/a1"), "hidden").await;
+        // The paused timer may reach the timeout before the wall clock has passed the time of the plan.
+        node.api.ask("admin", ("POST", uri), r#"{"at":"2m","ignore_clocks":true}"#).await;
+        let records = node.records();
+        let (last, text) = (records.last().unwrap(), json!(records).to_string());
+        assert_eq!(json!([last["target"], last["outcome"]]), json!([uri, "applied"]));
+        assert!(last["details"]["at"].is_string() && !text.contains("hidden"), "{text}");
+        assert_eq!(text.contains(r#""delete":["a1"]"#), includes_data, "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_record_names_the_whole_target() {
     let node = Audited::new(true);
     let release = "/v1/ns/default/lock?name64=_w&token=7";

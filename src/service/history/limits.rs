@@ -16,3 +16,6 @@ pub const HISTORY_READ_BYTES: usize = 2 * HISTORY_RESPONSE_BYTES;
 
 /// How long before the earliest time a resharding must have been for its parents to be left out. Clocks differ.
 pub(super) const PARENT_MARGIN_MS: u64 = 60_000;
+
+/// How long the earliest time in a refusal stays within the history, unless a tenth of the history is shorter.
+pub(super) const RETRY_MARGIN_MS_MAX: u64 = 60_000;

@@ -10,14 +10,16 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use tetrarch_model::{GroupId, KeyExpiry, Row, WriteOp, split_data_key};
+use tetrarch_runtime::Moment;
 use tetrarch_storage::state::Change;
 
 use super::cursor::{Cursor, Plan, Target, gone, invalid};
 use super::expiry::Expiries;
 use super::limits::{
-    ROLLBACK_LATE_BYTES_MAX, ROLLBACK_READ_BYTES, ROLLBACK_SCAN_BYTES, ROLLBACK_STEP_BYTES,
+    ROLLBACK_HISTORY_READS_MAX, ROLLBACK_LATE_BYTES_MAX, ROLLBACK_READ_BYTES, ROLLBACK_SCAN_BYTES,
+    ROLLBACK_STEP_BYTES,
 };
-use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep};
+use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep, check_deadline};
 use crate::causal_cut::lineage::SlotOwners;
 use crate::cursor::Vector;
 use crate::limits::{BATCH_PORTION, TXN_BYTES_MAX};
@@ -91,7 +93,18 @@ struct Diff<'a> {
     late: BTreeMap<Bytes, (GroupId, u64)>,
     expiries: Expiries,
     changes: Vec<RollbackChange>,
+    /// The changes that still lack their TTL, in order.
+    pending: Vec<PendingTtl>,
     bytes: usize,
+}
+
+/// A change whose TTL must be read from the history.
+struct PendingTtl {
+    key: Bytes,
+    /// Its position among the changes.
+    position: usize,
+    /// Whether the key has its earlier value, so that only a TTL would change it.
+    is_equal: bool,
 }
 
 impl Rollback<'_> {
@@ -109,12 +122,15 @@ impl Rollback<'_> {
             late: self.late_keys(&plan.target).boxed().await?,
             expiries: Expiries::default(),
             changes: Vec::new(),
+            pending: Vec::new(),
             bytes: 0,
         };
         let edge = match (self.keys, &plan.target) {
             (RollbackKeys::Prefix(prefix), Target::Cut(cut)) => {
                 let rest = KeyRange::new(prefix, &edge, None);
-                diff.add_range(&cut.view, &rest, BATCH_PORTION - earlier.len()).boxed().await?
+                let edge =
+                    diff.add_range(&cut.view, &rest, BATCH_PORTION - earlier.len()).boxed().await?;
+                diff.add_ttls().boxed().await?.or(edge)
             }
             (RollbackKeys::Prefix(_), _) => return Err(invalid("it belongs to one key")),
             (RollbackKeys::Key(key), _) => {
@@ -173,7 +189,7 @@ impl Rollback<'_> {
         index: u64,
         range: &KeyRange,
     ) -> Result<Vec<Change>, ServiceError> {
-        self.check_deadline()?;
+        check_deadline(self.service, self.context)?;
         let ((from, to), after) = (range.row_bounds(self.namespace.id), index.saturating_sub(1));
         let query = ChangesQuery { after, from, to, bytes_max: 1, at_least: index, wait_ms: 0 };
         let reader = self.service.query_context.reader.as_ref();
@@ -187,13 +203,10 @@ impl Rollback<'_> {
         Ok(found.changes)
     }
 
-    /// Fails after the deadline, which reads of a local replica do not notice.
-    pub(super) fn check_deadline(&self) -> Result<(), ServiceError> {
-        if self.service.env().clock.now() < self.context.deadline {
-            return Ok(());
-        }
-        let reason = "the history was not read in time: retry with a longer timeout".to_owned();
-        Err(ErrorKind::Unavailable { reason }.into())
+    /// Returns the moment at which half of the remaining time is over.
+    fn half_time(&self) -> Moment {
+        let now = self.service.env().clock.now();
+        now + self.context.deadline.since(now) / 2
     }
 
     /// Returns the group of a view that has a key, with its index.
@@ -222,7 +235,7 @@ impl Diff<'_> {
     ) -> Result<Option<Bytes>, ServiceError> {
         let rollback = self.rollback;
         let clock = &rollback.service.env().clock;
-        let until = clock.now() + rollback.context.deadline.since(clock.now()) / 2;
+        let until = rollback.half_time();
         let mut old = Rows::new(rollback, view.clone(), range);
         let mut now = Rows::new(rollback, self.plan.now.clone(), range);
         let mut late: VecDeque<Bytes> =
@@ -268,7 +281,39 @@ impl Diff<'_> {
             Target::Cut(cut) => rollback.row_in(&cut.view, key).await?.map(|(row, _)| row),
         };
         let now = rollback.row_in(&plan.now, key).await?;
-        self.add(key, old, now).await
+        self.add(key, old, now).await?;
+        self.add_ttls().boxed().await.map(drop)
+    }
+
+    /// Completes the pending changes, at least one. When half of the remaining time is over, it drops all changes from
+    /// the next pending one on, and returns its key.
+    async fn add_ttls(&mut self) -> Result<Option<Bytes>, ServiceError> {
+        let (rollback, pending) = (self.rollback, std::mem::take(&mut self.pending));
+        let (until, mut removed) = (rollback.half_time(), 0);
+        for (round, portion) in pending.chunks(ROLLBACK_HISTORY_READS_MAX).enumerate() {
+            if round > 0
+                && rollback.service.env().clock.now() >= until
+                && let Some(next) = portion.first()
+            {
+                self.changes.truncate(next.position - removed);
+                return Ok(Some(next.key.clone()));
+            }
+            let keys: Vec<Bytes> = portion.iter().map(|it| it.key.clone()).collect();
+            let ttls = self.expiries.ttls(&rollback, self.plan, &keys).await?;
+            for (asked, ttl) in portion.iter().zip(ttls) {
+                let position = asked.position - removed;
+                let change = self.changes.get_mut(position).expect("a pending change was added");
+                if let (Some(ttl), WriteOp::Put { expiry, .. }) = (ttl, &mut change.op) {
+                    *expiry = ttl;
+                } else if asked.is_equal {
+                    self.changes.remove(position);
+                    removed += 1;
+                } else if !self.plan.options.keep_expired {
+                    change.status = RollbackStatus::Expired;
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Adds the change of a key, if it needs one.
@@ -312,7 +357,11 @@ impl Diff<'_> {
             None => Some(KeyExpiry::None),
             Some(id) if !id.is_own() => self.expiries.lease(&self.rollback, id).boxed().await?,
             Some(_) if held.is_some_and(|id| id.is_own()) => Some(KeyExpiry::Keep),
-            Some(_) => self.expiries.ttl(&self.rollback, self.plan, key).boxed().await?,
+            Some(_) => {
+                let (key, position) = (Bytes::copy_from_slice(key), self.changes.len());
+                self.pending.push(PendingTtl { key, position, is_equal });
+                Some(KeyExpiry::None)
+            }
         };
         let status = match expiry {
             None | Some(KeyExpiry::Keep) if is_equal => return Ok(None),

@@ -3,19 +3,20 @@
 //! Promises: a key gets the rest of the last TTL that it had, so a rollback undoes no refresh. Relies on the
 //! [`TtlMark`] of the entry that has removed this TTL, and on wall clocks for the time since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 
 use tetrarch_model::ttl_mark::{CHANGE_TTL_MARK, TtlMark, ttl_lease_of};
 use tetrarch_model::{CHANGE_EXPIRE, GroupId, KeyExpiry, LeaseId, Slot, data_key};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
 
-use super::Rollback;
 use super::cursor::Plan;
 use super::limits::{ROLLBACK_READ_BYTES, ROLLBACK_VERSIONS_PAGE};
+use super::{Rollback, check_deadline};
 use crate::causal_cut::lineage::origin;
 use crate::locks::lease_access::LeaseUse;
 use crate::replica_read::{
@@ -27,8 +28,8 @@ use crate::{ErrorCode, KeyRange, ServiceError, VersionAt, ceil_ms, internal};
 #[derive(Default)]
 pub(super) struct Expiries {
     is_usable: BTreeMap<LeaseId, bool>,
-    /// The mark that was read last in each group: neighbouring keys are usually deleted together.
-    marks: BTreeMap<GroupId, (u64, TtlMark)>,
+    /// The marks that were read last in each group: neighbouring keys are usually deleted together.
+    marks: BTreeMap<(GroupId, u64), TtlMark>,
 }
 
 /// The change that has taken a TTL from a key before it expired.
@@ -59,33 +60,49 @@ impl Expiries {
         Ok(is_usable.then_some(KeyExpiry::Lease(id)))
     }
 
-    /// Returns the rest of the TTL of a key that has none now; `None` if it has run out, or is not recorded.
-    pub(super) async fn ttl(
+    /// Returns the rest of the TTL of each of some keys that have none now; `None` if it has run out, or is not
+    /// recorded. Reads all of them concurrently.
+    pub(super) async fn ttls(
         &mut self,
         rollback: &Rollback<'_>,
         plan: &Plan,
-        key: &Bytes,
-    ) -> Result<Option<KeyExpiry>, ServiceError> {
-        let Some(Removal { group, index, lease }) = rollback.ttl_removal(plan, key).await? else {
-            return Ok(None);
+        keys: &[Bytes],
+    ) -> Result<Vec<Option<KeyExpiry>>, ServiceError> {
+        let reads: Vec<_> =
+            keys.iter().map(|key| rollback.ttl_removal(plan, key).boxed()).collect();
+        let removals = try_join_all(reads).await?;
+        let mut entries: BTreeSet<_> =
+            removals.iter().flatten().map(|it| (it.group, it.index)).collect();
+        self.marks
+            .retain(|known, _| entries.contains(known) || entries.iter().all(|it| it.0 != known.0));
+        entries.retain(|entry| !self.marks.contains_key(entry));
+        let reads: Vec<_> =
+            entries.iter().map(|it| rollback.ttl_mark(it.0, it.1).boxed()).collect();
+        let marks = try_join_all(reads).await?;
+        self.marks.extend(entries.into_iter().zip(marks));
+        let now_ms = rollback.service.env().clock.wall_ms();
+        let rest = |removal: Option<Removal>| {
+            let Removal { group, index, lease } = removal?;
+            let (_, deadline_ms) =
+                self.marks.get(&(group, index))?.0.iter().find(|it| it.0 == lease)?;
+            let left_ms = deadline_ms.saturating_sub(now_ms);
+            let ttl_ms = left_ms.clamp(ceil_ms(LEASE_TTL_MIN), ceil_ms(LEASE_TTL_MAX));
+            (left_ms > 0).then_some(KeyExpiry::Ttl(ttl_ms))
         };
-        if self.marks.get(&group).is_none_or(|(known, _)| *known != index) {
-            // Marks have the empty key.
-            let marks = rollback.entry(group, index, &KeyRange::of_key(b"")).await?;
-            let mark = marks.into_iter().find(|mark| mark.change_kind == CHANGE_TTL_MARK);
-            let Some(bytes) = mark.and_then(|mark| mark.before) else { return Ok(None) };
-            let mark = TtlMark::decode(&bytes).map_err(|it| internal(group, &it.to_string()))?;
-            self.marks.insert(group, (index, mark));
-        }
-        let mut deadlines = self.marks.get(&group).into_iter().flat_map(|(_, mark)| &mark.0);
-        let deadline_ms = deadlines.find(|(id, _)| *id == lease).map_or(0, |(_, ms)| *ms);
-        let left_ms = deadline_ms.saturating_sub(rollback.service.env().clock.wall_ms());
-        let ttl_ms = left_ms.clamp(ceil_ms(LEASE_TTL_MIN), ceil_ms(LEASE_TTL_MAX));
-        Ok((left_ms > 0).then_some(KeyExpiry::Ttl(ttl_ms)))
+        Ok(removals.into_iter().map(rest).collect())
     }
 }
 
 impl Rollback<'_> {
+    /// Returns the mark of an entry, or an empty one.
+    async fn ttl_mark(&self, group: GroupId, index: u64) -> Result<TtlMark, ServiceError> {
+        // Marks have the empty key.
+        let marks = self.entry(group, index, &KeyRange::of_key(b"")).await?;
+        let mark = marks.into_iter().find(|mark| mark.change_kind == CHANGE_TTL_MARK);
+        let Some(bytes) = mark.and_then(|mark| mark.before) else { return Ok(TtlMark(Vec::new())) };
+        TtlMark::decode(&bytes).map_err(|error| internal(group, &error.to_string()))
+    }
+
     async fn check_lease(&self, id: LeaseId) -> Result<(), ServiceError> {
         self.service.lease_get(id, self.context.clone()).boxed().await?;
         self.service.check_lease_use(id, LeaseUse::Attach, self.context).boxed().await?;
@@ -95,13 +112,15 @@ impl Rollback<'_> {
     /// Returns the newest change before the plan that has replaced a row with a TTL, unless it is an expiry.
     async fn ttl_removal(&self, plan: &Plan, key: &Bytes) -> Result<Option<Removal>, ServiceError> {
         let mut owner = Some(self.owner(&plan.now, key)?);
+        // Usually it is the newest change, and older ones are in other files.
+        let mut limit = 1;
         while let Some((group, end)) = owner {
             let mut next = Some(end.saturating_add(1));
             while let Some(below) = next {
                 let query = KeyChangesQuery {
                     key: data_key(self.namespace.id, key),
                     below,
-                    limit: ROLLBACK_VERSIONS_PAGE,
+                    limit,
                     bytes_max: ROLLBACK_READ_BYTES,
                     until_ms: None,
                 };
@@ -110,6 +129,7 @@ impl Rollback<'_> {
                     return Ok((kind != CHANGE_EXPIRE).then_some(Removal { group, index, lease }));
                 }
                 next = page.next;
+                limit = ROLLBACK_VERSIONS_PAGE.min(limit + page.versions.len());
             }
             owner = self.parent(group, self.namespace.tags.slot(key));
         }
@@ -130,7 +150,7 @@ impl Rollback<'_> {
         };
         let reader = &self.service.query_context.reader;
         loop {
-            self.check_deadline()?;
+            check_deadline(self.service, self.context)?;
             let asked =
                 ReplicaQuery::KeyChanges { query: query.clone(), at_least, complete_from_ms };
             match reader.query(group, asked, self.context.deadline).await {

@@ -19,7 +19,7 @@ pub(super) const ROLLBACK_SCAN_BYTES: usize = 6 * MIB;
 /// The bytes that are taken at a time from a scan, or from the versions of a key.
 pub(super) const ROLLBACK_READ_BYTES: usize = 256 * 1024;
 
-/// The versions of a key that are read at a time to find its TTL.
+/// The most versions of a key that are read at a time to find its TTL.
 pub(super) const ROLLBACK_VERSIONS_PAGE: usize = 256;
 
 /// The most bytes of the keys of transactions that were committed and not finished in the earlier state.
@@ -36,3 +36,6 @@ pub(super) const ROLLBACK_MEMORY_BYTES: usize = 2 * ROLLBACK_SCAN_BYTES
 
 /// The keys with a failed condition that are read at a time, in the memory of the finished scans.
 pub(super) const ROLLBACK_READS_PARALLEL_MAX: usize = 12;
+
+/// The concurrent reads of the history, in the memory of the finished scans.
+pub(super) const ROLLBACK_HISTORY_READS_MAX: usize = 8;

@@ -8,7 +8,7 @@ use tetrarch_model::{KeyExpiry, Row};
 use super::*;
 use crate::limits::TXN_OPS_MAX;
 use crate::testing::World;
-use crate::{ErrorCode, Outcome, ReadMode};
+use crate::{ErrorCode, KeyStep, Outcome, ReadMode, Step, TxnRequest};
 
 const NAME: &str = "default";
 
@@ -73,6 +73,18 @@ impl Node {
             values.push(self.row(key).await.map(|row| row.value).unwrap_or_default());
         }
         values
+    }
+
+    /// Writes and deletes the keys from `p/0` on, and returns a time between both.
+    async fn lose(&self, keys: usize, expiry: KeyExpiry) -> u64 {
+        for number in 0..keys {
+            self.put_with(&format!("p/{number}"), "old", expiry).await;
+        }
+        let at_ms = self.moment();
+        for number in 0..keys {
+            self.write(&format!("p/{number}"), WriteOp::Delete).await;
+        }
+        at_ms
     }
 
     async fn plan(&self, start: &RollbackStart) -> RollbackStep {
@@ -215,4 +227,110 @@ async fn quota_refuses_a_rollback() {
         (error.error_code(), error.outcome()),
         (ErrorCode::QuotaExceeded, Outcome::NotApplied)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_that_came_and_went_since_the_plan_is_a_conflict() {
+    for (keys, other) in [(2, ""), (TXN_OPS_MAX + 1, "old")] {
+        let node = Node::new();
+        let mut step = node.plan(&to(node.lose(keys, KeyExpiry::None).await)).await;
+        node.lose(1, KeyExpiry::None).await;
+        assert_eq!(node.apply(&mut step).await.is_err(), keys == 2);
+        assert_eq!(count(&step, RollbackStatus::Conflict), 1);
+        assert_eq!(node.values(&["p/0", "p/1"]).await, ["", other]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_step_does_not_undo_a_deletion() {
+    let node = Node::new();
+    let start = node.run(&to(node.lose(1, KeyExpiry::None).await)).await.start;
+    node.write("p/0", WriteOp::Delete).await;
+    let error = node.apply(&mut node.plan(&RollbackStart::Cursor(start)).await).await.unwrap_err();
+    assert_eq!((error.error_code(), node.row("p/0").await), (ErrorCode::PreconditionFailed, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletion_just_before_the_write_is_reported() {
+    // The other client comes one round trip later each time, until the search before the write misses it.
+    for delay_ms in (5..1_000).step_by(10) {
+        let node = Node::new();
+        let follower =
+            Node { service: node.world.service(2, true), world: Arc::clone(&node.world) };
+        let mut step = node.plan(&to(node.lose(1, KeyExpiry::None).await)).await;
+        node.world.set_round_trip(Duration::from_millis(10));
+        let other = async {
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            node.lose(1, KeyExpiry::None).await;
+        };
+        if tokio::join!(Box::pin(follower.apply(&mut step)), Box::pin(other)).0.is_ok() {
+            assert_eq!(count(&step, RollbackStatus::Overwritten), 1);
+            return;
+        }
+        assert_eq!(node.row("p/0").await, None);
+    }
+    unreachable!("no rollback has written");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ttls_of_many_keys_come_back() {
+    let node = Node::new();
+    node.put_with("p/", "old", KeyExpiry::Ttl(600_000)).await;
+    let at_ms = node.lose(20, KeyExpiry::Ttl(600_000)).await;
+    // Without a TTL index this put records no deadline, so the key needs no change.
+    node.put("p/", "old").await;
+    let step = node.run(&to(at_ms)).await;
+    assert_eq!(count(&step, RollbackStatus::Done), step.changes.len());
+    for number in 0..20 {
+        assert!(node.row(&format!("p/{number}")).await.unwrap().lease.is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn earlier_state_includes_a_late_finish() {
+    let (node, keys) = (Node::new(), ["p/0", "p/1", "p/2", "p/3", "p/4", "p/5"]);
+    let put = WriteOp::Put { value: "old".into(), content_type: None, expiry: KeyExpiry::None };
+    let then = keys.map(|key| KeyStep { key: key.into(), step: Step::Write(put.clone().into()) });
+    let txn = TxnRequest { then: then.into(), ..TxnRequest::default() };
+    node.service.txn(NAME, txn, node.context()).await.unwrap();
+    for key in keys {
+        node.write(key, WriteOp::Delete).await;
+    }
+    let (namespace, ..) = node.service.history_of(NAME, &node.context()).await.unwrap();
+    // All groups share one index, and the first change is that of the decision.
+    let changes = namespace.groups.iter().flat_map(|group| node.world.changes(*group));
+    let decided = changes.map(|(index, ..)| index).min().unwrap();
+    let from = namespace.groups.iter().map(|group| (*group, decided)).collect();
+    let cut = node.service.causal_cut(&namespace, from, &node.context()).await.unwrap();
+    assert!(!cut.late.is_empty());
+    let mut plan = node.plan(&to(node.moment())).await.plan;
+    let cursor::Target::Cut(target) = &mut plan.target else { unreachable!("it is of a prefix") };
+    (target.view, target.late) = (cut.at, cut.late);
+    node.run(&RollbackStart::Cursor(Cursor::start(plan).encode())).await;
+    assert_eq!(node.values(&keys).await, ["old"; 6]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_clock_refuses_a_rollback_unless_it_is_ignored() {
+    let node = Node::new();
+    let at_ms = node.lose(1, KeyExpiry::None).await;
+    node.put("p/0", "slow").await;
+    node.world.backdate(3_600_000);
+    let refused = node.service.plan_rollback(NAME, &prefix(), &to(at_ms), &node.context()).await;
+    assert_eq!(refused.unwrap_err().error_code(), ErrorCode::Refused);
+    let options = RollbackOptions { keep_expired: false, ignore_clocks: true };
+    node.run(&RollbackStart::At(VersionAt::Time(at_ms), options)).await;
+    assert_eq!(node.values(&["p/0"]).await, ["old"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn earliest_time_of_a_refusal_is_accepted() {
+    let node = Node::new();
+    for keys in [prefix(), RollbackKeys::Key("p/0".into())] {
+        let refused = node.service.plan_rollback(NAME, &keys, &to(1), &node.context()).await;
+        let kind = refused.unwrap_err().kind;
+        let ErrorKind::BeforeHistory { earliest_ms } = kind else { unreachable!("{kind:?}") };
+        node.moment();
+        node.service.plan_rollback(NAME, &keys, &to(earliest_ms), &node.context()).await.unwrap();
+    }
 }

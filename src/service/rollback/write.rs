@@ -2,14 +2,18 @@
 //!
 //! Promises: each write has the condition that its key is as in the plan. A key that has its earlier state counts as
 //! done, so a step may be repeated after an unknown outcome. The deadline is [strict](crate::strict_deadline).
+//! A key that was created and deleted since the plan is not written; if that happens during the write, it is reported.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use tetrarch_model::{KeyExpiry, Row, WriteOp};
 
 use super::cursor::{Plan, gone};
+use super::deletions::Deletions;
 use super::limits::ROLLBACK_READS_PARALLEL_MAX;
 use super::{RollbackChange, RollbackStatus, RollbackStep};
 use crate::scan::delete::error_to_report;
@@ -68,8 +72,7 @@ impl Service {
         step: &mut RollbackStep,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        let writes: Vec<KeyStep> = step.planned().map(|change| change.step()).collect();
-        if writes.is_empty() {
+        if step.first_with(RollbackStatus::Planned).is_none() {
             return Ok(());
         }
         let context = self.coordinator.with_strict_deadline(context)?;
@@ -80,14 +83,25 @@ impl Service {
             return Err(gone("the namespace was replaced"));
         }
         let is_atomic = step.is_atomic == Some(true);
+        let mut deletions = Deletions::new(self, name, step, &context);
+        deletions.search().await?;
+        for change in step.planned().filter(|change| deletions.found.contains(&change.key)) {
+            change.status = RollbackStatus::Conflict;
+        }
+        let writes: Vec<KeyStep> = step.planned().map(|change| change.step()).collect();
+        let is_refused = writes.is_empty() || (is_atomic && !deletions.found.is_empty());
         // The longest value with its key is too long for a transaction.
         let mut result = match is_atomic && writes.len() > 1 {
+            _ if is_refused => Ok(()),
             true => self.roll_back_at_once(name, step, writes, &context).boxed().await,
             false => self.roll_back_each(name, step, writes, &context).boxed().await,
         };
         let has_written = step.first_with(RollbackStatus::Done).is_some();
         if result.is_ok() {
-            result = self.read_unwritten(name, step, &context).boxed().await;
+            result = deletions.search().await;
+        }
+        if result.is_ok() {
+            result = self.read_doubtful(name, step, &deletions.found, &context).boxed().await;
         }
         result.map_err(|error| if has_written { partly_written(error) } else { error })?;
         if is_atomic {
@@ -167,21 +181,32 @@ impl Service {
         error_to_report(errors).map_or(Ok(()), Err)
     }
 
-    /// Finds out which of the changes that are still planned an earlier try has made, and which have a conflict.
-    async fn read_unwritten(
+    /// Sets the status of the changes that are still planned, which an earlier try may have made, and of the keys that
+    /// were deleted since the plan.
+    async fn read_doubtful(
         &self,
         name: &str,
         step: &mut RollbackStep,
+        deleted: &BTreeSet<Bytes>,
         context: &Context,
     ) -> Result<(), ServiceError> {
         let mut reads = Vec::new();
-        for change in step.planned() {
+        for change in &mut step.changes {
+            let was_deleted = deleted.contains(&change.key);
+            if !was_deleted && !change.is_planned() {
+                continue;
+            }
             reads.push(async move {
                 let read = self
                     .get(name, change.key.clone(), ReadMode::Linearizable, context.clone())
                     .boxed();
                 let read = read.await?;
-                change.status = change.status_at(read.row.as_ref());
+                change.status = match change.status_at(read.row.as_ref()) {
+                    status if !was_deleted => status,
+                    RollbackStatus::Done => RollbackStatus::Overwritten,
+                    _ if change.is_planned() => RollbackStatus::Conflict,
+                    _ => change.status,
+                };
                 Ok::<_, ServiceError>((read.group, read.index))
             });
         }
@@ -196,7 +221,9 @@ impl Service {
 fn check_all_done(step: &RollbackStep) -> Result<(), ServiceError> {
     let unwritten = step.first_with(RollbackStatus::Planned);
     // If there is no conflict, another client has given some keys their earlier state.
-    let changed = unwritten.map(|first| step.first_with(RollbackStatus::Done).unwrap_or(first));
+    let restored =
+        step.first_with(RollbackStatus::Overwritten).or(step.first_with(RollbackStatus::Done));
+    let changed = unwritten.map(|first| restored.unwrap_or(first));
     let Some(change) = step.first_with(RollbackStatus::Conflict).or(changed) else { return Ok(()) };
     let reason = format!(
         "the key {:?} has changed since the rollback was planned: check it, and start the rollback again",

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::{ConfirmedCommit, ReadError};
-use tetrarch_model::GroupId;
+use tetrarch_model::{GroupId, Row};
 use tetrarch_storage::state::{
     Change, Changes, HistoryTrimmed, KeyChanges, KeyChangesQuery, Page, PageRows, TimeIndex,
 };
@@ -36,6 +36,15 @@ impl World {
         let state = self.state.lock();
         let of_group = state.history.iter().filter(|(id, it)| *id == group && !it.is_mark());
         of_group.map(|(_, change)| (change.index, change.seq, change.key.clone())).collect()
+    }
+
+    /// Dates the newest change, a put, earlier in the history, as a slow clock would.
+    pub fn backdate(&self, ms: u64) {
+        let mut state = self.state.lock();
+        let bytes = state.history.last_mut().unwrap().1.after.as_mut().unwrap();
+        let mut row = Row::decode(bytes).unwrap();
+        row.modified_ms -= ms;
+        *bytes = row.encode();
     }
 
     /// Returns the newest index of all groups.
