@@ -173,6 +173,18 @@ fn files_after<'a>(
     })
 }
 
+/// Returns whether a file may have changes of a window. Its keys show that, unless the window can have marks.
+fn may_have_changes(table: &Arc<Table>, window: &Window) -> Result<bool, StorageError> {
+    let (from, to) = (&window.from, window.to.as_deref().unwrap_or_default());
+    let is_of_keys = from.len() > HISTORY_PARTITION_BYTES
+        && from.get(..HISTORY_PARTITION_BYTES) == to.get(..HISTORY_PARTITION_BYTES);
+    if !is_of_keys {
+        return Ok(true);
+    }
+    let first = TableCursor::new(Arc::clone(table), window.clone()).next()?;
+    Ok(first.is_some_and(|(key, _)| window.contains(&key)))
+}
+
 /// Adds to an overlay what the history files have for it.
 pub(super) fn add_to_overlay(
     checkpoint: &Checkpoint,
@@ -224,6 +236,9 @@ impl StoredChanges {
         let mut files = Vec::new();
         for file in found.take_while(|file| file.index == last) {
             let table = file.table()?;
+            if !may_have_changes(&table, window)? {
+                continue;
+            }
             let blocks =
                 table.history_block_of(&change_key((after + 1, 0)))..table.history_blocks().end;
             let mut changes = FileChanges { table, blocks, changes: Vec::new() };
