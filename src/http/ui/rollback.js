@@ -7,24 +7,23 @@
 const ROLLBACK_KEYS_SHOWN_MAX = 200;
 /** The timeout of a step: a plan may read a long history. */
 const ROLLBACK_TIMEOUT_MS = 60_000;
-/** How much later than the earliest time of the history the offered one is: the earliest advances with the clock. */
-const EARLIEST_MARGIN_MS = 5000;
 
 /**
- * @typedef {{ key?: string, key64?: string, action: "create" | "update" | "delete", status: "planned" | "done" | "conflict" | "expired" }} RollbackChange
+ * @typedef {{ key?: string, key64?: string, action: "create" | "update" | "delete", status: "planned" | "done" | "conflict" | "expired" | "overwritten" }} RollbackChange
  * @typedef {{ at: string, undoes_from?: string, undo_at: string, atomic?: boolean, start: string, next?: string, changes: RollbackChange[] }} RollbackStep
  */
 
 /** The changes of a dry run, or of the writes. */
 class RollbackStats {
-  counts = { create: 0, update: 0, delete: 0, planned: 0, done: 0, conflict: 0, expired: 0 };
-  /** @type {RollbackChange[]} The first keys that are not written. */
+  counts = { create: 0, update: 0, delete: 0, planned: 0, done: 0, conflict: 0, expired: 0, overwritten: 0 };
+  /** @type {RollbackChange[]} The first keys that are not written, or are overwritten. */
   listed = [];
 
   /** @param {RollbackChange[]} changes */
   add(changes) {
     for (const one of changes) {
       this.counts[one.status] += 1;
+      if (one.status === "overwritten") this.counts.done += 1;
       if (one.status === "planned") this.counts[one.action] += 1;
       if (one.status !== "done" && this.listed.length < ROLLBACK_KEYS_SHOWN_MAX) this.listed.push(one);
     }
@@ -182,10 +181,7 @@ function rollbackForm(/** @type {Rollback} */ job) {
 
 function rollbackFailure(/** @type {Rollback} */ job) {
   const { message, earliest } = job.failure;
-  const useEarliest = () => {
-    const ms = Date.parse(earliest);
-    job.preview({ at: new Date(Math.max(ms, Math.min(ms + EARLIEST_MARGIN_MS, nodeTime()))).toISOString() });
-  };
+  const useEarliest = () => job.preview({ at: earliest });
   return el("p.message.bad", { key: "failure", role: "alert" }, withCode(sentence(message)), " ",
     earliest && job.phase === "form" && el("button.plain", { onclick: useEarliest }, "Preview from the start of the history"));
 }
@@ -207,7 +203,7 @@ function rollbackPreview(/** @type {Rollback} */ job) {
 /** Lists the keys of the preview, or those that the writes have left out. */
 function rollbackKeys(/** @type {Rollback} */ job) {
   const { listed, counts } = job.phase === "planned" ? job.planned : job.written;
-  const rest = counts.planned + counts.conflict + counts.expired - listed.length;
+  const rest = counts.planned + counts.conflict + counts.expired + counts.overwritten - listed.length;
   const item = (/** @type {RollbackChange} */ one) => el("li", {}, el("span.small.faint", {}, one.status === "planned" ? one.action : one.status),
     el("a.mono.wrapped", { href: address("keys", job.ns, { q: job.prefix, k: idOf(one) }) }, keyText(idOf(one))));
   return [listed.length > 0 && el("ul.changes.value", { key: "changes" }, listed.map(item)), rest > 0 && el("p.small.faint", {}, `And ${plural(rest, "more key")}.`)];
@@ -223,11 +219,12 @@ function rollbackResult(/** @type {Rollback} */ job) {
   };
   return el("div.stack", { key: "result" },
     phase === "writing" && el("progress", { max: total, value: counts.done + counts.conflict, "aria-label": "Progress" }),
-    el(phase === "interrupted" || counts.conflict + counts.expired > 0 ? "p.message.warning" : "p.message", { role: "status" },
+    el(phase === "interrupted" || counts.conflict + counts.expired + counts.overwritten > 0 ? "p.message.warning" : "p.message", { role: "status" },
       `Rolled back ${number(counts.done)} of ${plural(total, "key")}.`,
       phase === "writing" && " Keep this tab open.",
       phase === "interrupted" && (isUnsure ? " It is not known whether the last step took effect." : hasWritten ? " The rollback is incomplete." : " Nothing was changed."),
       counts.conflict > 0 && ` Left out ${plural(counts.conflict, "key")} that changed after the preview.`,
+      counts.overwritten > 0 && ` Restored ${plural(counts.overwritten, "key")} that another client had just deleted.`,
       counts.expired > 0 && ` Left out ${plural(counts.expired, "expired key")}.`),
     rollbackKeys(job),
     facts("dl.facts", [["Back to", el("code", {}, plan.at)], ["To undo, roll back to", hasWritten && el("code", {}, plan.undo_at)]]),
