@@ -30,7 +30,7 @@ use self::limits::{ROLLBACK_KEY_MEMORY_BYTES, ROLLBACK_MEMORY_BYTES};
 use crate::memory::Reservation;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::resharding::across_resharding;
-use crate::{Context, EntityTag, ErrorKind, KeyRange, Service, ServiceError, Session, VersionAt};
+use crate::{Context, EntityTag, KeyRange, Service, ServiceError, Session, VersionAt};
 
 pub use self::limits::{ROLLBACK_CLOCK_MARGIN, ROLLBACK_CURSOR_BYTES_MAX};
 
@@ -212,13 +212,4 @@ impl Service {
         let memory = self.reserve_for_scan(bytes, context).await?;
         rollback.step(cursor, memory).boxed().await
     }
-}
-
-/// Fails after the deadline, which reads of a local replica do not notice.
-fn check_deadline(service: &Service, context: &Context) -> Result<(), ServiceError> {
-    if service.env().clock.now() < context.deadline {
-        return Ok(());
-    }
-    let reason = "the history was not read in time: retry with a longer timeout".to_owned();
-    Err(ErrorKind::Unavailable { reason }.into())
 }

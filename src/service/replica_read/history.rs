@@ -25,10 +25,6 @@ pub(super) async fn when_applied(
     read: impl FnOnce() -> Served + Send + 'static,
 ) -> Served {
     let timeout = REPLICA_READ_LAG_WAIT_MAX.min(deadline.since(env.clock.now()));
-    // This ends a walk through a long history at the local replica.
-    if timeout.is_zero() {
-        return Err(ReplicaRejection::Failed("the history was not read in time".to_owned()));
-    }
     wait_applied(groups, group, at_least, timeout).await?;
     let response = env.tasks.blocking(read).await;
     // A replica that was removed meanwhile shows an empty history.

@@ -10,9 +10,9 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use tetrarch_model::{GroupId, NamespaceId, Slot, split_data_key};
 use tetrarch_placement::Catalog;
 
+use super::RollbackStep;
 use super::cursor::gone;
 use super::limits::{ROLLBACK_HISTORY_READS_MAX, ROLLBACK_READ_BYTES};
-use super::{RollbackStep, check_deadline};
 use crate::cursor::Vector;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{ChangesQuery, read_changes, scan_error};
@@ -99,7 +99,6 @@ impl<'a> Deletions<'a> {
             return Ok(keys);
         };
         while after < end {
-            check_deadline(self.service, self.context)?;
             let query = ChangesQuery {
                 after,
                 from: KeyRange::of_key(first).row_bounds(self.namespace).0,

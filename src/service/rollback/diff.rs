@@ -19,7 +19,7 @@ use super::limits::{
     ROLLBACK_HISTORY_READS_MAX, ROLLBACK_LATE_BYTES_MAX, ROLLBACK_READ_BYTES, ROLLBACK_SCAN_BYTES,
     ROLLBACK_STEP_BYTES,
 };
-use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep, check_deadline};
+use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep};
 use crate::causal_cut::lineage::SlotOwners;
 use crate::cursor::Vector;
 use crate::limits::{BATCH_PORTION, TXN_BYTES_MAX};
@@ -189,7 +189,6 @@ impl Rollback<'_> {
         index: u64,
         range: &KeyRange,
     ) -> Result<Vec<Change>, ServiceError> {
-        check_deadline(self.service, self.context)?;
         let ((from, to), after) = (range.row_bounds(self.namespace.id), index.saturating_sub(1));
         let query = ChangesQuery { after, from, to, bytes_max: 1, at_least: index, wait_ms: 0 };
         let reader = self.service.query_context.reader.as_ref();

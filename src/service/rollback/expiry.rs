@@ -14,9 +14,9 @@ use tetrarch_model::{CHANGE_EXPIRE, GroupId, KeyExpiry, LeaseId, Slot, data_key}
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
 
+use super::Rollback;
 use super::cursor::Plan;
 use super::limits::{ROLLBACK_READ_BYTES, ROLLBACK_VERSIONS_PAGE};
-use super::{Rollback, check_deadline};
 use crate::causal_cut::lineage::origin;
 use crate::locks::lease_access::LeaseUse;
 use crate::replica_read::{
@@ -150,7 +150,6 @@ impl Rollback<'_> {
         };
         let reader = &self.service.query_context.reader;
         loop {
-            check_deadline(self.service, self.context)?;
             let asked =
                 ReplicaQuery::KeyChanges { query: query.clone(), at_least, complete_from_ms };
             match reader.query(group, asked, self.context.deadline).await {

@@ -8,7 +8,7 @@ use tetrarch_model::{KeyExpiry, Row};
 use super::*;
 use crate::limits::TXN_OPS_MAX;
 use crate::testing::World;
-use crate::{ErrorCode, KeyStep, Outcome, ReadMode, Step, TxnRequest};
+use crate::{ErrorCode, ErrorKind, KeyStep, Outcome, ReadMode, Step, TxnRequest};
 
 const NAME: &str = "default";
 
