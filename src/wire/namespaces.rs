@@ -3,7 +3,7 @@
 //! Why it exists: the bodies for creating, reading and changing a namespace share their fields. A
 //! change may leave out any of them.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_with::skip_serializing_none;
 
 use super::ops::present;
@@ -110,7 +110,7 @@ pub enum Topology {
 }
 
 impl Topology {
-    /// One copy of a write crosses to each other site; `"zones"` in JSON.
+    /// One copy of a write crosses to each other site; `"zones"` in a request.
     ///
     /// It is a constant, so that applications which match all variants still compile. Match it before `Hub`.
     pub const ZONES: Self = Self::Hub(u64::MAX);
@@ -129,7 +129,7 @@ enum TopologyJson {
     Hub(u64),
     /// Exactly these links.
     Links(Vec<SiteLink>),
-    /// One copy of a write crosses to each other site, which is the first part of a zone.
+    /// One copy of a write crosses to each other site, which is the first part of a zone. Only in requests.
     Zones,
 }
 
@@ -172,6 +172,36 @@ impl utoipa::ToSchema for Topology {
     fn schemas(schemas: &mut Vec<(String, utoipa::openapi::RefOr<utoipa::openapi::Schema>)>) {
         <TopologyJson as utoipa::ToSchema>::schemas(schemas);
     }
+}
+
+/// The topology in a response or a backup. Clients up to release 0.3.0 cannot read `"zones"` there.
+#[skip_serializing_none]
+#[derive(Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+struct TopologyFields {
+    /// Eventual namespaces: how the nodes are linked.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    topology: Option<Topology>,
+    /// `true` in the topology `zones`, which `topology` shows as `"mesh"`; otherwise left out.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    by_zones: Option<bool>,
+}
+
+fn write_topology<'a, S: Serializer>(
+    topology: impl Into<Option<&'a Topology>>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    let topology: Option<&Topology> = topology.into();
+    let by_zones = topology == Some(&Topology::ZONES);
+    let topology = if by_zones { Some(Topology::Mesh) } else { topology.cloned() };
+    TopologyFields { topology, by_zones: by_zones.then_some(true) }.serialize(serializer)
+}
+
+fn read_topology<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Topology>, D::Error> {
+    let TopologyFields { topology, by_zones } = TopologyFields::deserialize(deserializer)?;
+    Ok(if by_zones == Some(true) { Some(Topology::ZONES) } else { topology })
 }
 
 /// One direction of a link.
@@ -227,8 +257,8 @@ pub struct NamespaceView {
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub data_type: Option<String>,
     /// Eventual namespaces: how the nodes are linked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    #[serde(flatten, serialize_with = "write_topology", deserialize_with = "read_topology")]
+    #[cfg_attr(feature = "openapi", schema(value_type = TopologyFields, inline))]
     pub topology: Option<Topology>,
     /// `spread`, `ordered`, `etcd` or `kubernetes`.
     pub layout: String,

@@ -94,6 +94,27 @@ mod tests {
     }
 
     #[test]
+    fn responses_have_only_topologies_that_released_clients_read() {
+        use serde_json::json;
+        let link = json!({"from": 1, "to": 2, "mode": {"interval": "5m"}, "hours": [22, 6]});
+        let links = json!({"links": [link]});
+        for (sent, shown, by_zones) in [
+            (json!(null), None, None),
+            (json!("mesh"), Some(json!("mesh")), None),
+            (json!("zones"), Some(json!("mesh")), Some(json!(true))),
+            (links.clone(), Some(links), None),
+        ] {
+            let topology = serde_json::from_value(sent).unwrap();
+            let view = wire::NamespaceView { topology, ..wire::NamespaceView::default() };
+            let document = wire::NamespaceDocument::new(view, Some(1));
+            let body = json!(document);
+            assert_eq!(body.get("topology"), shown.as_ref());
+            assert_eq!(body.get("by_zones"), by_zones.as_ref());
+            assert_eq!(serde_json::from_value::<wire::NamespaceDocument>(body).unwrap(), document);
+        }
+    }
+
+    #[test]
     fn a_type_has_one_name() {
         for name in ["lww", "mv", "counter", "set", "map"] {
             assert_eq!(type_of(name).unwrap().name(), name);

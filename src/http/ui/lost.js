@@ -98,7 +98,7 @@ function lost() {
     rows.status(),
     rows.readAt !== null && facts("dl.facts", [
       ["Lost", number(totals?.lost)], ["Pending", number(totals?.pending)], ["Nodes", agreement()], ["Read at", moment(rows.readAt)],
-      ["Topology", topologyText(losses.space.items[0]?.topology)],
+      ["Topology", topologyText(losses.space.items[0] ?? {})],
     ]),
     rows.isEmpty && el("p", {}, `Node ${state.doc.answered_by} knows of no lost write.`),
     el("ul.history", { key: "rows" }, rows.items.map(loss)),
@@ -106,10 +106,10 @@ function lost() {
 }
 
 /** Says which nodes replicate from which. */
-function topologyText(topology) {
+function topologyText({ topology, by_zones: byZones }) {
   if (topology?.hub) return `through node ${topology.hub}`;
   if (topology?.links) return plural(topology.links.length, "link");
-  if (topology !== "zones") return topology;
+  if (!byZones) return topology;
   // A site is the first part of a zone.
   const zoneOf = ({ id }) => state.doc.placement?.nodes.find((node) => node.id === id)?.zone?.split("/")[0] ?? "";
   const nodes = state.doc.placement ? members(state.doc) : [];

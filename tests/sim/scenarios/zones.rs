@@ -14,7 +14,8 @@ fn site_receives_writes_after_its_first_node_crashes() {
         let settings =
             json!({"name": "notes", "mode": "eventual", "type": "lww", "topology": "zones"});
         let created = cluster.decide_at(2, &Call::post("/v1/namespaces", &settings)).await;
-        assert_eq!(created.json()["topology"], "zones");
+        assert_eq!(created.json()["topology"], "mesh");
+        assert_eq!(created.json()["by_zones"], true);
         let put = Call::put("/v1/ns/notes/keys/before?ack=3", "v");
         assert!(cluster.decide_at(2, &put).await.status < 300);
         let outage = cluster.fail(1, Failure::Crash);
