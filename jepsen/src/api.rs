@@ -174,6 +174,7 @@ pub struct Api {
     nodes: NodeUrls,
     timeout: Duration,
     run: String,
+    topology: &'static str,
     variations: Option<Variations>,
     /// The number of responses over HTTP/2.
     http2_responses: AtomicU64,
@@ -199,6 +200,7 @@ impl Api {
             nodes,
             timeout,
             run: "run".into(),
+            topology: "mesh",
             variations: None,
             http2_responses: AtomicU64::new(0),
         })
@@ -231,6 +233,17 @@ impl Api {
         Self { run: run.into(), ..self }
     }
 
+    /// Sets the topology of the eventual namespaces that workloads create.
+    #[must_use]
+    pub(crate) fn with_topology(self, topology: &'static str) -> Self {
+        Self { topology, ..self }
+    }
+
+    /// Returns the topology for new eventual namespaces.
+    pub(crate) const fn topology(&self) -> &'static str {
+        self.topology
+    }
+
     /// Creates another client for the same nodes and run, with the same credentials, over HTTP/1.1 and
     /// without variations.
     ///
@@ -239,7 +252,7 @@ impl Api {
     /// When the HTTP client cannot be created.
     pub fn same(&self) -> Result<Self, ApiError> {
         let same = Self::new(self.nodes.clone(), self.timeout)?.named(self.run.clone());
-        Ok(same.with_credentials(self.http.credentials()))
+        Ok(same.with_topology(self.topology).with_credentials(self.http.credentials()))
     }
 
     /// Adds variations: some writes are repeated, and some keys are used through batches.

@@ -287,7 +287,7 @@ async fn prepare(
     known: &mut Vec<Verdict>,
 ) -> Result<Prepared, RunError> {
     let api = Api::new(cluster.urls(), options.request_timeout)?;
-    let api = api.with_credentials(cluster.credentials());
+    let api = api.with_credentials(cluster.credentials()).with_topology(options.target.topology());
     let api = Arc::new(api.named(run_name(options, run_dir)));
     let probes = RecoveryProbes::find(&api).await?;
     let voters = Voters::find(&api).await.unwrap_or_default();

@@ -40,6 +40,12 @@ pub enum Target {
 }
 
 impl Target {
+    /// Returns the topology of eventual namespaces: `zones` if the run gives zones to the nodes.
+    pub(super) fn topology(&self) -> &'static str {
+        let Self::Start { flags, .. } = self else { return "mesh" };
+        if flags.iter().any(|flag| flag.starts_with("--zone=")) { "zones" } else { "mesh" }
+    }
+
     /// Returns whether the nodes treat each other as distant.
     pub(super) fn is_distant(&self) -> bool {
         matches!(self, Self::Start { link_delay, .. } if link_delay.saturating_mul(2) >= DISTANT)

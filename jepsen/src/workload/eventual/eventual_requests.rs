@@ -28,30 +28,10 @@ const FINAL_WITHIN: Duration = Duration::from_secs(25);
 const AT_A_TIME: usize = 16;
 /// The number of conflicts of a page.
 const PAGE: usize = 500;
-/// How often the harness asks for the zones of the nodes, which only a leader reports.
-const ZONE_TRIES: usize = 50;
-
-/// Returns `zones` if nodes have zones and no upgrade is under way, and otherwise `mesh`.
-async fn topology(api: &Api) -> &'static str {
-    for node in api.nodes().into_iter().cycle().take(ZONE_TRIES) {
-        let reply = api.send(node, Request::new(Method::GET, "/v1/cluster")).await;
-        let status = reply.json();
-        if reply.status == 200 && status.get("upgrade") != Some(&Json::Null) {
-            break;
-        }
-        if let Some(nodes) = status.pointer("/placement/nodes").and_then(Json::as_array) {
-            let mut zones = nodes.iter().filter_map(|node| node.get("zone")?.as_str());
-            return if zones.all(str::is_empty) { "mesh" } else { "zones" };
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-    "mesh"
-}
 
 /// Creates a namespace and waits until every node serves it.
 pub(crate) async fn make(api: &Api, name: &str, data_type: &str) -> Result<(), ApiError> {
-    let topology = topology(api).await;
-    let settings = json!({ "mode": "eventual", "type": data_type, "topology": topology });
+    let settings = json!({ "mode": "eventual", "type": data_type, "topology": api.topology() });
     requests::namespace(api, name, settings).await?;
     for node in api.nodes() {
         let path = format!("/v1/ns/{name}/keys?limit=1");
