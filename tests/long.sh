@@ -238,6 +238,8 @@ cluster_steps() {
   wants harness && once "matrix" matrix matrix "${plans[@]}" --http2 --nodes 4 --jobs "$jobs"
   # Other faults in the same run would excuse an eventual node that does not answer during a partition.
   wants harness && once "availability during partitions" matrix partitions -w converge,loss -n partition --jobs 2
+  wants harness && once "topology by zones" matrix zones -w converge,crdt,loss,resurrection --nodes 4 \
+    --serve-flag=--zone=north,south -n partition,kill,pause --jobs "$jobs"
   wants sites && site_steps
   wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
     --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m
