@@ -156,7 +156,7 @@ impl Rollback<'_> {
                 Ok(ReplicaResponse::KeyChanges(found)) => return Ok(found),
                 Ok(other) => return Err(scan_error(unexpected_response(group, &other))),
                 Err(ReplicaReadError::Gone { floor, .. }) if floor != DROPPED_FLOOR => {
-                    complete_from_ms = floor
+                    complete_from_ms = floor;
                 }
                 Err(error) => return Err(scan_error(error)),
             }

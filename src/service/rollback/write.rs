@@ -232,7 +232,8 @@ fn check_all_done(step: &RollbackStep) -> Result<(), ServiceError> {
     Err(ErrorKind::Rejected { code: ErrorCode::PreconditionFailed, reason }.into())
 }
 
-fn partly_written(error: ServiceError) -> ServiceError {
+fn partly_written(mut error: ServiceError) -> ServiceError {
     let reason = format!("some keys are rolled back, then the request failed: {error}; retry it");
-    ServiceError { kind: ErrorKind::OutcomeUnknown { reason }, ..error }
+    error.kind = ErrorKind::OutcomeUnknown { reason };
+    error
 }

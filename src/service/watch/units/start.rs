@@ -12,7 +12,6 @@ use super::sequencer::Sequencer;
 use super::{Units, Windows};
 use crate::causal_cut::lineage::{raised, spans};
 use crate::cursor::{OpenUnit, UnitCursor, Vector, WatchCursor};
-use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{PageQuery, ReplicaQuery, read_page, scan_error};
 use crate::scan::Scan;
 use crate::watch::limits::UNIT_START_ATTEMPTS;
