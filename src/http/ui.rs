@@ -40,6 +40,7 @@ const SCRIPT: &str = concat!(
     include_str!("ui/diff.js"),
     include_str!("ui/history.js"),
     include_str!("ui/rollback.js"),
+    include_str!("ui/changes.js"),
     include_str!("ui/leases.js"),
     include_str!("ui/lost.js"),
     include_str!("ui/main.js"),

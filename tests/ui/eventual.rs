@@ -37,6 +37,11 @@ async fn user_finds_siblings_and_sets_a_ttl() {
         assert_eq!(facts.contains("Expires"), expires, "{facts}");
     }
 
+    browser.click(role("link", "Watch changes")).await;
+    browser.wait_text(css("[data-key=feed]"), "Watching.").await;
+    send(&cluster, Method::PUT, &format!("{url}/v1/ns/carts/keys/third"), "jam").await;
+    browser.wait_text(css(".feed"), "third jam").await;
+
     browser.click(css("[name=siblings]")).await;
     browser.wait_none(role("link", "single")).await;
     browser.click(role("link", "double")).await;

@@ -1,14 +1,15 @@
-//! A user compares and restores versions of a key, and rolls a prefix back.
+//! A user compares and restores versions of a key, rolls a prefix back, and watches it.
 
 use bytes::Bytes;
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::browser::{Browser, Screen, css, role};
 use super::lists::send;
 use crate::support::cluster::{Cluster, Shape};
 
 const MESSAGE: &str = "[data-key=message]";
+const FEED: &str = "[data-key=feed]";
 const RESULT: &str = "[data-key=result]";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,6 +20,7 @@ async fn user_restores_versions_and_rolls_a_prefix_back() {
     restore_value_older_than_history(&browser, &cluster).await;
     restore_deleted_binary_value(&browser, &cluster).await;
     roll_prefix_back(&browser, &cluster).await;
+    watch_transactions(&browser, &cluster).await;
     assert_eq!(browser.console_errors().await, [""; 0]);
 }
 
@@ -87,4 +89,29 @@ async fn roll_prefix_back(browser: &Browser, cluster: &Cluster) {
         browser.wait_text(css(RESULT), "Rolled back 2 of 2 keys.").await;
         assert_eq!(send(cluster, Method::GET, first, "").await.text(), stored);
     }
+}
+
+async fn watch_transactions(browser: &Browser, cluster: &Cluster) {
+    browser.click(role("link", "Watch changes")).await;
+    browser.wait_text(css(FEED), "No changes yet.").await;
+    let txn = format!("{}/v1/ns/default/txn", cluster.url(1));
+    for round in 1..=6 {
+        let value = format!("<b>round {round}</b>");
+        let put = |key| json!({ "put": format!("app/{key}"), "value": value });
+        let mut puts: Vec<Value> = (0..21).map(put).collect();
+        puts.push(json!({ "put": "outside", "value": value }));
+        send(cluster, Method::POST, &txn, &json!({ "then": puts }).to_string()).await;
+        let newest = browser.wait_text(css(".unit:first-child"), &value).await;
+        assert!(newest.contains("21 changes together"), "{newest}");
+        assert_eq!(newest.matches(&value).count(), 20, "{newest}");
+    }
+    assert_eq!(browser.count(css(".unit")).await, 5, "the oldest is dropped");
+    browser.screenshot("changes").await;
+    browser.click(role("link", "Stop watching")).await;
+    browser.wait_none(css(FEED)).await;
+
+    let script = "return performance.getEntriesByType('resource').map((one) => one.name)";
+    let requests = browser.run(script).await.to_string();
+    assert!(requests.contains("/default/keys?"), "{requests}");
+    assert!(!requests.contains("snapshot="), "a snapshot can pause writes: {requests}");
 }

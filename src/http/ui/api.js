@@ -45,7 +45,11 @@ async function inTime(step, signal, silenceMs = SILENCE_MS) {
   }
 }
 
-/** Sends a request; every response that is not a success is a `Refused`. */
+/**
+ * Sends a request; every response that is not a success is a `Refused`.
+ * @param {string} path
+ * @param {{ method?: string, headers?: Record<string, string>, body?: BodyInit, signal?: AbortSignal, silenceMs?: number }} [options]
+ */
 async function ask(path, { method = "GET", headers = {}, body, signal, silenceMs } = {}) {
   const token = sessionStorage.getItem(TOKEN);
   const sent = token ? { ...headers, authorization: `Bearer ${token}` } : headers;
@@ -142,9 +146,13 @@ function coalesced(reload, signal) {
   };
 }
 
-/** Yields the JSON lines of a response as they arrive. */
+/** Sends a request, and yields the JSON lines of its response. */
 async function* lines(path, signal) {
-  const response = await ask(path, { headers: { accept: LINES }, signal });
+  yield* jsonLines(await ask(path, { headers: { accept: LINES }, signal }), signal);
+}
+
+/** Yields the JSON lines of a response as they arrive. */
+async function* jsonLines(response, signal) {
   let rest = "";
   for await (const part of parts(response, signal)) {
     const texts = (rest + part).split("\n");
@@ -155,6 +163,9 @@ async function* lines(path, signal) {
     }
   }
 }
+
+/** Returns whether an event of a watch is the change of a key. */
+const isKeyChange = (event) => ["put", "delete", "expire"].includes(event.type);
 
 const spacePath = (/** @type {string} */ ns) => `/v1/ns/${encodeURIComponent(ns)}`;
 const keyPath = (ns, id) => `${spacePath(ns)}/key?key64=${id}`;

@@ -158,7 +158,7 @@ async function followKey(signal) {
         if (signal.aborted) return;
         if (watched !== past?.watched || event.type === "end") break;
         if (watched) since = event.cursor;
-        const isChange = ["put", "delete", "expire"].includes(event.type);
+        const isChange = isKeyChange(event);
         if (isChange && watched) past.addWatched(event);
         // The key may also have changed before the watch began.
         if (isChange || entry.watch !== "live") reload();

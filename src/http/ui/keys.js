@@ -21,7 +21,7 @@ function enterKeys() {
   const { ns: named, query } = place();
   const ns = named || firstOf(state.doc.namespaces.map(({ name }) => name));
   if (!ns) return leaveKeys();
-  const { mode, layout } = summaryOf(ns) ?? {};
+  const { mode } = summaryOf(ns) ?? {};
   const wanted = {
     ns, search: query.get("q") ?? ownPrefix(ns), isPart: query.has("part"),
     isStale: query.has("stale") && mode !== "eventual", hasSiblings: query.has("siblings") && mode === "eventual",
@@ -29,11 +29,11 @@ function enterKeys() {
   if (Object.entries(wanted).some(([name, value]) => list[name] !== value)) {
     list.rows?.stop();
     Object.assign(list, wanted, { age: null, message: null, isMv: list.isMv && list.ns === ns });
-    const needsSnapshot = mode === "linearizable" && layout === "spread" && !list.isPart && !list.isStale;
-    list.rows = new Listing(list.isPart ? findPart : findBeginning, { follows: !list.isPart && !list.hasSiblings, needsSnapshot });
+    list.rows = new Listing(list.isPart ? findPart : findBeginning, { follows: !list.isPart && !list.hasSiblings });
     if (mode === "eventual") learnListType(ns);
   }
   if (isRollbackShown()) openRollback();
+  enterChanges();
   openKey(ns, query.get("k"), query.has("new") && !list.isStale);
 }
 
@@ -47,6 +47,7 @@ async function learnListType(ns) {
 function leaveKeys() {
   list.rows?.stop();
   closeKey();
+  leaveChanges();
   Object.assign(list, { ns: "", rows: null });
 }
 
@@ -63,8 +64,8 @@ const ownPrefix = (ns, right = "read") =>
   may(right, ns) ? "" : (access.rules.find((rule) => fits(rule.namespace, ns) && rule.rights.includes(right))?.prefix ?? "");
 
 /** @type {ReadPage<object>} */
-async function findBeginning(cursor, signal, isSnapshot) {
-  const query = { fields: "key", limit: PAGE, prefix: list.search, read: list.isStale && "stale", snapshot: isSnapshot && "1", cursor };
+async function findBeginning(cursor, signal) {
+  const query = { fields: "key", limit: PAGE, prefix: list.search, read: list.isStale && "stale", cursor };
   Object.assign(query, list.hasSiblings ? { siblings: "1" } : { delimiter: "/" });
   const response = await ask(withQuery(`${spacePath(list.ns)}/keys`, query), { signal });
   if (!cursor) list.age = ageOf(response);
@@ -102,9 +103,9 @@ async function findPart(_cursor, signal) {
 function keys() {
   if (!list.rows) return withoutNamespace("Keys", "There is no namespace that you may read.");
   const hasRollback = rollback && isRollbackShown();
-  return [list.isStale && staleNotice(), el(`div.browser${entry.ns || hasRollback ? ".has-key" : ""}`, { key: "browser" },
+  return [list.isStale && staleNotice(), el(`div.browser${entry.ns || hasRollback || changeFeed ? ".has-key" : ""}`, { key: "browser" },
     el("section.sheet.list", { "aria-label": "Keys" }, searchForm(state.doc.namespaces), found()),
-    hasRollback ? rollbackPanel() : keyPanel())];
+    hasRollback ? rollbackPanel() : changeFeed ? changesPanel() : keyPanel())];
 }
 
 /** Tells that the keys are read from a copy, and how old that can be. */
@@ -184,12 +185,12 @@ function found() {
   return [
     el("div.row.small", { key: "links", style: "justify-content:space-between" },
       !list.isPart && list.search.endsWith("/") && list.search !== ownPrefix(list.ns) && el("a", { href: listAddress({ q: list.search.slice(0, slash + 1) }) }, "One folder up"),
+      canWatchList() && el("a", { href: listAddress({ watch: "1" }) }, "Watch changes"),
       canRollBack() && el("a", { href: listAddress({ rollback: "1" }) }, "Roll back…"),
       isSearchMissing() && el("a", { href: listAddress({ k: key64(list.search) }) }, "History of this exact key")),
     list.message && el("p.message", { role: "alert" }, list.message),
     isSearching ? el("p.small", { role: "status" }, `${plural(list.scanned, "key")} searched `, el("button.plain", { onclick: stop }, "Stop")) : rows.status(),
     staleOffer(rows.failure, rows.isLoading),
-    rows.snapshotFailure && el("p.small.faint", {}, withCode(`This list may show part of a transaction: ${rows.snapshotFailure.message}.`)),
     rows.isEmpty && el("p.faint", {}, list.hasSiblings ? "No keys with siblings found." : list.search ? "No keys found." : list.isStale ? "This replica has no keys." : "There are no keys yet."),
     el(rows.failure ? "div.found.old" : "div.found", { key: "found" }, (list.isPart ? list.matches : rows.items).map(row)),
     rows.moreButton(),

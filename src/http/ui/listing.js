@@ -1,7 +1,7 @@
 // A list that is read from the node in pages, and read again so that it follows changes.
 //
 // It is read again and not watched: a watch sends every value below a folder, and takes one of the browser's six
-// connections to the node.
+// connections to the node. It takes no snapshots, which can pause the writes of a namespace.
 // @ts-check
 
 /** The items of a page. */
@@ -12,14 +12,12 @@ const POLL_MS = 2000;
 const POLL_MAX_MS = 30_000;
 /** How many times longer than a read the pause after it is: a long list must not keep a node busy. */
 const POLL_PAUSE_FACTOR = 10;
-/** After so many snapshots in a row, each further one doubles the pause. */
-const SNAPSHOTS_BEFORE_BACKOFF = 3;
 /** The most requests for the items of one page: a node may answer with few items, or with none. */
 const REQUESTS_A_PAGE_MAX = 32;
 
 /**
  * @template Item
- * @typedef {(cursor: string | null, signal: AbortSignal, isSnapshot: boolean) => Promise<{ items: Item[], next?: string | null }>} ReadPage
+ * @typedef {(cursor: string | null, signal: AbortSignal) => Promise<{ items: Item[], next?: string | null }>} ReadPage
  */
 
 /** @template Item */
@@ -34,12 +32,8 @@ class Listing {
   failure = null;
   /** Whether the user waits for items. */
   isLoading = true;
-  /** @type {Refused | null} Why the items are not from a snapshot, although they should be. */
-  snapshotFailure = null;
   /** Whether a refresh has not ended yet. */
   #isOutdated = false;
-  /** How many reads in a row have taken a snapshot. */
-  #snapshots = 0;
   #pages = 1;
   #work = new AbortController();
 
@@ -48,11 +42,9 @@ class Listing {
    * @param {ReadPage<Item>} readPage
    * @param {object} options
    * @param {boolean} options.follows whether it is read again after it has been read once
-   * @param {boolean} [options.needsSnapshot] whether a plain read can return part of a transaction
    * @param {number} [options.pageSize]
    */
-  constructor(readPage, { follows, needsSnapshot = false, pageSize = PAGE }) {
-    this.needsSnapshot = needsSnapshot;
+  constructor(readPage, { follows, pageSize = PAGE }) {
     this.pageSize = pageSize;
     this.readPage = readPage;
     this.follows = follows;
@@ -75,7 +67,7 @@ class Listing {
   more() {
     this.#pages += 1;
     this.isLoading = true;
-    if (this.needsSnapshot || this.#isOutdated) this.refresh();
+    if (this.#isOutdated) this.refresh();
     else this.#run(this.items, this.next);
     draw();
   }
@@ -92,39 +84,16 @@ class Listing {
   async #run(known, cursor) {
     this.#work.abort();
     const { signal } = (this.#work = new AbortController());
-    this.#snapshots = 0;
     for (; !signal.aborted; [known, cursor] = [[], null]) {
       const began = Date.now();
-      const read = await this.#readConsistent(known, cursor, signal).catch((failure) => ({ failure }));
+      const read = await this.#read(known, cursor, signal).catch((failure) => ({ failure }));
       if (signal.aborted) return;
       Object.assign(this, read, { isLoading: false });
       this.#isOutdated &&= this.failure !== null;
       draw();
       // A cursor ends with the history of its namespace (410); the first page needs none.
       if (this.failure ? isFinal(this.failure) && this.failure.status !== 410 : !this.follows) return;
-      const shortest = POLL_MS * 2 ** Math.max(0, this.#snapshots - SNAPSHOTS_BEFORE_BACKOFF);
-      await pause(this.failure ? POLL_MS : Math.min(Math.max(shortest, (Date.now() - began) * POLL_PAUSE_FACTOR), POLL_MAX_MS));
-    }
-  }
-
-  /**
-   * Reads items without part of a transaction. A snapshot can pause writes, so it is taken only if they have changed.
-   * @param {Item[]} known
-   * @param {string | null} cursor
-   * @param {AbortSignal} signal
-   */
-  async #readConsistent(known, cursor, signal) {
-    const plain = await this.#read(known, cursor, signal);
-    if (!this.needsSnapshot) return plain;
-    const isSame = this.readAt !== null && JSON.stringify(plain.items) === JSON.stringify(this.items);
-    const isRefused = this.snapshotFailure && isFinal(this.snapshotFailure);
-    const isNeedless = isRefused || (isSame && !this.snapshotFailure);
-    this.#snapshots = isNeedless ? 0 : this.#snapshots + 1;
-    if (isNeedless) return plain;
-    try {
-      return { ...(await this.#read([], null, signal, true)), snapshotFailure: /** @type {Refused | null} */ (null) };
-    } catch (snapshotFailure) {
-      return { ...plain, snapshotFailure };
+      await pause(this.failure ? POLL_MS : Math.min(Math.max(POLL_MS, (Date.now() - began) * POLL_PAUSE_FACTOR), POLL_MAX_MS));
     }
   }
 
@@ -133,12 +102,12 @@ class Listing {
    * @param {string | null} cursor
    * @param {AbortSignal} signal
    */
-  async #read(known, cursor, signal, isSnapshot = false) {
+  async #read(known, cursor, signal) {
     const items = [...known];
     let next = cursor;
     let left = REQUESTS_A_PAGE_MAX * (cursor ? 1 : this.#pages);
     do {
-      const page = await this.readPage(next, signal, isSnapshot);
+      const page = await this.readPage(next, signal);
       items.push(...page.items);
       next = page.next ?? null;
       left -= 1;
