@@ -173,7 +173,7 @@ function rollbackForm(/** @type {Rollback} */ job) {
     el("label.small", { key: name }, el("input", { type: "checkbox", name, checked: job.options[name], onchange: take }), ` ${text}`);
   return el("form.stack", { key: `form${job.ns}/${job.prefix}`, onsubmit: submit },
     el("label.field", {}, "Time", el("input.mono", { name: "at", required: true, autocomplete: "off", value: job.options.at, oninput: take })),
-    el("p.small.faint", {}, withCode("An age such as `10m`, or a time such as `2026-12-24T06:15:00Z`. The preview changes nothing.")),
+    el("p.small.faint", {}, withCode("An age such as `10m`, or a time such as `2026-12-24T06:15:00Z`. The preview changes nothing, but can pause writes briefly.")),
     option("keep_expired", "Restore keys whose TTL or lease has expired, as permanent keys"),
     (job.options.ignore_clocks || job.failure?.message.includes("ignore_clocks")) && option("ignore_clocks", "Continue although clocks disagree"),
     el("div.row", { key: "buttons" }, el(job.phase === "planned" ? "button" : "button.first", { type: "submit" }, "Preview")));
