@@ -343,8 +343,7 @@ impl Driver {
     /// Drops the parents whose history has expired or is lost with their nodes, and those that a node cannot keep.
     async fn drop_old_parents(&self, catalog: &Catalog) {
         let facts = self.groups.placement_view().facts();
-        let is_unwanted =
-            |past: &Lineage| past.parents.keys().any(|it| facts.unwanted_parents.contains(it));
+        let is_unwanted = |past: &Lineage| retired::is_unwanted(catalog, &facts, past);
         let is_over = |past: &&Lineage| {
             let is_lost = |parent: &GroupId| catalog.is_parent_lost(*parent, &facts);
             retired::age(&self.groups, past) >= catalog.longest_history()

@@ -18,8 +18,8 @@ use crate::raft::rebuild;
 use crate::raft::state_machine::StoredRows;
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{GroupId, NamespaceId, NodeId, View, rows};
-use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
-use tetrarch_placement::{Catalog, Feature, Lineage};
+use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, SHORT_HISTORY_MS_MAX};
+use tetrarch_placement::{Catalog, ClusterFacts, Feature, Lineage};
 use tetrarch_runtime::Moment;
 use tetrarch_storage::budget::DiskPressure;
 
@@ -67,6 +67,25 @@ pub(crate) fn unwanted_parent(groups: &Groups) -> Option<GroupId> {
         let is_due = groups.env().clock.now().since(since) >= DROP_SCARCE_FOR;
         own.next().filter(|_| is_due && bytes >= DROP_BYTES_MIN)
     })
+}
+
+/// Returns whether a node cannot keep a parent of an operation, and all nodes should therefore drop it. A long history
+/// is not given up for the disks of a minority.
+pub(super) fn is_unwanted(catalog: &Catalog, facts: &ClusterFacts, past: &Lineage) -> bool {
+    let may_stay = || {
+        catalog.longest_history() > Duration::from_millis(SHORT_HISTORY_MS_MAX)
+            && !catalog.groups.values().any(|entry| quorum_needs_room(&entry.replicas, facts))
+    };
+    past.parents.iter().any(|(id, (entry, _))| {
+        facts.unwanted_parents.contains(id) && (entry.replicas.len() == 1 || !may_stay())
+    })
+}
+
+/// Returns whether a group has a scarce disk, and no quorum without such disks.
+fn quorum_needs_room(replicas: &[NodeId], facts: &ClusterFacts) -> bool {
+    let is_scarce = |node: &NodeId| facts.scarce_disks.contains(node);
+    let healthy = replicas.iter().filter(|node| !is_scarce(node) && !facts.is_gone(**node)).count();
+    healthy * 2 <= replicas.len() && replicas.iter().any(is_scarce)
 }
 
 /// Purges the parents that this node leads, for ever.
@@ -128,4 +147,23 @@ async fn purge(
         tracing::info!(group = %parent, %namespace, "removed the rows of a retired group that no history needs");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quorum_needs_room_only_if_it_depends_on_a_scarce_disk() {
+        let needs = |scarce: &[u64], gone: &[u64]| {
+            let scarce_disks = scarce.iter().copied().map(NodeId).collect();
+            let mut facts = ClusterFacts { scarce_disks, ..ClusterFacts::default() };
+            for node in gone {
+                facts.nodes.entry(NodeId(*node)).or_default().silent_ms = u64::MAX;
+            }
+            quorum_needs_room(&[1, 2, 3].map(NodeId), &facts)
+        };
+        assert!(needs(&[1, 2], &[]) && needs(&[1], &[2]));
+        assert!(!needs(&[1], &[]) && !needs(&[4], &[1, 2]));
+    }
 }

@@ -180,6 +180,20 @@ fn retired_parent_makes_room_on_a_full_disk() {
 }
 
 #[test]
+fn long_history_outlasts_one_full_disk() {
+    run_with(small(3), async |cluster| {
+        fill(cluster, "7d").await;
+        split(cluster).await;
+        wait_for_overview(cluster, |all| retired_bytes(all) > BYTES).await;
+        leave_free(cluster, 0);
+        sleep(Duration::from_secs(30)).await;
+        cluster.world.disk(1).set_capacity(None);
+        let all = cluster.expect(200, &Call::get("/v1/cluster/overview")).await.json();
+        assert_eq!(all["resharding"]["retired"], json!([PARENT.0]));
+    });
+}
+
+#[test]
 fn single_node_starts_with_a_damaged_retired_parent() {
     run_with(small(1), async |cluster| {
         fill(cluster, "1h").await;
