@@ -419,6 +419,9 @@ fn check(access: &Access, need: Need, uri: &Uri) -> Result<(), HttpError> {
         }
         Need::Range(right) => {
             let range = watched(&query)?;
+            if let Some(key) = query.either(&KEY, &KEY64)? {
+                check_key(access, right, &namespace_text(path)?, &key)?;
+            }
             check_range(access, right, &namespace_text(path)?, &range)
         }
         Need::Namespace(right) => check_namespace(access, right, &namespace_of(path)?),

@@ -15,7 +15,7 @@ use tetrarch_service::{
 };
 use tetrarch_wire::{self as wire, KV_CONFIRM};
 
-use super::access::check_range;
+use super::access::{check_key, check_range};
 use super::keys::envelope::{json, text_or_64};
 use super::parse::time::{past_time, rfc3339};
 use super::parse::{Query, namespace_path, text_header};
@@ -58,7 +58,11 @@ pub(super) async fn rollback(
         audit.detail("dry_run", "true");
     } else {
         for right in [Right::Write, Right::Delete] {
-            check_range(&request_ctx.access, right, &namespace, &keys.range())?;
+            let access = &request_ctx.access;
+            match &keys {
+                RollbackKeys::Key(key) => check_key(access, right, &namespace, key)?,
+                RollbackKeys::Prefix(_) => check_range(access, right, &namespace, &keys.range())?,
+            }
         }
         let is_all = matches!(&keys, RollbackKeys::Prefix(prefix) if prefix.is_empty());
         if is_all && text_header(&parts.headers, KV_CONFIRM)? != Some("prefix") {

@@ -26,4 +26,8 @@ async fn rollback_checks_permissions_and_its_request() {
         let found = if answer.status == 200 { String::new() } else { answer.problem().code };
         assert_eq!(found, code, "{user}: {query} {body}");
     }
+    for user in ["reader", "other"] {
+        let answer = ask(&api, user, ("POST", "/v1/ns/default/rollback?key=a"), write).await;
+        assert!(answer.problem().detail.contains(r#"for key "a""#), "{user}");
+    }
 }
