@@ -248,7 +248,12 @@ pub(super) fn open_within<T: DeserializeOwned>(
     let wrong = |why| CursorError { why };
     let (found, content) = sealed_text::open(text, text_bytes_max).map_err(wrong)?;
     if found != version {
-        return Err(wrong("it is from another kind or release"));
+        return Err(wrong(match (found, version) {
+            (EVENTUAL_WATCH, WATCH | WATCH_IN_UNITS) | (WATCH | WATCH_IN_UNITS, EVENTUAL_WATCH) => {
+                "it is from before a mode switch, or from another namespace: start a new watch"
+            }
+            _ => "it is from another kind or release",
+        }));
     }
     let (cursor, rest) = postcard::take_from_bytes(&content)
         .map_err(|_error| wrong("its content cannot be read"))?;
@@ -304,6 +309,16 @@ mod tests {
             bytes.extend(body);
             let text = sealed_text::seal(bytes);
             drop(WatchCursor::decode(&text, SCOPE).map(|cursor| cursor.at.vector()));
+        }
+    }
+
+    #[test]
+    fn watch_cursor_of_the_other_mode_names_the_switch() {
+        for linearizable in [WATCH, WATCH_IN_UNITS] {
+            for (from, to) in [(linearizable, EVENTUAL_WATCH), (EVENTUAL_WATCH, linearizable)] {
+                let why = open::<u8>(to, &seal(from, &0_u8)).unwrap_err().why;
+                assert!(why.contains("mode switch"), "{why}");
+            }
         }
     }
 

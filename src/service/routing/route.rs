@@ -98,7 +98,7 @@ impl RoutingTable {
 pub(crate) fn eventual(name: &str) -> ErrorKind {
     let reason = format!(
         "namespace {name:?} is eventual, and its nodes do not coordinate requests: transactions, \
-         locks, leases and linearizable reads need a linearizable one"
+         locks, leases, history, rollbacks and linearizable reads need a linearizable one"
     );
     ErrorKind::ModeUnsupported { reason }
 }
