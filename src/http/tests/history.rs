@@ -33,6 +33,7 @@ async fn versions_of_a_recreated_key_are_listed_and_read() {
     assert_eq!(old.header("etag"), first.header("etag"));
     assert!(get(versions[1].id).await.problem().detail.contains("is a deletion"));
     assert!(get(0).await.problem().detail.contains("no version 0"));
+    assert!(get(999_999).await.problem().detail.contains("no version 999999"));
     assert_eq!(api.request("GET", &format!("{KEY}?at=0s"), "").await.body, "two");
     assert_eq!(api.request("GET", &format!("{KEY}?at=4m"), "").await.status, 404);
 
@@ -40,6 +41,9 @@ async fn versions_of_a_recreated_key_are_listed_and_read() {
     let initial = page(&api, "").await.versions.pop().unwrap();
     assert_eq!((initial.initial, &initial.row), (true, &versions[2].row));
     assert_eq!(get(initial.id).await.body, "one");
+    // A replica that does not respond may have a longer history.
+    assert_eq!(api.request("GET", &format!("{KEY}?at=4m"), "").await.status, 503);
+    let _others = [2, 3].map(|node| api.world.service(node, true));
     let gone = api.request("GET", &format!("{KEY}?at=4m"), "").await;
     let (problem, earliest) = (gone.problem(), initial.time.unwrap());
     assert!(problem.code == "history_trimmed" && problem.detail.contains(&earliest));

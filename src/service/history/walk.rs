@@ -103,6 +103,13 @@ impl KeyLog {
     /// Returns the row at an index; `None` only for the index of a deletion. Any other number from before the key's
     /// creation is an error, or a rollback to a mistyped id would delete the key.
     pub(super) async fn row_of_version(&self, id: u64) -> Result<Option<Row>, ServiceError> {
+        let unknown = || {
+            let reason = format!("the key has no version {id}: its history lists the ids");
+            ServiceError::from(ErrorKind::Rejected { code: ErrorCode::KeyNotFound, reason })
+        };
+        if id > self.present.index {
+            return Err(unknown());
+        }
         // An initial version has the index before the oldest change.
         let mut walk = self.walk(id.saturating_add(1), 1);
         let mut found = walk.older().await?;
@@ -125,10 +132,7 @@ impl KeyLog {
             None if id < walk.floor || may_be_later => return Err(walk.too_old()),
             None => walk.row,
         };
-        row.map(Some).ok_or_else(|| {
-            let reason = format!("the key has no version {id}: its history lists the ids");
-            ErrorKind::Rejected { code: ErrorCode::KeyNotFound, reason }.into()
-        })
+        row.map(Some).ok_or_else(unknown)
     }
 
     /// Returns whether unrecorded writes may have followed a change of this time.

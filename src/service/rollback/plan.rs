@@ -42,12 +42,6 @@ impl Rollback<'_> {
         };
         // After the cut, so that it has all of it.
         let now = self.present().boxed().await?;
-        if let VersionAt::Id(id) = at
-            && now.values().all(|index| id > *index)
-        {
-            let reason = format!("the key has no version {id}: its history lists the ids");
-            return Err(ErrorKind::Rejected { code: ErrorCode::KeyNotFound, reason }.into());
-        }
         Ok(Plan {
             scope: self.namespace.scope(),
             recoveries: self.catalog.recoveries(),
