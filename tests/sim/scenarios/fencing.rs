@@ -97,6 +97,6 @@ fn no_write_of_a_holder_follows_its_successor() {
             counters.wait_for_increments().await;
             cluster.end(outage);
         };
-        with_clients([(); 3].map(|()| counters.work()), script).await;
+        Box::pin(with_clients([(); 3].map(|()| counters.work()), script)).await;
     });
 }
