@@ -81,7 +81,7 @@ tetrarch kv watch --initial --prefix config/
 # Run a transaction, and exit with 7 if a condition fails
 tetrarch kv txn --exit-code transfer.json
 # Run a transaction only if a lock is still held with a fencing token
-tetrarch kv txn --if-lock report --lock-token 42 transfer.json
+tetrarch kv txn --if-lock report --lock-lease 80c0a403e08a1571 --lock-token 42 transfer.json
 # Run a file of operations, and print only failures
 tetrarch kv batch --quiet operations.ndjson
 # Import the output of `kv export`

@@ -33,9 +33,12 @@ pub(super) struct TxnArgs {
     /// The idempotency key of the transaction: running the command again has no second effect.
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
-    /// Adds the condition that this lock is held with the token of --lock-token.
-    #[arg(long, value_name = "NAME", requires = "lock_token")]
+    /// Adds the condition that this lock is held with --lock-lease and --lock-token.
+    #[arg(long, value_name = "NAME", requires_all = ["lock_lease", "lock_token"])]
     if_lock: Option<String>,
+    /// The lease for --if-lock.
+    #[arg(long, value_name = "ID", requires = "if_lock")]
+    lock_lease: Option<String>,
     /// The fencing token for --if-lock.
     #[arg(long, value_name = "NUMBER", requires = "if_lock")]
     lock_token: Option<u64>,
@@ -74,8 +77,9 @@ pub(super) async fn txn(args: TxnArgs, env: &Env) -> Result<(), CommandError> {
     let client = args.namespace.connection.client(env)?;
     let idempotency = args.idempotency_key.map_or(Idempotency::Generated, Idempotency::Key);
     let mut txn = txn.idempotency(idempotency);
-    if let Some((name, token)) = args.if_lock.zip(args.lock_token) {
-        txn = txn.when_lock_held(&name, token);
+    if let (Some(name), Some(lease), Some(token)) = (args.if_lock, args.lock_lease, args.lock_token)
+    {
+        txn = txn.when_lock_held(&name, &lease, token);
     }
     let txn = if args.single_group { txn.single_group() } else { txn };
     let response = client.txn(&args.namespace.ns, &txn).await;

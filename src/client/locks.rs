@@ -257,7 +257,7 @@ impl LockGuard {
     /// namespace of the lock.
     #[must_use]
     pub fn txn(&self) -> Txn {
-        Txn::new().when_lock_held(&self.name, self.held.token)
+        Txn::new().when_lock_held(&self.name, &self.held.lease, self.held.token)
     }
 
     /// The id of the lease that holds the lock.

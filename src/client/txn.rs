@@ -76,11 +76,11 @@ impl Txn {
         self
     }
 
-    /// Adds the condition that a lock of the transaction's namespace is held with this fencing token. If it is, the
-    /// transaction takes effect before the next holder gets the lock.
+    /// Adds the condition that a lock of the transaction's namespace is held with this lease and fencing token. If it
+    /// is, the transaction takes effect before the next holder gets the lock.
     #[must_use]
-    pub fn when_lock_held(mut self, name: &str, token: u64) -> Self {
-        let condition = TxnCondition::lock_held(name, token);
+    pub fn when_lock_held(mut self, name: &str, lease: &str, token: u64) -> Self {
+        let condition = TxnCondition::lock_held(name, lease, token);
         if let Some((read, text)) = &mut self.written {
             *text = with_condition(text, &condition)
                 .expect("the text was read as a transaction")
@@ -321,8 +321,10 @@ mod tests {
     #[test]
     fn a_lock_condition_keeps_the_digits_of_a_written_transaction() {
         let op = r#"{"patch":"a","add":1.000000000000000001}"#;
-        let txn = Txn::from_json(&format!(r#"{{"then":[{op}]}}"#)).unwrap().when_lock_held("l", 7);
-        let text = format!(r#"{{"if":[{{"lock":"l","token":7}}],"then":[{op}],"else":[]}}"#);
+        let txn =
+            Txn::from_json(&format!(r#"{{"then":[{op}]}}"#)).unwrap().when_lock_held("l", "e", 7);
+        let text =
+            format!(r#"{{"if":[{{"lock":"l","lease":"e","token":7}}],"then":[{op}],"else":[]}}"#);
         assert_eq!(txn.written, Some((txn.request, bytes::Bytes::from(text))));
     }
 }

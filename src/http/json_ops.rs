@@ -160,7 +160,7 @@ pub(super) fn comparison(
     condition: wire::TxnCondition,
     written: Option<&str>,
 ) -> Result<Comparison, HttpError> {
-    if condition.lock.is_some() || condition.token.is_some() {
+    if condition.lock.is_some() || condition.lease.is_some() || condition.token.is_some() {
         return lock_comparison(condition);
     }
     let wire::TxnCondition {
@@ -215,16 +215,18 @@ pub(super) fn comparison(
 }
 
 fn lock_comparison(mut condition: wire::TxnCondition) -> Result<Comparison, HttpError> {
-    let (Some(name), Some(token)) = (condition.lock.take(), condition.token.take()) else {
-        return Err(HttpError::invalid("a condition on a lock needs both lock and token"));
+    let (Some(name), Some(lease), Some(token)) =
+        (condition.lock.take(), condition.lease.take(), condition.token.take())
+    else {
+        return Err(HttpError::invalid("a condition on a lock needs lock, lease and token"));
     };
     if condition != wire::TxnCondition::default() {
-        return Err(HttpError::invalid("a condition on a lock takes no field but lock and token"));
+        return Err(HttpError::invalid("a condition on a lock takes only lock, lease and token"));
     }
     if name.is_empty() {
         return Err(HttpError::invalid("lock: the name is empty"));
     }
-    Ok(Comparison { key: name.into(), test: KeyTest::LockHeld(token) })
+    Ok(Comparison { key: name.into(), test: KeyTest::LockHeld(lease_id(&lease)?, token) })
 }
 
 /// Returns the number of a condition with the digits that were written.

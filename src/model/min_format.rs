@@ -98,7 +98,7 @@ impl Txn {
             | RowTest::Created(..)
             | RowTest::Version(..) => 1,
             RowTest::Number(..) => 3,
-            RowTest::LockHeld(_) => 4,
+            RowTest::LockHeld(..) => 4,
         };
         let steps = self.writes().map(|op| op.op.min_format());
         self.compare.iter().map(|compare| of_test(&compare.test)).chain(steps).max().unwrap_or(1)

@@ -258,7 +258,7 @@ pub struct Compare<B = Bytes> {
 
 impl Compare {
     const fn is_of_lock(&self) -> bool {
-        matches!(self.test, RowTest::LockHeld(_))
+        matches!(self.test, RowTest::LockHeld(..))
     }
 
     /// Returns the key of the tested row.
@@ -289,8 +289,9 @@ pub enum RowTest<B = Bytes> {
     Version(Cmp, u64),
     /// The value as a decimal number; another value passes no test. Needs catalog format 3.
     Number(Cmp, Decimal),
-    /// The holder of the lock of this name has this fencing token. Needs catalog format 4.
-    LockHeld(u64),
+    /// The holder of the lock of this name has this lease and fencing token. The token alone can recur in a later
+    /// namespace of the same name. Needs catalog format 4.
+    LockHeld(LeaseId, u64),
 }
 
 /// The comparison of the stored value with the given one.

@@ -209,7 +209,7 @@ pub struct Comparison {
 impl Comparison {
     /// Returns whether it tests a lock, and not the key of that name.
     pub const fn is_of_lock(&self) -> bool {
-        matches!(self.test, KeyTest::LockHeld(_))
+        matches!(self.test, KeyTest::LockHeld(..))
     }
 }
 
@@ -231,8 +231,8 @@ pub enum KeyTest {
     Version(Cmp, u64),
     /// Its value as a decimal number; the comparison with another value fails.
     Number(Cmp, tetrarch_model::Decimal),
-    /// The lock of this name is held with this fencing token.
-    LockHeld(u64),
+    /// The lock of this name is held with this lease and fencing token.
+    LockHeld(LeaseId, u64),
 }
 
 /// A transaction: comparisons, and the steps for when all of them hold and for when one does not.

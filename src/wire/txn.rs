@@ -8,7 +8,7 @@ use serde_with::skip_serializing_none;
 use super::{Amount, ConditionOf, Op};
 
 /// One condition of a transaction: a key (`key` or `key64`) and exactly one of `exists`, `etag`,
-/// `value`, `value64`, `revision`, `version` and `created`; or only `lock` and `token`.
+/// `value`, `value64`, `revision`, `version` and `created`; or only `lock`, `lease` and `token`.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Condition))]
@@ -56,10 +56,14 @@ pub struct TxnCondition {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^(eq|ne|lt|gt|le|ge)$"))]
     pub op: Option<String>,
-    /// The name of a lock in the same namespace, which must be held with `token`.
+    /// The name of a lock in the same namespace, which must be held with `lease` and `token`.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false, min_length = 1, max_length = 4096))]
     pub lock: Option<String>,
+    /// The id of the lease that the holder of `lock` must have.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, pattern = "^[0-9a-fA-F]{16}$"))]
+    pub lease: Option<String>,
     /// The fencing token that the holder of `lock` must have.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -67,9 +71,14 @@ pub struct TxnCondition {
 }
 
 impl TxnCondition {
-    /// Creates the condition that a lock is held with this fencing token.
-    pub fn lock_held(name: &str, token: u64) -> Self {
-        Self { lock: Some(name.to_owned()), token: Some(token), ..Self::default() }
+    /// Creates the condition that a lock is held with this lease and fencing token.
+    pub fn lock_held(name: &str, lease: &str, token: u64) -> Self {
+        Self {
+            lock: Some(name.to_owned()),
+            lease: Some(lease.to_owned()),
+            token: Some(token),
+            ..Self::default()
+        }
     }
 }
 
@@ -99,6 +108,7 @@ impl From<ConditionOf<Amount>> for TxnCondition {
             created,
             op,
             lock: None,
+            lease: None,
             token: None,
         }
     }

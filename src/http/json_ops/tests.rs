@@ -77,7 +77,7 @@ fn a_condition_has_one_key_and_one_test() {
         r#"{"key":"a","revision":7,"op":"ge"}"#,
         r#"{"key":"a","version":7,"op":"ne"}"#,
         r#"{"key":"a","created":0}"#,
-        r#"{"lock":"a","token":7}"#,
+        r#"{"lock":"a","lease":"80c0a403e08a1571","token":7}"#,
     ] {
         assert!(read(json).is_ok(), "{json}");
     }
@@ -91,9 +91,12 @@ fn a_condition_has_one_key_and_one_test() {
         r#"{"key":"a","etag":"W/\"3-7\""}"#,
         r#"{"key":"a","revision":7,"version":7}"#,
         r#"{"key":"a","revision":7,"op":"like"}"#,
-        r#"{"lock":"a"}"#,
-        r#"{"lock":"","token":7}"#,
-        r#"{"lock":"a","token":7,"op":"ge"}"#,
+        r#"{"lock":"a","token":7}"#,
+        r#"{"lock":"a","lease":"80c0a403e08a1571"}"#,
+        r#"{"lock":"a","lease":"80c0","token":7}"#,
+        r#"{"key":"a","exists":true,"lease":"80c0a403e08a1571"}"#,
+        r#"{"lock":"","lease":"80c0a403e08a1571","token":7}"#,
+        r#"{"lock":"a","lease":"80c0a403e08a1571","token":7,"op":"ge"}"#,
         r#"{"key":"a","exists":true,"token":7}"#,
     ] {
         assert_eq!(read(json).unwrap_err().code.status(), 400, "{json}");

@@ -281,7 +281,8 @@ async fn body_operations_need_rights_for_their_keys() {
     for (user, lock, is_refused) in
         [("reader", "l", true), ("other", "l", true), ("other", "other/l", false)]
     {
-        let status = txn(user, json!({"if": [{"lock": lock, "token": 1}]})).await;
+        let condition = json!({"lock": lock, "lease": "80c0a403e08a1571", "token": 1});
+        let status = txn(user, json!({"if": [condition]})).await;
         assert_eq!(status == 403, is_refused, "{user}, {lock}");
     }
     for namespace in ["default2", "missing"] {

@@ -115,7 +115,7 @@ fn holds(
     compare: &Compare,
 ) -> Result<bool, ApplyError> {
     let row = match compare.test {
-        RowTest::LockHeld(_) => None,
+        RowTest::LockHeld(..) => None,
         _ => key::read(batch, &data_key(space.id, &compare.key))?.map(|(_, row)| row),
     };
     let number = |of: fn(&Row) -> u64| row.as_ref().map_or(0, of);
@@ -132,8 +132,7 @@ fn holds(
             let stored = row.and_then(|row| Decimal::parse(&row.value).ok());
             stored.is_some_and(|stored| cmp.holds(&stored.compare(*given), &Ordering::Equal))
         }
-        RowTest::LockHeld(token) => {
-            lock::holder(batch, space.id, &compare.key)?.is_some_and(|it| it.token == *token)
-        }
+        RowTest::LockHeld(lease, token) => lock::holder(batch, space.id, &compare.key)?
+            .is_some_and(|it| it.lease == *lease && it.token == *token),
     })
 }

@@ -69,7 +69,7 @@ impl IntoShared for Compare<&[u8]> {
             RowTest::Created(cmp, number) => RowTest::Created(cmp, number),
             RowTest::Version(cmp, number) => RowTest::Version(cmp, number),
             RowTest::Number(cmp, number) => RowTest::Number(cmp, number),
-            RowTest::LockHeld(token) => RowTest::LockHeld(token),
+            RowTest::LockHeld(lease, token) => RowTest::LockHeld(lease, token),
         };
         Compare { slot: self.slot, key: self.key.share(whole), test }
     }

@@ -299,7 +299,7 @@ impl<'a> Replay<'a> {
             | RowTest::Tag(_)
             | RowTest::Value(..)
             | RowTest::Number(..)
-            | RowTest::LockHeld(_) => false,
+            | RowTest::LockHeld(..) => false,
             RowTest::Revision(..) => space.ordered,
             RowTest::Created(..) | RowTest::Version(..) => true,
         };

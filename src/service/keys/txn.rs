@@ -287,7 +287,7 @@ fn test_of(test: &KeyTest, group: GroupId) -> RowTest {
         KeyTest::Created(cmp, revision) => RowTest::Created(*cmp, *revision),
         KeyTest::Version(cmp, version) => RowTest::Version(*cmp, *version),
         KeyTest::Number(cmp, number) => RowTest::Number(*cmp, *number),
-        KeyTest::LockHeld(token) => RowTest::LockHeld(*token),
+        KeyTest::LockHeld(lease, token) => RowTest::LockHeld(*lease, *token),
     }
 }
 

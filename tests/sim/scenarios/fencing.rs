@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::call::{Call, key_path};
@@ -30,12 +30,12 @@ impl Counters<'_> {
         format!("/v1/ns/default/locks/{}", self.lock)
     }
 
-    async fn acquire(&self) -> u64 {
+    async fn acquire(&self) -> Value {
         let call = Call::post(&self.lock_path(), &json!({"ttl": "1s", "wait": "1s"}))
             .wait(Duration::from_secs(1));
         loop {
             match self.cluster.send(self.cluster.any_node(), &call).await {
-                Some(held) if held.status == 200 => return held.json()["token"].as_u64().unwrap(),
+                Some(held) if held.status == 200 => return held.json(),
                 _ => sleep(RETRY).await,
             }
         }
@@ -47,11 +47,13 @@ impl Counters<'_> {
 
     /// Reads and increments the counters, and releases the lock while the transaction runs. Returns whether that has
     /// succeeded.
-    async fn increment(&self, token: u64) -> bool {
+    async fn increment(&self, held: Value) -> bool {
+        let token = held["token"].as_u64().unwrap();
         let Self { cluster, lock, keys, replaced } = self;
         let (one, other) = tokio::join!(self.read(&keys[0]), self.read(&keys[1]));
         let puts = keys.each_ref().map(|key| json!({"put": key, "value": (one + 1).to_string()}));
-        let body = json!({"if": [{"lock": lock, "token": token}], "then": puts});
+        let body =
+            json!({"if": [{"lock": lock, "lease": held["lease"], "token": token}], "then": puts});
         let txn = Call::post("/v1/ns/default/txn", &body);
         let release = async {
             sleep(Duration::from_millis(cluster.world.random_below(8))).await;

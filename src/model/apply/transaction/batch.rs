@@ -220,7 +220,7 @@ impl<'a> Chain<'a> {
             | RowTest::Value(..)
             | RowTest::Version(..)
             | RowTest::Number(..)
-            | RowTest::LockHeld(_) => false,
+            | RowTest::LockHeld(..) => false,
         };
         let step_notices = |it: &&KeyOp| match &it.precondition {
             Precondition::Any(tags) | Precondition::NoneOf(tags) => {

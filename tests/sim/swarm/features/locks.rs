@@ -37,10 +37,11 @@ impl Locks {
     async fn contend(&self, user: &User) -> Verdict<Step> {
         let (largest, sent) = (self.holds.borrow().keys().max().copied(), user.now());
         let acquire = Call::post(PATH, &json!({"ttl": duration_text(TTL), "wait": "700ms"}));
-        let token = match user.try_at(user.node(), &acquire).await {
-            Ok(response) => response.json()["token"].as_u64().unwrap(),
+        let held = match user.try_at(user.node(), &acquire).await {
+            Ok(response) => response.json(),
             Err(why) => return Ok(Step::Failed(why)),
         };
+        let (lease, token) = (held["lease"].as_str().unwrap(), held["token"].as_u64().unwrap());
         ensure!(Some(token) > largest, "the fencing token {token} follows {largest:?}");
         let (releases, from) = (user.rng().u8(0..4) > 0, user.now());
         let until = if releases { (from + WORK).min(sent + TTL) } else { sent + TTL };
@@ -52,15 +53,16 @@ impl Locks {
                 user.send(user.node(), &Call::delete(&format!("{PATH}?token={token}"))).await;
             }
         };
-        tokio::join!(release, self.append(user, token));
+        tokio::join!(release, self.append(user, lease, token));
         Ok(Step::Done)
     }
 
     /// Appends a token to the list if it holds the lock, before or after its release.
-    async fn append(&self, user: &User, token: u64) {
+    async fn append(&self, user: &User, lease: &str, token: u64) {
         sleep(WORK * user.rng().u32(5..15) / 10).await;
         let append = json!({"patch": "tokens", "append": format!("{token},")});
-        let body = json!({"if": [{"lock": "job", "token": token}], "then": [append]});
+        let body =
+            json!({"if": [{"lock": "job", "lease": lease, "token": token}], "then": [append]});
         if let Ok(response) = user.try_at(user.node(), &Call::post("/v1/ns/jobs/txn", &body)).await
         {
             self.appended

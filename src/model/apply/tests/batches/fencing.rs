@@ -1,4 +1,4 @@
-//! The condition that a lock is held with a fencing token.
+//! The condition that a lock is held with a lease and a fencing token.
 
 use super::*;
 use crate::{HolderProof, LockOp, Maintenance};
@@ -26,29 +26,34 @@ fn enqueue(group: &mut Group, id: LeaseId) -> u64 {
     group.index
 }
 
-fn fenced(token: u64) -> Txn {
-    let test = Compare { slot: slot(3), key: "l".into(), test: RowTest::LockHeld(token) };
+fn fenced(lease: LeaseId, token: u64) -> Txn {
+    let test = Compare { slot: slot(3), key: "l".into(), test: RowTest::LockHeld(lease, token) };
     Txn { compare: vec![test], then: Vec::new(), or_else: Vec::new() }
 }
 
-fn is_held(group: &mut Group, token: u64) -> bool {
-    match group.run(&request(Action::Txn(spread(), fenced(token)))) {
+fn is_held(group: &mut Group, lease: LeaseId, token: u64) -> bool {
+    match group.run(&request(Action::Txn(spread(), fenced(lease, token)))) {
         Reply::Txn(reply) => reply.succeeded,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn only_the_token_of_the_present_holder_passes() {
+fn only_the_lease_and_token_of_the_present_holder_pass() {
     let mut group = Group::new();
     group.key(&spread(), put("l", "1"));
-    let [first, second] = [1, 2].map(|number| enqueue(&mut group, LeaseId::new(slot(3), number)));
+    let [one, other] = [1, 2].map(|number| LeaseId::new(slot(3), number));
+    let [first, second] = [one, other].map(|lease| enqueue(&mut group, lease));
+    assert!(!is_held(&mut group, other, first) && !is_held(&mut group, one, second));
     for (holder, expected) in [(first, [true, false]), (second, [false, true]), (0, [false; 2])] {
-        assert_eq!([first, second].map(|token| is_held(&mut group, token)), expected);
+        assert_eq!(
+            [(one, first), (other, second)].map(|(lease, token)| is_held(&mut group, lease, token)),
+            expected
+        );
         group.run(&release(holder));
     }
-    assert!(!is_held(&mut group, 0));
-    assert_eq!(request(Action::Txn(spread(), fenced(1))).min_format(), 4);
+    assert!(!is_held(&mut group, one, 0));
+    assert_eq!(request(Action::Txn(spread(), fenced(one, 1))).min_format(), 4);
 }
 
 #[test]
@@ -63,18 +68,18 @@ fn a_lock_keeps_its_holder_while_an_intent_has_tested_it() {
         (local, Command::Maintenance(expiry)),
         (remote, Command::Maintenance(remote_expiry)),
     ] {
-        for first in [prepare(0, fenced(token)), batch([fenced(token)], None)] {
+        for first in [prepare(0, fenced(lease, token)), batch([fenced(lease, token)], None)] {
             let mut group = Group::new();
             assert_eq!(enqueue(&mut group, lease), token);
             group.run(&first);
             let intent = group.index;
             if group.run(&end) != Reply::Locked {
-                assert_eq!(group.run(&prepare(1, fenced(token))), Reply::Locked, "{end:?}");
+                assert_eq!(group.run(&prepare(1, fenced(lease, token))), Reply::Locked, "{end:?}");
             }
-            assert!(is_held(&mut group, token), "{end:?}");
+            assert!(is_held(&mut group, lease, token), "{end:?}");
             group.run(&finish(0, intent, true));
             group.run(&end);
-            assert!(!is_held(&mut group, token), "{end:?}");
+            assert!(!is_held(&mut group, lease, token), "{end:?}");
         }
     }
 }
@@ -82,10 +87,10 @@ fn a_lock_keeps_its_holder_while_an_intent_has_tested_it() {
 #[test]
 fn a_tested_lock_stays_free_and_a_key_of_its_name_is_independent() {
     let (mut group, lease) = (Group::new(), LeaseId::new(slot(200), 1));
-    let found = verdicts(&mut group, &batch([only(add("l")), fenced(9)], None));
+    let found = verdicts(&mut group, &batch([only(add("l")), fenced(lease, 9)], None));
     assert!(matches!(&found[1], Verdict::Prepared(it) if it.vote.is_unmet && it.tests_after == 0));
     assert_eq!(group.run(&acquire(lease)), Reply::Locked);
     group.run(&Command::Settle(Settle::Release(id(1))));
     let token = enqueue(&mut group, lease);
-    assert!(is_held(&mut group, token));
+    assert!(is_held(&mut group, lease, token));
 }
