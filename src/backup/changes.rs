@@ -10,7 +10,7 @@ use bytes::BytesMut;
 
 use tetrarch_client::ClientError;
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
-use tetrarch_wire::{CutView, NamespaceView};
+use tetrarch_wire::{CutView, NamespaceDetails};
 
 use super::create::{BackupReader, Patience, may_pass, patiently};
 use super::error::BackupError;
@@ -25,14 +25,15 @@ const GONE: &str = "view_gone";
 pub(super) struct ChangesToMoment {
     pub(super) wall_ms: u64,
     /// The namespaces at that moment.
-    pub(super) namespaces: Vec<NamespaceView>,
+    pub(super) namespaces: Vec<NamespaceDetails>,
     /// Only groups with changes.
     pub(super) changes: Vec<GroupChanges>,
 }
 
 /// Returns the namespaces without their usage, which changes with every write.
-pub(super) fn settings(namespaces: &[NamespaceView]) -> Vec<NamespaceView> {
-    let settings = |one: &NamespaceView| NamespaceView { keys: None, bytes: None, ..one.clone() };
+pub(super) fn settings(namespaces: &[NamespaceDetails]) -> Vec<NamespaceDetails> {
+    let settings =
+        |one: &NamespaceDetails| NamespaceDetails { keys: None, bytes: None, ..one.clone() };
     namespaces.iter().map(settings).collect()
 }
 
@@ -54,7 +55,7 @@ impl BackupReader<'_> {
     async fn changes_to(
         &mut self,
         cut: CutView,
-        namespaces: Vec<NamespaceView>,
+        namespaces: Vec<NamespaceDetails>,
         from: &BTreeMap<u64, u64>,
     ) -> Result<ChangesToMoment, BackupError> {
         let (mut changes, mut gone) = (Vec::new(), Vec::new());
@@ -80,7 +81,7 @@ impl BackupReader<'_> {
     }
 
     /// Returns one index of each group, and the namespaces of the same moment.
-    async fn cut(&self) -> Result<(CutView, Vec<NamespaceView>), BackupError> {
+    async fn cut(&self) -> Result<(CutView, Vec<NamespaceDetails>), BackupError> {
         let what = "cannot read the indexes of all groups at one point in time";
         let mut before = self.namespaces().await?;
         for _ in 0..MOMENT_TRIES {
@@ -122,7 +123,7 @@ impl BackupReader<'_> {
     /// of a group, its rows are read again.
     pub(super) async fn first_moment(
         &mut self,
-        first: &[NamespaceView],
+        first: &[NamespaceDetails],
         groups: &mut [GroupRows],
         mut followed: Vec<GroupChanges>,
     ) -> Result<ChangesToMoment, BackupError> {

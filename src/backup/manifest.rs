@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use tetrarch_wire::NamespaceView;
+use tetrarch_wire::NamespaceDetails;
 
 use super::access::SavedAccess;
 use super::changes::settings;
@@ -29,7 +29,7 @@ pub struct Manifest {
     /// The id of the cluster.
     pub cluster: Option<String>,
     /// The namespaces, with their settings.
-    pub namespaces: Vec<NamespaceView>,
+    pub namespaces: Vec<NamespaceDetails>,
     /// The rows of linearizable namespaces, by group.
     pub groups: Vec<GroupRows>,
     /// The exports of eventual namespaces.
@@ -88,7 +88,7 @@ pub(super) struct Point {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows_ms: Option<u64>,
     /// The namespaces at that moment, with their settings.
-    pub namespaces: Vec<NamespaceView>,
+    pub namespaces: Vec<NamespaceDetails>,
     /// The changes of the groups that have any.
     pub changes: Vec<GroupChanges>,
     /// The leases that no chunk has.

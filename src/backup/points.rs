@@ -16,7 +16,7 @@ mod parts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tetrarch_wire::NamespaceView;
+use tetrarch_wire::NamespaceDetails;
 
 use super::access::SavedAccess;
 use super::changes::settings;
@@ -42,7 +42,7 @@ pub struct Archive {
     idle: Vec<u64>,
     /// The index up to which it has each group.
     indexes: BTreeMap<u64, u64>,
-    namespaces: Vec<NamespaceView>,
+    namespaces: Vec<NamespaceDetails>,
     access: Option<SavedAccess>,
     parts: Parts,
 }
@@ -233,7 +233,7 @@ impl Archive {
     }
 
     /// Returns the next point, without changes.
-    fn point(&self, wall_ms: u64, namespaces: Vec<NamespaceView>) -> Point {
+    fn point(&self, wall_ms: u64, namespaces: Vec<NamespaceDetails>) -> Point {
         Point {
             format: FORMAT,
             backup: self.backup.clone(),
@@ -298,11 +298,11 @@ impl Archive {
 
 /// Returns whether the changes of these namespaces lead from the old ones to the new ones. Points have no writes
 /// of eventual namespaces and of those without history: these have what the backup has.
-fn continues(old: &[NamespaceView], new: &[NamespaceView]) -> bool {
-    let eventual = |all: &[NamespaceView]| -> BTreeSet<u64> {
+fn continues(old: &[NamespaceDetails], new: &[NamespaceDetails]) -> bool {
+    let eventual = |all: &[NamespaceDetails]| -> BTreeSet<u64> {
         all.iter().filter(|one| one.mode == "eventual").map(|one| one.id).collect()
     };
-    let is_alike = |new: &NamespaceView| {
+    let is_alike = |new: &NamespaceDetails| {
         let old = old.iter().find(|old| old.id == new.id);
         old.map_or(is_recorded(new), |old| is_recorded(old) == is_recorded(new))
     };

@@ -7,7 +7,7 @@
 mod tests;
 
 use tetrarch_runtime::causes;
-use tetrarch_wire::NamespaceView;
+use tetrarch_wire::NamespaceDetails;
 
 use super::choice::{Candidates, ChoiceError, State, Stored, Wanted, is_ahead};
 use super::create::is_recorded;
@@ -128,7 +128,13 @@ impl Choice {
     }
 
     /// Adds a namespace that comes from a manifest.
-    fn add(&mut self, namespace: &NamespaceView, target: &str, manifest: usize, backup: &Stored) {
+    fn add(
+        &mut self,
+        namespace: &NamespaceDetails,
+        target: &str,
+        manifest: usize,
+        backup: &Stored,
+    ) {
         let moment_ms = if manifest == 0 {
             self.moment_ms
         } else {
@@ -157,7 +163,7 @@ impl Choice {
 
 /// A namespace of an unfinished restore, with the source with which it began.
 struct Begun<'a> {
-    namespace: NamespaceView,
+    namespace: NamespaceDetails,
     backup: &'a Stored,
     moment_ms: Option<u64>,
 }
@@ -347,7 +353,7 @@ impl<'a> Begun<'a> {
 }
 
 /// Returns whether points have the changes of a namespace.
-fn is_in_points(namespace: &NamespaceView) -> bool {
+fn is_in_points(namespace: &NamespaceDetails) -> bool {
     namespace.mode != "eventual" && is_recorded(namespace)
 }
 

@@ -19,7 +19,7 @@ use tetrarch_backup::{
 };
 use tetrarch_client::Client;
 use tetrarch_runtime::Env;
-use tetrarch_wire::{NamespaceCreate, NamespaceView};
+use tetrarch_wire::{NamespaceCreate, NamespaceDetails};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum EtcdCommand {
@@ -88,7 +88,7 @@ pub(super) async fn run(
         env,
     };
     if let Some(target) = target.remote() {
-        let namespace = migration.client.namespace(name).await.map_err(read)?;
+        let namespace = migration.client.namespace_with_details(name).await.map_err(read)?;
         return Box::pin(migration.export(&target, &namespace)).await;
     }
     let source = source.remote().ok_or_else(|| CommandError::usage("give --from or --to"))?;
@@ -157,7 +157,7 @@ impl Migration<'_> {
     async fn export(
         mut self,
         remote: &Remote,
-        namespace: &NamespaceView,
+        namespace: &NamespaceDetails,
     ) -> Result<(), CommandError> {
         let failed = |error: EtcdExportError| match error {
             EtcdExportError::Partial(_) => {

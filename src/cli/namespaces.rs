@@ -13,7 +13,8 @@ use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_units::parse_size;
 use tetrarch_wire::{
-    NamespaceChange, NamespaceCreate, NamespaceLimits, NamespaceView, Topology, UnfinishedRestore,
+    NamespaceChange, NamespaceCreate, NamespaceDetails, NamespaceLimits, Topology,
+    UnfinishedRestore,
 };
 
 /// The connection and the output format of a command.
@@ -137,7 +138,8 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
     match command {
         NsCommand::List { cluster } => list(&cluster, env).await?,
         NsCommand::Get { cluster, name } => {
-            let namespace = cluster.connection.client(env)?.namespace(name.get()).await;
+            let namespace =
+                cluster.connection.client(env)?.namespace_with_details(name.get()).await;
             show(&[namespace.map_err(|error| CommandError::read(&error))?], cluster.json);
         }
         NsCommand::Create { cluster, settings, ordered, layout, mode, data_type, name } => {
@@ -153,7 +155,7 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
                 history: settings.history.as_deref().map(duration_for_node),
             };
             let namespace = cluster.connection.client(env)?.create_namespace(&request).await;
-            show(&[namespace.map_err(|error| CommandError::write(&error))?], cluster.json);
+            show(&[namespace.map_err(|error| CommandError::write(&error))?.into()], cluster.json);
         }
         NsCommand::Set { cluster, settings, no_quota, name } => {
             let quota = if no_quota { Some(None) } else { settings.quota.map(Some) };
@@ -165,7 +167,7 @@ pub(super) async fn run(command: NsCommand, env: &Env) -> Result<(), CommandErro
             }
             let namespace =
                 cluster.connection.client(env)?.change_namespace(name.get(), &change).await;
-            show(&[namespace.map_err(|error| CommandError::write(&error))?], cluster.json);
+            show(&[namespace.map_err(|error| CommandError::write(&error))?.into()], cluster.json);
         }
         NsCommand::Loss(command) => super::eventual::losses(command, env).await?,
         NsCommand::Copy(command) => super::namespace_export::run(command, env).await?,
@@ -210,7 +212,8 @@ async fn list(cluster: &ClusterArgs, env: &Env) -> Result<(), CommandError> {
     let client = cluster.connection.client(env)?;
     // In this order, a restore that ends meanwhile is in both lists, and not in none.
     let restores = client.restores().await.map_err(|error| CommandError::read(&error))?;
-    let namespaces = client.namespaces().await.map_err(|error| CommandError::read(&error))?;
+    let namespaces =
+        client.namespaces_with_details().await.map_err(|error| CommandError::read(&error))?;
     show(&namespaces, cluster.json);
     for UnfinishedRestore { source, progress, .. } in &restores.unfinished {
         let name = &progress.name;
@@ -260,7 +263,7 @@ fn confirm(name: &str) -> Result<(), CommandError> {
     Err(CommandError::failed("not confirmed; nothing was deleted"))
 }
 
-fn show(namespaces: &[NamespaceView], as_json: bool) {
+fn show(namespaces: &[NamespaceDetails], as_json: bool) {
     if as_json {
         return namespaces.iter().for_each(|namespace| print::json(&json!(namespace)));
     }

@@ -36,7 +36,8 @@ use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, segment};
 use super::{Client, ClientError};
 use tetrarch_wire::{
-    ConflictPage, Convergence, DuplicatePage, LossTotals, PassView, ReceiptView, Restored,
+    ConflictDetailsPage, ConflictPage, Convergence, DuplicatePage, LossTotals, PassView,
+    ReceiptView, Restored,
 };
 
 impl Client {
@@ -68,6 +69,21 @@ impl Client {
         limit: Option<u64>,
         cursor: Option<&str>,
     ) -> Result<ConflictPage, ClientError> {
+        self.call(page(path(ns, "conflicts"), prefix, limit, cursor)).await?.json()
+    }
+
+    /// Returns what [`Client::conflicts`] returns, and which writes were removals.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::conflicts`].
+    pub async fn conflicts_with_details(
+        &self,
+        ns: &str,
+        prefix: &[u8],
+        limit: Option<u64>,
+        cursor: Option<&str>,
+    ) -> Result<ConflictDetailsPage, ClientError> {
         self.call(page(path(ns, "conflicts"), prefix, limit, cursor)).await?.json()
     }
 

@@ -22,7 +22,8 @@ use super::call::{Call, Idempotency};
 use super::encoding::segment;
 use super::{Client, ClientError};
 use tetrarch_wire::{
-    NAMESPACES_PATH, NamespaceChange, NamespaceCreate, NamespaceView, NamespacesView,
+    NAMESPACES_PATH, NamespaceChange, NamespaceCreate, NamespaceDetails, NamespaceDetailsList,
+    NamespaceView, NamespacesView,
 };
 
 impl Client {
@@ -36,12 +37,34 @@ impl Client {
         Ok(answer.json::<NamespacesView>()?.namespaces)
     }
 
+    /// Returns what [`Client::namespaces`] returns, and the revision floors.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::namespaces`].
+    pub async fn namespaces_with_details(&self) -> Result<Vec<NamespaceDetails>, ClientError> {
+        let answer = self.call(Call::read(NAMESPACES_PATH.to_owned())).await?;
+        Ok(answer.json::<NamespaceDetailsList>()?.namespaces)
+    }
+
     /// One namespace.
     ///
     /// # Errors
     ///
     /// 404 `namespace_not_found` when there is none.
     pub async fn namespace(&self, name: &str) -> Result<NamespaceView, ClientError> {
+        self.call(Call::read(path(name))).await?.json()
+    }
+
+    /// Returns what [`Client::namespace`] returns, and the revision floor.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::namespace`].
+    pub async fn namespace_with_details(
+        &self,
+        name: &str,
+    ) -> Result<NamespaceDetails, ClientError> {
         self.call(Call::read(path(name))).await?.json()
     }
 

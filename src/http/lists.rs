@@ -11,7 +11,7 @@ use tetrarch_model::{LeaseId, LockRow};
 use tetrarch_service::etcd::lease_text;
 use tetrarch_service::{ErrorCode, ceil_ms};
 use tetrarch_wire::{
-    LeaseKey, LeaseKeys, LeaseList, LeaseView, ListedLease, LockHolder, LockList, LockView,
+    LeaseDetails, LeaseDetailsPage, LeaseKey, LeaseKeys, LeaseView, LockHolder, LockList, LockView,
 };
 
 use super::admin::answer;
@@ -31,7 +31,7 @@ pub(super) fn invalid_cursor() -> HttpError {
 
 /// Lists the leases that clients were granted: for an administrator of the cluster all, for another user its own.
 #[utoipa::path(get, path = "/v1/leases", operation_id = "list_leases", tag = "leases",
-    responses((status = 200, description = "A page of leases", body = LeaseList)))]
+    responses((status = 200, description = "A page of leases", body = LeaseDetailsPage)))]
 pub(super) async fn leases(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -47,9 +47,9 @@ pub(super) async fn leases(
         let (ttl_ms, expires_in_ms) = (ceil_ms(it.ttl), it.remaining.map(ceil_ms));
         let lease = LeaseView { id: it.id.to_string(), ttl_ms, expires_in_ms };
         let (etcd_ns, etcd_id) = it.etcd.map(|(ns, id)| (ns, lease_text(id))).unzip();
-        ListedLease { lease, keys: it.keys, user: it.user, etcd_id, etcd_ns }
+        LeaseDetails { lease, keys: it.keys, user: it.user, etcd_id, etcd_ns }
     });
-    let list = LeaseList { leases: leases.collect(), next: next.map(|id| id.to_string()) };
+    let list = LeaseDetailsPage { leases: leases.collect(), next: next.map(|id| id.to_string()) };
     Ok(answer(state, request_ctx, list))
 }
 

@@ -14,7 +14,7 @@ use crate::limits::ADMIN_BODY_BYTES_MAX;
 use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Right};
 use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest};
-use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespacesView};
+use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespaceDetailsList};
 
 use super::access::check_namespace;
 use super::idempotency;
@@ -28,7 +28,7 @@ use super::{ApiState, RequestContext};
 
 /// Lists all namespaces.
 #[utoipa::path(get, path = "/v1/namespaces", operation_id = "list_namespaces", tag = "namespaces",
-    responses((status = 200, description = "All namespaces", body = NamespacesView)))]
+    responses((status = 200, description = "All namespaces", body = NamespaceDetailsList)))]
 pub(super) async fn list(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -42,7 +42,7 @@ pub(super) async fn list(
     let namespaces = namespaces.iter().filter(is_known).map(view).collect();
     Ok(namespace_response(
         StatusCode::OK,
-        &NamespacesView { namespaces },
+        &NamespaceDetailsList { namespaces },
         false,
         state,
         request_ctx,
@@ -53,8 +53,8 @@ pub(super) async fn list(
 #[utoipa::path(post, path = "/v1/namespaces", operation_id = "create_namespace", tag = "namespaces",
     request_body = wire::NamespaceCreate,
     responses(
-        (status = 201, description = "Created", body = wire::NamespaceView),
-        (status = 200, description = "It exists with equal settings", body = wire::NamespaceView),
+        (status = 201, description = "Created", body = wire::NamespaceDetails),
+        (status = 200, description = "It exists with equal settings", body = wire::NamespaceDetails),
     ))]
 pub(super) async fn create(
     state: &ApiState,
@@ -97,7 +97,7 @@ pub(super) async fn describe(
 #[utoipa::path(patch, path = "/v1/namespaces/{ns}", operation_id = "change_namespace",
     tag = "namespaces",
     request_body = wire::NamespaceChange,
-    responses((status = 200, description = "The changed namespace", body = wire::NamespaceView)))]
+    responses((status = 200, description = "The changed namespace", body = wire::NamespaceDetails)))]
 pub(super) async fn change(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -211,8 +211,8 @@ fn merged(requested: wire::NamespaceLimits, before: NamespaceLimits) -> Namespac
     }
 }
 
-fn view(namespace: &service::NamespaceView) -> wire::NamespaceView {
-    wire::NamespaceView {
+fn view(namespace: &service::NamespaceView) -> wire::NamespaceDetails {
+    wire::NamespaceDetails {
         name: namespace.name.clone(),
         id: namespace.id,
         mode: match namespace.mode {

@@ -90,8 +90,8 @@ pub struct ReceiptView {
 /// A write that was lost for good, and the write that it was lost to.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Conflict {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Conflict))]
+pub struct ConflictDetails {
     /// The write that was lost.
     pub receipt: String,
     /// The key, if it is UTF-8.
@@ -118,10 +118,10 @@ pub struct Conflict {
 
 /// A page of lost writes, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct ConflictPage {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ConflictPage))]
+pub struct ConflictDetailsPage {
     /// The writes.
-    pub conflicts: Vec<Conflict>,
+    pub conflicts: Vec<ConflictDetails>,
     /// The cursor of the next page; missing if there are no more losses yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,

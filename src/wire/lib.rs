@@ -31,6 +31,7 @@ mod ops;
 mod overview;
 mod placement;
 mod readiness;
+mod released;
 mod resharding;
 mod restores;
 mod rollback;
@@ -58,9 +59,10 @@ pub use cluster::{
 pub use cluster_name::{ClusterName, NAME_PATH};
 pub use departures::{CANCEL_REMOVAL_PATH, CancelRemovalRequest, RemoveOrder, ReplaceOrder};
 pub use eventual::{
-    Conflict, ConflictBookmark, ConflictPage, Convergence, ConvergenceLag, ConvergenceMember,
-    Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL, KV_RECEIPT,
-    KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling, VectorView,
+    ConflictBookmark, ConflictDetails, ConflictDetailsPage, Convergence, ConvergenceLag,
+    ConvergenceMember, Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL,
+    KV_RECEIPT, KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling,
+    VectorView,
 };
 pub use history::{KeyHistory, KeyVersion};
 pub use join::NewNode;
@@ -70,12 +72,12 @@ pub use leases::{
     LockView,
 };
 pub use limits::{LimitView, LimitsView};
-pub use lists::{LeaseKey, LeaseKeys, LeaseList, ListedLease, LockList};
+pub use lists::{LeaseDetails, LeaseDetailsPage, LeaseKey, LeaseKeys, LockList};
 pub use members::{KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
-    LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDocument,
-    NamespaceLimits, NamespaceView, NamespacesView, SiteLink, Topology,
+    LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDetails,
+    NamespaceDetailsList, NamespaceDocument, NamespaceLimits, SiteLink, Topology,
 };
 pub use ops::{
     Amount, Condition, ConditionOf, FieldOp, FieldOps, KvOp, Op, OpResult, TxnReply, TxnRequest,
@@ -90,6 +92,7 @@ pub use placement::{
     PlacementView, RemoveRequest, ReplicaReason, SettingsChange, SettingsView, UpgradeView,
 };
 pub use readiness::{Readiness, Serves};
+pub use released::{Conflict, ConflictPage, LeaseList, ListedLease, NamespaceView, NamespacesView};
 pub use resharding::{RESHARDING_PATH, ReshardOrder, ReshardingView};
 pub use restores::{
     RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreProgress,

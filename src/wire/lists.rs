@@ -6,8 +6,8 @@ use super::leases::{LeaseView, LockView};
 
 /// A lease in their list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct ListedLease {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ListedLease))]
+pub struct LeaseDetails {
     /// Its id and its times.
     #[serde(flatten)]
     pub lease: LeaseView,
@@ -26,10 +26,10 @@ pub struct ListedLease {
 
 /// The response to `GET /v1/leases`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct LeaseList {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = LeaseList))]
+pub struct LeaseDetailsPage {
     /// Leases, in the order of their ids. There may be none although more follow.
-    pub leases: Vec<ListedLease>,
+    pub leases: Vec<LeaseDetails>,
     /// The cursor of the next page; `null` after the last one.
     pub next: Option<String>,
 }

@@ -178,7 +178,7 @@ impl utoipa::ToSchema for Topology {
 #[skip_serializing_none]
 #[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-struct TopologyFields {
+pub(super) struct TopologyFields {
     /// Eventual namespaces: how the nodes are linked.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -189,7 +189,7 @@ struct TopologyFields {
     by_zones: Option<bool>,
 }
 
-fn write_topology<'a, S: Serializer>(
+pub(super) fn write_topology<'a, S: Serializer>(
     topology: impl Into<Option<&'a Topology>>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
@@ -199,7 +199,9 @@ fn write_topology<'a, S: Serializer>(
     TopologyFields { topology, by_zones: by_zones.then_some(true) }.serialize(serializer)
 }
 
-fn read_topology<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Topology>, D::Error> {
+pub(super) fn read_topology<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Topology>, D::Error> {
     let TopologyFields { topology, by_zones } = TopologyFields::deserialize(deserializer)?;
     Ok(if by_zones == Some(true) { Some(Topology::ZONES) } else { topology })
 }
@@ -244,8 +246,8 @@ pub enum LinkMode {
 
 /// A namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct NamespaceView {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NamespaceView))]
+pub struct NamespaceDetails {
     /// Its name.
     pub name: String,
     /// Its id, which is never used again.
@@ -283,10 +285,10 @@ pub struct NamespaceView {
 
 /// The response to `GET /v1/namespaces`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct NamespacesView {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NamespacesView))]
+pub struct NamespaceDetailsList {
     /// All namespaces, by name.
-    pub namespaces: Vec<NamespaceView>,
+    pub namespaces: Vec<NamespaceDetails>,
 }
 
 /// The response to `DELETE /v1/namespaces/{ns}`.
@@ -304,7 +306,7 @@ pub struct NamespaceDeleted {
 pub struct NamespaceDocument {
     /// Its settings and its size.
     #[serde(flatten)]
-    pub view: NamespaceView,
+    pub view: NamespaceDetails,
     /// The bytes of old values in the history that count for the quota too; left out if none do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -313,7 +315,7 @@ pub struct NamespaceDocument {
 
 impl NamespaceDocument {
     /// Returns the document with these parts.
-    pub const fn new(view: NamespaceView, history_bytes: Option<u64>) -> Self {
+    pub const fn new(view: NamespaceDetails, history_bytes: Option<u64>) -> Self {
         Self { view, history_bytes }
     }
 }

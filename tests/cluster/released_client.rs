@@ -1,5 +1,5 @@
 //! Programs written against the client of version 0.1.0, as its documentation showed them: they compile, with
-//! the names of that time, and work.
+//! the names of that time, and work. So do struct literals of version 0.3.0.
 
 #![allow(deprecated, reason = "renamed types and methods keep their old names for these programs")]
 
@@ -11,7 +11,7 @@ use tetrarch::client::{
     ScanRequest, Txn, WatchRequest, WriteOptions, Wrote, ops,
 };
 use tetrarch::runtime::Env;
-use tetrarch::wire::{NamespaceCreate, SwitchRequest};
+use tetrarch::wire::{self, NamespaceCreate, SwitchRequest};
 
 use crate::support::cluster::{Cluster, Shape};
 
@@ -126,4 +126,53 @@ async fn programs_of_0_1_0_still_work() {
     events(&client).await.unwrap();
     namespaces(&client).await.unwrap();
     held(&client).await.unwrap();
+}
+
+fn through_json<T: serde::de::DeserializeOwned>(sent: &impl serde::Serialize) -> T {
+    serde_json::from_value(serde_json::to_value(sent).unwrap()).unwrap()
+}
+
+#[test]
+fn structs_of_0_3_0_keep_their_fields_and_read_newer_responses() {
+    let namespace = wire::NamespaceView {
+        name: "notes".into(),
+        id: 2,
+        mode: "eventual".into(),
+        data_type: Some("lww".into()),
+        topology: Some(wire::Topology::Ring),
+        layout: "spread".into(),
+        limits: wire::NamespaceLimits { key_bytes: None, value_bytes: None },
+        quota: Some(9),
+        history: "0s".into(),
+        keys: Some(1),
+        bytes: Some(3),
+        groups: 0,
+    };
+    let sent = wire::NamespaceDetails { revision_floor: Some(7), ..namespace.clone().into() };
+    let read: wire::NamespacesView =
+        through_json(&wire::NamespaceDetailsList { namespaces: vec![sent] });
+    assert_eq!(read, wire::NamespacesView { namespaces: vec![namespace] });
+
+    let lease =
+        wire::ListedLease { lease: wire::LeaseView::default(), keys: 1, user: Some("ada".into()) };
+    let sent = wire::LeaseDetails { etcd_id: Some("7".into()), ..through_json(&lease) };
+    let read: wire::LeaseList =
+        through_json(&wire::LeaseDetailsPage { leases: vec![sent], next: None });
+    assert_eq!(read, wire::LeaseList { leases: vec![lease], next: None });
+
+    let lost = wire::Conflict {
+        receipt: "a".into(),
+        key: Some("k".into()),
+        key64: None,
+        field: vec!["city".into()],
+        value: None,
+        value64: None,
+        content_type: None,
+        written: "2026-12-24T06:15:00Z".into(),
+        by: "b".into(),
+    };
+    let sent = wire::ConflictDetails { removal: true, ..through_json(&lost) };
+    let read: wire::ConflictPage =
+        through_json(&wire::ConflictDetailsPage { conflicts: vec![sent], next: None });
+    assert_eq!(read, wire::ConflictPage { conflicts: vec![lost], next: None });
 }

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tetrarch_client::ClientError;
 use tetrarch_eventual::export::{ExportCheck, ExportContents};
 use tetrarch_model::eventual::Vector;
-use tetrarch_wire::NamespaceView;
+use tetrarch_wire::NamespaceDetails;
 
 use super::download::Download;
 use super::nodes::Route;
@@ -60,7 +60,7 @@ impl BackupReader<'_> {
     /// Stores the exports of an eventual namespace; none if it was deleted meanwhile.
     pub(super) async fn eventual(
         &mut self,
-        namespace: &NamespaceView,
+        namespace: &NamespaceDetails,
     ) -> Result<Vec<EventualExport>, BackupError> {
         let (name, mut merge) = (&namespace.name, Merge::default());
         loop {
@@ -156,7 +156,7 @@ impl BackupReader<'_> {
     async fn export_from(
         &mut self,
         mut vectors: BTreeMap<u64, Vector>,
-        namespace: &NamespaceView,
+        namespace: &NamespaceDetails,
         merge: &mut Merge,
     ) -> Result<(), BackupError> {
         while let Some((gain, Reverse(node))) =
@@ -183,7 +183,7 @@ impl BackupReader<'_> {
     async fn add_export(
         &mut self,
         route: &Route,
-        namespace: &NamespaceView,
+        namespace: &NamespaceDetails,
         merge: &mut Merge,
     ) -> Result<Result<(), ClientError>, BackupError> {
         let name = &namespace.name;

@@ -10,7 +10,7 @@ use tetrarch_model::codec::CodecError;
 use tetrarch_model::rows::{DATA, LEASE, split_data_key, split_lease_key};
 use tetrarch_model::{LeaseId, LeaseRow, Row};
 use tetrarch_runtime::Env;
-use tetrarch_wire::NamespaceView;
+use tetrarch_wire::NamespaceDetails;
 
 use super::Source;
 use super::nodes::Nodes;
@@ -46,7 +46,7 @@ impl<'a> RateLimiter<'a> {
 }
 
 /// Returns whether the nodes record the changes of a namespace.
-pub(crate) fn is_recorded(namespace: &NamespaceView) -> bool {
+pub(crate) fn is_recorded(namespace: &NamespaceDetails) -> bool {
     namespace.mode == "eventual" || namespace.history != "0s"
 }
 
@@ -94,8 +94,11 @@ impl<'a> BackupReader<'a> {
     }
 
     /// Lists the namespaces.
-    pub(crate) async fn namespaces(&self) -> Result<Vec<NamespaceView>, BackupError> {
-        patiently("cannot list the namespaces", self.env, || self.client().namespaces()).await
+    pub(crate) async fn namespaces(&self) -> Result<Vec<NamespaceDetails>, BackupError> {
+        patiently("cannot list the namespaces", self.env, || {
+            self.client().namespaces_with_details()
+        })
+        .await
     }
 
     /// Returns whether the cluster takes transactions across groups: they came with the restores that close
@@ -117,15 +120,19 @@ impl<'a> BackupReader<'a> {
     }
 
     /// Ignores the changes of namespaces without history from now on: not all of them are recorded.
-    pub(crate) fn skip_unrecorded(&mut self, namespaces: &[NamespaceView]) {
+    pub(crate) fn skip_unrecorded(&mut self, namespaces: &[NamespaceDetails]) {
         let without = namespaces.iter().filter(|namespace| !is_recorded(namespace));
         self.unrecorded = without.map(|namespace| namespace.id).collect();
     }
 
     /// Follows only the changes that were all recorded between two lists of the namespaces. A cluster with
     /// transactions across groups records those of every spread namespace, also without a history.
-    pub(crate) fn follow_recorded(&mut self, first: &[NamespaceView], last: &[NamespaceView]) {
-        let is_followed = |one: &NamespaceView| {
+    pub(crate) fn follow_recorded(
+        &mut self,
+        first: &[NamespaceDetails],
+        last: &[NamespaceDetails],
+    ) {
+        let is_followed = |one: &NamespaceDetails| {
             is_recorded(one) || (self.has_transactions && one.layout == "spread")
         };
         let without = first.iter().chain(last).filter(|namespace| !is_followed(namespace));

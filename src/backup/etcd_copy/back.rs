@@ -21,7 +21,7 @@ use tetrarch_etcd_client::{Code, EtcdClient, Status};
 use tetrarch_model::floor::{FLOOR_MAX, floor_above, short_floor_above};
 use tetrarch_model::limits::ETCD_TXN_OPS_DEFAULT;
 use tetrarch_runtime::Clock;
-use tetrarch_wire::NamespaceView;
+use tetrarch_wire::NamespaceDetails;
 
 use super::check::{EtcdChecked, shown};
 use super::read::{self, Contents, call};
@@ -118,7 +118,7 @@ pub struct EtcdExport<'a> {
     /// A client of the cluster.
     pub client: &'a Client,
     /// The namespace.
-    pub namespace: &'a NamespaceView,
+    pub namespace: &'a NamespaceDetails,
     /// A client of the etcd.
     pub target: &'a EtcdClient,
 }
@@ -233,7 +233,7 @@ impl EtcdExport<'_> {
     async fn leases(&self) -> Result<Leases, ClientError> {
         let (mut leases, mut cursor) = (Leases::new(), None);
         loop {
-            let page = self.client.leases_page(cursor.as_deref()).await?;
+            let page = self.client.leases_page_with_details(cursor.as_deref()).await?;
             let own = page
                 .leases
                 .into_iter()

@@ -37,7 +37,7 @@ pub(super) async fn revision_warning(target: &Target<'_>, client: &Client) -> Op
         return None;
     }
     let name = &target.progress.name;
-    let floor = client.namespace(name).await.ok()?.revision_floor;
+    let floor = client.namespace_with_details(name).await.ok()?.revision_floor;
     floor.is_none_or(|floor| floor > SHORT_REVISION_MAX).then(|| long_revisions_warning(name))
 }
 

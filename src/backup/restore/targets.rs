@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tetrarch_client::{Client, ScanRequest};
 use tetrarch_wire::{
-    NamespaceChange, NamespaceCreate, NamespaceView, RestoreProgress, RestoreSource, RestoreTarget,
-    RestoresView, UnfinishedRestore,
+    NamespaceChange, NamespaceCreate, NamespaceDetails, RestoreProgress, RestoreSource,
+    RestoreTarget, RestoresView, UnfinishedRestore,
 };
 
 use super::{Part, failed, steps};
@@ -19,7 +19,7 @@ const DEFAULT_NAMESPACE: &str = "default";
 /// A namespace to restore.
 pub(super) struct Target<'a> {
     /// The namespace in the backup.
-    pub(super) namespace: &'a NamespaceView,
+    pub(super) namespace: &'a NamespaceDetails,
     pub(super) source: RestoreSource,
     /// Its name in the cluster, and what is written.
     pub(super) progress: RestoreProgress,
@@ -42,7 +42,7 @@ pub(super) async fn find<'a>(
     if let Some(twice) = all.iter().flatten().find(|target| !names.insert(target.alias.as_str())) {
         return Err(BackupError::SameTarget(twice.alias.clone()));
     }
-    let existing = client.namespaces().await;
+    let existing = client.namespaces_with_details().await;
     let existing = existing.map_err(failed("cannot list the namespaces".to_owned()))?;
     let existing: BTreeMap<_, _> = existing.iter().map(|one| (&one.name, one)).collect();
     let filling = known.unfinished.iter().filter(|one| one.filling);
@@ -69,7 +69,7 @@ fn selected<'a>(Part { manifest, selection }: &Part<'a>) -> Result<Vec<Target<'a
         return Err(BackupError::NoNamespace(missing.clone()));
     }
     let chunks = steps::count(manifest);
-    let target = |namespace: &'a NamespaceView| {
+    let target = |namespace: &'a NamespaceDetails| {
         let own = selection.is_empty().then_some(&namespace.name);
         let name = selection.get(&namespace.name).or(own)?;
         let source = RestoreSource {
@@ -98,7 +98,7 @@ impl Target<'_> {
     /// Checks that the namespace of this name in the cluster has no keys, and is of the same kind.
     async fn check_existing(
         &self,
-        found: &NamespaceView,
+        found: &NamespaceDetails,
         client: &Client,
         can_replace: bool,
     ) -> Result<(), BackupError> {
@@ -108,7 +108,7 @@ impl Target<'_> {
         if !page.map_err(failed(format!("cannot read the namespace {name}")))?.items.is_empty() {
             return Err(BackupError::NotEmpty(name.clone()));
         }
-        let kind = |namespace: &NamespaceView| {
+        let kind = |namespace: &NamespaceDetails| {
             (namespace.mode.clone(), namespace.data_type.clone(), namespace.layout.clone())
         };
         // Nobody has chosen the kind of a new cluster's `default`.

@@ -18,8 +18,8 @@ use tetrarch_model::eventual::{Content, Dot, Fate, LostRecord, Vector};
 use tetrarch_service::memory::Purpose;
 use tetrarch_service::{Context, Place, ServiceError};
 use tetrarch_wire::{
-    Conflict, ConflictBookmark, ConflictPage, Duplicate, DuplicatePage, LossTotals, NDJSON,
-    ReceiptView, Restored, StreamError,
+    ConflictBookmark, ConflictDetails, ConflictDetailsPage, Duplicate, DuplicatePage, LossTotals,
+    NDJSON, ReceiptView, Restored, StreamError,
 };
 
 use super::super::keys::envelope::{json, text_or_64};
@@ -61,7 +61,7 @@ pub(in super::super) async fn receipt(
 #[utoipa::path(get, path = "/v1/ns/{ns}/conflicts", operation_id = "list_conflicts",
     tag = "eventual",
     responses((status = 200, description = "A page, or one line per loss",
-        content((ConflictPage = "application/json"), (Conflict = "application/x-ndjson")))))]
+        content((ConflictDetailsPage = "application/json"), (ConflictDetails = "application/x-ndjson")))))]
 pub(in super::super) async fn conflicts(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -89,8 +89,10 @@ pub(in super::super) async fn conflicts(
     let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
     let context = eventual.request_ctx.context();
     let page = eventual.namespace.losses(&prefix, limit, cursor.as_deref(), &context).await?;
-    let body =
-        ConflictPage { conflicts: page.records.iter().map(conflict).collect(), next: page.next };
+    let body = ConflictDetailsPage {
+        conflicts: page.records.iter().map(conflict).collect(),
+        next: page.next,
+    };
     Ok(eventual.read(hold(state, json(StatusCode::OK, &body), Some(page.memory)), &vector))
 }
 
@@ -191,7 +193,7 @@ fn fate(dot: Dot, seen: &WriteFate) -> ReceiptView {
 }
 
 /// Converts a loss into its JSON type.
-fn conflict(lost: &LostRecord) -> Conflict {
+fn conflict(lost: &LostRecord) -> ConflictDetails {
     let (key, key64) = text_or_64(&lost.key);
     let (content, content_type) = match &lost.content {
         Some(
@@ -201,7 +203,7 @@ fn conflict(lost: &LostRecord) -> Conflict {
     };
     let (value, value64) = content.map_or((None, None), |value| text_or_64(value));
     let name = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-    Conflict {
+    ConflictDetails {
         receipt: lost.dot.to_string(),
         key,
         key64,

@@ -105,7 +105,7 @@ mod tests {
             (links.clone(), Some(links), None),
         ] {
             let topology = serde_json::from_value(sent).unwrap();
-            let view = wire::NamespaceView { topology, ..wire::NamespaceView::default() };
+            let view = wire::NamespaceDetails { topology, ..wire::NamespaceDetails::default() };
             let document = wire::NamespaceDocument::new(view, Some(1));
             let body = json!(document);
             assert_eq!(body.get("topology"), shown.as_ref());
