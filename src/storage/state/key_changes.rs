@@ -169,7 +169,9 @@ impl VersionPage<'_> {
     ) -> Result<(), StorageError> {
         let mut files = history.files();
         files.truncate(files.partition_point(|(_, last)| last + 1 < self.query.below) + 1);
+        let all = files.len();
         inner.history_index.retain_candidates(group, &self.query.key, &mut files);
+        inner.metrics.history_files.skipped.inc_by((all - files.len()) as u64);
         for (searched, (file, last)) in files.into_iter().rev().enumerate() {
             if searched == KEY_CHANGES_FILES_MAX {
                 self.found.next = Some(last + 1);

@@ -37,6 +37,7 @@ pub(super) struct HistoryFileMetrics {
     pub(super) unindexed: Gauge,
     pub(super) index_bytes: Gauge,
     pub(super) searched: Counter,
+    pub(super) skipped: Counter,
 }
 
 impl HistoryFileMetrics {
@@ -55,7 +56,12 @@ impl HistoryFileMetrics {
                 "History files that were searched for a key or a time",
                 Counter::default(),
             );
-            Self { all, unindexed, index_bytes, searched }
+            let skipped = r.add(
+                "state_history_skipped_files",
+                "History files that the history index ruled out for a key",
+                Counter::default(),
+            );
+            Self { all, unindexed, index_bytes, searched, skipped }
         })
     }
 }
