@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tetrarch::model::GroupId;
 use tetrarch::runtime::Env;
+use tetrarch::storage::budget::DiskPressure;
 use tetrarch::storage::{Disk, OpenMode};
 use tetrarch_recovery::{KeySelection, NodeDirectory, RecoveryPlan, RecoveryRequest};
 use tokio::time::sleep;
@@ -186,7 +187,13 @@ fn long_history_outlasts_one_full_disk() {
         split(cluster).await;
         wait_for_overview(cluster, |all| retired_bytes(all) > BYTES).await;
         leave_free(cluster, 0);
-        sleep(Duration::from_secs(30)).await;
+        let (node, mut scarce_seconds) = (cluster.world.node_run(1).unwrap().up().unwrap(), 0);
+        for _ in 0..30 {
+            sleep(Duration::from_secs(1)).await;
+            scarce_seconds += u32::from(node.groups().disk_pressure() >= DiskPressure::Scarce);
+        }
+        // After 5 s a node asks to drop the parent.
+        assert!(scarce_seconds > 5, "the disk was scarce for only {scarce_seconds} s");
         cluster.world.disk(1).set_capacity(None);
         let all = cluster.expect(200, &Call::get("/v1/cluster/overview")).await.json();
         assert_eq!(all["resharding"]["retired"], json!([PARENT.0]));
