@@ -1,4 +1,5 @@
 //! A copy of an eventual namespace that only a watch feeds equals a scan, at whichever node it resumes.
+//! A scan for siblings has exactly the keys with several values.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,10 +7,10 @@ use std::rc::Rc;
 
 use async_trait::async_trait;
 use serde_json::{Value, json};
-use tetrarch::client::ClientError;
 
 use super::{Feature, Step};
 use crate::simulation::call::Call;
+use crate::simulation::node_run::chain;
 use crate::simulation::plan::pick;
 use crate::simulation::request::Response;
 use crate::simulation::swarm::ledger::TYPES;
@@ -25,6 +26,9 @@ const SOURCE: &str = "mirror-source";
 
 /// The key that has a TTL, and so can change without a write.
 const EXPIRING: &str = "expiring";
+
+/// The key that only the last import brings.
+const IMPORTED: &str = "imported";
 
 /// Keys with what an event and a scan show of them.
 pub type Contents = BTreeMap<String, Value>;
@@ -103,9 +107,10 @@ pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     Ok(Rc::new(Feeds { data_type, copy: RefCell::default() }))
 }
 
-async fn import(user: &User) -> Result<(), ClientError> {
-    let export = user.client(true).export_copy(SOURCE, None).await?;
-    user.client(true).import_copy_as_new(WATCHED, export.into_stream()).await.map(drop)
+async fn import(user: &User) -> Verdict {
+    let export = user.client(true).export_copy(SOURCE, None).await.map_err(|it| chain(&it))?;
+    let imported = user.client(true).import_copy_as_new(WATCHED, export.into_stream()).await;
+    imported.map(drop).map_err(|error| format!("cannot import: {}", chain(&error)))
 }
 
 async fn scan(user: &User, node: u64) -> Verdict<Response> {
@@ -113,8 +118,29 @@ async fn scan(user: &User, node: u64) -> Verdict<Response> {
 }
 
 impl Feeds {
-    /// Makes a change, whose outcome does not matter.
-    async fn change(&self, user: &User) {
+    /// Reads the keys with siblings in small pages and in either direction, and returns them in ascending order.
+    async fn siblings(&self, user: &User, node: u64) -> Verdict<Vec<(String, Value)>> {
+        let mut found = Vec::new();
+        if self.data_type != "mv" {
+            return Ok(found);
+        }
+        let (limit, is_reverse) = (user.rng().u8(1..4), user.rng().bool());
+        let order = if is_reverse { "&reverse=1" } else { "" };
+        let mut next = Some(String::new());
+        while let Some(cursor) = next {
+            let path = format!("/v1/ns/{WATCHED}/keys?siblings=1&limit={limit}{order}{cursor}");
+            let page = user.try_at(node, &Call::get(&path)).await?.json();
+            found.extend(page["items"].as_array().unwrap().iter().map(entry));
+            next = page["next"].as_str().map(|it| format!("&cursor={it}"));
+        }
+        if is_reverse {
+            found.reverse();
+        }
+        Ok(found)
+    }
+
+    /// Makes a change, whose outcome does not matter. The error is that of an import, and no violation.
+    async fn change(&self, user: &User) -> Verdict {
         let (key, text) = (user.rng().u8(0..5).to_string(), user.fresh("value"));
         let kind = user.rng().u8(0..12);
         let call = match kind {
@@ -127,8 +153,9 @@ impl Feeds {
         };
         user.send(user.node(), &call).await;
         if kind == 0 {
-            drop(import(user).await);
+            import(user).await?;
         }
+        Ok(())
     }
 
     /// Polls once, and returns whether there were events. Only the outer error is a violation.
@@ -160,6 +187,7 @@ impl Feeds {
                 polled = self.poll(user, node, usize::MAX).await?;
             }
         }
+        let siblings = self.siblings(user, node).await;
         let (Ok(before), Ok(false), Ok(after)) = (before, &polled, scan(user, node).await) else {
             return Ok(Step::Failed(format!("node {node} has not served the watch: {polled:?}")));
         };
@@ -168,20 +196,35 @@ impl Feeds {
             copy.remove(EXPIRING);
             stored.remove(EXPIRING);
             ensure!(copy == stored, "the copy {copy:?} differs from node {node}: {stored:?}");
+            if let Ok(found) = &siblings {
+                stored.retain(|_, shown| shown[3].is_number());
+                let lasting = found.iter().filter(|(key, _)| key != EXPIRING).cloned();
+                ensure!(lasting.eq(stored.clone()), "the siblings are {stored:?}, not {found:?}");
+            }
         }
-        Ok(Step::Done)
+        Ok(siblings.into())
     }
 }
 
 #[async_trait(?Send)]
 impl Feature for Feeds {
     async fn step(&self, user: &User) -> Verdict<Step> {
-        tokio::join!(self.change(user), self.change(user));
+        let (first, second) = tokio::join!(self.change(user), self.change(user));
         drop(self.poll(user, user.node(), 1).await?);
-        self.compare(user, user.node()).await
+        let compared = self.compare(user, user.node()).await?;
+        Ok(first.and(second).map_or_else(Step::Failed, |()| compared))
     }
 
     async fn check(&self, user: &User) -> Verdict {
+        let last = write(SOURCE, self.data_type, IMPORTED, "last");
+        user.until_ok(async || user.try_at(user.node(), &last).await).await?;
+        user.until_ok(async || {
+            import(user).await?;
+            let stored = scanned(&scan(user, user.node()).await?);
+            ensure!(stored.contains_key(IMPORTED), "an import has left a key out: {stored:?}");
+            Ok(())
+        })
+        .await?;
         let compared = user.until_ok(async || {
             let node = user.node();
             match self.compare(user, node).await {
@@ -192,6 +235,7 @@ impl Feature for Feeds {
             let stored = scanned(&scan(user, node).await?);
             let copy = self.copy.borrow().contents.clone();
             ensure!(copy == stored, "the copy {copy:?} differs from node {node}: {stored:?}");
+            ensure!(copy.contains_key(IMPORTED), "node {node} lacks the last import");
             Ok(Ok(()))
         });
         compared.await?
