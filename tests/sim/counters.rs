@@ -16,8 +16,11 @@ pub const FOLLOWER_REPLIES: &str = "tetrarch_follower_replies_total";
 /// The transactions that were committed together with other contenders.
 const BATCHED: &str = "tetrarch_txn_batched_total";
 
+/// The history files that the history index has ruled out.
+const SKIPPED_FILES: &str = "tetrarch_state_history_skipped_files_total";
+
 /// The counters that are read.
-pub const NAMES: &[&str] = &[FOLLOWER_REPLIES, BATCHED];
+pub const NAMES: &[&str] = &[FOLLOWER_REPLIES, BATCHED, SKIPPED_FILES];
 
 const READ_EVERY: Duration = Duration::from_secs(3);
 

@@ -64,7 +64,17 @@ pub fn end_faults(world: &Arc<World>) {
 async fn inject_and_note(world: Arc<World>, fault: Fault) {
     world.trace.log(&format!("fault {fault}"));
     let began = world.trace.now();
-    if inject(&world, &fault).await.is_some() {
+    let is_of_disk = fault.kind.loses_disk()
+        || matches!(fault.kind, FaultKind::SmallDisk(..) | FaultKind::FullDisk(..));
+    let note_end = |end: Duration| {
+        if is_of_disk {
+            world.activity.lock().disk_faults.insert(fault.number, end);
+        }
+    };
+    note_end(Duration::MAX);
+    let injected = inject(&world, &fault).await;
+    note_end(world.trace.now());
+    if injected.is_some() {
         // A command or a join has its effects after it has returned.
         let ended = world.trace.now().max(began + fault.lasts);
         world.activity.lock().note_fault(&fault.kind, began..=ended);

@@ -27,6 +27,8 @@ pub struct Activity {
     pub has_faults: bool,
     /// What the nodes have counted during the faults.
     pub counters: Counters,
+    /// When each fault that fills or damages a disk has ended, by its number; `Duration::MAX` while it lasts.
+    pub disk_faults: BTreeMap<usize, Duration>,
     steps: Vec<(&'static str, Period)>,
     faults: Vec<(String, Period)>,
 }

@@ -23,6 +23,9 @@ pub const RETRY: Duration = Duration::from_millis(300);
 /// The virtual time within which a condition must hold once the faults have ended.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
 
+/// The time for which nodes may still act on a full disk after it has its room back.
+const DISK_REPORT_LAG: Duration = Duration::from_secs(5);
+
 /// A result, or the description of what is wrong.
 pub type Verdict<T = ()> = Result<T, String>;
 
@@ -144,6 +147,13 @@ impl User {
     /// Returns whether a watch was refused for its history, and the disks were filled since it began.
     pub fn is_given_up(&self, refusal: &str, began: Duration) -> bool {
         self.filled_until.get() >= Some(began) && refusal.contains("history_trimmed")
+    }
+
+    /// Returns whether any disk was full or damaged since a time. One is enough to drop retired parents, or to
+    /// shorten the history of the only replica that responds.
+    pub fn may_lack_history(&self, since: Duration) -> bool {
+        let last_fault = self.world.activity.lock().disk_faults.values().max().copied();
+        self.filled_until.get().max(last_fault) >= Some(since.saturating_sub(DISK_REPORT_LAG))
     }
 
     /// Creates a namespace.

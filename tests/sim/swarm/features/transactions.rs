@@ -1,6 +1,6 @@
 //! Concurrent transfers across groups take effect once, and every snapshot and unit of a watch has whole ones.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::rc::Rc;
@@ -24,17 +24,24 @@ struct Bank {
     /// The sum of the acknowledged transfers, by account.
     balances: RefCell<BTreeMap<String, i64>>,
     mirror: RefCell<BankMirror>,
+    /// When the mirror last began with the initial state.
+    mirror_began: Cell<Duration>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
-    user.create(&json!({"name": "bank"})).await?;
+    user.create(&json!({"name": "bank", "history": "1h"})).await?;
     let bank = Rc::new(Bank::default());
     user.datasets.borrow_mut().push(Rc::clone(&bank) as _);
     Ok(bank)
 }
 
 impl Bank {
-    /// Polls once for the mirror, which begins again if its history is gone.
+    fn restart_mirror(&self, user: &User) {
+        self.mirror.take();
+        self.mirror_began.set(user.now());
+    }
+
+    /// Polls once for the mirror, which begins again if a disk has lost its history.
     async fn follow(&self, user: &User, events_max: u64) -> Verdict {
         let call = self.mirror.borrow().call("bank").header("prefer", "wait=1");
         let taken = match user.send(user.node(), &call).await {
@@ -45,8 +52,9 @@ impl Bank {
             _ => Ok(()),
         };
         if let Err(why) = taken {
-            ensure!(why.contains("history_trimmed"), "{why}");
-            self.mirror.take();
+            let may_be_trimmed = user.may_lack_history(self.mirror_began.get());
+            ensure!(may_be_trimmed && why.contains("history_trimmed"), "{why}");
+            self.restart_mirror(user);
         }
         Ok(())
     }
@@ -93,7 +101,7 @@ impl Feature for Bank {
             check_total(&scan("/v1/ns/bank/keys?snapshot=1", read).await?)
         };
         if user.rng().u8(0..16) == 0 {
-            self.mirror.take();
+            self.restart_mirror(user);
         }
         let follow = self.follow(user, user.rng().u64(1..20));
         tokio::try_join!(self.transfer(user), self.transfer(user), snapshot, follow)?;
