@@ -80,7 +80,7 @@ pub(super) async fn create(
 
 /// Reads a namespace.
 #[utoipa::path(get, path = "/v1/namespaces/{ns}", operation_id = "get_namespace", tag = "namespaces",
-    responses((status = 200, description = "The namespace", body = wire::NamespaceDocument)))]
+    responses((status = 200, description = "The namespace", body = wire::NamespaceDetailsDocument)))]
 pub(super) async fn describe(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -89,7 +89,7 @@ pub(super) async fn describe(
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
     let found = state.service.namespace(&name, request_ctx.context()).await?;
-    let document = wire::NamespaceDocument::new(view(&found), found.history_bytes);
+    let document = wire::NamespaceDetailsDocument::new(view(&found), found.history_bytes);
     Ok(namespace_response(StatusCode::OK, &document, false, state, request_ctx))
 }
 

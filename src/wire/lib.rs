@@ -77,7 +77,7 @@ pub use members::{KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
 pub use mode_switch::{SwitchObstacle, SwitchRequest, SwitchSurvey, SwitchView};
 pub use namespaces::{
     LinkMode, NamespaceChange, NamespaceCreate, NamespaceDeleted, NamespaceDetails,
-    NamespaceDetailsList, NamespaceDocument, NamespaceLimits, SiteLink, Topology,
+    NamespaceDetailsDocument, NamespaceDetailsList, NamespaceLimits, SiteLink, Topology,
 };
 pub use ops::{
     Amount, Condition, ConditionOf, FieldOp, FieldOps, KvOp, Op, OpResult, TxnReply, TxnRequest,
@@ -92,7 +92,10 @@ pub use placement::{
     PlacementView, RemoveRequest, ReplicaReason, SettingsChange, SettingsView, UpgradeView,
 };
 pub use readiness::{Readiness, Serves};
-pub use released::{Conflict, ConflictPage, LeaseList, ListedLease, NamespaceView, NamespacesView};
+pub use released::{
+    Conflict, ConflictPage, LeaseList, ListedLease, NamespaceDocument, NamespaceView,
+    NamespacesView,
+};
 pub use resharding::{RESHARDING_PATH, ReshardOrder, ReshardingView};
 pub use restores::{
     RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys, RestoreProgress,

@@ -301,9 +301,9 @@ pub struct NamespaceDeleted {
 
 /// A namespace with the part of its history that counts for its quota.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NamespaceDocument))]
 #[non_exhaustive]
-pub struct NamespaceDocument {
+pub struct NamespaceDetailsDocument {
     /// Its settings and its size.
     #[serde(flatten)]
     pub view: NamespaceDetails,
@@ -313,7 +313,7 @@ pub struct NamespaceDocument {
     pub history_bytes: Option<u64>,
 }
 
-impl NamespaceDocument {
+impl NamespaceDetailsDocument {
     /// Returns the document with these parts.
     pub const fn new(view: NamespaceDetails, history_bytes: Option<u64>) -> Self {
         Self { view, history_bytes }

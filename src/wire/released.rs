@@ -56,6 +56,27 @@ pub struct NamespacesView {
     pub namespaces: Vec<NamespaceView>,
 }
 
+/// A namespace with the part of its history that counts for its quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct NamespaceDocument {
+    /// Its settings and its size.
+    #[serde(flatten)]
+    pub view: NamespaceView,
+    /// The bytes of old values in the history that count for the quota too; left out if none do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub history_bytes: Option<u64>,
+}
+
+impl NamespaceDocument {
+    /// Returns the document with these parts.
+    pub const fn new(view: NamespaceView, history_bytes: Option<u64>) -> Self {
+        Self { view, history_bytes }
+    }
+}
+
 /// A lease in their list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

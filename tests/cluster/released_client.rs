@@ -148,6 +148,7 @@ fn structs_of_0_3_0_keep_their_fields_and_read_newer_responses() {
         bytes: Some(3),
         groups: 0,
     };
+    assert_eq!(wire::NamespaceDocument::new(namespace.clone(), None).view, namespace);
     let sent = wire::NamespaceDetails { revision_floor: Some(7), ..namespace.clone().into() };
     let read: wire::NamespacesView =
         through_json(&wire::NamespaceDetailsList { namespaces: vec![sent] });
