@@ -41,7 +41,7 @@ const ROWS: Keyspace = 0;
 pub(super) struct HistoryIndex {
     /// `None` if the rows are in memory.
     dir: Option<PathBuf>,
-    /// Held for each step, and by whoever changes `database`. Lock order: before `database`.
+    /// Held for each step, and while `database` is changed. Lock order: before `database`.
     builder: Mutex<Builder>,
     /// `None` until a file needs it. No call of sled is made under the write lock.
     database: RwLock<Option<Database>>,
