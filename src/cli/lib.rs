@@ -371,6 +371,7 @@ mod tests {
             "tetrarch kv set-remove --ns members club ada",
             "tetrarch kv put --ns notes --context AQ --ack 2 k v",
             "tetrarch ns create --mode eventual --type lww --topology ring notes",
+            "tetrarch ns switch --to eventual --type lww --topology ring notes",
             "tetrarch ns set --topology {\"hub\":1} notes",
             "tetrarch ns conflicts --ns notes --prefix a",
             "tetrarch ns conflicts --ns notes --totals",

@@ -11,7 +11,7 @@ use super::namespaces::ClusterArgs;
 use super::{CommandError, print, quote};
 use tetrarch_client::{Client, from_text};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{SwitchRequest, SwitchView};
+use tetrarch_wire::{SwitchRequest, SwitchView, Topology};
 
 /// The polling interval while waiting for a switch.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,6 +29,9 @@ pub(super) struct SwitchArgs {
     /// To eventual: the CRDT of the values: lww, mv, counter, set or map.
     #[arg(long = "type", value_name = "TYPE", requires = "to")]
     data_type: Option<String>,
+    /// To eventual: the links between the nodes: mesh, ring, zones, or JSON such as `{"hub":1}`.
+    #[arg(long, value_parser = super::namespaces::topology, requires = "to")]
+    topology: Option<Topology>,
     /// To linearizable: one order for all keys, in one group.
     #[arg(long, requires = "to")]
     ordered: bool,
@@ -52,6 +55,7 @@ pub(super) async fn run(args: SwitchArgs, env: &Env) -> Result<(), CommandError>
     let request = args.to.clone().map(|to| SwitchRequest {
         to,
         data_type: args.data_type.clone(),
+        topology: args.topology.clone(),
         layout: args.ordered.then(|| "ordered".to_owned()),
         siblings: args.latest.then(|| "latest".to_owned()),
         ..SwitchRequest::default()

@@ -47,7 +47,7 @@ pub(super) struct NamespaceSettingsArgs {
     topology: Option<Topology>,
 }
 
-fn topology(text: &str) -> Result<Topology, String> {
+pub(super) fn topology(text: &str) -> Result<Topology, String> {
     let bare = serde_json::Value::String(text.to_owned());
     serde_json::from_value(bare).or_else(|_not_a_name| serde_json::from_str(text)).map_err(
         |error| format!("give mesh, ring, zones, {{\"hub\":1}} or {{\"links\":[…]}}: {error}"),
@@ -269,7 +269,9 @@ fn show(namespaces: &[NamespaceDetails], as_json: bool) {
     }
     let mut table = comfy_table::Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
-    table.set_header(["name", "id", "kind", "keys", "bytes", "quota", "history", "groups"]);
+    table.set_header([
+        "name", "id", "kind", "keys", "bytes", "quota", "history", "groups", "topology",
+    ]);
     for namespace in namespaces {
         let quota = namespace.quota.map_or_else(|| "-".to_owned(), |quota| quota.to_string());
         table.add_row([
@@ -281,9 +283,22 @@ fn show(namespaces: &[NamespaceDetails], as_json: bool) {
             quota,
             namespace.history.clone(),
             namespace.groups.to_string(),
+            topology_text(namespace.topology.as_ref()),
         ]);
     }
     print::lines(table);
+}
+
+/// Formats a topology as one word for the table.
+fn topology_text(topology: Option<&Topology>) -> String {
+    match topology {
+        None => "-".to_owned(),
+        Some(Topology::Mesh) => "mesh".to_owned(),
+        Some(Topology::Ring) => "ring".to_owned(),
+        Some(zones) if *zones == Topology::ZONES => "zones".to_owned(),
+        Some(Topology::Hub(node)) => format!("hub:{node}"),
+        Some(Topology::Links(_)) => "links".to_owned(),
+    }
 }
 
 /// `tetrarch limits`: prints the limits that the server enforces.
@@ -311,4 +326,16 @@ pub(super) fn seconds(ms: u64) -> String {
 
 fn unknown() -> String {
     "?".to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_tells_zones_from_a_hub() {
+        let shown = |flag: &str| topology_text(Some(&topology(flag).unwrap()));
+        assert_eq!(shown("zones"), "zones");
+        assert_eq!(shown(r#"{"hub":1}"#), "hub:1");
+    }
 }
