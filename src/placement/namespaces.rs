@@ -80,11 +80,15 @@ impl Catalog {
         if history_ms <= max {
             return Ok(());
         }
+        // Until the upgrade is finalized, the reply must equal that of replicas of release 0.3.0.
+        let limit = match self.allows(Feature::KeyHistory) {
+            true => format!("{} days", max / (24 * 60 * 60 * 1000)),
+            false => format!("{max} ms, not {history_ms}"),
+        };
         refuse(
             RejectionCode::Invalid,
             format!(
-                "history is kept for at most {max} ms, not {history_ms}; an archive of backups \
-                 keeps older changes"
+                "history is kept for at most {limit}; an archive of backups keeps older changes"
             ),
         )
     }

@@ -141,7 +141,8 @@ fn format_3_refuses_a_long_history_with_the_released_reply() {
     let refused = CatalogReply::Refused { code: RejectionCode::Invalid, reason: reason.to_owned() };
     assert_eq!(founded(3).apply(&long), refused);
     assert_eq!((long.history_format(), set_history(SHORT_HISTORY_MS_MAX).history_format()), (4, 1));
-    assert_eq!(founded(4).apply(&set_history(HISTORY_MS_MAX + 1)).epoch(), None);
+    let reply = founded(4).apply(&set_history(HISTORY_MS_MAX + 1));
+    assert!(matches!(reply, CatalogReply::Refused { reason, .. } if reason.contains("90 days;")));
 }
 
 #[test]
