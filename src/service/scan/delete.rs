@@ -38,7 +38,9 @@ pub(crate) fn partial_failure(deleted: u64, error: ServiceError) -> ServiceError
     if deleted == 0 {
         return error;
     }
-    let reason = format!("{deleted} keys are deleted, then the request failed: {error}; retry it");
+    // The count lacks deletes with an unknown outcome, and those of earlier tries.
+    let reason =
+        format!("at least {deleted} keys are deleted, then the request failed: {error}; retry it");
     ServiceError { kind: ErrorKind::OutcomeUnknown { reason }, ..error }
 }
 

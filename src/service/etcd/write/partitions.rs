@@ -78,7 +78,7 @@ impl EtcdNamespace {
             };
             let (at, result) = done.map_err(|error| {
                 let reason = format!(
-                    "{deleted} keys are deleted, and a repetition deletes the rest: {error}"
+                    "at least {deleted} keys are deleted, and a retry deletes the rest: {error}"
                 );
                 if deleted == 0 { error } else { ErrorKind::OutcomeUnknown { reason }.into() }
             })?;
