@@ -168,7 +168,7 @@ impl Catalog {
 /// Returns why something is refused that needs a newer format than the catalog has, and what to do.
 pub fn not_finalized(min_format: u64) -> String {
     format!(
-        "nodes of release 0.{}.0 could not read this change, and the upgrade from that release is not \
+        "nodes of release 0.{}.0 do not support this request, and the upgrade from that release is not \
          finalized: upgrade all nodes, then run `tetrarch cluster finalize`, after which no node can go back",
         min_format.saturating_sub(1)
     )
