@@ -16,6 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::limits::{CLOCK_SAMPLE_KEPT, CLOCK_SAMPLES_MAX, MAX_DRIFT_MS};
+use crate::steady_time::SteadyTime;
 use tetrarch_model::NodeId;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Clock, Moment};
@@ -49,9 +50,19 @@ pub(crate) struct ClockOffsets {
     samples: Mutex<BTreeMap<NodeId, VecDeque<ClockReading>>>,
     /// The newest comparison with each peer, however old.
     newest: Mutex<BTreeMap<NodeId, ClockReading>>,
+    /// This run's wall clock, compared with its monotonic one.
+    own: Mutex<Option<SteadyTime>>,
 }
 
 impl ClockOffsets {
+    /// Reads the wall clock, and returns the time without its recent steps. A new shard starts from it.
+    pub(super) fn follow_own(&self, clock: &dyn Clock) -> SteadyTime {
+        let mut own = self.own.lock();
+        let (now, wall_ms) = (clock.now(), clock.wall_ms());
+        let before = own.unwrap_or_else(|| SteadyTime::new(now, wall_ms));
+        *own.insert(before.following(now, wall_ms))
+    }
+
     /// Records a peer's time, and drops the comparisons by which it would be earlier.
     pub(super) fn record(&self, node: NodeId, reading: ClockReading) {
         let now = reading.answered;

@@ -19,6 +19,7 @@ pub mod limits;
 pub mod metrics;
 pub mod shard;
 pub mod shards;
+mod steady_time;
 pub mod stream;
 
 #[cfg(test)]

@@ -76,8 +76,17 @@ pub const MAX_DRIFT_MS: u64 = 500;
 /// How long a node leaves the removal of an expired value to its origin, and to each node with a lower id.
 pub const EXPIRY_GRACE_MS: u64 = 5_000;
 
-/// How long a step forward of the clock must last before the only node of a cluster removes values by it.
+/// How long a step of the clock must last, in running time, before the only node of a cluster trusts it.
 pub const EXPIRY_CLOCK_STEP_WAIT: Duration = Duration::from_secs(24 * 3_600);
+
+/// How often a shard that has had values with a TTL stores its time.
+pub const STEADY_TIME_STORE_EVERY: Duration = Duration::from_secs(60);
+
+/// The longest downtime of the only node of a cluster that a mode switch does not take for a step of its clock.
+pub const SWITCH_DOWNTIME_MAX_MS: u64 = 7 * 24 * 3_600_000;
+
+/// The largest recent step of that node's clock with which a mode switch converts TTLs, to the later expiry.
+pub const SWITCH_CLOCK_STEP_MAX_MS: u64 = 60_000;
 
 /// Deadlines that one step of the expiry checks while no command waits.
 pub const EXPIRY_STEP_KEYS: usize = 256;

@@ -350,6 +350,7 @@ impl Shards {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tick.tick().await;
+            self.clocks.follow_own(&*self.config.env.clock);
             for shard in self.all() {
                 shard.tick();
             }

@@ -176,7 +176,7 @@ impl State {
                     });
                 }
             }
-            Record::Closed | Record::Gate(_) | Record::Piece { .. } => {}
+            Record::Closed | Record::Gate(_) | Record::Clock(_) | Record::Piece { .. } => {}
         }
     }
 

@@ -113,7 +113,11 @@ fn changed(
             (Cause::Merge(merge.vector), merge.cells.into_iter().map(|cell| cell.0).collect())
         }
         Record::Reached(reached) => (Cause::Reached(reached.vector), Vec::new()),
-        Record::Final(_) | Record::Closed | Record::Piece { .. } | Record::Gate(_) => return None,
+        Record::Final(_)
+        | Record::Closed
+        | Record::Piece { .. }
+        | Record::Gate(_)
+        | Record::Clock(_) => return None,
     };
     keys.dedup();
     Some(Changed { index, cause, keys })

@@ -120,9 +120,7 @@ impl ShardWorker {
     pub(super) fn expire(&mut self, batch: &mut CommitBatch) -> Result<(), ReadError> {
         let inner = &self.inner;
         inner.is_expiry_queued.store(false, Ordering::Release);
-        let Some(confirmed_ms) = inner.confirmed_time_ms() else { return Ok(()) };
-        let steady_ms = self.steady_time.advance(inner.env.clock.now(), confirmed_ms);
-        let now_ms = if inner.settings.read().lasting.len() > 1 { confirmed_ms } else { steady_ms };
+        let Some(now_ms) = inner.confirmed_time_ms() else { return Ok(()) };
         let is_open = batch.writes.check_write(&inner.settings.read(), b"").is_ok();
         let admitted =
             inner.shard_rows.state.admit(&inner.log, DiskPressure::None, 0, || Purpose::Reserved);

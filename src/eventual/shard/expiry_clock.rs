@@ -4,53 +4,39 @@
 //! nodes, so it uses a time that the clocks of a majority of the cluster have certainly reached. The only node of a
 //! cluster checks its wall clock against its monotonic one instead, since a bridge may carry its removals on.
 //!
-//! Promises: the clocks of half of the nodes cause no removal. A node that knows its clock to be far behind
-//! sets no deadline. Relies on `clock_offsets` for the times of the peers.
+//! Promises: the clocks of half of the nodes cause no removal. No deadline counts from before the steady time,
+//! which outlasts restarts. Relies on `clock_offsets` for the times of the peers.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::types::WriteError;
+use bytes::Bytes;
+
+use super::commit_batch::CommitBatch;
+use super::rows::{CLOCK_KEY, all_deadlines};
+use super::types::{ReadError, WriteError};
 use super::{Shard, ShardInner};
 use crate::limits::{
-    AGREED_CLOCKS_SPREAD_MS, CLOCK_SAMPLE_KEPT, EXPIRY_CLOCK_STEP_WAIT, MAX_DRIFT_MS,
+    AGREED_CLOCKS_SPREAD_MS, CLOCK_SAMPLE_KEPT, MAX_DRIFT_MS, SWITCH_CLOCK_STEP_MAX_MS,
 };
-use tetrarch_model::eventual::{Cell, Head, KeyChange, KeyWrite};
-use tetrarch_runtime::Moment;
+use crate::steady_time::SteadyTime;
+use tetrarch_model::codec;
+use tetrarch_model::eventual::{Cell, Head, KeyChange, KeyWrite, Record};
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::budget::{DiskPressure, Purpose};
 
-/// A wall time that follows a step forward only after [`EXPIRY_CLOCK_STEP_WAIT`].
-#[derive(Debug)]
-pub(super) struct SteadyTime {
-    /// The last accepted reading.
-    accepted: (Moment, u64),
-    /// The first reading after a step, while the clock stays ahead.
-    stepped: Option<(Moment, u64)>,
+/// The steady time of a shard.
+#[derive(Debug, Default)]
+pub(super) struct ExpiryClock {
+    /// `None` until the clocks of a majority have agreed once.
+    steady: Option<SteadyTime>,
+    /// `None` until the shard has had a value with a TTL.
+    stored: Option<SteadyTime>,
 }
 
-impl SteadyTime {
-    /// Starts at the time of the node's last operation, if it has one: a downtime looks like a step.
-    pub(super) const fn new(now: Moment, wall_ms: u64, last_op_ms: u64) -> Self {
-        Self { accepted: (now, if last_op_ms == 0 { wall_ms } else { last_op_ms }), stepped: None }
-    }
-
-    /// Returns the wall time without its recent steps forward.
-    pub(super) fn advance(&mut self, now: Moment, wall_ms: u64) -> u64 {
-        if let Some(lasting) =
-            self.stepped.take_if(|(at, _)| now.since(*at) >= EXPIRY_CLOCK_STEP_WAIT)
-        {
-            self.accepted = lasting;
-        }
-        let (at, at_ms) = self.accepted;
-        let steady_ms = at_ms.saturating_add(now.since(at).as_millis().try_into().unwrap_or(0));
-        if wall_ms > steady_ms.saturating_add(MAX_DRIFT_MS) {
-            self.stepped = self.stepped.or(Some((now, wall_ms)));
-            return steady_ms;
-        }
-        *self = Self { accepted: (now, wall_ms), stepped: None };
-        wall_ms
-    }
+fn is_within(times: &RangeInclusive<u64>, spread_ms: u64) -> bool {
+    times.end().abs_diff(*times.start()) <= spread_ms
 }
 
 impl ShardInner {
@@ -72,16 +58,90 @@ impl ShardInner {
         Some(*times.iter().nth_back(half)?..=*times.get(half)?)
     }
 
+    fn is_only_node(&self) -> bool {
+        self.settings.read().lasting.iter().all(|node| node.0 == self.shard_rows.member.node)
+    }
+
+    /// Continues the steady time of the last run.
+    pub(super) fn resume_time(&self) -> Result<(), ReadError> {
+        let (now, wall_ms) = (self.env.clock.now(), self.env.clock.wall_ms());
+        let last_op_ms = self.live.read().local_head.last_hlc.ms();
+        if let Some(row) = self.shard_rows.get(CLOCK_KEY)? {
+            let state = codec::open_whole("a replica's time", &row)?;
+            let steady = Some(SteadyTime::resume(now, state, wall_ms));
+            *self.expiry_clock.lock() = ExpiryClock { steady, stored: steady };
+        } else if last_op_ms > 0 && self.is_only_node() {
+            let mut steady = SteadyTime::new(now, last_op_ms.min(wall_ms));
+            // The shard may have been idle for any time.
+            steady.state.with_downtime_ms = wall_ms;
+            self.expiry_clock.lock().steady = Some(steady);
+        }
+        Ok(())
+    }
+
+    /// Brings the steady time up to date, and returns it with the time of the majority.
+    fn read_clocks(&self) -> (Option<SteadyTime>, Option<RangeInclusive<u64>>) {
+        let (is_only_node, majority) = (self.is_only_node(), self.majority_time_ms());
+        let (clock, mut known) = (&*self.env.clock, self.expiry_clock.lock());
+        let now = clock.now();
+        known.steady = match (known.steady, &majority) {
+            (None, _) if is_only_node => Some(self.clocks.follow_own(clock)),
+            (Some(steady), _) if is_only_node => Some(steady.following(now, clock.wall_ms())),
+            (_, Some(times)) if is_within(times, AGREED_CLOCKS_SPREAD_MS) => {
+                Some(SteadyTime::new(now, *times.start()))
+            }
+            (steady, _) => steady.map(|steady| steady.advanced(now)),
+        };
+        (known.steady, majority)
+    }
+
+    /// Reads the clocks, and returns whether the worker should store the time again.
+    pub(super) fn is_stored_time_outdated(&self) -> bool {
+        let (steady, _) = self.read_clocks();
+        let stored = self.expiry_clock.lock().stored;
+        steady.zip(stored).is_some_and(|(steady, stored)| steady.outdates(stored))
+    }
+
+    /// Adds the steady time to the batch with the first deadline, and from then on when the stored one is outdated.
+    pub(super) fn store_time(&self, batch: &mut CommitBatch) -> Result<(), ReadError> {
+        let stored = self.expiry_clock.lock().stored;
+        let uses_ttls = stored.is_some()
+            || batch.writes.rows.range::<Bytes, _>(all_deadlines()).next().is_some()
+            || self.live.read().digests.stats.expiring > 0;
+        if !uses_ttls || !self.settings.read().allows_ttls {
+            return Ok(());
+        }
+        let (Some(steady), _) = self.read_clocks() else { return Ok(()) };
+        let admit =
+            || self.shard_rows.state.admit(&self.log, DiskPressure::None, 0, || Purpose::Reserved);
+        if stored.is_none_or(|stored| steady.outdates(stored)) && admit().is_ok() {
+            batch.record(&Record::Clock(steady.state))?;
+            self.expiry_clock.lock().stored = Some(steady);
+        }
+        Ok(())
+    }
+
     /// Returns the time by which values may be removed; `None` without the clocks of a majority.
     pub(super) fn confirmed_time_ms(&self) -> Option<u64> {
         if planted::active(Bug::ExpiryTrustsClock) {
             return Some(self.env.clock.wall_ms());
         }
-        self.majority_time_ms().map(|times| *times.start())
+        let is_only_node = self.is_only_node();
+        let (steady, majority) = self.read_clocks();
+        let majority_ms = *majority?.start();
+        Some(if is_only_node { majority_ms.min(steady?.state.steady_ms) } else { majority_ms })
+    }
+
+    /// Returns a time that has certainly passed. It is also known offline.
+    pub(super) fn certain_time_ms(&self) -> u64 {
+        let steady_ms = || self.read_clocks().0.map_or(0, |steady| steady.state.steady_ms);
+        self.confirmed_time_ms().unwrap_or_else(steady_ms)
     }
 
     fn expiry_time_ms(&self) -> u64 {
-        self.time_ms().max(self.confirmed_time_ms().unwrap_or(0))
+        let (steady, majority) = self.read_clocks();
+        let steady_ms = steady.map_or(0, |steady| steady.state.steady_ms);
+        self.time_ms().max(steady_ms).max(majority.map_or(0, |times| *times.start()))
     }
 
     /// Returns a cell without what has expired at a time, or else now.
@@ -109,10 +169,14 @@ impl ShardInner {
             .or_else(|| self.oldest_ack_ms(head));
         let now_ms = self.expiry_time_ms();
         let behind_ms = theirs_ms.unwrap_or(0).saturating_sub(now_ms);
-        if ttl.ms.is_some_and(|ms| behind_ms > ms / 2 + MAX_DRIFT_MS) {
-            return Err(WriteError::ClockBehind { behind_ms });
+        match ttl.ms {
+            // Either side may be wrong, so the key would expire far too early or far too late.
+            Some(ms) if behind_ms > ms / 2 + MAX_DRIFT_MS => {
+                Err(WriteError::ClockBehind { behind_ms })
+            }
+            Some(_) => Ok(now_ms + behind_ms),
+            None => Ok(now_ms),
         }
-        Ok(now_ms)
     }
 
     /// Returns a time that the clocks of the other members have shown. It is known offline, and after a restart.
@@ -131,10 +195,23 @@ impl Shard {
         self.inner.expiry_time_ms()
     }
 
-    /// Returns the bounds of the time on which the clocks of a majority agree, if they do.
+    /// Returns whether the cluster has no other clock than that of this node.
+    pub fn is_only_node(&self) -> bool {
+        self.inner.is_only_node()
+    }
+
+    /// Returns the bounds of the time on which the clocks of a majority agree, if they do. At the only node of a
+    /// cluster, the wall clock must agree with the steady time plus the downtimes.
     pub fn agreed_time_ms(&self) -> Option<RangeInclusive<u64>> {
-        let times = self.inner.majority_time_ms()?;
-        (times.end().abs_diff(*times.start()) <= AGREED_CLOCKS_SPREAD_MS).then_some(times)
+        let is_only_node = self.is_only_node();
+        let (steady, majority) = self.inner.read_clocks();
+        if !is_only_node {
+            return majority.filter(|times| is_within(times, AGREED_CLOCKS_SPREAD_MS));
+        }
+        let state = steady?.state;
+        let times =
+            state.wall_ms.min(state.with_downtime_ms)..=state.wall_ms.max(state.with_downtime_ms);
+        is_within(&times, SWITCH_CLOCK_STEP_MAX_MS).then_some(times)
     }
 
     /// Returns a handle whose reads hide the values that have expired at this time.

@@ -162,7 +162,11 @@ impl ShardWorker {
             Ok(now_ms) => now_ms,
             Err(error) => return Ok(Err(error)),
         };
-        let origin = OpOrigin { now_ms, ..self.origin(batch) };
+        let lead_ms = write
+            .context
+            .as_ref()
+            .map_or(0, |_| now_ms.saturating_sub(self.inner.certain_time_ms()));
+        let origin = OpOrigin { now_ms, lead_ms, ..self.origin(batch) };
         let mut kind = match local(self.inner.shard_rows.data_type, &batch.writes, origin, write) {
             Ok(kind) => kind,
             Err(error) => return refusal(error),

@@ -169,6 +169,8 @@ pub(crate) struct ShardInner {
     pub(super) queue: mpsc::Sender<ShardCommand>,
     /// Whether the queue has a step of the expiry.
     is_expiry_queued: AtomicBool,
+    /// Locked after `live` and `settings`.
+    expiry_clock: Mutex<expiry_clock::ExpiryClock>,
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) stop: CancellationToken,
     /// Whether the stop is a clean one, after which the actor may continue.
@@ -417,7 +419,7 @@ impl Shard {
 
     /// Sends the worker a tick if something is due.
     pub(super) fn tick(&self) {
-        if self.stats().expiring > 0 {
+        if self.inner.is_stored_time_outdated() || self.stats().expiring > 0 {
             self.inner.queue_expiry();
         }
         let is_due = {

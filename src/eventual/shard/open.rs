@@ -81,27 +81,14 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
     let shard_rows = ShardRows { state, group, data_type, member };
     let index = replay(&shard_rows, &log, settings.stores_duplicates)?;
     let (head, local_head) = load_heads(&shard_rows)?;
-    let (digests, _rows) = audit::compute_digests(&shard_rows)?;
     let log_start = log_start(&log, &shard_rows, &local_head)?;
     let (actor, last) = actors(&shard_rows, &head, &local_head, &env);
     let resumption = last.map(|last| Resumption::new(last, env.clock.now(), has_older_peer));
-    let vector = Arc::new(head.vector.clone());
-    let mut accepted = head.vector.clone();
-    accepted.0.retain(|actor, _| Member::from(*actor) == shard_rows.member);
+    let live = visible_state(head, local_head, &shard_rows, index, &env)?;
+    let vector = Arc::clone(&live.vector);
     let mut log_positions = LogPositions::new(log_start);
     log_positions.record(index, &vector);
     let (queue, commands) = mpsc::channel(EVENTUAL_QUEUE_MAX);
-    let live = VisibleState {
-        head,
-        local_head,
-        vector: Arc::clone(&vector),
-        ages: Ages::new(&*env.clock, &vector),
-        accepted,
-        digests,
-        index,
-        needs_ack: true,
-        check_stability: true,
-    };
     let inner = Arc::new(ShardInner {
         namespace,
         shard_rows,
@@ -124,14 +111,40 @@ pub(crate) fn open(shard_config: ShardConfig) -> Result<(Shard, ShardWorker), Re
         has_ended_writes: AtomicBool::new(false),
         queue,
         is_expiry_queued: AtomicBool::new(false),
+        expiry_clock: Mutex::default(),
         waiting: Arc::new(AtomicUsize::new(0)),
         stop: CancellationToken::new(),
         is_clean_stop: AtomicBool::new(false),
         ended: CancellationToken::new(),
         counts: ShardCounters::default(),
     });
+    inner.resume_time()?;
     let worker = ShardWorker::new(Arc::clone(&inner), commands);
     Ok((Shard { inner, fixed_time_ms: None }, worker))
+}
+
+fn visible_state(
+    head: Head,
+    local_head: LocalHead,
+    shard_rows: &ShardRows,
+    index: u64,
+    env: &Env,
+) -> Result<VisibleState, ReadError> {
+    let (digests, _rows) = audit::compute_digests(shard_rows)?;
+    let vector = Arc::new(head.vector.clone());
+    let mut accepted = head.vector.clone();
+    accepted.0.retain(|actor, _| Member::from(*actor) == shard_rows.member);
+    Ok(VisibleState {
+        head,
+        local_head,
+        ages: Ages::new(&*env.clock, &vector),
+        vector,
+        accepted,
+        digests,
+        index,
+        needs_ack: true,
+        check_stability: true,
+    })
 }
 
 /// The log from which a shard is read: that of this node, or that of a stopped one.

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | `0x02` | [`LocalHead`] | |
 //! | `0x03` | the number of [`Duplicate`] rows | |
+//! | `0x04` | the last `Record::Clock` | |
 //! | `0x18` | a cell with losses that are not recorded | that of the cell's row |
 //! | `0x31` | an idempotency key, by age | stamp 8, hash 8 |
 //! | `0x38` | [`Duplicate`] | stamp 8, hash 8 |
@@ -27,6 +28,8 @@ use tetrarch_model::eventual::{Dot, Hlc, Vector, WriteFence};
 pub(crate) const OWN_KEY: &[u8] = &[0x02];
 /// Row of the number of [`Duplicate`] rows.
 pub(crate) const DUPLICATE_COUNT_KEY: &[u8] = &[0x03];
+/// Row of what the replica knows of the time.
+pub(crate) const CLOCK_KEY: &[u8] = &[0x04];
 const OPEN: u8 = 0x18;
 const ONCE_AGE: u8 = 0x31;
 const DUPLICATE: u8 = 0x38;

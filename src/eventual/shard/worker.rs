@@ -20,7 +20,6 @@ use tokio::sync::{mpsc, oneshot};
 use super::actors::{is_applicable, latest_actor, next_actor};
 use super::commit_batch::{CommitBatch, CommitCallback};
 use super::expiry::ExpiryCursors;
-use super::expiry_clock::SteadyTime;
 use super::local_write::{Progress, WriteStep};
 use super::map_summaries::MapSummaries;
 use super::state_sync::ReceivedPage;
@@ -118,7 +117,6 @@ pub(crate) struct ShardWorker {
     pub(crate) confirmed_members: Option<u64>,
     map_summaries: Option<Arc<Mutex<MapSummaries>>>,
     pub(super) expiry_cursors: ExpiryCursors,
-    pub(super) steady_time: SteadyTime,
 }
 
 impl ShardWorker {
@@ -131,7 +129,6 @@ impl ShardWorker {
         clock.observe(seen, inner.time_ms());
         Self {
             map_summaries: (inner.shard_rows.data_type == DataType::Map).then(Arc::default),
-            steady_time: SteadyTime::new(inner.env.clock.now(), inner.time_ms(), stamp.ms()),
             inner,
             queue,
             clock,
@@ -188,6 +185,9 @@ impl ShardWorker {
             let is_full =
                 batch.bytes.max(bytes) >= EVENTUAL_BATCH_BYTES || count >= EVENTUAL_BATCH_MAX;
             next = if is_full { None } else { self.queue.try_recv().ok() };
+        }
+        if let Err(error) = self.inner.store_time(&mut batch) {
+            return self.fail(batch, &error.reason);
         }
         match self.commit(batch).await {
             Ok(()) => {

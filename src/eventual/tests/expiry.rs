@@ -141,6 +141,71 @@ async fn only_node_removes_by_a_step_of_its_clock_once_that_has_lasted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn write_and_restart_make_no_step_trusted_but_running_time_does() {
+    let mut replica = TestNode::new(1, DataType::Lww, 1).open();
+    replica.put_for("k", "v", 100 * HOUR_MS).await;
+    replica.host.clock.jump_hours(120);
+    replica.put("other", "v").await;
+    for is_trusted in [false, false, true] {
+        replica = replica.crash(1).await.open();
+        replica.host.clock.advance(EXPIRY_CLOCK_STEP_WAIT / 3);
+        replica.tick().await;
+        assert_eq!(replica.shard.stats().expiring == 0, is_trusted);
+        assert_eq!(replica.shard.agreed_time_ms().is_some(), is_trusted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_node_has_a_time_for_a_switch_after_an_ordinary_downtime() {
+    for (hours, is_ordinary) in [(0, true), (72, true), (YEAR_HOURS, false), (-1, false)] {
+        let replica = TestNode::new(1, DataType::Lww, 1).open();
+        replica.put_for("k", "v", HOUR_MS).await;
+        let host = replica.crash(1).await;
+        host.clock.jump_hours(hours);
+        let now_ms = host.clock.wall_ms();
+        assert_eq!(host.open().shard.agreed_time_ms(), is_ordinary.then_some(now_ms..=now_ms));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restart_offline_with_a_slow_clock_sets_no_early_deadline() {
+    let all = three(DataType::Lww);
+    compare_clocks(&all);
+    let [offline, ..] = all;
+    for replica in [offline, TestNode::new(1, DataType::Lww, 1).open()] {
+        replica.put_for("k", "v", HOUR_MS).await;
+        replica.host.clock.advance(Duration::from_millis(9 * HOUR_MS));
+        replica.tick().await;
+        let host = replica.crash(1).await;
+        let now_ms = host.clock.wall_ms();
+        host.clock.jump_hours(-2);
+        let replica = host.open();
+        replica.put_for("k", "w", HOUR_MS).await;
+        assert_eq!(replica.shown("k").deadline_ms(), Some(now_ms + HOUR_MS));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unseen_value_that_a_wrong_clock_hides_is_recorded_as_lost() {
+    let all = three(DataType::Lww);
+    all[1].put_for("k", "v", HOUR_MS).await;
+    all[1].send_to(&all[0]).await;
+    all[0].host.clock.jump_hours(2);
+    let request = WriteRequest {
+        key: text("k"),
+        change: KeyChange::put(text("w"), None, None),
+        context: Some(Vec::new()),
+        idempotency_key: None,
+        return_view: false,
+        deadline: all[0].host.clock.now() + Duration::from_secs(60),
+    };
+    all[0].shard.write(request).await.unwrap();
+    all[0].host.clock.jump_hours(-2);
+    heal(&all).await;
+    assert!(all.iter().all(|it| it.shard.stats().lost == 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn expired_winner_uncovers_nothing_but_a_sibling_stays() {
     for (data_type, left, lost) in [(DataType::Lww, None, 1), (DataType::Mv, Some("first"), 0)] {
         let all = three(data_type);

@@ -300,7 +300,8 @@ fn register<V: CellReader>(
                 is_named && origin.observed.is_some_and(|observed| !observed.covers(dot))
             };
             // No client can read an expired value, and its end is no loss.
-            let has_expired = !cell.expired(ty, origin.now_ms).is_empty();
+            let certain_ms = origin.now_ms.saturating_sub(origin.lead_ms);
+            let has_expired = !cell.expired(ty, certain_ms).is_empty();
             let is_seen = |dot| (Some(dot) == shown && (known(dot) || has_expired)) || late(dot);
             builder.remove(&field, cell, is_seen);
             builder.clear_marks(&field, cell, late);

@@ -62,7 +62,8 @@ pub use merge::{drop_recorded, merge_cell};
 pub use op::{CellChange, Field, FieldKind, Op, OpKind, Put, Removed};
 pub use read::{KeyContent, KeyView, Sibling, read};
 pub use record::{
-    Head, MergedCells, Record, StateSyncDone, Totals, WriteFence, dot_of, encode_op, is_piece,
+    ClockState, Head, MergedCells, Record, StateSyncDone, Totals, WriteFence, dot_of, encode_op,
+    is_piece,
 };
 pub use removal::{StableRemovals, stable_removals, survivor};
 pub use renaming::Renaming;

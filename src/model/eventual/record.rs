@@ -42,6 +42,23 @@ pub enum Record {
     },
     /// This replica accepts no more writes of its own, as of an epoch of the catalog.
     Gate(WriteFence),
+    /// What this replica knows of the time. Written only while the catalog allows TTLs.
+    Clock(ClockState),
+}
+
+/// The times that a replica keeps over a restart (rule R10), in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockState {
+    /// The last trusted time, plus the running time since.
+    pub steady_ms: u64,
+    /// The same, plus the downtimes that the wall clock has shown.
+    pub with_downtime_ms: u64,
+    /// The time of the clock that is followed.
+    pub wall_ms: u64,
+    /// The time after the oldest step that is not accepted yet; `steady_ms` without one.
+    pub step_ms: u64,
+    /// The running time since that step.
+    pub step_age_ms: u64,
 }
 
 /// The epoch of the catalog up to which a replica stays closed, whatever its own catalog says.

@@ -174,12 +174,22 @@ pub struct OpOrigin<'a> {
     pub is_syncing: bool,
     /// The time from which a TTL counts, and by which values have expired, in milliseconds since 1970.
     pub now_ms: u64,
+    /// How far `now_ms` may be ahead of the true time.
+    pub lead_ms: u64,
 }
 
 impl<'a> OpOrigin<'a> {
     /// Creates an origin that has written no stability ack, and tracks no removals.
     pub const fn new(actor: Actor, vector: &'a Vector) -> Self {
-        Self { actor, vector, observed: None, tracks_removals: false, is_syncing: false, now_ms: 0 }
+        Self {
+            actor,
+            vector,
+            observed: None,
+            tracks_removals: false,
+            is_syncing: false,
+            now_ms: 0,
+            lead_ms: 0,
+        }
     }
 }
 

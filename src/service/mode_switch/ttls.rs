@@ -54,7 +54,14 @@ impl CopyJob<'_> {
     pub(super) fn agreed_time_ms(&self) -> Result<RangeInclusive<u64>, JobError> {
         let eventual =
             if self.from.mode == Mode::Eventual { self.from.id } else { self.switch.to.id };
-        shard(&self.service.coordinator, eventual)?.agreed_time_ms().ok_or_else(|| {
+        let shard = shard(&self.service.coordinator, eventual)?;
+        shard.agreed_time_ms().ok_or_else(|| {
+            if shard.is_only_node() {
+                // Waiting would keep the namespace read-only for a day.
+                let reason = "keys have a ttl, and the clock of the only node has jumped: correct it, or \
+                    switch again when the node has run with it for 24 hours";
+                return JobError::Blocked(reason.to_owned());
+            }
             JobError::wait("keys have a ttl, and the clocks of a majority are not known to agree")
         })
     }
