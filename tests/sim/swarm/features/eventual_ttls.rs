@@ -1,6 +1,7 @@
 //! Keys of an eventual namespace expire, but no wrong clock and no mode switch ends them early or drops their TTL.
 
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,8 +14,9 @@ use crate::simulation::swarm::user::{User, Verdict, ensure};
 
 const NAME: &str = "cache";
 
-/// The keys with a TTL that no run reaches. Only the first one is written again.
-const LONG_KEYS: [&str; 2] = ["long-refreshed", "long-untouched"];
+/// The keys with a TTL that no run reaches. The second one is written again only by a wrong clock, so that no
+/// other write repairs an early deadline.
+const LONG_KEYS: [&str; 3] = ["long-refreshed", "long-by-wrong-clock", "long-untouched"];
 
 struct EventualTtls {
     data_type: &'static str,
@@ -72,12 +74,18 @@ impl Feature for EventualTtls {
         if self.switches && user.rng().u8(..4) == 0 {
             self.switch(user).await?;
         }
+        for node in user.world.living_members() {
+            if user.world.wall_offset(node).load(Ordering::Relaxed) != 0 {
+                // The key must stay whether this is applied or not.
+                user.send(node, &put(LONG_KEYS[1], "720h")).await;
+            }
+        }
         let call = match user.rng().u8(..4) {
             0 => put(LONG_KEYS[0], "720h"),
             seconds => put(&user.fresh("short"), &format!("{seconds}s")),
         };
         user.until_ok(async || {
-            // A node that cannot know that its clock is wrong sets wrong deadlines.
+            // A clock that is ahead may set a deadline after the end of the run.
             let mut nodes = user.world.living_members();
             nodes.retain(|node| !user.world.plan.has_wrong_clock(*node));
             if let Some(node) = user.rng().choice(nodes) {
