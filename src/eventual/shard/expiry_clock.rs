@@ -164,17 +164,19 @@ impl ShardInner {
             return Err(WriteError::TtlNotFinalized);
         }
         let earliest = |age_max| self.peer_times(age_max).0.into_iter().min();
-        let theirs_ms = earliest(CLOCK_SAMPLE_KEPT)
-            .or_else(|| earliest(Duration::MAX))
-            .or_else(|| self.oldest_ack_ms(head));
+        let compared_ms = earliest(CLOCK_SAMPLE_KEPT).or_else(|| earliest(Duration::MAX));
         let now_ms = self.expiry_time_ms();
-        let behind_ms = theirs_ms.unwrap_or(0).saturating_sub(now_ms);
+        let start_ms = compared_ms.or_else(|| self.oldest_ack_ms(head)).unwrap_or(0).max(now_ms);
+        // Until the first comparison, the steady time lacks the downtime, and cannot replace a wrong clock.
+        let lacks_downtime = compared_ms.is_none() && !self.is_only_node();
+        let behind_ms =
+            start_ms.saturating_sub(if lacks_downtime { self.time_ms() } else { now_ms });
         match ttl.ms {
             // Either side may be wrong, so the key would expire far too early or far too late.
             Some(ms) if behind_ms > ms / 2 + MAX_DRIFT_MS => {
                 Err(WriteError::ClockBehind { behind_ms })
             }
-            Some(_) => Ok(now_ms + behind_ms),
+            Some(_) => Ok(start_ms),
             None => Ok(now_ms),
         }
     }

@@ -180,8 +180,11 @@ async fn restart_offline_with_a_slow_clock_sets_no_early_deadline() {
         let now_ms = host.clock.wall_ms();
         host.clock.jump_hours(-2);
         let replica = host.open();
-        replica.put_for("k", "w", HOUR_MS).await;
-        assert_eq!(replica.shown("k").deadline_ms(), Some(now_ms + HOUR_MS));
+        let short = replica.write("k", put_of("w", Ttl::of_ms(HOUR_MS))).await;
+        let is_refused = matches!(short, Err(WriteError::ClockBehind { .. }));
+        assert_eq!(is_refused, !replica.shard.is_only_node(), "{short:?}");
+        replica.put_for("k", "w", 5 * HOUR_MS).await;
+        assert_eq!(replica.shown("k").deadline_ms(), Some(now_ms + 5 * HOUR_MS));
     }
 }
 
