@@ -12,7 +12,7 @@
 #   harness     each workload of tetrarch-jepsen under each fault; the tests of the harness
 #   sites       workloads under each fault with a delay between the nodes, also beside the last release
 #   planted     the planted bugs, which simulation, unit tests and harness must find
-#   processes   the long tests with real processes; kills and power cuts; the page during outages
+#   processes   the long tests with real processes; kills and power cuts; the page during outages; the clients
 #   upgrades    rolling upgrades from each release; the workloads under the nemesis `upgrade`
 #   etcd        etcd's API: etcdctl, a comparison with etcd, Kubernetes and other applications while nodes die
 #   scripts     anomalies, an import with a crash, and fuzzing of the API
@@ -99,6 +99,7 @@ check_prerequisites() {
   wants harness sites planted processes && programs+=(mkfs.ext4 losetup)
   wants harness && programs+=(ip nsenter)
   wants planted && programs+=(jq)
+  wants processes && programs+=(node npm)
   wants processes && programs+=(promtool "${TETRARCH_CHROMIUM:-chromium}" "${TETRARCH_CHROMEDRIVER:-chromedriver}")
   wants processes && [ -n "$soak" ] && programs+=(nginx haproxy)
   wants etcd && programs+=(etcd etcd{c,u}tl kube-apiserver openssl patroni initdb pg_basebackup pg_ctl postgres psql)
@@ -108,6 +109,7 @@ check_prerequisites() {
   for program in "${programs[@]}"; do command -v "$program" >/dev/null || missing+=("$program"); done
   wants harness sites planted processes release && [ "$EUID" != 0 ] && missing+=(root)
   wants harness && [ ! -e /dev/net/tun ] && missing+=(/dev/net/tun)
+  wants processes scripts release && ! python3 -c 'import ensurepip' 2>/dev/null && missing+=(python3-venv)
   wants etcd && ! python3 -c 'import grpc' 2>/dev/null && missing+=(grpcio)
   [ "${#missing[@]}" -gt 0 ] || return 0
   echo "MISSING: ${missing[*]}"
@@ -143,6 +145,7 @@ build() {
     wants build upgrades || { wants sites && [ "$release" = "${RELEASES[-1]}" ]; } || continue
     step "build of release ${release%:*}" tests/older_binary.sh "${release#*:}"
   done
+  wants processes && step "client packages" tests/clients/install.sh
   wants release && step "build for users" cargo build --release --locked
   [ "$failures" = 0 ]
 }

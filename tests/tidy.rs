@@ -13,6 +13,9 @@ use std::path::{Path, PathBuf};
 
 const LINES_MAX: usize = 500;
 
+/// The directories that the tools of Python and Node.js create.
+const GENERATED: &[&str] = &["node_modules", "dist", "build", ".venv", ".mypy_cache"];
+
 /// A name that only some files may use: the name, and the prefixes of their paths. A name in lower
 /// case is that of a crate, and counts only where it is used as one.
 const BANNED: &[(&str, &[&str])] = &[
@@ -83,7 +86,9 @@ fn opens_with_a_header(path: &str, text: &str) -> Vec<String> {
 
 fn is_not_too_long(path: &str, text: &str) -> Vec<String> {
     let lines = text.lines().count();
-    if is_rust(path) && lines > LINES_MAX {
+    let is_client = Path::new(path).extension().is_some_and(|it| it == "py" || it == "ts")
+        && path.starts_with("src/clients/");
+    if (is_rust(path) || is_client) && lines > LINES_MAX {
         return vec![format!("has {lines} lines, more than {LINES_MAX}: split it by topic")];
     }
     Vec::new()
@@ -288,6 +293,9 @@ fn files() -> Vec<(String, String)> {
         ["README.md", "CONTRIBUTING.md", "Cargo.toml"].iter().map(|file| root().join(file)),
     );
     while let Some(path) = open.pop() {
+        if GENERATED.iter().any(|name| path.ends_with(name)) {
+            continue;
+        }
         if path.is_dir() {
             let listed = fs::read_dir(&path).expect("a directory of the repository can be listed");
             open.extend(listed.map(|entry| entry.expect("and so can its entries").path()));

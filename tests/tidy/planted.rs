@@ -26,6 +26,9 @@ fn a_file_without_a_header_is_caught() {
 fn a_long_file_is_caught() {
     let rule = is_not_too_long;
     caught(rule, "src/model/row.rs", &"x\n".repeat(501), "501 lines");
+    caught(rule, "src/clients/python/tetrarch/op.py", &"x\n".repeat(501), "501 lines");
+    caught(rule, "src/clients/typescript/src/op.ts", &"x\n".repeat(501), "501 lines");
+    passes(rule, "src/clients/typescript/package-lock.json", &"x\n".repeat(501));
     passes(rule, "src/model/row.rs", &"x\n".repeat(500));
     passes(rule, "docs/reference/benchmarks.md", &"x\n".repeat(501));
 }

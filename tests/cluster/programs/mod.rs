@@ -7,7 +7,8 @@
 mod example;
 mod page;
 mod process;
-mod relay;
+mod recipes;
+pub(crate) mod relay;
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,7 @@ struct Setup {
     relays: Relays,
     /// The client of the test, which uses no relay.
     client: Client,
-    /// The node that will be killed. The programs ask it first.
+    /// The node that will be killed. It is the first of the programs' endpoints.
     victim: u64,
 }
 
@@ -216,6 +217,7 @@ async fn rust_transfer_moves_money_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Python and its registry"]
 async fn python_transfer_moves_money_once() {
     let Some(python) = Language::python() else { return };
     transfer(python).await;

@@ -5,14 +5,17 @@
 
 use std::io::Read;
 use std::process::Stdio;
+use std::sync::LazyLock;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
 use tokio::process::{Child, Command};
 
 use super::example;
-use crate::support::command::require_tool;
+use crate::support::command::{require_tool, tool};
 use crate::support::wait::{GIVE_UP_AFTER, wait_until};
+
+pub(super) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// The variable that makes a test run the Rust example, with these arguments.
 const ARGUMENTS: &str = "TETRARCH_EXAMPLE_ARGUMENTS";
@@ -23,10 +26,21 @@ const ENTRY: &str = "programs::rust_transfer_moves_money_once";
 /// What the test harness prints before it runs a test.
 const HARNESS_OUTPUT: &str = "\nrunning 1 test\n";
 
+/// The interpreter that has the Python client.
+static PYTHON: LazyLock<String> =
+    LazyLock::new(|| format!("{}/venv/bin/python", install_clients(&["python"])));
+
+/// Runs `tests/clients/install.sh`, and returns the directory of the installed packages.
+pub(super) fn install_clients(arguments: &[&str]) -> String {
+    let printed = tool(&format!("{ROOT}/tests/clients/install.sh"), arguments);
+    printed.unwrap().trim_end().to_owned()
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Language {
     Rust,
-    Python,
+    /// With the path of the interpreter.
+    Python(&'static str),
 }
 
 impl Language {
@@ -40,7 +54,7 @@ impl Language {
 
     /// Returns `None` if the test is left out.
     pub(super) fn python() -> Option<Self> {
-        require_tool("python3", "python3").map(|()| Self::Python)
+        require_tool("python3", "python3-venv").map(|()| Self::Python(PYTHON.as_str()))
     }
 }
 
@@ -65,10 +79,9 @@ impl Process {
                 command.args(["--exact", ENTRY, "--nocapture", "--quiet"]);
                 command.env(ARGUMENTS, arguments);
             }
-            Language::Python => {
-                let root = env!("CARGO_MANIFEST_DIR");
-                command = Command::new("python3");
-                command.arg("-B").arg(format!("{root}/docs/examples/python/{program}.py"));
+            Language::Python(interpreter) => {
+                command = Command::new(interpreter);
+                command.arg("-B").arg(format!("{ROOT}/docs/examples/python/{program}.py"));
                 command.args(arguments.split(' '));
             }
         }
