@@ -14,7 +14,7 @@ async fn recipes_and_client_guides_run_as_printed() {
     let Some(()) = require_tool("python3", "python3-venv") else { return };
     let Some(()) = require_tool("npm", "npm") else { return };
     let installed = install_clients(&[]);
-    let cluster = Cluster::start(&Shape { founders: 1, ..Shape::default() }).await;
+    let cluster = Cluster::start(&Shape::one_node()).await;
     let mut command = Command::new(format!("{installed}/venv/bin/python"));
     command.arg("-B").arg(format!("{ROOT}/tests/clients/recipes.py"));
     command.arg(cluster.node(1).address()).kill_on_drop(true);
