@@ -3,43 +3,34 @@
 import sys
 import time
 
-from tetrarch import Client, Error
-
-LOCK = "/v1/ns/default/locks/{jobs}leader"
+from tetrarch import Client, TetrarchError, check, op
 
 
-def lead(client: Client, name: str) -> None:
+def lead(kv: Client, name: str) -> None:
     """Waits for the lock, and works until it is lost."""
-    held = client.write("POST", LOCK, {"ttl": "10s", "owner": name, "wait": "5s"}, wait=5)
-    lease, token = held["lease"], held["token"]
-    print(f"leading with token {token}", flush=True)
-    while True:
-        client.renew(lease)
-        holder = client.read(LOCK)["holder"]
-        if not holder or holder["lease"] != lease:
-            break
-        # The lock may be lost by now, so the write itself checks the token.
-        fenced = client.txn({
-            "if": [{"key": "{jobs}token", "op": "gt", "value": token}],
-            "else": [{"patch": "{jobs}count", "add": 1}, {"put": "{jobs}token", "value": str(token)}],
-        })
-        if fenced["succeeded"]:
-            break
-        print(f"job {fenced['results'][0]['row']['value']} with token {token}", flush=True)
-        time.sleep(0.2)
-    client.write("DELETE", f"/v1/leases/{lease}")
+    with kv.campaign("{jobs}leader", name) as lock:
+        print(f"leading with token {lock.token}", flush=True)
+        while not lock.wait_lost(timeout=0.2):
+            # The lock may be lost by now, so the write itself checks the token.
+            fenced = kv.txn(
+                when=[check.value("{jobs}token", "gt", lock.token)],
+                otherwise=[op.add("{jobs}count"), op.put("{jobs}token", lock.token)],
+            )
+            if fenced.succeeded:
+                break
+            if count := fenced.results[0].entry:
+                print(f"job {count.number} with token {lock.token}", flush=True)
 
 
 if __name__ == "__main__":
     match sys.argv[1:]:
         case ["elect", name]:
-            client = Client()
+            kv = Client()
             while True:
                 try:
-                    lead(client, name)
-                except Error as error:
-                    if error.code != "lock_held":
-                        print(error, file=sys.stderr)
-                        time.sleep(1)
+                    lead(kv, name)
+                except TetrarchError as error:
+                    print(error, file=sys.stderr)
+                    time.sleep(1)
         case _:
             sys.exit(__doc__)

@@ -2,22 +2,21 @@
 
 import sys
 
-from tetrarch import Client, Error
+from tetrarch import Client, TetrarchError, check, op
 
 
-def transfer(client: Client, id: str, source: str, target: str, amount: int) -> str:
+def transfer(kv: Client, id: str, source: str, target: str, amount: int) -> str:
     """Returns `done` or `refused`. Every call with the same id has the result of the first."""
     record, source, target = f"transfers/{id}", f"accounts/{source}", f"accounts/{target}"
-    is_new = {"key": record, "exists": False}
-    moved = client.txn({
-        "if": [is_new, {"key": source, "op": "ge", "value": amount}, {"key": target, "exists": True}],
-        "then": [{"patch": source, "add": -amount}, {"patch": target, "add": amount}, {"put": record, "value": "done"}],
-    })
-    if moved["succeeded"]:
+    if kv.txn(
+        when=[check.absent(record), check.value(source, "ge", amount), check.exists(target)],
+        then=[op.add(source, -amount), op.add(target, amount), op.put(record, "done")],
+    ):
         return "done"
     # The refusal is recorded too, so that a delayed earlier request cannot move the money after it.
-    refused = client.txn({"if": [is_new], "then": [{"put": record, "value": "refused"}], "else": [{"get": record}]})
-    return "refused" if refused["succeeded"] else str(refused["results"][0]["row"]["value"])
+    refused = kv.txn(when=[check.absent(record)], then=[op.put(record, "refused")], otherwise=[op.get(record)])
+    earlier = None if refused.succeeded else refused.results[0].entry
+    return earlier.text if earlier else "refused"
 
 
 if __name__ == "__main__":
@@ -25,7 +24,7 @@ if __name__ == "__main__":
         case ["transfer", id, source, target, amount] if amount.isdecimal() and int(amount) > 0:
             try:
                 print(transfer(Client(), id, source, target, int(amount)))
-            except Error as error:
+            except TetrarchError as error:
                 sys.exit(f"{error}; a run with the same ID moves no money twice")
         case _:
             sys.exit(__doc__)
