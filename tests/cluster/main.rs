@@ -38,6 +38,7 @@ mod bridge;
 mod cluster_secret;
 mod command_line;
 mod compare;
+mod conformance;
 mod drill;
 mod etcd;
 mod eventual;

@@ -1,0 +1,150 @@
+//! One list of scenarios that the Rust, Python and TypeScript clients must pass on a real cluster.
+//!
+//! Each client runs behind a [`driver`]. All drivers go through a scenario together, each in its own
+//! namespaces, so that a cluster and a fault are paid for once. `TETRARCH_DRIVERS` (such as
+//! `python,rust`) and `TETRARCH_SCENARIO` (a part of a name) select among them.
+//!
+//! Promises: a scenario with a fault fails if the fault did not happen. A failure names its scenario
+//! and its driver.
+
+mod access;
+mod driver;
+mod eventual;
+mod keys;
+mod leases;
+mod lost_responses;
+mod node_faults;
+mod routing;
+mod rust_driver;
+mod setup;
+mod transactions;
+mod watches;
+
+use std::time::Instant;
+
+use futures_util::future::LocalBoxFuture;
+
+use crate::support::cluster::Cluster;
+use driver::{Driver, each};
+use setup::Setup;
+
+const DRIVERS: [&str; 4] = ["python", "python-asyncio", "typescript", "rust"];
+
+struct Scenario {
+    setup: Setup,
+    name: &'static str,
+    run: for<'a> fn(&'a mut Cluster, &'a [Driver]) -> LocalBoxFuture<'a, ()>,
+}
+
+/// A scenario that `each` driver runs by itself, or one that changes the cluster for `all`.
+macro_rules! scenario {
+    ($setup:ident, each $run:path) => {
+        Scenario {
+            setup: Setup::$setup,
+            name: stringify!($run),
+            run: |cluster, drivers| {
+                let cluster: &Cluster = cluster;
+                Box::pin(each(drivers, move |driver| $run(cluster, driver)))
+            },
+        }
+    };
+    ($setup:ident, all $run:path) => {
+        Scenario {
+            setup: Setup::$setup,
+            name: stringify!($run),
+            run: |cluster, drivers| Box::pin($run(cluster, drivers)),
+        }
+    };
+}
+
+const SCENARIOS: &[Scenario] = &[
+    scenario!(OneNode, all keys::any_key_works_also_behind_nginx),
+    scenario!(OneNode, each keys::values_keep_their_bytes),
+    scenario!(OneNode, each keys::conditions_guard_writes),
+    scenario!(OneNode, each keys::patches_keep_all_digits),
+    scenario!(OneNode, each keys::ttl_is_set_kept_and_removed),
+    scenario!(OneNode, each keys::scan_follows_its_pages),
+    scenario!(OneNode, each keys::rollback_restores_a_version),
+    scenario!(OneNode, each keys::batch_has_a_result_for_each_operation),
+    scenario!(OneNode, each transactions::conditions_choose_the_branch),
+    scenario!(OneNode, each transactions::conflict_runs_the_function_again),
+    scenario!(OneNode, each watches::watch_starts_at_once_and_resumes),
+    scenario!(OneNode, each watches::mirror_shows_whole_transactions),
+    scenario!(OneNode, each leases::keys_end_with_their_lease),
+    scenario!(OneNode, each leases::waiter_gets_a_higher_token),
+    scenario!(OneNode, each leases::revoked_lock_is_lost_and_fenced),
+    scenario!(OneNode, each eventual::siblings_are_resolved),
+    scenario!(OneNode, each eventual::counters_and_sets_change),
+    scenario!(ThreeNodes, each routing::writes_go_to_leaders),
+    scenario!(ThreeNodes, each routing::balancer_suffices),
+    scenario!(ThreeNodes, each lost_responses::writes_count_once),
+    scenario!(ThreeNodes, each lost_responses::lock_is_acquired_once),
+    scenario!(ThreeNodes, each lost_responses::eventual_add_returns_to_its_node),
+    scenario!(ThreeNodes, each lost_responses::eventual_add_is_unknown_without_its_node),
+    scenario!(ThreeNodes, each lost_responses::eventual_add_is_unknown_behind_a_balancer),
+    scenario!(ThreeNodes, each eventual::session_covers_concurrent_writes),
+    scenario!(ThreeNodes, each eventual::session_covers_a_batch),
+    scenario!(ThreeNodes, each leases::lease_outlives_its_ttl),
+    scenario!(ThreeNodes, all node_faults::frozen_node),
+    scenario!(ThreeNodes, all node_faults::killed_node),
+    scenario!(ThreeNodes, all node_faults::resharding),
+    scenario!(ThreeNodes, all node_faults::all_nodes_killed),
+    scenario!(Secure, each access::user_is_limited_to_a_prefix),
+    scenario!(Secure, each access::wrong_ca_sends_nothing),
+    scenario!(Secure, each access::revoked_token_ends_everything),
+];
+
+async fn run(setup: Setup, names: &[&'static str]) {
+    let wanted = std::env::var("TETRARCH_SCENARIO").unwrap_or_default();
+    let mut scenarios = Vec::from_iter(SCENARIOS.iter().filter(|it| it.name.contains(&wanted)));
+    assert!(!scenarios.is_empty(), "no scenario has {wanted:?} in its name");
+    scenarios.retain(|scenario| scenario.setup == setup);
+    if scenarios.is_empty() {
+        return;
+    }
+    let files = tempfile::TempDir::with_prefix("tetrarch-test-").unwrap();
+    let (mut cluster, drivers) = Box::pin(setup.start(names, files.path())).await;
+    for scenario in scenarios {
+        println!("scenario {}", scenario.name);
+        let started = Instant::now();
+        each(&drivers, |driver| driver.connect(serde_json::json!({}))).await;
+        (scenario.run)(&mut cluster, &drivers).await;
+        each(&drivers, Driver::close_all).await;
+        println!("  passed in {:.1?}", started.elapsed());
+    }
+    for driver in drivers {
+        driver.finish().await;
+    }
+}
+
+fn selected_drivers() -> Vec<&'static str> {
+    let Ok(names) = std::env::var("TETRARCH_DRIVERS") else { return DRIVERS.to_vec() };
+    let find = |name: &str| {
+        let found = DRIVERS.into_iter().find(|known| *known == name);
+        found.unwrap_or_else(|| panic!("{name:?} is none of {DRIVERS:?}"))
+    };
+    names.split(',').map(find).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rust_client_conforms() {
+    run(Setup::OneNode, &["rust"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python and Node.js, and their registries"]
+async fn all_clients_use_the_api() {
+    run(Setup::OneNode, &selected_drivers()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python and Node.js, and their registries"]
+async fn all_clients_survive_faults() {
+    run(Setup::ThreeNodes, &selected_drivers()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python and Node.js, and their registries"]
+async fn all_clients_authenticate() {
+    run(Setup::Secure, &selected_drivers()).await;
+}
