@@ -18,6 +18,7 @@ mod lines;
 mod parse;
 mod result;
 mod results;
+mod summary;
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +45,7 @@ use crate::limits::{
 use tetrarch_runtime::Tasks;
 use tetrarch_service::memory::Purpose;
 use tetrarch_service::{ErrorCode, Place};
-use tetrarch_wire::{BatchEnd, BatchLine, BatchResult, NDJSON};
+use tetrarch_wire::{BatchLine, BatchResult, NDJSON};
 
 use super::access::check_known;
 use super::idempotency;
@@ -60,10 +61,12 @@ use execute::{BatchBackend, BatchRun};
 use lines::{BodyEnd, LineReader, NextChunk};
 use result::Totals;
 use results::{Results, Unread};
+use summary::BatchSession;
 
 pub(super) use result::{
     empty as empty_result, failed as failed_result, refused as refused_result,
 };
+pub(super) use summary::BatchEnd;
 
 /// Executes many operations, each independently.
 #[utoipa::path(
@@ -109,6 +112,7 @@ pub(super) async fn batch(
         idempotency_key,
         namespace,
         backend,
+        session: BatchSession::new(state, &request_ctx.session),
         results: Arc::new(Results::new(&budget, BATCH_RESULTS_BYTES_MAX, BATCH_UNREAD_MAX)),
         budget,
     };
@@ -167,8 +171,9 @@ impl BatchRun {
         if code.is_some() {
             lines.discard().await;
         }
+        let session = self.session.text(&self.backend);
         let mut text = JsonText::default();
-        text.line(&BatchEnd { end, ops: totals.ops, failed: totals.failed, code, detail });
+        text.line(&BatchEnd { end, ops: totals.ops, failed: totals.failed, code, detail, session });
         results.add(text.held(&mut self.budget.charge(0)));
     }
 }

@@ -45,7 +45,7 @@ const NUMBERS: [&str; 37] = [
 ];
 
 /// Members and headers whose text the cluster generates.
-const TEXTS: [&str; 28] = [
+const TEXTS: [&str; 29] = [
     "request_id",
     "request-id",
     "date",
@@ -55,6 +55,7 @@ const TEXTS: [&str; 28] = [
     "next",
     "view",
     "kv-session",
+    "session",
     "kv-cursor",
     "restart",
     "etag",

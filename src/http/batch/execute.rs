@@ -23,6 +23,7 @@ use super::chunk::BatchChunk;
 use super::lines::{NamespaceMode, ParsedLine, ParsedOp};
 use super::result::{self, ChunkResults, DroppedRead, Part, Totals};
 use super::results::Results;
+use super::summary::BatchSession;
 use crate::access::check_rights;
 use crate::limits::{BATCH_MEMORY_WAIT_MAX, BATCH_REPEATED_READS};
 use crate::server::error::HttpError;
@@ -36,6 +37,7 @@ pub(super) struct BatchRun {
     pub(super) idempotency_key: Option<IdempotencyKey>,
     pub(super) namespace: String,
     pub(super) backend: BatchBackend,
+    pub(super) session: BatchSession,
     pub(super) budget: MemoryBudget,
     pub(super) results: Arc<Results>,
 }
@@ -190,10 +192,11 @@ impl BatchRun {
         };
         match &self.backend {
             BatchBackend::Linearizable(batch) => {
-                run_linearizable(batch, lines, Arc::new(allowance), memory, context).await
+                run_linearizable(batch, &self.session, lines, Arc::new(allowance), memory, context)
+                    .await
             }
             BatchBackend::Eventual(namespace) => {
-                run_eventual(namespace, lines, &allowance, memory, context).await
+                run_eventual(namespace, &self.session, lines, &allowance, memory, context).await
             }
         }
     }
@@ -201,6 +204,7 @@ impl BatchRun {
 
 async fn run_linearizable(
     batch: &Batch,
+    session: &BatchSession,
     lines: Vec<ParsedLine>,
     allowance: Arc<ReadAllowance>,
     memory: &mut Reservation,
@@ -212,6 +216,7 @@ async fn run_linearizable(
     });
     let batch = batch.with_allowance(Arc::clone(&allowance));
     let done = if ops.is_empty() { Vec::new() } else { batch.run(ops, context).await };
+    session.note_linearizable(&done);
     let convert = |number, result| match result {
         Ok(done) => result::success(number, done),
         Err(error) => {
@@ -229,6 +234,7 @@ async fn run_linearizable(
 
 async fn run_eventual(
     namespace: &EventualNamespace,
+    session: &BatchSession,
     lines: Vec<ParsedLine>,
     allowance: &ReadAllowance,
     memory: &mut Reservation,
@@ -240,6 +246,7 @@ async fn run_eventual(
     });
     let mut done =
         if ops.is_empty() { Vec::new() } else { namespace.run(ops, allowance, &context).await };
+    session.note_eventual(namespace, &done);
     // The text of large sets and maps stays in the part of the budget that they have reserved.
     let of_large_keys = done.iter_mut().flatten().filter_map(EventualBatchResult::take_memory);
     let mut large = of_large_keys.reduce(|mut all, other| {

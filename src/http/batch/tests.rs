@@ -265,8 +265,8 @@ async fn a_client_may_send_everything_before_it_reads() {
     }
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
-    let end = String::from_utf8_lossy(&answer[answer.len() - 80..]).into_owned();
-    assert!(end.contains("{\"end\":true,\"ops\":400,\"failed\":400}"), "{end}");
+    let end = String::from_utf8_lossy(&answer[answer.len() - 300..]).into_owned();
+    assert!(end.contains("{\"end\":true,\"ops\":400,\"failed\":400"), "{end}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -304,6 +304,7 @@ async fn unread_results_limit_stops_execution() {
         idempotency_key: None,
         namespace: "default".to_owned(),
         backend,
+        session: BatchSession::default(),
         budget: service.memory().clone(),
         results: Arc::new(Results::new(service.memory(), 1, Duration::from_millis(20))),
     };
@@ -372,5 +373,21 @@ async fn patch_keeps_digits_and_member_order() {
     assert_eq!(api.request("POST", "/v1/ns/default/txn", no).await.status, 200);
     for key in ["b", "t", "e"] {
         assert_eq!(api.request("GET", &format!("/v1/ns/default/keys/{key}"), "").await.body, merge);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn summary_has_the_session_that_a_read_of_the_key_gets() {
+    let api = TestApi::of_both();
+    let eventual = r#"{"name":"e","mode":"eventual","type":"lww"}"#;
+    assert_eq!(api.request("POST", "/v1/namespaces", eventual).await.status, 201);
+    for namespace in ["default", "e"] {
+        for line in [r#"{"put":"k","value":"v"}"#, r#"{"get":"k"}"#] {
+            let batch = api.request("POST", &format!("/v1/ns/{namespace}/batch"), line).await;
+            let end = std::str::from_utf8(&batch.body).unwrap().lines().next_back().unwrap();
+            let end: Value = serde_json::from_str(end).unwrap();
+            let read = api.request("GET", &format!("/v1/ns/{namespace}/keys/k"), "").await;
+            assert_eq!(end["session"], read.header("kv-session"), "{namespace}: {line}");
+        }
     }
 }

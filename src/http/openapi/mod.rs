@@ -44,7 +44,7 @@ use crate::parameters::query::{NAME64, TARGET_KEY64};
     ),
     components(schemas(
         wire::Problem,
-        wire::BatchEnd,
+        crate::batch::BatchEnd,
         wire::ScanEnd,
         wire::StreamError,
         wire::TraceHead,

@@ -132,7 +132,8 @@ async fn a_batch_of_unexpectedly_long_values_stays_within_the_budget() {
             assert!(line.starts_with(&format!("{{\"n\":{number},")), "line {number}");
             assert_eq!(line.len() > value.len(), number > 200, "line {number}");
         }
-        assert!(all.ends_with("{\"end\":true,\"ops\":240,\"failed\":200}\n"));
+        let end = all.lines().next_back().unwrap();
+        assert!(end.starts_with(r#"{"end":true,"ops":240,"failed":200,"session":"#), "{end}");
     }
 }
 

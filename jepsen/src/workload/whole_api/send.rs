@@ -140,7 +140,10 @@ impl Sender<'_> {
             return Ok(answer(&self.call.op, &reply));
         }
         let mut results = ndjson(&reply);
-        let end = results.pop().unwrap_or_default();
+        let mut end = results.pop().unwrap_or_default();
+        if let Some(members) = end.as_object_mut() {
+            members.remove("session");
+        }
         if end.get("end").is_none() || end.get("code").is_some() {
             return Err(OperationOutcome::Info("incomplete-batch".into()));
         }
