@@ -133,14 +133,34 @@ pub(in super::super) async fn put(
     Ok(eventual.write_response(hold(&eventual.state, response, memory), &result))
 }
 
-/// Patches the value of a key.
+/// Patches the value of a key. A patch that was tried elsewhere is replayed if this node has its record, and is
+/// never executed.
 pub(in super::super) async fn patch(
     eventual: &EventualRequest,
     request: Request,
 ) -> Result<Response, HttpError> {
+    let undetermined = idempotency::refuse_tried_elsewhere(request.headers()).err();
+    let result = patch_or_replay(eventual, request, undetermined.is_some()).await;
+    // Only a replayed error says anything about the first attempt.
+    result.map_err(|error| undetermined.filter(|_| !error.kv_headers.replayed).unwrap_or(error))
+}
+
+/// Returns a change that a type always refuses. A shard looks for the record of an idempotency key before it looks
+/// at the change, so a write with this one can only be replayed.
+fn refused_change(data_type: DataType) -> KeyChange {
+    match data_type {
+        DataType::Counter => KeyChange::Fields(Vec::new()),
+        DataType::Lww | DataType::Mv | DataType::Set | DataType::Map => KeyChange::Add(0),
+    }
+}
+
+async fn patch_or_replay(
+    eventual: &EventualRequest,
+    request: Request,
+    only_replays: bool,
+) -> Result<Response, HttpError> {
     let (parts, body) = request.into_parts();
     let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::PATCH_KEY.eventual_names())?;
-    idempotency::refuse_tried_elsewhere(&parts.headers)?;
     reject_unknown_conditions(&parts.headers)?;
     refuse_encodings(&parts.headers)?;
     reject_unsupported(&parts, &query)?;
@@ -151,7 +171,10 @@ pub(in super::super) async fn patch(
     let body = read_body(&parts, body, limit, &eventual.request_ctx, &eventual.state).await?;
     let parse = || write_requests::patch(&parts.headers, &body);
     let kind = Kind::of(&parts.headers)?;
-    let change = kind.parse_within(&eventual.state, &eventual.request_ctx, &body, parse).await?;
+    let change = match only_replays {
+        true => refused_change(eventual.namespace.data_type()),
+        false => kind.parse_within(&eventual.state, &eventual.request_ctx, &body, parse).await?,
+    };
     let context =
         eventual.request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
     let is_minimal = Prefer::of(&parts.headers).is_ok_and(|prefer| prefer.minimal);

@@ -33,7 +33,7 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header("Idempotency-Key")
     .min(1)
     .max(IDEMPOTENCY_KEY_BYTES_MAX as u64);
 pub(super) const TRIED_ELSEWHERE: Parameter = header("KV-Tried-Elsewhere")
-    .describe("`?1`: an attempt at another node may have taken effect; eventual namespaces respond with 504.")
+    .describe("`?1`: another node may have executed it; eventual namespaces replay a PATCH, or return 504.")
     .max(2);
 pub(super) const CONTEXT: Parameter = header("KV-Context")
     .describe(
