@@ -42,6 +42,7 @@ use super::encoding::space_path;
 use super::error::OUT_OF_ORDER;
 use super::retry::Answer;
 use super::retry_state::BACKOFF;
+use super::session::Session;
 use super::txn::key_of;
 use super::{Client, ClientError};
 use crate::limits;
@@ -53,7 +54,11 @@ pub use tetrarch_wire::{BatchLine as BatchOp, BatchResult};
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Line {
-    End(BatchEnd),
+    End {
+        #[serde(flatten)]
+        end: BatchEnd,
+        session: Option<String>,
+    },
     Result(BatchResult),
 }
 
@@ -216,7 +221,7 @@ impl Client {
             let sent_again =
                 if unknown_at.is_empty() { Vec::new() } else { batch.open_writes(part) };
             let mut unanswered = part.clone().filter(|at| batch.is_open(*at)).collect();
-            let refused = take(&answer, &mut batch.results, &mut unanswered);
+            let refused = take(&answer, &self.inner.session, &mut batch.results, &mut unanswered);
             for at in unanswered {
                 batch.record_unknown(&(at..at + 1));
             }
@@ -225,8 +230,11 @@ impl Client {
                 let Some(receipt) = &result.receipt else { continue };
                 self.report_second_write(&earlier, &answer.endpoint, receipt, result.replayed);
             }
-            batch.tried_at = batch.is_unsettled(part).then(|| answer.endpoint.clone());
-            unknown_at.extend(batch.tried_at.clone());
+            if batch.is_unsettled(part) {
+                let first = answer.unknown_at.first().unwrap_or(&answer.endpoint);
+                batch.tried_at.get_or_insert_with(|| first.clone());
+                unknown_at.insert(answer.endpoint.clone());
+            }
             let pause = backoff.pause();
             // A try without time for its answer would turn certain refusals into unknown outcomes.
             let needed = (timeout / 10).min(limits::CLIENT_BATCH_TRY_MIN);
@@ -256,7 +264,8 @@ struct Attempts<'a> {
     lines: Vec<Vec<u8>>,
     results: Vec<Option<BatchResult>>,
     repeat: Repeat,
-    /// The endpoint at which an operation without a final result may have taken effect.
+    /// The first endpoint at which an operation without a final result may have taken effect; empty if it is
+    /// not known which one.
     tried_at: Option<String>,
 }
 
@@ -331,6 +340,7 @@ impl<'a> Attempts<'a> {
     fn record_failure(&mut self, part: &Range<usize>, error: &ClientError) {
         if error.outcome() != Outcome::NotApplied {
             self.record_unknown(part);
+            self.tried_at.get_or_insert_default();
         }
     }
 
@@ -372,6 +382,7 @@ fn is_turned_away(result: &BatchResult) -> bool {
 /// proxy may do without an error: they may have taken effect.
 fn take(
     answer: &Answer,
+    session: &Session,
     results: &mut [Option<BatchResult>],
     unanswered: &mut BTreeSet<usize>,
 ) -> Option<String> {
@@ -392,7 +403,10 @@ fn take(
                 };
                 *slot = Some(BatchResult { outcome, ..result });
             }
-            Ok(Line::End(end)) => {
+            Ok(Line::End { end, session: seen }) => {
+                if let Some(seen) = seen {
+                    session.take(&seen);
+                }
                 unanswered.clear();
                 let is_transient = matches!(
                     end.code.as_deref(),

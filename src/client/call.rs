@@ -118,6 +118,10 @@ pub(super) struct Call<'a> {
     pub(super) is_each_try_separate: bool,
     /// The first endpoint at which a try may have taken effect.
     pub(super) tried_at: Option<String>,
+    /// Whether that endpoint is one node, and no load balancer; `None` until it has been asked.
+    pub(super) is_tried_at_one_node: Option<bool>,
+    /// Whether the call is a read that any replica may serve.
+    pub(super) is_weak_read: bool,
 }
 
 impl<'a> Call<'a> {
@@ -156,6 +160,8 @@ impl<'a> Call<'a> {
             has_open_try: false,
             is_each_try_separate: false,
             tried_at: None,
+            is_tried_at_one_node: None,
+            is_weak_read: false,
         }
     }
 
@@ -212,10 +218,10 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Whether a try tells its endpoint that another one may have made the write.
+/// Whether a try tells its endpoint that another node may have made the write.
 pub(super) fn is_tried_elsewhere(call: &Call<'_>, endpoint: &str) -> bool {
-    call.has_open_try
-        || (call.has_patch && call.tried_at.as_ref().is_some_and(|first| first != endpoint))
+    let may_be_another = |first: &str| first != endpoint || call.is_tried_at_one_node != Some(true);
+    call.has_open_try || (call.has_patch && call.tried_at.as_deref().is_some_and(may_be_another))
 }
 
 /// Whether an error is that of a node which leaves the write to the node of the first try.

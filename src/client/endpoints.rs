@@ -10,6 +10,7 @@
 //! a check: behind a tunnel or a container it can lead nowhere, or to another cluster.
 
 mod members;
+mod namespaces;
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -20,8 +21,6 @@ use super::call::Target;
 use super::endpoint::{PLAIN, TLS};
 use crate::limits;
 use tetrarch_model::NamespaceId;
-use tetrarch_placement::catalog::Layout;
-use tetrarch_placement::slots::slot_of;
 use tetrarch_runtime::Moment;
 use tetrarch_wire::ClusterView;
 
@@ -39,6 +38,7 @@ struct Known {
     /// First slot, last slot, group; by first slot.
     ranges: Vec<(u16, u16, u64)>,
     leaders: HashMap<u64, String>,
+    namespaces: HashMap<String, namespaces::Namespace>,
     /// Whether the cluster moves leaders to the zone of the nodes that receive the writes.
     follows_writers: bool,
     /// For each unreachable address, the time before which it gets no request.
@@ -84,10 +84,7 @@ pub(super) enum Advertised {
 
 impl Known {
     fn group(&self, ns: &str, key: &[u8]) -> Option<u64> {
-        if ns != "default" {
-            return None;
-        }
-        let slot = default_slot(key);
+        let slot = self.slot(ns, key)?;
         let after = self.ranges.partition_point(|(first, _, _)| *first <= slot);
         let (_, last, group) = self.ranges.get(after.checked_sub(1)?)?;
         (slot <= *last).then_some(*group)
@@ -216,11 +213,10 @@ impl EndpointSelector {
         follows_writers: bool,
     ) {
         let mut known = self.known.lock();
-        if let Target::Key(ns, key) = target {
-            let expected = known.group(ns, key);
-            if ns == "default" && expected.is_some_and(|expected| expected != group) {
-                known.outdated = true;
-            }
+        let is_wrong = matches!(target, Target::Key(ns, key) if known.group(ns, key).is_some_and(|it| it != group));
+        known.outdated |= is_wrong;
+        if let Some((ns, _)) = target.key() {
+            known.note_namespace(ns, is_wrong);
         }
         if let Some(leader) = leader {
             known.leaders.insert(group, leader);
@@ -245,6 +241,11 @@ impl EndpointSelector {
         true
     }
 
+    /// Whether the routes are missing or known to be wrong.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.known.lock().outdated
+    }
+
     /// Replaces the routes by a node's view of the cluster.
     pub(super) fn take(&self, view: &ClusterView) {
         let addresses: HashMap<u64, &str> =
@@ -264,9 +265,4 @@ impl EndpointSelector {
         known.outdated = known.ranges.is_empty();
         known.set_cluster(view.cluster.as_ref());
     }
-}
-
-/// Returns the slot of a key in the namespace `default`, the only one whose routes a client knows.
-pub(super) fn default_slot(key: &[u8]) -> u16 {
-    slot_of(DEFAULT_NAMESPACE, Layout::Spread, key).get()
 }

@@ -17,7 +17,7 @@ use tetrarch_wire::{BatchResult, Outcome, Problem};
 pub struct InvalidToken;
 
 /// The error of a call.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
     /// The endpoint is invalid.
     #[error("{}", endpoint::advice(endpoint))]
@@ -120,6 +120,12 @@ pub(super) fn problem_of(status: u16, code: &str, detail: &str, outcome: Outcome
 }
 
 impl ClientError {
+    /// An error that the client itself has found, and that has changed nothing.
+    pub(super) fn not_applied(status: u16, code: &str, detail: &str) -> Self {
+        let problem = Box::new(problem_of(status, code, detail, Outcome::NotApplied));
+        Self::Refused { problem, place: LogPosition::default() }
+    }
+
     pub(super) fn refused(endpoint: &str, error: &(dyn Error + 'static)) -> Self {
         Self::Unreachable { endpoint: endpoint.to_owned(), reason: reason(error) }
     }

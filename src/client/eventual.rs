@@ -6,7 +6,7 @@
 //!
 //! Promises: an answer covers the writes that the answering node has received. Does not promise
 //! that a write takes effect once: only the node that executed a write recognises its
-//! `Idempotency-Key`. So a patch is retried at that node only. A put or delete is retried at any node,
+//! `Idempotency-Key`. So only that node may execute a retried patch. A put or delete is retried at any node,
 //! and may then replace a later write, or leave a second sibling: [`Client::on_possible_duplicate`]
 //! reports such a call, and [`Client::duplicates`] lists those that did take effect twice.
 //!
@@ -30,17 +30,52 @@
 //! # Ok(()) }
 //! ```
 
+use bytes::Bytes;
 use reqwest::Method;
 
 use super::call::{Call, Idempotency, Repeat};
-use super::encoding::{Query, segment};
-use super::{Client, ClientError};
+use super::encoding::{Query, from_text, segment};
+use super::transact::without_effect;
+use super::{Client, ClientError, ReadMode, WriteOptions};
 use tetrarch_wire::{
     ConflictDetailsPage, ConflictPage, Convergence, DuplicatePage, LossTotals, PassView,
     ReceiptView, Restored,
 };
 
 impl Client {
+    /// Returns the value of a key. If it has concurrent values, replaces them with the result of `merge`, and keeps
+    /// the key's TTL. A value that is written meanwhile stays beside the merged one.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn resolve(
+        &self,
+        ns: &str,
+        key: &[u8],
+        merge: impl FnOnce(&[Bytes]) -> Bytes,
+    ) -> Result<Option<Bytes>, ClientError> {
+        let read = self.get_with_ttl(ns, key, ReadMode::Usual).await.map_err(without_effect)?;
+        let Some((read, ttl)) = read else { return Ok(None) };
+        let Some(siblings) = read.siblings else { return Ok(Some(read.value)) };
+        let values: Option<Vec<Bytes>> = siblings
+            .iter()
+            .map(|it| from_text(it.value.as_deref(), it.value64.as_deref()))
+            .collect();
+        let omitted = || {
+            ClientError::not_applied(422, "value_omitted", "the response lacks one of the values")
+        };
+        let merged = merge(&values.ok_or_else(omitted)?);
+        let content_type = siblings.into_iter().find_map(|sibling| sibling.content_type);
+        let options =
+            WriteOptions { context: read.context, content_type, ..WriteOptions::default() };
+        match ttl {
+            Some(_) => self.put_keep_ttl(ns, key, merged.clone(), &options).await?,
+            None => self.put_with(ns, key, merged.clone(), &options).await?,
+        };
+        Ok(Some(merged))
+    }
+
     /// The fate of a write: whether its value is still current, or which write replaced it.
     ///
     /// # Errors

@@ -196,6 +196,7 @@ impl Client {
         ReadMode::Session.add_to(&mut query);
         let mut call = Call::read(query.path()).target(ns, key);
         (call.timeout, call.try_timeout) = (Some(timeout), Some(timeout));
+        call.is_weak_read = true;
         match self.call(call.header(wire::KV_SESSION, session)).await {
             Ok(answer) => Ok(Some(get_response(answer)?)),
             Err(error) if error.is_missing_key() => Ok(None),
@@ -261,6 +262,7 @@ impl Client {
         mode.add_to(&mut query);
         let mut call = Call::new(method, query.path(), Repeat::Free).target(ns, key);
         call.session = mode == ReadMode::Session;
+        call.is_weak_read = !matches!(mode, ReadMode::Usual | ReadMode::Linearizable);
         call
     }
 

@@ -46,9 +46,10 @@
 //! |---|---|
 //! | read, write, patch one key | [`Client::get`], [`Client::put_with`], [`Client::patch`] |
 //! | list and count keys | [`Client::scan`], [`Client::count`] |
-//! | change several keys at once, or none | [`Txn`], [`Client::txn`] |
+//! | change several keys at once, or none | [`Txn`], [`Client::txn`], [`Client::transact`] |
 //! | write many keys fast | [`Client::batch`] |
-//! | follow changes | [`Client::watch`], [`Client::watch_units`] |
+//! | follow changes | [`Client::watch`], [`Client::watch_units`], [`Client::mirror`] |
+//! | merge concurrent values | [`Client::resolve`] |
 //! | let keys expire when a process exits | [`Client::grant_lease`], [`LeaseKeeper`] |
 //! | let one process at a time work | [`Client::lock`], [`LockGuard`] |
 //! | record the requests of clients | [`Client::trace`] |
@@ -84,6 +85,7 @@ mod lists;
 mod lock_names;
 mod locks;
 mod members;
+mod mirror;
 mod mode_switch;
 mod namespaces;
 mod patch;
@@ -91,6 +93,7 @@ mod restores;
 mod retry;
 mod retry_state;
 mod rollback;
+mod routes;
 mod row;
 mod scan;
 mod second_write;
@@ -98,6 +101,7 @@ mod session;
 #[cfg(test)]
 mod tests;
 mod trace;
+mod transact;
 mod ttl;
 pub(crate) mod txn;
 mod watch;
@@ -125,6 +129,7 @@ pub use keys::{Fetched, GetResponse, ReadMode, WriteOptions, WriteResponse};
 pub use leaders::Leaders;
 pub use leases::{LeaseKeeper, LeaseState};
 pub use locks::{LockGuard, LockOptions};
+pub use mirror::{Mirror, Snapshot};
 pub use patch::Patch;
 pub use retry::Answer;
 pub use rollback::*;
@@ -133,6 +138,7 @@ pub use scan::{Page, ScanRequest};
 pub use second_write::PossibleDuplicate;
 use session::Session;
 pub use trace::TraceRequest;
+pub use transact::Transaction;
 pub use ttl::Expiry;
 pub use txn::{Txn, ops};
 pub use watch::{Change, ChangeKind, Event, Since, Unit, WatchRequest};

@@ -118,3 +118,12 @@ pub const CLIENT_RESTORE_KEYS_MAX: usize = 1_024;
 
 /// Most bytes of one unit of a watch, which the client collects in memory. The initial state is one unit.
 pub const CLIENT_UNIT_BYTES_MAX: usize = 1024 * 1024 * 1024;
+
+/// Most bytes of the rows of a mirror.
+pub const CLIENT_MIRROR_BYTES_MAX: usize = CLIENT_UNIT_BYTES_MAX;
+
+/// Most namespaces whose layouts the client remembers.
+pub const CLIENT_NAMESPACES_MAX: usize = 1_024;
+
+/// Pause before the client reads the layout of a namespace again after a failure.
+pub const CLIENT_NAMESPACE_RETRY: Duration = Duration::from_secs(10);

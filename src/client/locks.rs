@@ -29,7 +29,7 @@ use reqwest::Method;
 
 use super::call::{Call, Idempotency};
 use super::encoding::{Query, duration_text, encode, space_path};
-use super::{Client, ClientError, LeaseKeeper, Txn};
+use super::{Client, ClientError, LeaseKeeper, Transaction, Txn};
 use crate::limits;
 use tetrarch_wire::{KV_REPLAYED, LockAcquire, LockHeld, LockHolder, LockView};
 
@@ -258,6 +258,19 @@ impl LockGuard {
     #[must_use]
     pub fn txn(&self) -> Txn {
         Txn::new().when_lock_held(&self.name, &self.held.lease, self.held.token)
+    }
+
+    /// Does what [`Client::transact`] does in the namespace of the lock, and commits only while the lock is held.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::transact`]; [`ClientError::LeaseLost`] when the lock is lost.
+    pub async fn transact<T, E: From<ClientError>>(
+        &self,
+        keys: &[&[u8]],
+        function: impl FnMut(&mut Transaction) -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.client.transact_under(Some(self), &self.ns, keys, function).await
     }
 
     /// The id of the lease that holds the lock.

@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 
 use super::auth::Authorization;
 use super::call::{Call, Repeat};
+use super::endpoint;
 use super::retry::classify;
+use super::retry_state::RetryState;
 use super::{Answer, Client, ClientError, ExpectedCluster, HttpVersion, Inner, RetryPolicy};
 use crate::limits;
 use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_SAFE_RETRIES, MEMBERS_PATH, MembersView};
@@ -106,12 +108,7 @@ impl Client {
             join_all(self.endpoints().iter().map(|endpoint| self.probe_endpoint(endpoint))).await;
         }
         let address = selector.working_endpoint(clock.now());
-        let mut answer = self.ask(&address, MEMBERS_PATH).await;
-        // Releases up to 0.2.0 have only the view of the cluster, for which a node asks all others.
-        let is_older = answer.as_ref().is_some_and(|answer| answer.status == 404);
-        if is_older {
-            answer = self.ask(&address, CLUSTER_PATH).await;
-        }
+        let (answer, is_older) = self.ask_members(&address).await;
         let Some(answer) = answer.filter(|answer| answer.status < 500) else {
             if !self.endpoints().contains(&address) {
                 // The address needs a new check: another program may answer there next.
@@ -123,12 +120,45 @@ impl Client {
         if answer.status == 401 {
             *self.inner.members.credentials.lock() = None;
         }
-        let view = if is_older { answer.json().map(members_of) } else { answer.json() };
-        match view {
+        match members_in(&answer, is_older) {
             Ok(view) => selector.take_members(&view),
             Err(_) => return limits::CLIENT_MEMBERS_EVERY_OLDER,
         }
         if is_older { limits::CLIENT_MEMBERS_EVERY_OLDER } else { limits::CLIENT_MEMBERS_EVERY }
+    }
+
+    /// Returns a node's answer about the members, and whether it has the older form.
+    async fn ask_members(&self, address: &str) -> (Option<Answer>, bool) {
+        match self.ask(address, MEMBERS_PATH).await {
+            // Releases up to 0.2.0 have only the view of the cluster, for which a node asks all others.
+            Some(answer) if answer.status == 404 => (self.ask(address, CLUSTER_PATH).await, true),
+            answer => (answer, false),
+        }
+    }
+
+    /// Handles an endpoint that leaves a patch to the node of its first try. If the members show that it is that
+    /// node, and no load balancer, the next try goes there and may be executed.
+    pub(super) async fn identify_first_node(
+        &self,
+        call: &mut Call<'_>,
+        state: &mut RetryState,
+        url: &str,
+    ) {
+        if call.tried_at.as_deref() != Some(url) || call.is_tried_at_one_node.is_some() {
+            return;
+        }
+        let share = state.deadline.since(self.inner.env.clock.now()) / 2;
+        if let Ok((Some(answer), is_older)) =
+            tokio::time::timeout(share, self.ask_members(url)).await
+            && answer.status == 200
+            && let Ok(members) = members_in(&answer, is_older)
+        {
+            let is_one = is_one_node(endpoint::address(url), &members.addresses);
+            call.is_tried_at_one_node = Some(is_one);
+            if is_one {
+                state.hint = Some(url.to_owned());
+            }
+        }
     }
 
     /// Returns whether a call may be sent again, by what the last probe has shown of the cluster.
@@ -195,12 +225,23 @@ impl Client {
     }
 
     /// Sends one request with the token, which updates no routes.
-    async fn ask(&self, address: &str, path: &str) -> Option<Answer> {
+    pub(super) async fn ask(&self, address: &str, path: &str) -> Option<Answer> {
         self.check_cluster_at(address, limits::CLIENT_ADDRESS_CHECK).await.ok()?;
         let (http, call) = (&self.inner.http, Call::read(path.to_owned()));
         let request = self.request(http, address, &call, limits::CLIENT_ADDRESS_CHECK);
         Answer::read(http.send(request).await.ok()?, address).await.ok()
     }
+}
+
+/// Returns whether an address leads to only one of the members.
+fn is_one_node(address: &str, members: &[String]) -> bool {
+    let numeric = address.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
+    members.len() == 1
+        || members.iter().any(|member| member == address || Some(member) == numeric.as_ref())
+}
+
+fn members_in(answer: &Answer, is_older: bool) -> Result<MembersView, ClientError> {
+    if is_older { answer.json().map(members_of) } else { answer.json() }
 }
 
 fn members_of(view: ClusterView) -> MembersView {

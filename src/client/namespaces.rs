@@ -111,6 +111,6 @@ impl Client {
     }
 }
 
-fn path(name: &str) -> String {
+pub(super) fn path(name: &str) -> String {
     format!("{NAMESPACES_PATH}/{}", segment(name))
 }

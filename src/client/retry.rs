@@ -25,9 +25,8 @@ use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
 use tetrarch_runtime::Moment;
 use tetrarch_wire::{
-    CLUSTER_PATH, IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE,
-    KV_RECEIPT, KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome,
-    REQUEST_TIMEOUT,
+    IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE, KV_RECEIPT,
+    KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
 };
 
 /// An HTTP response, read to its end.
@@ -152,13 +151,14 @@ impl Client {
                 // A part of the remaining time would not suffice either.
                 call.try_timeout = Some(remaining);
             }
-            let is_unknown = call.changes() && error.outcome() != Outcome::NotApplied;
-            if is_unknown {
+            if call.changes() && error.outcome() != Outcome::NotApplied {
                 state.unsure = true;
-                call.tried_at.get_or_insert_with(|| endpoint.clone());
-                if !is_left_to_first(&call, &endpoint, &error) && !unknown_at.contains(&endpoint) {
+                if is_left_to_first(&call, &endpoint, &error) {
+                    Box::pin(self.identify_first_node(&mut call, &mut state, &endpoint)).await;
+                } else if !unknown_at.contains(&endpoint) {
                     unknown_at.push(endpoint.clone());
                 }
+                call.tried_at.get_or_insert_with(|| endpoint.clone());
             }
             state.record(&endpoint, error, &inner.options.endpoints, clock.now());
             // A cluster that has answered before is probably only briefly unavailable.
@@ -283,35 +283,15 @@ impl Client {
     fn choose(&self, call: &Call<'_>, now: Moment, avoid: Option<&str>) -> String {
         let selector = &self.inner.selector;
         let key = call.target.key().filter(|_| !self.inner.options.pinned);
+        // Programs rely on their nearby endpoints to serve weak reads in their own namespaces.
+        let key = key.filter(|(ns, _)| *ns == "default" || !call.is_weak_read);
         let leader = key.and_then(|(ns, key)| selector.leader_for(ns, key, now));
         leader
             .filter(|leader| avoid != Some(leader.as_str()) && self.may_go_to(leader, now))
             .unwrap_or_else(|| selector.next_endpoint(now, avoid))
     }
 
-    /// Reads the routes when they are missing or known to be wrong. If that fails, the call goes to
-    /// any endpoint.
-    async fn refresh_routes(&self, call: &Call<'_>, deadline: Moment) {
-        let inner = &self.inner;
-        let now = inner.env.clock.now();
-        let for_key = matches!(call.target.key(), Some(("default", _)));
-        if !for_key || inner.options.pinned || !inner.selector.needs_refresh(now) {
-            return;
-        }
-        let endpoint = inner.selector.next_endpoint(now, None);
-        let ask = Call::read(CLUSTER_PATH.to_owned());
-        let timeout = deadline.since(now) / 4;
-        match self.attempt(&endpoint, &ask, timeout).await {
-            Ok(answer) => {
-                if let Ok(view) = answer.json() {
-                    inner.selector.take(&view);
-                }
-            }
-            Err(_) => inner.selector.back_off(&endpoint, inner.env.clock.now()),
-        }
-    }
-
-    async fn attempt(
+    pub(super) async fn attempt(
         &self,
         endpoint: &str,
         call: &Call<'_>,
@@ -441,6 +421,10 @@ impl Client {
             let follows_writers = answer.header(KV_LEADER_ZONE).is_some();
             let leader = self.leader_of(answer);
             self.inner.selector.update_leader(call.target, group, leader, follows_writers);
+        } else if answer.status < 400
+            && let Some((ns, _)) = call.target.key()
+        {
+            self.inner.selector.forget_namespace(ns);
         }
     }
 

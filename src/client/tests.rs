@@ -21,11 +21,15 @@ mod expected_cluster;
 mod http2;
 mod leases;
 mod members;
+mod mirror;
+mod patches;
 mod proxies;
 mod released_names;
 mod retries;
+mod routes;
 mod streams;
 mod tls;
+mod transact;
 
 /// The server's reaction to the next request.
 enum Step {
@@ -36,6 +40,8 @@ enum Step {
     Hint(String),
     /// A success that names the leader, and says that leaders follow the writers.
     FollowsWriters(String),
+    /// A response with one header.
+    WithHeader(u16, (&'static str, &'static str), &'static str),
     Hang,
     /// Executes the request and closes the connection before the response.
     Lose,
@@ -101,6 +107,9 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
             axum::Json(v).into_response()
         });
     }
+    if path == "/v1/namespaces/routed" {
+        return r#"{"id":9,"layout":"ordered"}"#.into_response();
+    }
     script.seen.lock().push(format!("{} {path}", request.method()));
     script.queries.lock().push(request.uri().query().unwrap_or_default().to_owned());
     let key = request.headers().get(IDEMPOTENCY_KEY).map(|key| key.to_str().unwrap().to_owned());
@@ -130,6 +139,9 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
             .header(KV_GROUP, "1")
             .body("v".into())
             .unwrap(),
+        Step::WithHeader(status, (name, value), body) => {
+            response.status(status).header(name, value).body(body.into()).unwrap()
+        }
         Step::Hang => std::future::pending().await,
         // Ends the connection's task without a response.
         Step::Lose => std::panic::resume_unwind(Box::new(())),

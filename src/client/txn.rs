@@ -23,10 +23,9 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::call::{Call, Idempotency, Target};
+use super::call::{Call, Idempotency, Repeat, Target};
 use super::encoding::{from_text, space_path};
-use super::endpoints::default_slot;
-use super::{Client, ClientError};
+use super::{Answer, Client, ClientError};
 use tetrarch_wire::{Amount, Op, TxnBody, TxnCondition, TxnReply, TxnRequest};
 
 /// A transaction under construction.
@@ -296,11 +295,19 @@ impl Client {
     /// As [`Client::put`]; 422 `cross_group` for keys of several groups with [`Txn::single_group`], or
     /// before an upgrade is finalized. An unmet condition is not an error.
     pub async fn txn(&self, ns: &str, txn: &Txn) -> Result<TxnReply, ClientError> {
+        self.send_txn(ns, txn, txn.idempotency.repeat(&self.inner.env)).await?.json()
+    }
+
+    pub(super) async fn send_txn(
+        &self,
+        ns: &str,
+        txn: &Txn,
+        repeat: Repeat,
+    ) -> Result<Answer, ClientError> {
         let request = &txn.request;
         // The leader of the last slot has two of the three entries of a transaction across groups.
         let key = request.then.iter().chain(&request.otherwise).filter_map(key_of);
-        let key = key.max_by_key(|key| (key.is_empty(), default_slot(key)));
-        let repeat = txn.idempotency.repeat(&self.inner.env);
+        let key = key.max_by_key(|key| (key.is_empty(), self.inner.selector.slot(ns, key)));
         let query = if txn.is_single_group { "?single_group=1" } else { "" };
         let mut call = Call::new(Method::POST, format!("{}/txn{query}", space_path(ns)), repeat);
         if let Some(key) = &key {
@@ -310,7 +317,7 @@ impl Client {
             Some((_, text)) => call.body(text.clone()).header("content-type", "application/json"),
             None => call.json(request),
         };
-        self.call(call).await?.json()
+        self.call(call).await
     }
 }
 

@@ -194,7 +194,7 @@ async fn a_hint_leads_to_the_leader() {
 }
 
 /// The view of a cluster of one group with this leader.
-fn led_by(leader: &str, cluster: &str) -> ClusterView {
+pub(super) fn led_by(leader: &str, cluster: &str) -> ClusterView {
     let node = NodeView {
         id: 7,
         address: leader.trim_start_matches("http://").to_owned(),
@@ -385,7 +385,7 @@ async fn patch_tells_other_nodes_of_its_unanswered_try() {
         } else {
             client.patch("e", b"k", &add).await.unwrap();
         }
-        assert_eq!(*at_first.tried_elsewhere.lock(), [false, false]);
+        assert_eq!(*at_first.tried_elsewhere.lock(), [false, true]);
         let at_other = at_other.tried_elsewhere.lock();
         assert!(!at_other.is_empty() && !at_other.contains(&false), "{at_other:?}");
     }

@@ -9,7 +9,7 @@ use super::{Change, Event, Received, WatchRequest};
 use crate::error::problem_of;
 use crate::limits::CLIENT_UNIT_BYTES_MAX;
 use crate::row::Row;
-use crate::{Client, ClientError, LogPosition};
+use crate::{Client, ClientError};
 use tetrarch_wire::Outcome;
 
 /// Changes after which a copy of the watched keys has no part of a transaction.
@@ -61,11 +61,21 @@ impl Client {
         ns: &str,
         request: WatchRequest,
     ) -> impl Stream<Item = Result<Unit, ClientError>> + Send + 'static {
+        self.receive_units(ns, request, true)
+    }
+
+    /// Returns the units of a watch. If the namespace has none, each change after the initial state is one.
+    pub(crate) fn receive_units(
+        &self,
+        ns: &str,
+        request: WatchRequest,
+        has_units: bool,
+    ) -> impl Stream<Item = Result<Unit, ClientError>> + Send + use<> {
         let mut pending = Pending { is_initial: request.initial, ..Pending::default() };
-        let mut received = Box::pin(self.receive_watch(ns, request, true));
+        let mut received = Box::pin(self.receive_watch(ns, request, has_units));
         stream! {
             while let Some(next) = received.next().await {
-                match next.and_then(|next| pending.take(next)) {
+                match next.and_then(|next| pending.take(next, has_units)) {
                     Ok(Some(unit)) => yield Ok(unit),
                     Ok(None) => {}
                     Err(error) => {
@@ -80,14 +90,19 @@ impl Client {
 
 impl Pending {
     /// Returns the unit that an event completes.
-    fn take(&mut self, received: Received) -> Result<Option<Unit>, ClientError> {
+    fn take(&mut self, received: Received, has_units: bool) -> Result<Option<Unit>, ClientError> {
         let cursor = match received {
             Received::Commit(cursor) => Some(cursor),
             Received::Event(Event::Synced { cursor }) => cursor,
             Received::Event(Event::Bookmark { cursor }) => {
                 (self.changes.is_empty() && !self.is_initial).then_some(cursor)
             }
-            Received::Event(Event::Change(change)) => return self.add(change).map(|()| None),
+            Received::Event(Event::Change(change)) => {
+                let is_unit = !has_units && !self.is_initial;
+                let cursor = is_unit.then(|| change.cursor.clone().unwrap_or_default());
+                self.add(change)?;
+                cursor
+            }
             Received::Event(Event::Restarted) if self.is_initial => {
                 (self.changes, self.bytes) = (Vec::new(), 0);
                 None
@@ -114,8 +129,7 @@ impl Pending {
                 "a unit of the watch exceeds this client's limit of {CLIENT_UNIT_BYTES_MAX} bytes: \
                  watch fewer keys"
             );
-            let problem = Box::new(problem_of(413, "too_large", &detail, Outcome::NotApplied));
-            return Err(ClientError::Refused { problem, place: LogPosition::default() });
+            return Err(ClientError::not_applied(413, "too_large", &detail));
         }
         self.changes.push(Change { cursor: None, ..change });
         Ok(())

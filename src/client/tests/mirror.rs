@@ -1,0 +1,92 @@
+//! Tests of `Client::mirror`.
+
+use serde_json::json;
+
+use super::*;
+
+/// Returns a stream of lines, each given by its type and its key or cursor.
+fn stream(lines: &[(&str, &str)]) -> Step {
+    let line = |at: usize| {
+        let (kind, name) = lines[at];
+        json!({"type": kind, "key": name, "value": "v", "cursor": name, "index": at}).to_string()
+    };
+    Step::Lines((0..lines.len()).map(line).collect(), false)
+}
+
+fn loaded() -> Step {
+    stream(&[("put", "a"), ("synced", "s")])
+}
+
+fn keys(mirror: &Mirror) -> Vec<Bytes> {
+    mirror.snapshot().unwrap().keys().cloned().collect()
+}
+
+async fn mirror_of(steps: Vec<Step>) -> (Mirror, Script) {
+    let (url, script) = serve(steps).await;
+    (client(&[&url], 60_000).mirror("n", b"").await.unwrap(), script)
+}
+
+#[tokio::test]
+async fn mirror_shows_only_whole_units() {
+    let (half, rest) =
+        (stream(&[("delete", "a")]), stream(&[("put", "b"), ("commit", "c"), ("put", "d")]));
+    let (mut mirror, _) = mirror_of(vec![loaded(), half, rest, Step::Hang]).await;
+    let before = mirror.snapshot().unwrap();
+    mirror.changed().await.unwrap();
+    assert_eq!(keys(&mirror), ["b"]);
+    assert!(before.contains_key(b"a".as_slice()));
+}
+
+#[tokio::test]
+async fn mirror_loads_a_new_copy_when_its_cursor_is_useless() {
+    for (status, code) in [(410, "history_trimmed"), (400, "invalid_cursor")] {
+        let (refusal, new) =
+            (Step::Problem(status, code, "not_applied"), stream(&[("put", "b"), ("synced", "t")]));
+        let (mut mirror, _) = mirror_of(vec![loaded(), refusal, new, Step::Hang]).await;
+        mirror.changed().await.unwrap();
+        assert_eq!(keys(&mirror), ["b"]);
+    }
+}
+
+#[tokio::test]
+async fn every_read_returns_the_final_error() {
+    let (mut mirror, _) =
+        mirror_of(vec![loaded(), Step::Problem(403, "forbidden", "not_applied")]).await;
+    for _ in 0..2 {
+        assert_eq!(mirror.changed().await.unwrap_err().code(), Some("forbidden"));
+        assert_eq!(mirror.snapshot().unwrap_err().code(), Some("forbidden"));
+    }
+}
+
+#[tokio::test]
+async fn only_an_eventual_namespace_is_mirrored_without_units() {
+    let steps = |mode: &str| {
+        let namespace = json!({"name": "n", "id": 2, "mode": mode, "layout": "spread", "history": "1h", "groups": 0,
+            "limits": {}});
+        let refusal = Step::Problem(422, "mode_unsupported", "not_applied");
+        vec![
+            refusal,
+            Step::Lines(vec![namespace.to_string()], false),
+            loaded(),
+            stream(&[("put", "b")]),
+            Step::Hang,
+        ]
+    };
+    let (mut mirror, script) = mirror_of(steps("eventual")).await;
+    mirror.changed().await.unwrap();
+    assert_eq!(keys(&mirror), ["a", "b"]);
+    assert_eq!(script.queries.lock()[3], "since=s");
+    let (url, _) = serve(steps("linearizable")).await;
+    let error = client(&[&url], 60_000).mirror("n", b"").await.unwrap_err();
+    assert_eq!(error.code(), Some("mode_unsupported"));
+}
+
+#[tokio::test]
+async fn dropped_mirror_ends_its_task() {
+    let (url, _) = serve(vec![loaded(), Step::Hang]).await;
+    let client = client(&[&url], 60_000);
+    drop(client.mirror("n", b"").await.unwrap());
+    while Arc::strong_count(&client.inner) > 1 {
+        tokio::task::yield_now().await;
+    }
+}
