@@ -1,6 +1,7 @@
 //! Connects the Rust client to the simulated nodes, so that backups and imports run their real code.
 //!
-//! Promises: no socket is opened. A response arrives as a whole, or not at all.
+//! Promises: no socket is opened. A response arrives as a whole, or not at all. A watch in units breaks off after
+//! a unit or two bookmarks, so that it has an end.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::user::User;
 use crate::simulation::node_run::{address, env};
-use crate::simulation::request::{RequestOutcome, exchange};
+use crate::simulation::request::{RequestOutcome, exchange_while};
 use crate::simulation::world::World;
 
 /// The timeout of a call, with all its tries.
@@ -38,7 +39,11 @@ impl Transport for Routers {
             let limit = request.timeout().copied().unwrap_or(Duration::MAX);
             let request = Request::<reqwest::Body>::try_from(request).map_err(io::Error::other)?;
             sleep(world.plan.delay.1).await;
-            let response = timeout(limit, exchange(world, node, request.map(Body::new))).await?;
+            let has_units = url.query().is_some_and(|query| query.contains("units=1"));
+            let mut bookmarks = 0;
+            let reads_on = move |chunk: &[u8]| !has_units || !ends_watch(chunk, &mut bookmarks);
+            let response = exchange_while(world, node, request.map(Body::new), reads_on);
+            let response = timeout(limit, response).await?;
             let result = response.as_ref().map(|it| (it.status, it.problem().map(|it| it.detail)));
             world.trace.log(&format!("{url}: {result:?}"));
             let response = response.map_err(|outcome| match outcome {
@@ -51,6 +56,13 @@ impl Transport for Routers {
             Ok(whole.into())
         })
     }
+}
+
+/// Counts the bookmarks of a watch, and returns whether its connection breaks after this chunk.
+fn ends_watch(chunk: &[u8], bookmarks: &mut usize) -> bool {
+    let text = String::from_utf8_lossy(chunk);
+    *bookmarks += text.matches(r#""bookmark""#).count();
+    *bookmarks >= 2 || text.contains(r#""synced""#) || text.contains(r#""commit""#)
 }
 
 impl User {

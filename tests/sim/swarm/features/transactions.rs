@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::json;
-use tokio::time::sleep;
+use tetrarch::client::{ClientError, Snapshot, Transaction};
+use tokio::time::{sleep, timeout};
 
 use super::{Feature, Step};
 use crate::simulation::bank_mirror::BankMirror;
@@ -18,6 +19,12 @@ use crate::simulation::swarm::user::{Dataset, Items, User, Verdict, ensure, scan
 use crate::simulation::world::World;
 
 const ACCOUNTS: usize = 6;
+
+/// Two more accounts, between which each call of `transact` moves 1. They show whether it has taken effect.
+const COUNTERS: [&str; 2] = ["transacted", "transacted-negative"];
+
+/// How long a step follows a mirror of the client.
+const CLIENT_MIRROR_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Bank {
@@ -60,16 +67,71 @@ impl Bank {
     }
 
     async fn transfer(&self, user: &User) -> Verdict {
-        let mut rng = user.rng();
-        let (from, amount) = (rng.usize(0..ACCOUNTS), rng.i64(1..1_000));
-        let to = (from + rng.usize(1..ACCOUNTS)) % ACCOUNTS;
-        let changes = [(from.to_string(), -amount), (to.to_string(), amount)];
+        let changes = random_transfer(user);
         let patches = changes.each_ref().map(|(key, add)| json!({"patch": key, "add": add}));
         user.decide(&Call::post("/v1/ns/bank/txn", &json!({"then": patches}))).await?;
-        for (key, add) in changes {
-            *self.balances.borrow_mut().entry(key).or_default() += add;
-        }
+        self.record(&changes);
         Ok(())
+    }
+
+    /// Makes a transfer by reading and overwriting the accounts, which must not undo a concurrent one.
+    async fn transact(&self, user: &User) -> Verdict {
+        let [counter, negative] = COUNTERS;
+        let count = self.balances.borrow().get(counter).copied().unwrap_or(0);
+        let changes =
+            [random_transfer(user), [(counter.to_owned(), 1), (negative.to_owned(), -1)]].concat();
+        let keys: Vec<&[u8]> = changes.iter().map(|(key, _)| key.as_bytes()).collect();
+        let transfer = |txn: &mut Transaction| {
+            if balance(txn, counter) == count {
+                for (key, add) in &changes {
+                    let sum = balance(txn, key) + add;
+                    txn.put(key.as_bytes(), sum.to_string().as_bytes());
+                }
+            }
+            Ok::<_, ClientError>(())
+        };
+        let attempt = async || {
+            let client = user.client(false);
+            Box::pin(client.transact("bank", &keys, transfer))
+                .await
+                .map_err(|error| format!("transact: {error}"))
+        };
+        user.until_ok(attempt).await?;
+        self.record(&changes);
+        Ok(())
+    }
+
+    fn record(&self, changes: &[(String, i64)]) {
+        for (key, add) in changes {
+            *self.balances.borrow_mut().entry(key.clone()).or_default() += add;
+        }
+    }
+}
+
+fn random_transfer(user: &User) -> [(String, i64); 2] {
+    let mut rng = user.rng();
+    let (from, amount) = (rng.usize(0..ACCOUNTS), rng.i64(1..1_000));
+    let to = (from + rng.usize(1..ACCOUNTS)) % ACCOUNTS;
+    [(from.to_string(), -amount), (to.to_string(), amount)]
+}
+
+fn balance(txn: &Transaction, key: &str) -> i64 {
+    let value = txn.get(key.as_bytes()).and_then(|row| row.value.as_ref());
+    value.map_or(0, |value| String::from_utf8_lossy(value).parse().unwrap())
+}
+
+fn items_of(snapshot: &Snapshot) -> Items {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    snapshot.values().map(|row| (text(&row.key), text(row.value.as_ref().unwrap()))).collect()
+}
+
+/// Checks each snapshot of a mirror of the client. Faults may keep it from loading.
+async fn check_client_mirror(user: &User) -> Verdict {
+    let Ok(mut mirror) = user.client(false).mirror("bank", b"").await else { return Ok(()) };
+    let ended = |error: ClientError| format!("the client's mirror has ended: {error}");
+    loop {
+        check_total(&items_of(&mirror.snapshot().map_err(ended)?))?;
+        mirror.changed().await.map_err(ended)?;
     }
 }
 
@@ -104,7 +166,21 @@ impl Feature for Bank {
             self.restart_mirror(user);
         }
         let follow = self.follow(user, user.rng().u64(1..20));
-        tokio::try_join!(self.transfer(user), self.transfer(user), snapshot, follow)?;
+        let through_client = Box::pin(async {
+            if user.rng().u8(0..4) > 0 {
+                return Ok(());
+            }
+            let mirrored = timeout(CLIENT_MIRROR_FOR, check_client_mirror(user));
+            let (transacted, mirrored) = tokio::join!(self.transact(user), mirrored);
+            transacted.and(mirrored.unwrap_or(Ok(())))
+        });
+        tokio::try_join!(
+            self.transfer(user),
+            self.transfer(user),
+            snapshot,
+            follow,
+            through_client
+        )?;
         Ok(Step::Done)
     }
 
@@ -116,6 +192,14 @@ impl Feature for Bank {
         let items = user.until_ok(async || user.items_at(user.node(), "bank").await).await?;
         let (found, expected) = (balances(&items), self.balances.borrow().clone());
         ensure!(found == expected, "the balances are {found:?} instead of {expected:?}");
+        let loaded = user.until_ok(async || {
+            let mirror = user.client(false).mirror("bank", b"").await;
+            let snapshot = mirror.and_then(|mirror| mirror.snapshot());
+            let loaded = items_of(&snapshot.map_err(|error| format!("mirror: {error}"))?);
+            ensure!(loaded == items, "the client's mirror has {loaded:?} instead of {items:?}");
+            Ok(())
+        });
+        loaded.await?;
         let mirrored = user.until_ok(async || {
             let verdict = self.follow(user, u64::MAX).await;
             let mirror = self.mirror.borrow();
