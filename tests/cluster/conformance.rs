@@ -81,7 +81,7 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(ThreeNodes, each lost_responses::lock_is_acquired_once),
     scenario!(ThreeNodes, each lost_responses::eventual_add_returns_to_its_node),
     scenario!(ThreeNodes, each lost_responses::eventual_add_is_unknown_without_its_node),
-    scenario!(ThreeNodes, each lost_responses::eventual_add_is_unknown_behind_a_balancer),
+    scenario!(ThreeNodes, each lost_responses::eventual_add_counts_once_behind_a_balancer),
     scenario!(ThreeNodes, each eventual::session_covers_concurrent_writes),
     scenario!(ThreeNodes, each eventual::session_covers_a_batch),
     scenario!(ThreeNodes, each leases::lease_outlives_its_ttl),

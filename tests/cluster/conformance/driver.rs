@@ -139,6 +139,16 @@ impl Driver {
         name
     }
 
+    /// Creates a namespace of counters that nodes do not exchange, unless node 2 asks node 1.
+    pub(super) async fn create_unreplicated(&self, suffix: &str) -> String {
+        let name = format!("{}-{suffix}", self.name);
+        let links = json!({"links": [{"from": 1, "to": 2, "mode": "manual"}]});
+        let settings =
+            json!({"name": name, "mode": "eventual", "type": "counter", "topology": links});
+        self.create_namespace(settings).await;
+        name
+    }
+
     /// Returns a value of the driver's namespace or null, as the runner's own client reads it.
     pub(super) async fn stored(&self, key: &str) -> Value {
         let key = from_latin1(key);

@@ -51,14 +51,14 @@ pub(super) async fn session_covers_a_batch(cluster: &Cluster, driver: &Driver) {
 /// in an eventual one whose writes reach node 2 only on demand.
 async fn session_covers(cluster: &Cluster, driver: &Driver, op: &str, request: &Value) {
     for is_eventual in [false, true] {
-        let mode = if is_eventual { "eventual" } else { "linearizable" };
-        let name = format!("{}-{}-{mode}", driver.name, op.replace('_', "-"));
-        let mut settings = json!({"name": name, "mode": mode});
-        if is_eventual {
-            settings["type"] = json!("counter");
-            settings["topology"] = json!({"links": [{"from": 1, "to": 2, "mode": "manual"}]});
-        }
-        driver.create_namespace(settings).await;
+        let suffix = op.replace('_', "-");
+        let name = if is_eventual {
+            driver.create_unreplicated(&suffix).await
+        } else {
+            let name = format!("{}-{suffix}-linearizable", driver.name);
+            driver.create_namespace(json!({"name": name})).await;
+            name
+        };
         let at = |node: u64| {
             json!({
                 "TETRARCH_ENDPOINTS": cluster.url(node),
@@ -70,7 +70,7 @@ async fn session_covers(cluster: &Cluster, driver: &Driver, op: &str, request: &
         driver.call("session", json!({"as": "session"})).await;
         driver.call(op, request.clone()).await;
         let token = driver.call("session_token", json!({"on": "session"})).await;
-        assert!(token.is_string(), "{op} gave the {mode} session no token");
+        assert!(token.is_string(), "{op} gave the session no token in {name}");
         if is_eventual {
             expect_session_behind(driver, &at(2), &token).await;
             super::setup::client(vec![cluster.url(2)]).ask_pass(&name, 1).await.unwrap();

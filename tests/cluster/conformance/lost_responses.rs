@@ -1,4 +1,6 @@
 //! Scenarios in which a write takes effect and its response never arrives.
+//!
+//! The eventual namespaces do not replicate, so only the node of the first try recognises a retry.
 
 use serde_json::{Value, json};
 use tetrarch::client::ReadMode;
@@ -69,7 +71,7 @@ pub(super) async fn lock_is_acquired_once(cluster: &Cluster, driver: &Driver) {
 }
 
 pub(super) async fn eventual_add_returns_to_its_node(cluster: &Cluster, driver: &Driver) {
-    let namespace = driver.create_eventual("retried", "counter").await;
+    let namespace = driver.create_unreplicated("retried").await;
     let relays = Relays::start(cluster).await;
     driver.connect(variables(&relays.endpoints(1), &namespace)).await;
     let add = driver.expect("add", json!({"key": "k", "amount": "1"}), json!("1"));
@@ -78,21 +80,23 @@ pub(super) async fn eventual_add_returns_to_its_node(cluster: &Cluster, driver: 
 }
 
 pub(super) async fn eventual_add_is_unknown_without_its_node(cluster: &Cluster, driver: &Driver) {
-    let namespace = driver.create_eventual("unreachable", "counter").await;
+    let namespace = driver.create_unreplicated("unreachable").await;
     let mut round = 0_u64;
     wait_until("a lost addition is retried", async || {
         round += 1;
         let mut relays = Relays::start(cluster).await;
         let variables = variables(&relays.endpoints(1), &namespace);
         driver.connect_with_timeout(variables, UNKNOWN_TIMEOUT_MS).await;
-        expect_unknown_add(driver, &mut relays, &round.to_string()).await
+        let result = lose_addition(driver, &mut relays, &round.to_string()).await?;
+        assert_eq!(result, "unknown");
+        Ok(())
     })
     .await;
     expect_counted_once(cluster, &namespace, &round.to_string()).await;
 }
 
-pub(super) async fn eventual_add_is_unknown_behind_a_balancer(cluster: &Cluster, driver: &Driver) {
-    let namespace = driver.create_eventual("balanced", "counter").await;
+pub(super) async fn eventual_add_counts_once_behind_a_balancer(cluster: &Cluster, driver: &Driver) {
+    let namespace = driver.create_unreplicated("balanced").await;
     let mut round = 0_u64;
     wait_until("a lost addition is retried", async || {
         round += 1;
@@ -100,7 +104,10 @@ pub(super) async fn eventual_add_is_unknown_behind_a_balancer(cluster: &Cluster,
         driver
             .connect_with_timeout(variables(&balancer.url(), &namespace), UNKNOWN_TIMEOUT_MS)
             .await;
-        expect_unknown_add(driver, &mut relays, &round.to_string()).await
+        let result = lose_addition(driver, &mut relays, &round.to_string()).await?;
+        // A later try may reach the first node by chance.
+        assert!(result == "unknown" || result == "1", "{result}");
+        Ok(())
     })
     .await;
     expect_counted_once(cluster, &namespace, &round.to_string()).await;
@@ -110,9 +117,10 @@ fn variables(endpoints: &str, namespace: &str) -> Value {
     json!({"TETRARCH_ENDPOINTS": endpoints, "TETRARCH_NAMESPACE": namespace})
 }
 
-/// Loses the response of an addition, and closes the relay of its node if there is one. Returns an
-/// error if the machine was too slow for the fault and a retry to happen within the timeout.
-async fn expect_unknown_add(driver: &Driver, relays: &mut Relays, key: &str) -> Result<(), String> {
+/// Loses the response of an addition, and closes the relay of its node if there is one. Returns the
+/// sum, or the outcome of the call's error. Fails unless the fault and a retry at another node happened
+/// within the timeout, which a busy machine can prevent.
+async fn lose_addition(driver: &Driver, relays: &mut Relays, key: &str) -> Result<Value, String> {
     let interception = relays.intercept(PATCH);
     let mut add = Box::pin(driver.try_call("add", json!({"key": key, "amount": "1"})));
     let response = tokio::select! {
@@ -128,17 +136,17 @@ async fn expect_unknown_add(driver: &Driver, relays: &mut Relays, key: &str) -> 
     .await;
     drop(response);
     let result = add.await;
-    if tries.len() > 1 || relays.answered(PATCH).len() == 1 {
+    if tries.len() > 1 || relays.answered(PATCH).iter().all(|node| *node == tries[0]) {
         return Err(format!("the tries at {:?} gave {result:?}", relays.answered(PATCH)));
     }
-    assert!(result.as_ref().is_err_and(|error| error["outcome"] == "unknown"), "{result:?}");
-    Ok(())
+    Ok(result.unwrap_or_else(|error| error["outcome"].clone()))
 }
 
 async fn expect_counted_once(cluster: &Cluster, namespace: &str, key: &str) {
-    cluster.wait_converged(namespace).await;
+    let mut counts = Vec::new();
     for url in cluster.all_urls() {
         let found = client(vec![url]).get(namespace, key.as_bytes(), ReadMode::Usual).await;
-        assert_eq!(found.unwrap().expect("the addition was applied").value, "1");
+        counts.extend(found.unwrap().map(|entry| entry.value));
     }
+    assert_eq!(counts, ["1"], "the counts of the nodes that have the key");
 }

@@ -190,7 +190,7 @@ impl Connection {
     async fn batch(&self, request: &Request) -> Reply {
         let ops = request.ops.iter().map(|it| BatchOp { op: it.to_op(), ..BatchOp::default() });
         let results = self.client.batch(&self.ns, stream::iter(Vec::from_iter(ops)));
-        let results: Vec<BatchResult> = results.try_collect().boxed_local().await?;
+        let results = results.try_collect::<Vec<BatchResult>>().boxed_local().await?;
         let results = results.into_iter().map(|result| {
             let code = result.code.as_deref().filter(|code| *code != "key_not_found");
             let error = code.map(|code| json!({"code": code, "outcome": result.outcome}));
