@@ -1,0 +1,67 @@
+"""What the blocking and the asyncio client have in common: their settings and views."""
+
+import copy
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TypeVar
+
+from ._connection import Connection, View
+from ._encoding import Duration, header_text, positive_seconds
+from ._session import Session
+from ._settings import File, Token, load_settings, load_tls, variable
+
+C = TypeVar("C", bound="BaseClient")
+
+
+class BaseClient:
+    """A view is a client that shares the connections of another. Closing a view does nothing."""
+
+    def __init__(
+        self, endpoints: str | Sequence[str] | None = None, *, namespace: str | None = None, timeout: Duration = 5,
+        token: str | None = None, token_file: File | None = None, ca_file: File | None = None,
+        cert_file: File | None = None, key_file: File | None = None, endpoints_only: bool | None = None,
+    ) -> None:
+        """Reads files, but does not connect yet.
+
+        Each argument but `timeout` defaults to its environment variable, such as TETRARCH_ENDPOINTS. An endpoint is
+        HOST:PORT or a URL. `timeout` covers a call with all its retries. With `endpoints_only`, no request goes to
+        the addresses that nodes advertise.
+        """
+        tls = load_tls(ca_file, cert_file, key_file)
+        settings = load_settings(endpoints, endpoints_only, Token(token, token_file), tls)
+        if namespace is None:
+            namespace = variable("NAMESPACE") or "default"
+        self._attach(View(Connection(settings), namespace, positive_seconds(timeout)))
+
+    def namespace(self: C, name: str) -> C:
+        """Returns a view of another namespace."""
+        return self._derive(replace(self._view, namespace=name))
+
+    def with_timeout(self: C, timeout: Duration) -> C:
+        """Returns a view with another timeout."""
+        return self._derive(replace(self._view, timeout=positive_seconds(timeout)))
+
+    def session(self: C, token: str | None = None) -> C:
+        """Returns a view whose eventual and `read="session"` reads see all that it has written and read.
+
+        To continue a session, in any process, pass its `session_token`.
+        """
+        return self._derive(replace(self._view, session=Session(header_text("token", token) if token else None)))
+
+    @property
+    def session_token(self) -> str | None:
+        """What this session has seen so far; None outside a session and before its first response."""
+        return self._view.session.token if self._view.session else None
+
+    def __repr__(self) -> str:
+        return f"Client({list(self._view.connection.settings.endpoints)}, namespace={self._view.namespace!r})"
+
+    def _attach(self, view: View) -> None:
+        self._view = view
+        self._owns_connection = True
+
+    def _derive(self: C, view: View) -> C:
+        derived = copy.copy(self)
+        derived._view = view
+        derived._owns_connection = False
+        return derived

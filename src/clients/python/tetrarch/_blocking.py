@@ -1,0 +1,158 @@
+"""The blocking client, which runs the asyncio client in a thread. Application code stays in the caller's thread."""
+
+import functools
+import inspect
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from . import _keys
+from ._base import BaseClient
+from ._batch import Batch, chunks
+from ._client import Client as AsyncClient
+from ._connection import View
+from ._encoding import Key, Value, key_bytes
+from ._errors import TetrarchError
+from ._handles import Lease, Lock, Mirror, Watch
+from ._lock import BaseLock
+from ._pages import Pages
+from ._results import BatchResult, Entry, Sibling
+from ._thread import LoopThread, Threads
+from ._transaction import Rounds, Transaction
+from .op import Op
+
+P = ParamSpec("P")
+R = TypeVar("R")
+H = TypeVar("H")
+
+
+def _blocking(
+    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, R]],
+) -> Callable[Concatenate["Client", P], R]:
+    @functools.wraps(method)
+    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return self._run(method(self._async_client(), *args, **kwargs))
+    return call
+
+
+def _opening(
+    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, R]], handle: Callable[[R, Threads], H],
+) -> Callable[Concatenate["Client", P], H]:
+    @functools.wraps(method)
+    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> H:
+        return handle(self._run(method(self._async_client(), *args, **kwargs)), self._threads)
+    return call
+
+
+def _iterating(
+    method: Callable[Concatenate[AsyncClient, P], Pages[R]],
+) -> Callable[Concatenate["Client", P], Iterator[R]]:
+    @functools.wraps(method)
+    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
+        return self._items(method(self._async_client(), *args, **kwargs), self._threads.current())
+    return call
+
+
+class Client(BaseClient):
+    """A blocking client, which threads can share and forked processes can go on using.
+
+    Durations are seconds or timedeltas. If KeyboardInterrupt ends a write, its outcome is unknown.
+    """
+
+    get = _blocking(AsyncClient.get)
+    put = _blocking(AsyncClient.put)
+    delete = _blocking(AsyncClient.delete)
+    delete_prefix = _blocking(AsyncClient.delete_prefix)
+    add = _blocking(AsyncClient.add)
+    patch = _blocking(AsyncClient.patch)
+    set_add = _blocking(AsyncClient.set_add)
+    set_remove = _blocking(AsyncClient.set_remove)
+    ttl = _blocking(AsyncClient.ttl)
+    count = _blocking(AsyncClient.count)
+    rollback = _blocking(AsyncClient.rollback)
+    txn = _blocking(AsyncClient.txn)
+    holder = _blocking(AsyncClient.holder)
+
+    scan = _iterating(AsyncClient.scan)
+    keys = _iterating(AsyncClient.keys)
+    history = _iterating(AsyncClient.history)
+
+    watch = _opening(AsyncClient.watch, Watch)
+    mirror = _opening(AsyncClient.mirror, Mirror)
+    lease = _opening(AsyncClient.lease, Lease)
+    lock = _opening(AsyncClient.lock, Lock)
+    campaign = _opening(AsyncClient.campaign, Lock)
+
+    def resolve(self, key: Key, merge: Callable[[Sequence[Sibling]], Value]) -> Entry | None:
+        """Reads a key. If it has siblings, replaces them with the result of `merge`."""
+        view = self._local_view()
+        found = self._run(_keys.read(view, key_bytes(key)))
+        if found is None or not found.entry.siblings:
+            return found.entry if found else None
+        return self._run(_keys.replace_siblings(view, found, _not_async(merge(found.entry.siblings))))
+
+    def batch(self, ops: Iterable[Op]) -> list[BatchResult]:
+        """Runs any number of independent operations, and returns a result for each: check their `error`.
+
+        It raises a TetrarchError only if nothing was applied. If `ops` raises, earlier operations may have been.
+        """
+        batch = Batch(self._local_view())
+        for chunk in chunks(ops):
+            try:
+                self._run(batch.send(chunk))
+            except TetrarchError as error:  # The client may have been closed between two chunks.
+                batch.refuse(chunk, error)
+        return batch.results
+
+    def transact(self, keys: Sequence[Key], fn: Callable[[Transaction], R], *, lock: BaseLock | None = None) -> R:
+        """Reads `keys`, runs `fn`, and commits its writes if the keys are unchanged and `lock` is still held.
+
+        After a conflict `fn` runs again, so it should have no other effects. Returns its result.
+        """
+        rounds = Rounds(self._local_view(), keys, lock)
+        while True:
+            transaction = self._run(rounds.read())
+            result = _not_async(fn(transaction))
+            if self._run(rounds.commit(transaction)):
+                return result
+
+    def close(self) -> None:
+        """Ends watches and mirrors, revokes leases and locks, and fails running and later calls with `closed`."""
+        if self._owns_connection:
+            self._threads.close()
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _attach(self, view: View) -> None:
+        super()._attach(view)
+        self._threads = Threads(view.connection)
+
+    def _local_view(self) -> View:
+        """Returns the view with this process's connection."""
+        if self._view.connection.is_inherited:
+            self._view = replace(self._view, connection=self._threads.current().connection)
+        return self._view
+
+    def _async_client(self) -> AsyncClient:
+        client = AsyncClient.__new__(AsyncClient)
+        client._attach(self._local_view())
+        return client
+
+    def _run(self, work: Coroutine[Any, Any, R]) -> R:
+        return self._threads.current().run(work)
+
+    def _items(self, pages: Pages[R], thread: LoopThread) -> Iterator[R]:
+        """A method, so that the iterator keeps the client from being collected."""
+        while page := thread.run(pages.next_page()):
+            yield from page
+
+
+def _not_async(result: R) -> R:
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("an async function needs tetrarch.asyncio.Client")
+    return result

@@ -1,0 +1,117 @@
+"""A request with the rules for retrying it, and the reply to it."""
+
+import json
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Literal, Protocol, TypeVar
+
+from . import _limits as limits
+from ._encoding import Document, header_text
+from ._errors import Outcome, TetrarchError, from_problem
+
+T = TypeVar("T")
+
+# What reading a document of the wrong shape raises.
+MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+
+
+@dataclass
+class Call:
+    """One request, which has the same bytes in every try."""
+
+    method: str
+    path: str
+    body: bytes | None = None
+    headers: Mapping[str, str | None] = field(default_factory=dict)
+    # Decides what may follow a try with an unknown outcome.
+    kind: Literal["read", "write", "patch", "delete_prefix", "rollback"] = "read"
+    idempotency_key: str | None = None
+    # The call goes to the leader of these keys.
+    keys: Sequence[bytes] = ()
+    response: Literal["body", "lines", "stream"] = "body"
+    # Replaces the view's timeout.
+    timeout: float | None = None
+    try_max: float = limits.CALL_MAX
+    # How long the node may hold the request, on top of the timeout.
+    wait: float = 0
+    # Whether it counts towards the limit on requests per address.
+    queues: bool = True
+    # Whether it may run while the client is being closed.
+    is_cleanup: bool = False
+    # The address of each try with an unknown outcome, in order.
+    unknown_at: list[str] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        for name, value in self.headers.items():
+            if value is not None:
+                header_text(name, value)
+        if (key := self.idempotency_key) is not None:
+            if " " in header_text("idempotency_key", key) or len(key) > limits.IDEMPOTENCY_KEY_CHARS_MAX:
+                raise ValueError(f"idempotency_key has up to {limits.IDEMPOTENCY_KEY_CHARS_MAX} characters, no spaces")
+        if self.kind in ("read", "rollback"):
+            self.idempotency_key = None
+        elif key is None:
+            self.idempotency_key = new_idempotency_key()
+
+
+def new_idempotency_key() -> str:
+    return os.urandom(16).hex()
+
+
+class Stream(Protocol):
+    """A body that arrives line by line."""
+
+    async def read(self) -> list[bytes] | None:
+        """Waits for bytes and returns the lines that they complete; None once the body has ended or broken."""
+
+    def close(self) -> None:
+        """Closes the connection."""
+
+
+@dataclass
+class Reply:
+    """A response. `call.response` says which of `body`, `lines` and `stream` a success has."""
+
+    call: Call
+    address: str
+    status: int
+    headers: Mapping[str, str]
+    body: bytes = b""
+    lines: list[bytes] = field(default_factory=list)
+    stream: Stream | None = None
+
+    @property
+    def ok(self) -> bool:
+        return 200 <= self.status < 300 or (self.status == 300 and self.call.method == "GET")
+
+    @property
+    def etag(self) -> str | None:
+        return self.headers.get("ETag", "").removeprefix("W/") or None
+
+    def number(self, header: str) -> int | None:
+        try:
+            return int(self.headers.get(header, ""))
+        except ValueError:
+            return None
+
+    def parse(self, read: Callable[[Document], T]) -> T:
+        """Applies `read` to the JSON body."""
+        try:
+            return read(json.loads(self.body))
+        except MALFORMED as cause:
+            raise self.unexpected() from cause
+
+    def error(self) -> TetrarchError:
+        try:
+            return from_problem(json.loads(self.body), self.status)
+        except MALFORMED:
+            return self.unexpected()
+
+    def unexpected(self, code: str = "bad_response", what: str = "a body that is not a node's") -> TetrarchError:
+        """The error for a response of which only the status can be used."""
+        outcome: Outcome = "applied" if self.ok else "unknown"
+        if self.call.kind == "read" or 400 <= self.status < 500:
+            outcome = "not_applied"
+        detail = f"{self.address} answered HTTP {self.status} with {what}"
+        return TetrarchError(code, detail, outcome, self.status, idempotency_key=self.call.idempotency_key)

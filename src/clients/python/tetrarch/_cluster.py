@@ -1,0 +1,168 @@
+"""Learns routes and members from responses and in the background. No call waits or fails for that."""
+
+import asyncio
+import math
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
+
+from . import _limits as limits
+from ._addresses import Addresses
+from ._call import Call, Reply
+from ._encoding import segment
+from ._errors import TetrarchError, is_transient
+from ._http import Http
+from ._routes import Routes
+from ._settings import Settings
+from ._time import Scope, now
+
+
+def authorization(token: str | None) -> dict[str, str]:
+    return {"Authorization": f"Bearer {token}"} if token else {}
+
+
+class Cluster:
+    """The client's picture of the cluster. Its background work ends with `scope`."""
+
+    def __init__(self, settings: Settings, http: Http, scope: Scope) -> None:
+        self.addresses = Addresses(settings)
+        self.has_safe_retries = False
+        self._settings = settings
+        self._http = http
+        self._scope = scope
+        self._routes = Routes()
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._had_keyed_call = False
+        self._leaders_follow_writers = False
+        self._refresh_after = -math.inf
+        self._is_unauthenticated = False
+
+    def prepare_routes(self, name: str) -> None:
+        """Starts to read missing routes, except for a program's first call, which may be its only one."""
+        namespace = self._routes.namespace(name)
+        is_due = namespace.is_outdated and now() >= max(self._refresh_after, namespace.refresh_after)
+        if is_due and self._had_keyed_call and not self._settings.endpoints_only:
+            self._start("routes", lambda: self._read_routes(name))
+        self._had_keyed_call = True
+
+    def choose(self, namespace: str, keys: Sequence[bytes], avoid: str | None) -> str:
+        group = self._routes.group(self._routes.namespace(namespace), keys) if keys else None
+        leader = None if group is None else self._routes.leaders.get(group)
+        is_near = not self._leaders_follow_writers or leader in self._settings.endpoints
+        if leader and leader != avoid and is_near and not self.addresses[leader].wait() and self.may_use(leader):
+            return leader
+        return self.addresses.choose(avoid)
+
+    def may_use(self, address: str) -> bool:
+        """Whether the address is known to lead to this cluster. If not, starts a check when one is due."""
+        state = self.addresses[address]
+        if state.is_checked or address in self._settings.endpoints:
+            return True
+        pause = limits.ADDRESS_RECHECK_URGENT if self.addresses.all_endpoints_failed() else limits.ADDRESS_RECHECK
+        if not self._settings.endpoints_only and now() >= state.check_failed_at + pause:
+            self._start(f"check {address}", lambda: self._check(address))
+        return False
+
+    def note_reply(self, namespace: str, reply: Reply) -> None:
+        group = reply.number("KV-Group")
+        if group is not None and (leader := reply.headers.get("KV-Leader")):
+            with suppress(ValueError):
+                self._routes.leaders[group] = self._settings.url(leader)
+            self._leaders_follow_writers = "KV-Leader-Zone" in reply.headers
+        if reply.ok and len(reply.call.keys) == 1 and reply.call.method != "POST":
+            self._routes.compare(self._routes.namespace(namespace), reply.call.keys[0], group)
+        if not reply.ok and (pause := reply.number("Retry-After")):
+            self.addresses[reply.address].retry_after = now() + min(pause, limits.CALL_MAX)
+        # To the application, a missing key is a success too.
+        if reply.ok or reply.status == 404:
+            self.addresses[reply.address].has_failed = False
+            self._is_unauthenticated = False
+            if not self._settings.endpoints_only:
+                self._start("follow", self._follow_members)
+
+    def note_failure(self, address: str, *, responded: bool) -> None:
+        state = self.addresses[address]
+        state.has_failed = True
+        if not responded:
+            state.rests_until = now() + limits.ADDRESS_REST
+            state.is_checked = False
+            self._routes.forget_leader(address)
+        if self.addresses.all_endpoints_failed():
+            for member in self.addresses.members:
+                self.may_use(member)
+
+    def need_members(self) -> None:
+        if not self.addresses.members:
+            self._start("members", self.read_members)
+
+    async def read_members(self, timeout: float = limits.ADDRESS_CHECK) -> None:
+        try:
+            reply = await self._ask("/v1/cluster/members", timeout)
+            reply.parse(self.addresses.set_members)
+            self.has_safe_retries = "KV-Safe-Retries" in reply.headers
+        except TetrarchError as error:
+            self._is_unauthenticated = error.status == 401
+
+    async def stopped(self) -> None:
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+
+    def _start(self, name: str, work: Callable[[], Coroutine[None, None, None]]) -> None:
+        """Starts the work unless it is running already."""
+        if name not in self._tasks and not self._scope.closed:
+            self._tasks[name] = asyncio.create_task(work(), name=f"tetrarch {name}")
+            self._tasks[name].add_done_callback(lambda _: self._tasks.pop(name))
+
+    async def _follow_members(self) -> None:
+        await self._scope.sleep(limits.MEMBERS_FIRST)
+        while not self._scope.closed and not self._is_unauthenticated:
+            await self.read_members()
+            if self.addresses.all_endpoints_failed():
+                await asyncio.gather(*map(self._probe_endpoint, self._settings.endpoints))
+            await self._scope.sleep(limits.MEMBERS_EVERY)
+
+    async def _read_routes(self, name: str) -> None:
+        namespace = self._routes.namespace(name)
+        try:
+            cluster = await self._ask("/v1/cluster")
+            cluster.parse(self.addresses.set_cluster)
+            cluster.parse(lambda document: self._routes.update(document, self._settings.url))
+            (await self._ask(f"/v1/namespaces/{segment(name)}")).parse(namespace.update)
+        except TetrarchError as error:
+            if error.status and 400 <= error.status < 500:
+                namespace.refresh_after = now() + limits.ROUTES_PAUSE_REFUSED
+        self._refresh_after = now() + limits.ROUTES_PAUSE
+
+    async def _check(self, address: str) -> None:
+        state = self.addresses[address]
+        state.is_checked = await self._is_own(address)
+        if not state.is_checked:
+            state.check_failed_at = now()
+
+    async def _probe_endpoint(self, endpoint: str) -> None:
+        if await self._probe(endpoint, "/readyz") and await self._is_own(endpoint):
+            self.addresses[endpoint].has_failed = False
+
+    async def _is_own(self, address: str) -> bool:
+        reply = await self._probe(address, "/livez")
+        return reply is not None and reply.headers.get("KV-Cluster", "") == self.addresses.cluster
+
+    async def _probe(self, address: str, path: str) -> Reply | None:
+        """Asks without the token, and returns only a success."""
+        try:
+            call = Call("GET", path, queues=False)
+            reply = await self._http.send(address, call, {}, limits.ADDRESS_CHECK, self._scope)
+        except TetrarchError:
+            return None
+        return reply if reply.ok else None
+
+    async def _ask(self, path: str, timeout: float = limits.ADDRESS_CHECK) -> Reply:
+        address = self.addresses.choose()
+        headers = authorization(self._settings.token.text)
+        try:
+            reply = await self._http.send(address, Call("GET", path, queues=False), headers, timeout, self._scope)
+        except TetrarchError as error:
+            if is_transient(error):
+                self.note_failure(address, responded=False)
+            raise
+        if not reply.ok:
+            raise reply.error()
+        return reply

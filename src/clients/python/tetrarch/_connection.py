@@ -1,0 +1,62 @@
+"""What a client shares with its views, and the order in which that is closed."""
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from ._cluster import Cluster
+from ._encoding import Parameter, segment, with_query
+from ._http import Http
+from ._session import Session
+from ._settings import Settings
+from ._time import Scope
+
+
+class Connection:
+    """The pool, the picture of the cluster and the open handles, in one process and event loop."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.http = Http(settings.tls)
+        self.calls = Scope()
+        self.cleanup = Scope()
+        self.cluster = Cluster(settings, self.http, self.calls)
+        # Each open watch, mirror and lease keeps here the function that ends it.
+        self.closers: set[Callable[[], Awaitable[None]]] = set()
+        self._pid = os.getpid()
+        self._closing: asyncio.Task[None] | None = None
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process is a fork of the one that owns the connection."""
+        return self._pid != os.getpid()
+
+    async def close(self) -> None:
+        if self._closing is None:
+            self.calls.close()
+            self._closing = asyncio.create_task(self._close())
+        await asyncio.shield(self._closing)
+
+    async def _close(self) -> None:
+        # A lease that cannot be revoked expires.
+        await asyncio.gather(*(close() for close in self.closers), return_exceptions=True)
+        self.cleanup.close()
+        await self.cluster.stopped()
+        await self.http.close()
+
+
+@dataclass(frozen=True)
+class View:
+    """A connection with the settings in which views of a client differ."""
+
+    connection: Connection
+    namespace: str
+    timeout: float
+    session: Session | None = None
+
+    def __post_init__(self) -> None:
+        segment(self.namespace)
+
+    def path(self, route: str, /, **parameters: Parameter) -> str:
+        return with_query(f"/v1/ns/{segment(self.namespace)}/{route}", **parameters)

@@ -1,0 +1,112 @@
+"""The errors, and the rules that choose among them."""
+
+from collections.abc import Mapping
+from typing import Any, Literal
+
+Outcome = Literal["not_applied", "unknown", "applied"]
+
+# A node gives these without consulting its idempotency records.
+_OUT_OF_ORDER = frozenset({
+    "forbidden", "idempotency_mismatch", "invalid", "mode_unsupported", "namespace_not_found", "not_found",
+    "quota_exceeded", "read_replica", "request_timeout", "tls_required", "too_many_siblings", "unauthenticated",
+})
+
+
+class TetrarchError(Exception):
+    """A failed call. `outcome` says whether it took effect; `problem` is the node's error document, or empty."""
+
+    def __init__(
+        self, code: str, detail: str, outcome: Outcome = "not_applied", status: int | None = None,
+        problem: Mapping[str, Any] | None = None, idempotency_key: str | None = None,
+    ) -> None:
+        super().__init__(code, detail, outcome)
+        self.code = code
+        self.detail = detail
+        self.outcome: Outcome = outcome
+        self.status = status
+        self.problem: Mapping[str, Any] = problem or {}
+        self.request_id: str | None = self.problem.get("request_id")
+        self.idempotency_key = idempotency_key
+
+    def __str__(self) -> str:
+        return f"{self.detail} ({self.code}, outcome: {self.outcome})"
+
+
+class UnknownOutcomeError(TetrarchError):
+    """The write may have taken effect, or may still do so. `code` is that of the cause."""
+
+
+class AuthError(TetrarchError):
+    """The token is missing or invalid, or lacks a permission."""
+
+
+class ConflictError(TetrarchError):
+    """A condition did not hold, or `transact` met conflicts until its timeout."""
+
+
+class LockHeldError(TetrarchError):
+    """Somebody else held the lock until the wait ended."""
+
+
+class LeaseLostError(TetrarchError):
+    """The lease or lock has ended, or could not be renewed in time."""
+
+
+class HistoryGoneError(TetrarchError):
+    """The namespace no longer keeps the changes that the call needs."""
+
+
+class SiblingsError(TetrarchError):
+    """The key has several values. Read `siblings`, or call `resolve`."""
+
+
+class UnavailableError(TetrarchError):
+    """No node could serve the call in time, and it had no effect."""
+
+
+_CLASS_OF_STATUS: dict[int | None, type[TetrarchError]] = {401: AuthError, 403: AuthError, 410: HistoryGoneError}
+_CLASS_OF_CODE: dict[str, type[TetrarchError]] = {
+    "precondition_failed": ConflictError,
+    "patch_conflict": ConflictError,
+    "lock_held": LockHeldError,
+    "lease_not_found": LeaseLostError,
+    "lock_not_held": LeaseLostError,
+    "lease_lost": LeaseLostError,
+    "siblings": SiblingsError,
+}
+
+
+def with_outcome(error: TetrarchError, outcome: Outcome, idempotency_key: str | None = None) -> TetrarchError:
+    """Returns a copy with this outcome, of the class that fits it."""
+    kind = _CLASS_OF_STATUS.get(error.status) or _CLASS_OF_CODE.get(error.code)
+    if outcome == "unknown":
+        kind = UnknownOutcomeError
+    elif kind is None:
+        kind = UnavailableError if is_transient(error) else TetrarchError
+    return kind(error.code, error.detail, outcome, error.status, error.problem, idempotency_key)
+
+
+def from_problem(problem: Mapping[str, Any], status: int) -> TetrarchError:
+    """Reads a node's error document, or a failed line of a batch."""
+    outcome: Outcome = problem["outcome"] if problem["outcome"] in ("applied", "not_applied") else "unknown"
+    return TetrarchError(str(problem["code"]), str(problem.get("detail", "")), outcome, status, problem)
+
+
+def closed(outcome: Outcome = "not_applied") -> TetrarchError:
+    return TetrarchError("closed", "the client is closed", outcome)
+
+
+def is_transient(error: TetrarchError) -> bool:
+    """Whether another try may succeed."""
+    if error.outcome == "applied":
+        return False
+    if error.status is None:
+        return error.code in ("unreachable", "no_response")
+    return error.status in (408, 429) or (error.status >= 500 and error.status not in (501, 507))
+
+
+def settles_earlier_tries(error: TetrarchError) -> bool:
+    """Whether the error's outcome is also that of all earlier tries with the same idempotency key."""
+    if error.outcome == "applied":
+        return True
+    return bool(error.problem) and not is_transient(error) and error.code not in _OUT_OF_ORDER

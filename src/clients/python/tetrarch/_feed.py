@@ -1,0 +1,190 @@
+"""The stream behind watches and mirrors, which resumes at another address when it breaks or falls silent."""
+
+import asyncio
+import json
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from . import _limits as limits
+from ._call import MALFORMED, Call, Reply
+from ._connection import View
+from ._encoding import NDJSON, Document, with_query
+from ._errors import TetrarchError, closed, is_transient
+from ._results import Event, read_entry, read_key, read_optional_entry
+from ._retry import send
+from ._time import Backoff, Stopwatch
+
+
+@dataclass(frozen=True)
+class Item:
+    """A line of the stream, a `reset` or a `break`, with the cursor from which to resume after it."""
+
+    type: str
+    cursor: str | None
+    event: Event | None = None
+
+
+@dataclass
+class Position:
+    """Where to resume. There is no cursor until the initial state is complete."""
+
+    cursor: str | None = None
+    has_units: bool = False
+    is_inside_unit: bool = False
+    newest: dict[int, tuple[int, int]] = field(default_factory=dict)
+
+    def take(self, line: Document) -> Item:
+        kind, event = line["type"], None
+        if kind in ("put", "delete", "expire"):
+            event = self._change(line)
+            self.is_inside_unit = self.has_units
+        elif kind == "synced":
+            self.cursor = line["cursor"]
+            event = Event("synced", cursor=self.cursor)
+        elif kind == "commit":
+            self.is_inside_unit = False
+        elif kind != "bookmark":
+            return Item("other", self.cursor)
+        if self.cursor is None:
+            self.is_inside_unit = False
+        elif not self.is_inside_unit:
+            self.cursor = line.get("cursor") or self.cursor
+        return Item(kind, self.cursor, event)
+
+    def _change(self, line: Document) -> Event | None:
+        """Returns None for a repeat."""
+        event = Event(
+            line["type"], read_key(line), read_entry(line) if line["type"] == "put" else None,
+            read_optional_entry(line.get("previous")), bool(line.get("initial")), line.get("cursor"),
+        )
+        if not event.initial and not self.has_units:
+            group, place = line["group"], (line["index"], line.get("seq", 0))
+            if group in self.newest and place <= self.newest[group]:
+                return None
+            self.newest[group] = place
+        return event
+
+
+class Feed:
+    """Reads only when asked to, so a slow consumer needs no queue and is not taken for silence."""
+
+    def __init__(self, view: View, path: str, *, since: str | None = None, initial: bool, units: bool = False) -> None:
+        self.view = view
+        self.position = Position(since)
+        self.last_line = Stopwatch()
+        self._path = path
+        self._wants_initial = initial
+        self._wants_units = units
+        self._reply: Reply | None = None
+        self._backoff = Backoff()
+
+    async def open(self) -> list[Item]:
+        """Fixes the start and connects, within the timeout."""
+        started, items = Stopwatch(), []
+        if self.position.cursor is None and not self._wants_initial:
+            items = await self._poll()
+        items += await self._connect(self.view.timeout - started.elapsed())
+        self.last_line = Stopwatch()
+        return items
+
+    async def read(self) -> list[Item]:
+        """Returns what comes next, which may be nothing. Raises only errors that another try would not mend."""
+        if self._reply is None:
+            return await self._reconnect()
+        assert self._reply.stream is not None
+        address, lines = self._reply.address, None
+        with suppress(asyncio.TimeoutError):
+            async with self.view.connection.calls.limit(limits.WATCH_SILENCE_MAX):
+                lines = await self._reply.stream.read()
+        items = self._parse(lines or [])
+        if items:
+            self.last_line = Stopwatch()
+        if lines is None or len(items) < len(lines):
+            self.disconnect()
+            self.view.connection.cluster.note_failure(address, responded=False)
+            items.append(Item("break", self.position.cursor))
+        elif items and self.position.cursor:
+            self._backoff = Backoff()
+        return items
+
+    def disconnect(self) -> None:
+        if self._reply and self._reply.stream:
+            self._reply.stream.close()
+        self._reply = None
+        self.position.is_inside_unit = False
+
+    def _parse(self, lines: list[bytes]) -> list[Item]:
+        """Stops before an `end` or a broken line."""
+        items = []
+        with suppress(*MALFORMED):
+            for line in map(json.loads, lines):
+                if line["type"] == "end":
+                    break
+                items.append(self.position.take(line))
+        return items
+
+    async def _poll(self) -> list[Item]:
+        """Gets a cursor for the present, which a stream would name only in its first line."""
+        reply = await send(self.view, Call("GET", self._path, headers={"Prefer": "wait=0"}))
+        if reply.status != 204:
+            return reply.parse(self._take_poll)
+        self.position.cursor = reply.headers.get("KV-Cursor")
+        if not self.position.cursor:
+            raise reply.unexpected(what="no cursor")
+        return []
+
+    def _take_poll(self, poll: Document) -> list[Item]:
+        items = [self.position.take(line) for line in poll["events"]]
+        self.position.cursor = poll["cursor"]
+        events = [Item(item.type, item.event.cursor, item.event) for item in items if item.event]
+        return [*events, Item("bookmark", self.position.cursor)] if events else []
+
+    async def _reconnect(self) -> list[Item]:
+        await self.view.connection.calls.sleep(self._backoff.next())
+        try:
+            items = await self._connect(self.view.timeout)
+        except TetrarchError as error:
+            if is_transient(error):
+                return []
+            raise
+        return [self._reset()] if self._reply and self.position.cursor is None else items
+
+    async def _connect(self, timeout: float) -> list[Item]:
+        try:
+            await self._request(timeout)
+        except TetrarchError as error:
+            restart = error.problem.get("restart")
+            if error.code != "session_behind" or not restart:
+                raise
+            # Only a node that is away has everything that this watch has shown.
+            self.position = Position(None if self._wants_initial else restart)
+            return [self._reset()] if self.position.cursor else []
+        return []
+
+    async def _request(self, timeout: float) -> None:
+        if self.position.cursor is not None:
+            return await self._request_stream(timeout)
+        # Every load asks for units anew, since the namespace's mode may have been switched.
+        self.position = Position(has_units=self._wants_units)
+        try:
+            await self._request_stream(timeout)
+        except TetrarchError as error:
+            if error.code != "mode_unsupported" or not self._wants_units:
+                raise
+            self.position.has_units = False
+            await self._request_stream(timeout)
+
+    async def _request_stream(self, timeout: float) -> None:
+        cursor = self.position.cursor
+        path = with_query(self._path, since=cursor, initial=cursor is None, units=self.position.has_units)
+        call = Call("GET", path, headers={"Accept": NDJSON}, response="stream", timeout=timeout, queues=False)
+        self._reply = reply = await send(self.view, call)
+        if self.view.connection.calls.closed:
+            self.disconnect()
+            raise closed()
+        if not reply.headers.get("Content-Type", "").startswith(NDJSON):
+            self.disconnect()
+            raise reply.unexpected()
+
+    def _reset(self) -> Item:
+        return Item("reset", self.position.cursor, Event("reset", cursor=self.position.cursor))

@@ -1,0 +1,196 @@
+"""Leases that renew themselves.
+
+A lease counts as alive until one TTL after the start of the last successful renewal. The cluster's count begins
+later, so the holder always gives up first.
+"""
+
+import asyncio
+from dataclasses import replace
+
+from . import _limits as limits
+from ._call import Call, Reply
+from ._connection import View
+from ._encoding import Document, Duration, duration_text, header_text, present, seconds, segment, to_json, with_query
+from ._errors import LeaseLostError, TetrarchError, closed
+from ._results import Holder
+from ._retry import send
+from ._time import Scope, Stopwatch
+
+_GONE = ("lease_not_found", "lock_not_held", "namespace_not_found", "mode_unsupported")
+
+
+def read_holder(lock: Document) -> Holder | None:
+    holder = lock.get("holder")
+    return Holder(holder["owner"], holder["token"], holder["lease"]) if holder else None
+
+
+def _try_max(ttl: float) -> float:
+    """A frozen node must not use up a short lease."""
+    return max(ttl / 6, limits.RENEWAL_TRY_MIN)
+
+
+async def grant(view: View, ttl: float, near: str | None = None) -> "Keeper":
+    view = replace(view, session=None)
+    body = present(ttl=duration_text(ttl), near=near and {"ns": view.namespace, "key": near})
+    asked = Stopwatch()
+    reply = await send(view, Call("POST", "/v1/leases", to_json(body), kind="write", try_max=_try_max(ttl)))
+    lease, ttl = reply.parse(lambda granted: (segment(granted["id"]), granted["ttl_ms"] / 1000))
+    if asked.elapsed() > ttl / 2:
+        # After a failover, for example, the lease would count as lost almost from the start.
+        asked = Stopwatch()
+        await send(view, Call("POST", f"/v1/leases/{lease}/renew", try_max=_try_max(ttl), queues=False))
+    if view.connection.calls.closed:
+        raise closed("applied")
+    return Keeper(view, lease, ttl, asked)
+
+
+class Keeper:
+    """Renews a lease, verifies its lock if it has one, and notices their loss."""
+
+    def __init__(self, view: View, lease: str, ttl: float, asked: Stopwatch) -> None:
+        self.view = view
+        self.id = lease
+        # Closed when the lease is lost or revoked.
+        self.lifetime = Scope()
+        # The path and the fencing token of the lock.
+        self.lock: tuple[str, int] | None = None
+        self._ttl = ttl
+        self._renewed = asked
+        self._loss: str | None = None
+        self._revocation: asyncio.Task[TetrarchError | None] | None = None
+        self._renewals = asyncio.create_task(self._renew(), name="tetrarch renewals")
+        self._expiry = asyncio.create_task(self._expire(), name="tetrarch expiry")
+        view.connection.closers.add(self.revoke)
+
+    def is_alive(self) -> bool:
+        """Reads the clock itself, so it is right in any thread and while the loop is blocked."""
+        if self.view.connection.is_inherited:
+            self.mark_lost("it belongs to the parent process")
+        elif self._renewed.elapsed() >= self._ttl:
+            self.mark_lost("it could not be renewed in time")
+        return self._loss is None
+
+    def mark_lost(self, reason: str) -> None:
+        """Any thread may call this. Waiters wake up within `LEASE_SLEEP_MAX`."""
+        self._loss = self._loss or reason
+
+    def check(self) -> None:
+        if not self.is_alive():
+            raise LeaseLostError("lease_lost", f"lease {self.id} has ended: {self._loss}")
+
+    async def wait_lost(self, timeout: Duration | None) -> bool:
+        if self.is_alive():
+            await self.lifetime.sleep(None if timeout is None else seconds(timeout))
+        return not self.is_alive()
+
+    async def holds(self, path: str, token: int) -> bool:
+        holder = (await self._ask("GET", path)).parse(read_holder)
+        return holder is not None and (holder.lease, holder.token) == (self.id, token)
+
+    async def revoke(self, quiet: bool = False) -> None:
+        """Goes on if the caller is cancelled. Reports a failure only if the lease was alive, and not `quiet`."""
+        was_alive = self.is_alive()
+        if self._revocation is None:
+            self._end("it was given up")
+            self.view.connection.closers.add(self.revoke)
+            self._revocation = asyncio.create_task(self._revoke(), name="tetrarch revocation")
+        error = await asyncio.shield(self._revocation)
+        if error and was_alive and not quiet:
+            raise error
+
+    def _end(self, reason: str) -> None:
+        self.mark_lost(reason)
+        self.lifetime.close()
+        self._renewals.cancel()
+        self._expiry.cancel()
+        self.view.connection.closers.discard(self.revoke)
+
+    async def _expire(self) -> None:
+        while self.is_alive():
+            await asyncio.sleep(min(self._ttl - self._renewed.elapsed(), limits.LEASE_SLEEP_MAX))
+        self._end("it could not be renewed in time")
+
+    async def _renew(self) -> None:
+        while self.is_alive():
+            await self._renewed.sleep_until(self._ttl / 3)
+            try:
+                await self._renew_once()
+            except TetrarchError as error:
+                if error.code in _GONE:
+                    return self._end(error.detail)
+                await asyncio.sleep(self._ttl / 20)
+
+    async def _renew_once(self) -> None:
+        self.check()
+        asked = Stopwatch()
+        (await self._ask("POST", f"/v1/leases/{self.id}/renew")).parse(lambda lease: lease["ttl_ms"])
+        if self.lock and not await self.holds(*self.lock):
+            self._end("it no longer holds the lock")
+        elif self.is_alive():
+            self._renewed = asked
+
+    async def _ask(self, method: str, path: str) -> Reply:
+        return await send(self.view, Call(method, path, try_max=_try_max(self._ttl), queues=False))
+
+    async def _revoke(self) -> TetrarchError | None:
+        started = Stopwatch()
+        try:
+            if self.lock:
+                # If this fails, the end of the lease frees the lock a moment later.
+                await self._delete(with_query(self.lock[0], lease=self.id), self.view.timeout / 2)
+            return await self._delete(f"/v1/leases/{self.id}", self.view.timeout - started.elapsed())
+        finally:
+            self.view.connection.closers.discard(self.revoke)
+
+    async def _delete(self, path: str, timeout: float) -> TetrarchError | None:
+        headers = {"Prefer": "return=minimal"}
+        try:
+            await send(self.view, Call("DELETE", path, None, headers, kind="write", timeout=timeout, is_cleanup=True))
+        except TetrarchError as error:
+            return None if error.code in _GONE else error
+        return None
+
+
+class BaseLease:
+    """What a blocking and an asyncio lease have in common."""
+
+    def __init__(self, keeper: Keeper) -> None:
+        self._keeper = keeper
+
+    @property
+    def id(self) -> str:
+        """The lease's id."""
+        return self._keeper.id
+
+    @property
+    def alive(self) -> bool:
+        """Whether the lease was renewed in time and is not known to have ended. Once false, it stays so."""
+        return self._keeper.is_alive()
+
+    def check(self) -> None:
+        """Raises LeaseLostError unless the lease is alive."""
+        self._keeper.check()
+
+
+class Lease(BaseLease):
+    """A lease that renews itself until it is revoked or lost. Leaving `async with` revokes it."""
+
+    async def wait_lost(self, timeout: Duration | None = None) -> bool:
+        """Waits until the lease is lost or revoked, and returns whether it is."""
+        return await self._keeper.wait_lost(timeout)
+
+    async def revoke(self) -> None:
+        """Ends the lease, which deletes its keys. Calling it again does nothing."""
+        await self._keeper.revoke()
+
+    async def __aenter__(self) -> "Lease":
+        return self
+
+    async def __aexit__(self, raised: object, *_: object) -> None:
+        await self._keeper.revoke(quiet=raised is not None)
+
+
+def lease_id(lease: BaseLease | str | None) -> str | None:
+    if isinstance(lease, BaseLease):
+        return lease.id
+    return None if lease is None else header_text("lease", lease)

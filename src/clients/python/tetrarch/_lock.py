@@ -1,0 +1,115 @@
+"""Locks, each with a lease of its own."""
+
+import asyncio
+from contextlib import suppress
+
+from . import _limits as limits
+from ._call import Call
+from ._connection import View
+from ._encoding import Duration, duration_text, lock_route, present, to_json
+from ._errors import LeaseLostError, TetrarchError, closed, is_transient
+from ._lease import Keeper, grant
+from ._retry import send_unless
+from ._time import Backoff, now
+
+
+class BaseLock:
+    """What a blocking and an asyncio lock have in common. The fencing `token` exceeds those of earlier holders."""
+
+    def __init__(self, keeper: Keeper, name: str, token: int) -> None:
+        self._keeper = keeper
+        self.name = name
+        self.token = token
+        self.lease = keeper.id
+
+    @property
+    def held(self) -> bool:
+        """Whether the lock was confirmed in time and is not known to be lost. Once false, it stays so."""
+        return self._keeper.is_alive()
+
+    def check(self) -> None:
+        """Raises LeaseLostError unless the lock is held."""
+        self._keeper.check()
+
+
+class Lock(BaseLock):
+    """A lock that renews itself. Leaving `async with` releases it; losing it does not cancel your task."""
+
+    async def wait_lost(self, timeout: Duration | None = None) -> bool:
+        """Waits until the lock is lost or released, and returns whether it is."""
+        return await self._keeper.wait_lost(timeout)
+
+    async def release(self) -> None:
+        """Frees the lock and revokes its lease. Calling it again does nothing."""
+        await self._keeper.revoke()
+
+    async def __aenter__(self) -> "Lock":
+        return self
+
+    async def __aexit__(self, raised: object, *_: object) -> None:
+        await self._keeper.revoke(quiet=raised is not None)
+
+
+class Acquisition:
+    """The wait for a lock, which outlasts failed nodes and lost leases."""
+
+    def __init__(self, view: View, name: str, owner: str | None, wait: float) -> None:
+        if owner is not None and not isinstance(owner, str):
+            raise TypeError(f"owner must be a str, not {type(owner).__name__}")
+        self._view = view
+        self._name = name
+        self._path = view.path(lock_route(name))
+        self._owner = owner
+        self._end = now() + wait
+        self._backoff = Backoff()
+
+    async def run(self, ttl: float) -> Lock:
+        while True:
+            try:
+                return await self._acquire_with(await grant(self._view, ttl, near=self._name))
+            except TetrarchError as error:
+                if now() >= self._end or not (is_transient(error) or isinstance(error, LeaseLostError)):
+                    raise
+            await self._view.connection.calls.sleep(self._backoff.next())
+
+    async def _acquire_with(self, keeper: Keeper) -> Lock:
+        try:
+            token = None
+            with suppress(asyncio.TimeoutError):
+                async with keeper.lifetime.limit():
+                    token = await self._wait_in_queue(keeper)
+            if self._view.connection.calls.closed:
+                raise closed()
+            keeper.check()
+            assert token is not None, "only the end of the lease interrupts the wait"
+            keeper.lock = (self._path, token)
+            return Lock(keeper, self._name, token)
+        except BaseException:
+            # This also gives up a place in the queue, or a lock that was granted unnoticed.
+            await keeper.revoke(quiet=True)
+            raise
+
+    async def _wait_in_queue(self, keeper: Keeper) -> int:
+        while now() < self._end + self._view.timeout:
+            keeper.check()
+            try:
+                if (token := await self._request(keeper)) is not None:
+                    return token
+            except TetrarchError as error:
+                if now() >= self._end or not (is_transient(error) or error.code == "lock_held"):
+                    raise
+                if error.code == "lock_held":
+                    self._backoff = Backoff()
+            await self._view.connection.calls.sleep(self._backoff.next())
+        raise LeaseLostError("lock_not_held", f"the lock {self._name!r} could not be confirmed in time")
+
+    async def _request(self, keeper: Keeper) -> int | None:
+        """Returns the token, or None if a retry found that the first try's place or lock is gone."""
+        wait = min(max(0, self._end - now()), limits.LOCK_WAIT_MAX)
+        body = present(lease=keeper.id, owner=self._owner, wait=duration_text(wait) if wait else None)
+        call = Call("POST", self._path, to_json(body), kind="write", wait=wait, queues=False)
+        reply = await send_unless("lock_not_held", keeper.view, call)
+        if reply is None:
+            return None
+        token = reply.parse(lambda held: int(held["token"]))
+        return token if "KV-Replayed" not in reply.headers or await keeper.holds(self._path, token) else None

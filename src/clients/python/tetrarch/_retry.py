@@ -1,0 +1,162 @@
+"""Tries a call until it succeeds, is refused or runs out of time, and works out its outcome."""
+
+from . import _limits as limits
+from ._call import Call, Reply
+from ._cluster import authorization
+from ._connection import View
+from ._errors import TetrarchError, is_transient, settles_earlier_tries, with_outcome
+from ._time import Backoff, now
+
+
+async def send(view: View, call: Call) -> Reply:
+    """Returns a successful reply, or raises an error with the outcome of all tries together."""
+    return await _Tries(view, call).run()
+
+
+async def send_unless(code: str, view: View, call: Call) -> Reply | None:
+    """Like `send`, but returns None for a certain refusal with this code."""
+    try:
+        return await send(view, call)
+    except TetrarchError as error:
+        if error.code == code and error.outcome != "unknown":
+            return None
+        raise
+
+
+def is_time_for_try(left: float, timeout: float) -> bool:
+    """A try without time for its response would turn a certain refusal into an unknown outcome."""
+    return left > min(timeout / 10, limits.LAST_TRY_MIN)
+
+
+def may_be_duplicate(view: View, reply: Reply, replayed: bool) -> bool:
+    """Whether another node of an eventual namespace may have applied this put or delete too."""
+    unknown_at = reply.call.unknown_at
+    if not unknown_at or (replayed and len(unknown_at) == 1):
+        return False
+    return set(unknown_at) != {reply.address} or not view.connection.cluster.addresses.is_one_node(reply.address)
+
+
+class _Tries:
+    def __init__(self, view: View, call: Call) -> None:
+        self._view = view
+        self._call = call
+        self._cluster = view.connection.cluster
+        self._token = view.connection.settings.token
+        self._scope = view.connection.cleanup if call.is_cleanup else view.connection.calls
+        self._timeout = min(view.timeout if call.timeout is None else call.timeout, limits.CALL_MAX)
+        self._deadline = now() + self._timeout + call.wait
+        self._is_unknown = False
+        self._has_slow_body = False
+        self._has_new_token = False
+        self._cause: TetrarchError | None = None
+
+    async def run(self) -> Reply:
+        if self._call.keys:
+            self._cluster.prepare_routes(self._view.namespace)
+        backoff = Backoff()
+        address = self._choose(None, go_back=True)
+        await self._pause(address, 0)
+        while True:
+            token, is_elsewhere, is_first = self._token.text, self._is_elsewhere(address), self._cause is None
+            try:
+                return await self._try(address, token, is_elsewhere)
+            except TetrarchError as failure:
+                error = failure
+            if error.status == 401 and self._reload_token(token):
+                continue
+            is_left_to_first = is_elsewhere and error.code == "undetermined"
+            self._record(address, error, is_left_to_first)
+            if not is_transient(error) or not await self._may_repeat(is_left_to_first):
+                raise self._final(error)
+            failed, address = address, self._choose(address, go_back=is_left_to_first)
+            await self._pause(address, 0 if is_first and address != failed else backoff.next())
+            if not is_left_to_first:
+                # A check of another member may have passed meanwhile.
+                address = self._choose(failed, go_back=False)
+
+    async def _try(self, address: str, token: str | None, is_elsewhere: bool) -> Reply:
+        view, call = self._view, self._call
+        session_token = view.session.token if view.session else None
+        headers = authorization(token)
+        if call.idempotency_key:
+            headers["Idempotency-Key"] = call.idempotency_key
+        if is_elsewhere:
+            headers["KV-Tried-Elsewhere"] = "?1"
+        if session_token:
+            headers["KV-Session"] = session_token
+        reply = await view.connection.http.send(address, call, headers, self._try_timeout(), self._scope)
+        self._cluster.note_reply(view.namespace, reply)
+        if view.session:
+            view.session.advance(session_token, reply.headers.get("KV-Session"))
+        if not reply.ok:
+            raise reply.error()
+        return reply
+
+    def _try_timeout(self) -> float:
+        """A node that hangs must not use up the whole timeout, since another may answer."""
+        left, wait = self._deadline - now(), self._call.wait
+        share = left if self._has_slow_body else max((left - wait) / 3, limits.TRY_SHARE_MIN) + wait
+        return min(left, share, self._call.try_max)
+
+    def _choose(self, avoid: str | None, *, go_back: bool) -> str:
+        """With `go_back`, prefers the only node that can tell what became of an eventual patch."""
+        call = self._call
+        if go_back and call.kind == "patch" and call.unknown_at and self._cluster.may_use(call.unknown_at[0]):
+            return call.unknown_at[0]
+        return self._cluster.choose(self._view.namespace, call.keys, avoid)
+
+    def _is_elsewhere(self, address: str) -> bool:
+        """Whether an eventual namespace must refuse this try, because it might apply the write a second time."""
+        call = self._call
+        if not call.unknown_at:
+            return False
+        if call.kind == "patch":
+            return address != call.unknown_at[0] or not self._cluster.addresses.is_one_node(address)
+        return call.kind == "delete_prefix"
+
+    def _reload_token(self, refused: str | None) -> bool:
+        if self._has_new_token:
+            return False
+        self._token.reload()
+        self._has_new_token = self._token.text != refused
+        return self._has_new_token
+
+    def _record(self, address: str, error: TetrarchError, is_left_to_first: bool) -> None:
+        responded = error.status is not None
+        if is_transient(error) and not is_left_to_first:
+            self._cluster.note_failure(address, responded=responded)
+        if error.outcome == "unknown" and self._call.kind != "read":
+            self._is_unknown = True
+            if not is_left_to_first:
+                self._call.unknown_at.append(address)
+        if self._call.unknown_at:
+            self._cluster.need_members()
+        self._has_slow_body |= error.status == 408
+        if error.problem or self._cause is None or not self._cause.problem:
+            self._cause = error
+
+    async def _may_repeat(self, is_left_to_first: bool) -> bool:
+        if self._call.kind != "delete_prefix" or not self._is_unknown:
+            return True
+        if not self._cluster.has_safe_retries:
+            await self._cluster.read_members(min(self._deadline - now(), limits.ADDRESS_CHECK))
+        return self._cluster.has_safe_retries and not is_left_to_first
+
+    async def _pause(self, address: str, pause: float) -> None:
+        """Waits until `address` may be tried, or gives up. Every call gets at least one try."""
+        pause = max(pause, self._cluster.addresses[address].retry_after - now())
+        if not is_time_for_try(self._deadline - now() - pause, self._timeout):
+            if self._cause:
+                raise self._final(self._cause)
+        elif pause > 0:
+            await self._scope.sleep(pause)
+
+    def _final(self, error: TetrarchError) -> TetrarchError:
+        call, outcome = self._call, error.outcome
+        # The other kinds write in steps, so a refusal says nothing about earlier tries.
+        is_settled = outcome == "applied" or (call.kind in ("write", "patch") and settles_earlier_tries(error))
+        if call.kind == "read":
+            outcome = "not_applied"
+        elif self._is_unknown and not is_settled:
+            outcome = "unknown"
+        return with_outcome(error, outcome, call.idempotency_key)

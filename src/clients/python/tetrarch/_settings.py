@@ -1,0 +1,116 @@
+"""Endpoints and credentials, from arguments and the command line's environment variables."""
+
+import os
+import re
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeAlias
+
+from yarl import URL
+
+File: TypeAlias = str | os.PathLike[str]
+
+
+def variable(name: str) -> str | None:
+    return os.environ.get(f"TETRARCH_{name}") or None
+
+
+class Token:
+    """The bearer token, if any, and the file that it comes from."""
+
+    def __init__(self, text: str | None, file: File | None) -> None:
+        if not text and not file:
+            text, file = variable("TOKEN"), variable("TOKEN_FILE")
+        self._file = Path(file).absolute() if file else None
+        self.text: str | None = None
+        if self._file:
+            self.text = _read_token(self._file)
+        elif text:
+            self.text = _clean_token(text)
+
+    def reload(self) -> None:
+        """Reads the file again. While that is missing or empty, the old token stays."""
+        if self._file:
+            with suppress(ValueError):
+                self.text = _read_token(self._file)
+
+
+def _read_token(file: Path) -> str:
+    try:
+        return _clean_token(file.read_text("utf-8", "replace"))
+    except OSError as error:
+        # The name is left out, since it may be a token in the wrong place.
+        raise ValueError(f"cannot read the token file: {error.strerror}") from None
+
+
+def _clean_token(text: str) -> str:
+    token = text.removeprefix("\ufeff").strip()
+    if not re.fullmatch("[!-~]+", token):
+        raise ValueError("a token has printable ASCII characters without spaces")
+    return token
+
+
+@dataclass(frozen=True)
+class Settings:
+    """How to reach the cluster. Endpoints are URLs without a final slash."""
+
+    endpoints: tuple[str, ...]
+    endpoints_only: bool
+    token: Token
+    tls: ssl.SSLContext | None
+
+    def url(self, advertised: str) -> str:
+        """Returns the URL for an address that a node has named."""
+        secure = any(endpoint.startswith("https:") for endpoint in self.endpoints)
+        return _url(advertised.split("://")[-1], secure)
+
+
+def load_tls(ca_file: File | None, cert_file: File | None, key_file: File | None) -> ssl.SSLContext | None:
+    ca_file = ca_file or variable("CA_FILE")
+    cert_file = cert_file or variable("CERT_FILE")
+    key_file = key_file or variable("KEY_FILE")
+    if bool(cert_file) != bool(key_file):
+        raise ValueError("give both cert_file and key_file, or neither")
+    if not ca_file and not cert_file:
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        if ca_file:
+            context.load_verify_locations(ca_file)
+        else:
+            context.load_default_certs()
+        if cert_file:
+            context.load_cert_chain(cert_file, key_file)
+    except OSError as error:
+        files = ", ".join(str(file) for file in (ca_file, cert_file, key_file) if file)
+        raise ValueError(f"cannot load {files}: {error}") from error
+    return context
+
+
+def load_settings(
+    endpoints: str | Sequence[str] | None, endpoints_only: bool | None, token: Token, tls: ssl.SSLContext | None,
+) -> Settings:
+    if endpoints is None or endpoints == "":
+        endpoints = variable("ENDPOINTS") or "127.0.0.1:7101"
+    if isinstance(endpoints, str):
+        endpoints = endpoints.split(",")
+    urls = tuple(dict.fromkeys(_url(endpoint.strip(), tls is not None) for endpoint in endpoints))
+    if not urls:
+        raise ValueError("give at least one endpoint")
+    if tls and token.text and any(url.startswith("http:") for url in urls):
+        raise ValueError("TLS is configured, but an http:// endpoint would get the token unencrypted")
+    if endpoints_only is None:
+        endpoints_only = (variable("ENDPOINTS_ONLY") or "0").lower() not in ("0", "f", "false", "n", "no", "off")
+    return Settings(urls, endpoints_only, token, tls)
+
+
+def _url(endpoint: str, secure: bool) -> str:
+    has_scheme = "://" in endpoint
+    url = URL(endpoint if has_scheme else f"{'https' if secure else 'http'}://{endpoint}")
+    is_complete = url.scheme in ("http", "https") and url.host and (has_scheme or url.explicit_port)
+    if not is_complete or re.search(r"[@?#\s]", endpoint):
+        raise ValueError("an endpoint is HOST:PORT, or an http:// or https:// URL without a user or a query")
+    return str(url).rstrip("/")

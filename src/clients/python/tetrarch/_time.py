@@ -1,0 +1,88 @@
+"""Clocks, pauses, and waits that another task can interrupt."""
+
+import asyncio
+import random
+import sys
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from . import _limits as limits
+
+if sys.version_info >= (3, 11):
+    from asyncio import Timeout, timeout
+else:
+    from async_timeout import Timeout, timeout
+
+# Independent of the application's seed, and of a parent process.
+RANDOM = random.SystemRandom()
+
+
+def now() -> float:
+    """The running loop's time, for deadlines."""
+    return asyncio.get_running_loop().time()
+
+
+def read_clocks() -> tuple[float, ...]:
+    """Reads clocks of which at least one runs while the machine is suspended, and one never goes back."""
+    if sys.platform == "linux":
+        return (time.clock_gettime(time.CLOCK_BOOTTIME),)
+    return (time.monotonic(), time.time())
+
+
+class Stopwatch:
+    """Measures the time since its creation, including suspends. Any thread may read it."""
+
+    def __init__(self) -> None:
+        self._start = read_clocks()
+
+    def elapsed(self) -> float:
+        return max(end - start for start, end in zip(self._start, read_clocks()))
+
+    async def sleep_until(self, elapsed: float) -> None:
+        while (left := elapsed - self.elapsed()) > 0:
+            await asyncio.sleep(min(left, limits.LEASE_SLEEP_MAX))
+
+
+class Backoff:
+    """Pauses that double, with jitter."""
+
+    def __init__(self) -> None:
+        self._ceiling = limits.BACKOFF_FIRST
+
+    def next(self) -> float:
+        pause = RANDOM.uniform(self._ceiling / 2, self._ceiling)
+        self._ceiling = min(2 * self._ceiling, limits.BACKOFF_MAX)
+        return pause
+
+
+class Scope:
+    """A set of waits that `close` ends early, as if they had timed out."""
+
+    def __init__(self) -> None:
+        self.closed = False
+        self._timeouts: set[Timeout] = set()
+
+    @asynccontextmanager
+    async def limit(self, seconds: float | None = None) -> AsyncIterator[None]:
+        """Raises asyncio.TimeoutError after `seconds`, or when the scope is closed."""
+        if self.closed:
+            raise asyncio.TimeoutError
+        async with timeout(seconds) as running:
+            self._timeouts.add(running)
+            try:
+                yield
+            finally:
+                self._timeouts.remove(running)
+
+    async def sleep(self, seconds: float | None) -> None:
+        """Returns after `seconds`, or when the scope is closed."""
+        with suppress(asyncio.TimeoutError):
+            async with self.limit(seconds):
+                await asyncio.Future()
+
+    def close(self) -> None:
+        self.closed = True
+        for running in self._timeouts:
+            if not running.expired():
+                running.reschedule(now())
