@@ -139,12 +139,13 @@ impl Driver {
         name
     }
 
-    /// Creates a namespace of counters that nodes do not exchange, unless node 2 asks node 1.
+    /// Creates a namespace of counters that only nodes 1 and 2 exchange, and only on demand.
     pub(super) async fn create_unreplicated(&self, suffix: &str) -> String {
         let name = format!("{}-{suffix}", self.name);
-        let links = json!({"links": [{"from": 1, "to": 2, "mode": "manual"}]});
-        let settings =
-            json!({"name": name, "mode": "eventual", "type": "counter", "topology": links});
+        // A node with only incoming links would be a read replica.
+        let links =
+            [(1, 2), (2, 1)].map(|(from, to)| json!({"from": from, "to": to, "mode": "manual"}));
+        let settings = json!({"name": name, "mode": "eventual", "type": "counter", "topology": {"links": links}});
         self.create_namespace(settings).await;
         name
     }

@@ -142,7 +142,7 @@ struct Load<'a> {
 
 impl Load<'_> {
     fn key(&self, name: &str) -> String {
-        format!("{:?}-{name}", self.fault)
+        format!("{:?}{name}", self.fault)
     }
 
     /// Returns the nodes that serve the watch and the mirror.
