@@ -1,0 +1,208 @@
+// The client. Each method hands over to the module of its topic.
+
+import type { CallOptions } from "./abort.js";
+import type { BatchResult } from "./batch-request.js";
+import { batch } from "./batch.js";
+import { systemClock } from "./clock.js";
+import { amountText, atLeast, type Amount, type Key, type Value } from "./encoding.js";
+import type { Entry } from "./entry.js";
+import { loadHash } from "./hash.js";
+import { history, rollback, type Rollback, type RollbackOptions, type Version } from "./history.js";
+import { Lease, type LeaseOptions } from "./lease.js";
+import { Acquisition, holder, type Holder, type Lock, type LockOptions } from "./lock.js";
+import { Mirror, type MirrorOptions } from "./mirror.js";
+import { patchFields, type Op, type Patch } from "./ops.js";
+import { checkNamespace } from "./paths.js";
+import { get, ttlMs, type GetOptions } from "./reads.js";
+import { count, deletePrefix, keys, scan, type ScanOptions } from "./scans.js";
+import { Session } from "./session.js";
+import { loadSettings, type ConnectOptions } from "./settings.js";
+import { Shared, type View } from "./shared.js";
+import { fetchTransport } from "./transport.js";
+import { transact, txn, type Transaction, type TransactOptions, type TxnOptions, type TxnResult } from "./txn.js";
+import { Watch, type WatchOptions } from "./watch.js";
+import { deleteKey, editSet, patch, put, resolve } from "./writes.js";
+import type { DeleteOptions, Merge, Patched, PatchOptions, PutOptions, SetOptions, Written } from "./writes.js";
+
+/** Creates a client. It reads the files of the settings, but does not use the network yet. */
+export async function connect(options: ConnectOptions = {}): Promise<Client> {
+  if (typeof options !== "object" || Array.isArray(options)) throw new TypeError("use connect({ endpoints })");
+  const settings = await loadSettings(options, { ...process.env });
+  return Client.owning(new Shared(settings, fetchTransport(settings), systemClock, await loadHash()));
+}
+
+/** A client for one namespace. It routes to leaders, fails over and retries. Create one with `connect`. */
+export class Client implements AsyncDisposable {
+  readonly #view: View;
+  readonly #isOwner: boolean;
+
+  private constructor(view: View, isOwner = false) {
+    this.#view = view;
+    this.#isOwner = isOwner;
+  }
+
+  /** @internal */
+  static owning(shared: Shared): Client {
+    const { namespace, timeoutMs } = shared.settings;
+    return new Client({ shared, namespace, timeoutMs, session: null }, true);
+  }
+
+  /** Returns a view of another namespace. Views share the connections, and inherit the other settings. */
+  namespace(name: string): Client {
+    return new Client({ ...this.#view, namespace: checkNamespace(name) });
+  }
+
+  /** Returns a view with another timeout for each call. */
+  withTimeout(ms: number): Client {
+    return new Client({ ...this.#view, timeoutMs: atLeast(1, "the timeout", ms) });
+  }
+
+  /** Returns a view that reads its own writes at any node. With a `sessionToken` it continues that session. */
+  session(token: string | null = null): Client {
+    return new Client({ ...this.#view, session: new Session(this.#view.shared.hash, token || null) });
+  }
+
+  /** What this session has seen; null outside a session, and before its first response. */
+  get sessionToken(): string | null {
+    return this.#view.session?.token ?? null;
+  }
+
+  /** Reads a key. Returns null if it does not exist. */
+  get(key: Key, options: GetOptions = {}): Promise<Entry | null> {
+    return get(this.#view, key, options);
+  }
+
+  /** Writes a key: bytes as they are, a string as UTF-8, and everything else as JSON. */
+  put(key: Key, value: Value, options: PutOptions = {}): Promise<Written> {
+    return put(this.#view, key, value, options);
+  }
+
+  /** Deletes a key, and returns whether it existed. */
+  delete(key: Key, options: DeleteOptions = {}): Promise<boolean> {
+    return deleteKey(this.#view, key, options);
+  }
+
+  /** Deletes the keys with a prefix, which must not be empty, and returns their number. It is not atomic. */
+  deletePrefix(prefix: Key, options: CallOptions = {}): Promise<number> {
+    return deletePrefix(this.#view, prefix, options);
+  }
+
+  /** Adds to a number or a counter, and returns the new value. A missing key counts as 0. */
+  async add(key: Key, amount: Amount = 1, options: PatchOptions = {}): Promise<Patched> {
+    return patch(this.#view, key, { add: amountText(amount) }, options);
+  }
+
+  /** Changes a value atomically on the server, and returns the new value. */
+  async patch(key: Key, change: Patch, options: PatchOptions = {}): Promise<Patched> {
+    return patch(this.#view, key, patchFields(change), options);
+  }
+
+  /** Adds to a set of an eventual namespace. Read the set with `get` and `json`. */
+  setAdd(key: Key, members: readonly string[], options: SetOptions = {}): Promise<Written> {
+    return editSet(this.#view, key, "set_add", members, options);
+  }
+
+  /** Removes from a set of an eventual namespace. */
+  setRemove(key: Key, members: readonly string[], options: SetOptions = {}): Promise<Written> {
+    return editSet(this.#view, key, "set_remove", members, options);
+  }
+
+  /** Reads a key. If it has siblings, it replaces them with the result of `merge`, and returns that. */
+  resolve(key: Key, merge: Merge, options: CallOptions = {}): Promise<Entry | null> {
+    return resolve(this.#view, key, merge, options);
+  }
+
+  /** Returns the time until a key expires: `Infinity` if it is permanent, and null if it does not exist. */
+  ttlMs(key: Key, options: CallOptions = {}): Promise<number | null> {
+    return ttlMs(this.#view, key, options);
+  }
+
+  /** Yields the entries with a prefix, in the order of their keys. It reads a page at a time. */
+  scan(prefix: Key = "", options: ScanOptions = {}): AsyncIterableIterator<Entry> {
+    return scan(this.#view, prefix, options);
+  }
+
+  /** Yields the keys with a prefix, without reading their values. */
+  keys(prefix: Key = "", options: ScanOptions = {}): AsyncIterableIterator<string> {
+    return keys(this.#view, prefix, options);
+  }
+
+  /** Counts the keys with a prefix. */
+  count(prefix: Key = "", options: CallOptions = {}): Promise<number> {
+    return count(this.#view, prefix, options);
+  }
+
+  /** Yields the versions of a key, the newest first. */
+  history(key: Key, options: CallOptions = {}): AsyncIterableIterator<Version> {
+    return history(this.#view, key, options);
+  }
+
+  /** Takes a key or a prefix back to an earlier state. */
+  rollback(options: RollbackOptions): Promise<Rollback> {
+    return rollback(this.#view, options);
+  }
+
+  /**
+   * Runs independent operations, and returns a result for each: check their `error`. Unless the iterable throws,
+   * it rejects only if nothing can have been applied. That also holds for an abort.
+   */
+  batch(ops: Iterable<Op> | AsyncIterable<Op>, options: CallOptions = {}): Promise<BatchResult[]> {
+    return batch(this.#view, ops, options);
+  }
+
+  /** Atomically runs `then` if all conditions in `when` hold, and `otherwise` if not. */
+  txn(options: TxnOptions): Promise<TxnResult> {
+    return txn(this.#view, options);
+  }
+
+  /**
+   * Reads the keys, runs `fn`, and commits its writes if the keys are unchanged. After a conflict it starts over, so
+   * `fn` should have no other effects. Returns the result of `fn`, or throws `ConflictError` after the timeout.
+   */
+  transact<R>(
+    keys: readonly Key[],
+    fn: (transaction: Transaction) => R | Promise<R>,
+    options: TransactOptions = {},
+  ): Promise<R> {
+    return transact(this.#view, keys, fn, options);
+  }
+
+  /** Watches a prefix. No write that begins after this call has returned is missed. */
+  watch(prefix: Key = "", options: WatchOptions = {}): Promise<Watch> {
+    return Watch.open(this.#view, prefix, options);
+  }
+
+  /** Loads the keys with a prefix into memory, and keeps them current. */
+  mirror(prefix: Key = "", options: MirrorOptions = {}): Promise<Mirror> {
+    return Mirror.open(this.#view, prefix, options);
+  }
+
+  /** Creates a lease that renews itself. */
+  lease(options: LeaseOptions = {}): Promise<Lease> {
+    return Lease.grant(this.#view, options);
+  }
+
+  /** Waits for a lock. Waiters get it in the order of their arrival. */
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    return new Acquisition(this.#view, name, options).run();
+  }
+
+  /** Waits until `owner` is the leader of an election. It leads while it holds the lock. */
+  campaign(name: string, owner: string, options: LeaseOptions = {}): Promise<Lock> {
+    return this.lock(name, { ...options, owner });
+  }
+
+  /** Returns who holds a lock or leads an election; null if nobody does. */
+  holder(name: string, { signal }: CallOptions = {}): Promise<Holder | null> {
+    return holder(this.#view, name, { signal });
+  }
+
+  /** Ends watches and mirrors, revokes leases and locks, and fails calls with `closed`. On a view it does nothing. */
+  async close(): Promise<void> {
+    if (this.#isOwner) await this.#view.shared.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}

@@ -1,0 +1,127 @@
+// Converts keys, values, numbers and durations to and from their forms in the API. Nothing is lost or rounded.
+
+import { isUtf8 } from "node:buffer";
+import { VALUE_TEXT_BYTES_MAX } from "./limits.js";
+
+/** Any bytes. In a string, U+DC80 to U+DCFF stand for the bytes 0x80 to 0xFF where those are not UTF-8. */
+export type Key = string | Uint8Array;
+/** Bytes are stored as they are, a string as UTF-8, and everything else as JSON. */
+export type Value = Uint8Array | string | number | bigint | boolean | null | object;
+/** A number for the server's exact arithmetic. Integers beyond 2^53 must be bigints. */
+export type Amount = number | bigint;
+
+const ESCAPE_BASE = 0xdc00;
+const encoder = new TextEncoder();
+const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+
+export function encodeText(text: string): Uint8Array {
+  if (!text.isWellFormed()) throw new RangeError("the string has a lone surrogate; pass bytes instead");
+  return encoder.encode(text);
+}
+
+export function decodeText(bytes: Uint8Array): string {
+  return decoder.decode(bytes);
+}
+
+export function base64(bytes: Uint8Array): string {
+  return Buffer.from(bytes).toString("base64url");
+}
+
+/** Returns a copy of the bytes of a key prefix, which may be empty. */
+export function encodePrefix(key: Key): Uint8Array {
+  if (key instanceof Uint8Array) return new Uint8Array(key);
+  if (typeof key !== "string") throw new TypeError("a key must be a string or a Uint8Array");
+  if (key.isWellFormed()) return encoder.encode(key);
+  const bytes = [...key].flatMap((character) => {
+    const escaped = character.charCodeAt(0) - ESCAPE_BASE;
+    return escaped >= 0x80 && escaped <= 0xff ? [escaped] : [...encodeText(character)];
+  });
+  return new Uint8Array(bytes);
+}
+
+export function encodeKey(key: Key): Uint8Array {
+  const bytes = encodePrefix(key);
+  if (bytes.length === 0) throw new RangeError("the key, name or prefix must not be empty");
+  return bytes;
+}
+
+export function decodeKey(bytes: Uint8Array): string {
+  if (isUtf8(bytes)) return decodeText(bytes);
+  let text = "";
+  for (let at = 0; at < bytes.length; ) {
+    const character = [1, 2, 3, 4].map((length) => bytes.subarray(at, at + length)).find((part) => isUtf8(part));
+    text += character ? decodeText(character) : String.fromCharCode(ESCAPE_BASE + (bytes[at] ?? 0));
+    at += character?.length ?? 1;
+  }
+  return text;
+}
+
+/** Returns the one string that names a key in maps. */
+export function keyName(key: Key): string {
+  return decodeKey(encodeKey(key));
+}
+
+/** Returns JSON, and refuses what `JSON.stringify` would silently turn into something else. */
+export function encodeJson(value: unknown): string {
+  const text: string | undefined = JSON.stringify(value, (_name, part: unknown) => {
+    if (typeof part === "number" && !Number.isFinite(part)) throw new RangeError(`JSON has no ${part}`);
+    if (ArrayBuffer.isView(part) || [Map, Set, Promise, ArrayBuffer, Blob].some((type) => part instanceof type)) {
+      throw new TypeError(`JSON has no ${Object.prototype.toString.call(part)}; convert it first`);
+    }
+    return part;
+  });
+  if (text === undefined) throw new TypeError(`JSON has no ${typeof value}`);
+  return text;
+}
+
+/** Returns the object in a JSON text, or null if there is none. */
+export function parseObject(bytes: Uint8Array): Record<string, unknown> | null {
+  try {
+    const parsed: unknown = JSON.parse(decodeText(bytes));
+    return typeof parsed === "object" ? (parsed as Record<string, unknown> | null) : null;
+  } catch {
+    return null;
+  }
+}
+
+/** Encodes a value. Bytes are copied, so that every try sends the same. */
+export function encodeValue(value: Value): { bytes: Uint8Array; contentType: string } {
+  if (value instanceof Uint8Array) return { bytes: new Uint8Array(value), contentType: "application/octet-stream" };
+  if (typeof value === "string") return { bytes: encodeText(value), contentType: "text/plain; charset=utf-8" };
+  const json = typeof value === "bigint" ? String(value) : encodeJson(value);
+  return { bytes: encodeText(json), contentType: "application/json" };
+}
+
+/** Returns bytes as a field or parameter: text under the name, or base64 under the name with the suffix `64`. */
+export function bytesField(name: string, bytes: Uint8Array): Record<string, string> {
+  if (isUtf8(bytes)) {
+    const text = decodeText(bytes);
+    if (Buffer.byteLength(JSON.stringify(text)) <= VALUE_TEXT_BYTES_MAX) return { [name]: text };
+  }
+  return { [`${name}64`]: base64(bytes) };
+}
+
+/** Returns the bytes of whichever form of a field is present. */
+export function fieldBytes(text: string | undefined, text64: string | undefined): Uint8Array | null {
+  if (typeof text === "string") return encoder.encode(text);
+  return typeof text64 === "string" ? new Uint8Array(Buffer.from(text64, "base64url")) : null;
+}
+
+export function amountText(amount: Amount): string {
+  if (typeof amount === "bigint") return String(amount);
+  if (typeof amount !== "number") throw new TypeError("an amount must be a number or a bigint");
+  if (Math.abs(amount) <= Number.MAX_SAFE_INTEGER) return String(amount);
+  throw new RangeError(`${amount} is not an exact amount; pass a bigint`);
+}
+
+/** Checks a duration or a size. It may be `Infinity`. */
+export function atLeast(min: number, name: string, value: number): number {
+  if (typeof value !== "number") throw new TypeError(`${name} must be a number`);
+  if (value >= min) return value;
+  throw new RangeError(`${name} must be at least ${min}`);
+}
+
+export function durationText(name: string, ms: number): string {
+  if (atLeast(0, name, ms) > Number.MAX_SAFE_INTEGER) throw new RangeError(`${name} is too long`);
+  return `${Math.ceil(ms)}ms`;
+}

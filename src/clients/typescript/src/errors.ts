@@ -1,0 +1,152 @@
+// The errors of calls. Each says whether its request took effect.
+
+/** Whether a request took effect. It is `not_applied` only if that is certain. */
+export type Outcome = "not_applied" | "unknown" | "applied";
+
+/** What an error is made of. */
+export interface ErrorFields {
+  code: string;
+  outcome: Outcome;
+  detail: string;
+  status?: number | null;
+  idempotencyKey?: string | null;
+  problem?: Readonly<Record<string, unknown>> | null;
+  cause?: unknown;
+}
+
+/** A call failed. Wrong arguments are a `TypeError` or a `RangeError` instead. */
+export class TetrarchError extends Error {
+  /** The code of the node, such as `precondition_failed`, or of the client, such as `unreachable`. */
+  readonly code: string;
+  /** Whether the request took effect. */
+  readonly outcome: Outcome;
+  /** What happened. */
+  readonly detail: string;
+  /** The HTTP status, if there was a response. */
+  readonly status: number | null;
+  /** Identifies the request in the node's log. */
+  readonly requestId: string | null;
+  /** The key with which the same write can be retried. */
+  readonly idempotencyKey: string | null;
+  /** The node's error document, with fields such as `holder`, `restart` and `earliest`. */
+  readonly problem: Readonly<Record<string, unknown>> | null;
+
+  constructor(fields: ErrorFields) {
+    const { code, outcome, detail, cause, problem } = fields;
+    super(`${detail} (${code}, outcome ${outcome})`, cause === undefined ? {} : { cause });
+    this.name = new.target.name;
+    this.code = code;
+    this.outcome = outcome;
+    this.detail = detail;
+    this.status = fields.status ?? null;
+    this.requestId = typeof problem?.request_id === "string" ? problem.request_id : null;
+    this.idempotencyKey = fields.idempotencyKey ?? null;
+    this.problem = problem ?? null;
+  }
+}
+
+/** The write may have taken effect, or may still do so. The code is that of the cause. */
+export class UnknownOutcomeError extends TetrarchError {}
+/** The credentials are missing or invalid, or lack a permission. */
+export class AuthError extends TetrarchError {}
+/** A condition did not hold, or a patch does not fit the value. */
+export class ConflictError extends TetrarchError {}
+/** Another client holds the lock. */
+export class LockHeldError extends TetrarchError {}
+/** The lease or lock has ended, or may have. */
+export class LeaseLostError extends TetrarchError {}
+/** The history does not reach back that far. */
+export class HistoryGoneError extends TetrarchError {}
+/** The key has several values. Read `siblings`, or call `resolve`. */
+export class SiblingsError extends TetrarchError {}
+/** No node served the request in time. It had no effect. */
+export class UnavailableError extends TetrarchError {}
+
+const CLASS_OF_CODE = new Map([
+  ["precondition_failed", ConflictError],
+  ["patch_conflict", ConflictError],
+  ["lock_held", LockHeldError],
+  ["lease_not_found", LeaseLostError],
+  ["lock_not_held", LeaseLostError],
+  ["lease_lost", LeaseLostError],
+  ["siblings", SiblingsError],
+]);
+
+/** Refusals that are not decided in a group's log: an earlier try may have got further. */
+const OUT_OF_ORDER = new Set([
+  "namespace_not_found",
+  "idempotency_mismatch",
+  "not_found",
+  "unauthenticated",
+  "forbidden",
+  "tls_required",
+  "request_timeout",
+  "quota_exceeded",
+  "read_replica",
+  "too_many_siblings",
+  "invalid",
+  "mode_unsupported",
+]);
+
+/** Creates the error of the first class that matches, so that an unknown outcome never looks like a refusal. */
+export function createError(fields: ErrorFields): TetrarchError {
+  if (fields.outcome === "unknown") return new UnknownOutcomeError(fields);
+  if (fields.status === 401 || fields.status === 403) return new AuthError(fields);
+  if (fields.status === 410) return new HistoryGoneError(fields);
+  const ErrorClass = CLASS_OF_CODE.get(fields.code) ?? (isTransient(fields) ? UnavailableError : TetrarchError);
+  return new ErrorClass(fields);
+}
+
+/** Creates an error of the client itself about something that had no effect. */
+export function notApplied(code: string, detail: string): TetrarchError {
+  return createError({ code, detail, outcome: "not_applied" });
+}
+
+/** Copies an error with other fields. Its class follows them. */
+export function amend(error: TetrarchError, fields: Partial<ErrorFields>): TetrarchError {
+  return createError({ ...error, cause: error.cause, ...fields });
+}
+
+/** Converts an error response. Without a problem document it may be a proxy's, and only a 4xx is certain. */
+export function errorOfResponse(status: number, problem: Record<string, unknown> | null): TetrarchError {
+  if (typeof problem?.code === "string" && typeof problem.outcome === "string") {
+    const outcome = problem.outcome === "applied" || problem.outcome === "not_applied" ? problem.outcome : "unknown";
+    return createError({ code: problem.code, outcome, detail: String(problem.detail ?? ""), status, problem });
+  }
+  const outcome = status >= 400 && status < 500 ? "not_applied" : "unknown";
+  const detail = `HTTP ${status} without a known body; check the endpoint and the limits of its proxy`;
+  return createError({ code: "bad_response", outcome, detail, status });
+}
+
+/** Returns whether no complete response came. */
+export function isSilence({ code }: ErrorFields): boolean {
+  return code === "unreachable" || code === "no_response";
+}
+
+/** Returns whether the same request may succeed later. */
+export function isTransient(error: ErrorFields): boolean {
+  if (error.outcome === "applied") return false;
+  const status = error.status ?? 0;
+  return isSilence(error) || status === 408 || status === 429 || (status >= 500 && status !== 501 && status !== 507);
+}
+
+/** Returns whether an error also gives the outcome of earlier tries with the same idempotency key. */
+export function settlesEarlierTries(error: TetrarchError): boolean {
+  if (error.outcome === "applied") return true;
+  return error.problem !== null && !isTransient(error) && !OUT_OF_ORDER.has(error.code);
+}
+
+/** Returns whether something that was thrown is a certain refusal with one of these codes. */
+export function isRefusal(error: unknown, ...codes: string[]): boolean {
+  return error instanceof TetrarchError && error.outcome !== "unknown" && codes.includes(error.code);
+}
+
+/** Returns the result of a call, or null if it is refused with this code. */
+export async function nullIf<T>(code: string, call: Promise<T>): Promise<T | null> {
+  try {
+    return await call;
+  } catch (error) {
+    if (isRefusal(error, code)) return null;
+    throw error;
+  }
+}

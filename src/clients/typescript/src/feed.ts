@@ -1,0 +1,97 @@
+// One connection of a watch or a mirror.
+
+import { readLines } from "./body.js";
+import type { Clock } from "./clock.js";
+import { decodeKey, decodeText } from "./encoding.js";
+import { entryOf, keyOf, type Entry } from "./entry.js";
+import { amend, TetrarchError } from "./errors.js";
+import { NDJSON, type Reply } from "./http.js";
+import { WATCH_SILENCE_MS } from "./limits.js";
+import { namespacePath, type Query } from "./paths.js";
+import { send } from "./retry.js";
+import type { View } from "./shared.js";
+import { required } from "./wire.js";
+import type * as wire from "./wire.js";
+
+interface EventFields {
+  /** The key; empty for `synced` and `reset`. */
+  readonly key: string;
+  readonly keyBytes: Uint8Array;
+  /** With the option `previous`: the entry before the change. */
+  readonly previous: Entry | null;
+  /** Whether the key belongs to the initial state. */
+  readonly initial: boolean;
+  /** A watch with this as `since` continues after the event. */
+  readonly cursor: string | null;
+}
+
+/**
+ * An event of a watch. `synced` ends the initial state. `reset` says that the watch could not continue where it was:
+ * discard what you have built from its events. With `initial`, all keys follow again.
+ */
+export type WatchEvent =
+  | (EventFields & { readonly type: "put"; readonly entry: Entry })
+  | (EventFields & { readonly type: "delete" | "expire" | "synced" | "reset"; readonly entry: null });
+
+/** A line of a watch, with the change of a key if it is one. */
+export interface FeedLine extends wire.Event {
+  change: WatchEvent | null;
+}
+
+/** The lines of a connection. They end when it breaks, ends or falls silent, and when its signal aborts. */
+export type Feed = AsyncIterable<FeedLine>;
+
+/** Connects, and returns once the headers have come. */
+export async function openFeed(view: View, query: Query, signal: AbortSignal): Promise<Feed> {
+  const path = namespacePath(view.namespace, "watch", query);
+  const reply = await send(view, { path, headers: { accept: NDJSON }, isStream: true, skipsQueue: true, signal });
+  return readFeed(view, reply, signal);
+}
+
+export function feedLine(line: wire.Event): FeedLine {
+  const { type, cursor, initial = false } = line;
+  if (type !== "put" && type !== "delete" && type !== "expire") return { ...line, change: null };
+  const keyBytes = keyOf(line);
+  const previous = line.previous ? entryOf(line.previous) : null;
+  const fields = { key: decodeKey(keyBytes), keyBytes, previous, initial, cursor };
+  if (type === "put") return { ...line, change: { type, entry: entryOf(line), ...fields } };
+  return { ...line, change: { type, entry: null, ...fields } };
+}
+
+/** Returns the cursor that an eventual namespace offers if no node in reach has all that the watch has shown. */
+export function restartCursor(error: unknown): string | null {
+  const restart = error instanceof TetrarchError && error.code === "session_behind" && error.problem?.restart;
+  return typeof restart === "string" ? restart : null;
+}
+
+async function* readFeed({ shared }: View, reply: Reply, signal: AbortSignal): Feed {
+  const stream = required(reply.stream);
+  try {
+    for await (const bytes of readLines(cancelOnSilence(shared.clock, stream))) {
+      const line = feedLine(JSON.parse(decodeText(bytes)) as wire.Event);
+      if (signal.aborted) return;
+      yield line;
+      if (line.type === "end") break;
+    }
+  } catch (error) {
+    // A line that is too long would come again. Everything else is a broken connection.
+    if (error instanceof TetrarchError && !signal.aborted) throw amend(error, { outcome: "not_applied" });
+  } finally {
+    stream.cancel();
+  }
+  if (!signal.aborted) shared.noteSilence(reply.address);
+}
+
+/** The timer runs only during a read, since a slow consumer is not silence. */
+async function* cancelOnSilence(clock: Clock, stream: NonNullable<Reply["stream"]>): AsyncGenerator<Uint8Array> {
+  let cancelTimer = clock.after(WATCH_SILENCE_MS, stream.cancel);
+  try {
+    for await (const chunk of stream.chunks) {
+      cancelTimer();
+      yield chunk;
+      cancelTimer = clock.after(WATCH_SILENCE_MS, stream.cancel);
+    }
+  } finally {
+    cancelTimer();
+  }
+}

@@ -1,0 +1,158 @@
+// One request to one address, within a time limit.
+
+import { Scope } from "./abort.js";
+import { readBody, readLines } from "./body.js";
+import type { Clock } from "./clock.js";
+import { decodeText } from "./encoding.js";
+import { createError, TetrarchError } from "./errors.js";
+import { BACKGROUND_REQUEST_MS, BODY_BYTES_MAX, PROBLEM_BYTES_MAX } from "./limits.js";
+import type { Token } from "./settings.js";
+import type { Chunks, RawResponse, Transport } from "./transport.js";
+
+export const NDJSON = "application/x-ndjson";
+export const JSON_HEADERS = { "content-type": "application/json" };
+
+export interface Request {
+  method?: "GET" | "PUT" | "POST" | "PATCH" | "DELETE";
+  path: string;
+  headers?: Record<string, string | null | undefined>;
+  body?: Uint8Array | string;
+  /** Whether the request may change something. */
+  isWrite?: boolean;
+  /** Leaves the body of a success in `Reply.stream`. The time limit then ends with the headers. */
+  isStream?: boolean;
+  /** Receives the body of a success line by line. */
+  onLine?(line: Uint8Array): void;
+}
+
+/** A response of any status. */
+export class Reply {
+  readonly status: number;
+  body: Uint8Array = new Uint8Array();
+  /** The unread body. Its reader must cancel it in the end. */
+  stream: { chunks: Chunks; cancel(): void } | null = null;
+
+  constructor(
+    readonly address: string,
+    private readonly request: Request,
+    private readonly response: RawResponse,
+  ) {
+    this.status = response.status;
+  }
+
+  /** 300 is the status of a key with siblings. */
+  get isSuccess(): boolean {
+    return this.status <= 300;
+  }
+
+  /** The ETag, without the mark that a compressing proxy adds. */
+  get etag(): string | null {
+    return this.header("etag")?.replace(/^W\//, "") ?? null;
+  }
+
+  header(name: string): string | null {
+    return this.response.headers.get(name);
+  }
+
+  number(name: string): number | null {
+    const text = this.header(name) ?? "";
+    return /^\d+$/.test(text) ? Number(text) : null;
+  }
+
+  /** Converts the JSON of a success. A body on which `convert` fails is a `bad_response`. */
+  parse<Wire, Result>(convert: (body: Wire) => Result): Result {
+    try {
+      return convert(JSON.parse(decodeText(this.body)) as Wire);
+    } catch (cause) {
+      throw this.unusable("bad_response", "an unknown body; is it a Tetrarch node?", cause);
+    }
+  }
+
+  /** Returns the error for a success whose content cannot be used. */
+  unusable(code: string, what: string, cause?: unknown): TetrarchError {
+    const outcome = this.request.isWrite ? "applied" : "not_applied";
+    return createError({ code, outcome, status: this.status, detail: `${this.address} sent ${what}`, cause });
+  }
+}
+
+/** Sends single requests. */
+export class Http {
+  constructor(
+    private readonly transport: Transport,
+    readonly clock: Clock,
+    private readonly token: Token,
+    readonly closed: AbortSignal,
+  ) {}
+
+  /** Returns the response, or throws `unreachable` if nothing was sent, and `no_response` otherwise. */
+  async send(address: string, request: Request, ms: number, signals: (AbortSignal | undefined)[]): Promise<Reply> {
+    const headers = checkHeaders({
+      "accept-encoding": "identity",
+      "request-timeout": request.isStream ? null : `${Math.max(1, Math.floor(ms * 0.9))}ms`,
+      ...request.headers,
+    });
+    const scope = new Scope(...signals);
+    const cancelTimer = this.clock.after(ms, () => scope.abort(new Error("timed out")));
+    let isSent = false;
+    try {
+      const response = await this.transport.send(address + request.path, {
+        method: request.method ?? "GET",
+        headers,
+        body: request.body,
+        signal: scope.signal,
+        onSend: () => (isSent = true),
+      });
+      const reply = new Reply(address, request, response);
+      if (reply.isSuccess && request.isStream) {
+        reply.stream = { chunks: response.chunks, cancel: () => scope.abort() };
+      } else {
+        await receive(request, reply, response.chunks);
+        scope.detach();
+      }
+      return reply;
+    } catch (cause) {
+      const isOfBody = cause instanceof TetrarchError && !scope.signal.aborted;
+      scope.abort();
+      throw isOfBody ? cause : silence(address, isSent, cause);
+    } finally {
+      cancelTimer();
+    }
+  }
+
+  /** Reads a path for a background task. Returns null without a response. */
+  ask(address: string, path: string, as: "user" | "anonymous"): Promise<Reply | null> {
+    const headers = { authorization: as === "user" ? this.token.header : null };
+    return this.send(address, { path, headers }, BACKGROUND_REQUEST_MS, [this.closed]).catch(() => null);
+  }
+}
+
+async function receive(request: Request, reply: Reply, chunks: Chunks): Promise<void> {
+  if (reply.isSuccess && request.onLine) {
+    for await (const line of readLines(chunks)) request.onLine(line);
+    return;
+  }
+  const body = await readBody(chunks, reply.isSuccess ? BODY_BYTES_MAX : PROBLEM_BYTES_MAX);
+  if (body) reply.body = body;
+  else if (reply.isSuccess) throw reply.unusable("too_large", `more than ${BODY_BYTES_MAX} bytes`);
+}
+
+function checkHeaders(headers: NonNullable<Request["headers"]>): Record<string, string> {
+  const present: Record<string, string> = {};
+  for (const [name, value] of Object.entries(headers)) {
+    if (value === null || value === undefined) continue;
+    if (!/^[ -~]+$/.test(value)) throw new RangeError(`the value for ${name} must be printable ASCII, and not empty`);
+    present[name] = value;
+  }
+  return present;
+}
+
+function silence(address: string, isSent: boolean, error: unknown): TetrarchError {
+  // The outer error only says "fetch failed".
+  const cause = error instanceof Error ? (error.cause ?? error) : error;
+  const reason = String(cause instanceof AggregateError ? cause.errors[0] : cause);
+  return createError(
+    isSent
+      ? { code: "no_response", outcome: "unknown", detail: `${address} did not respond: ${reason}`, cause }
+      : { code: "unreachable", outcome: "not_applied", detail: `${address} cannot be reached: ${reason}`, cause },
+  );
+}

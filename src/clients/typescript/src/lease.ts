@@ -1,0 +1,157 @@
+// Leases that renew themselves.
+//
+// A lease counts its time from the start of the last successful renewal, never from the response. So it reports its
+// loss before the cluster lets another client act on it.
+
+import type { CallOptions } from "./abort.js";
+import { sleep, stopwatch } from "./clock.js";
+import { durationText, encodeJson } from "./encoding.js";
+import { isRefusal, notApplied, nullIf } from "./errors.js";
+import { JSON_HEADERS } from "./http.js";
+import { LEASE_CHECK_MS, LEASE_TTL_DEFAULT_MS, RENEWAL_TRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
+import { leasePath } from "./paths.js";
+import { idempotent, send, type Call } from "./retry.js";
+import type { View } from "./shared.js";
+import { required } from "./wire.js";
+import type * as wire from "./wire.js";
+
+/** The options of `lease`. Its `signal` applies only until the call returns. */
+export interface LeaseOptions extends CallOptions {
+  /** How long it outlives its last renewal. Default: 10 seconds. */
+  ttlMs?: number | undefined;
+}
+
+/** The lock that a lease holds. */
+export interface HeldLock {
+  isHeld(rules: Partial<Call>): Promise<boolean>;
+  /** The path whose deletion releases it. */
+  releasePath: string;
+}
+
+/** A lease that is renewed until it is revoked or lost. Until then it keeps the process running. */
+export class Lease implements AsyncDisposable {
+  /** Names the lease in writes. */
+  readonly id: string;
+  /** @internal A renewal counts only if this lock is still held after it. */
+  lock: HeldLock | null = null;
+  readonly #view: View;
+  readonly #ttlMs: number;
+  readonly #lifetime = new AbortController();
+  #sinceRenewal: () => number;
+  #lastFailure = "";
+  #revoking: Promise<void> | null = null;
+
+  private constructor(view: View, granted: wire.Lease, sinceGrant: () => number) {
+    this.id = required(granted.id);
+    this.#view = view;
+    this.#ttlMs = required(granted.ttl_ms);
+    this.#sinceRenewal = sinceGrant;
+  }
+
+  /** @internal */
+  static async grant(owner: View, options: LeaseOptions, nearKey?: string): Promise<Lease> {
+    const { ttlMs = LEASE_TTL_DEFAULT_MS, signal } = options;
+    const view = { ...owner, session: null };
+    const sinceGrant = stopwatch(view.shared.clock);
+    const reply = await send(view, {
+      method: "POST",
+      path: "/v1/leases",
+      headers: JSON_HEADERS,
+      body: encodeJson({ ttl: durationText("ttlMs", ttlMs), near: nearKey && { ns: view.namespace, key: nearKey } }),
+      tryMaxMs: Math.max(ttlMs / 6, TRY_MIN_MS),
+      signal,
+      ...idempotent(),
+    });
+    const lease = reply.parse((granted: wire.Lease) => new Lease(view, granted, sinceGrant));
+    view.shared.closed.throwIfAborted();
+    lease.check();
+    view.shared.leases.add(lease);
+    void lease.#watchClock();
+    void lease.#keepRenewing();
+    return lease;
+  }
+
+  /** Aborts with a `LeaseLostError` when the lease is lost or revoked. */
+  get signal(): AbortSignal {
+    return this.#lifetime.signal;
+  }
+
+  /** Whether the lease is still valid. It reads the clock, so it is right even after the event loop was blocked. */
+  get alive(): boolean {
+    if (this.#sinceRenewal() >= this.#ttlMs) this.markLost(`it was not renewed in time${this.#lastFailure}`);
+    return !this.signal.aborted;
+  }
+
+  /** Throws `LeaseLostError` unless the lease is alive. */
+  check(): void {
+    if (!this.alive) throw this.signal.reason;
+  }
+
+  /** Ends the lease and deletes its keys. Only the first call can fail, and only if the lease was alive. */
+  async revoke(options: CallOptions = {}): Promise<void> {
+    const wasAlive = this.alive;
+    this.#end("this client has given it up");
+    this.#revoking ??= this.#sendRevocation(options).finally(() => this.#view.shared.leases.delete(this));
+    try {
+      await this.#revoking;
+    } catch (error) {
+      if (wasAlive) throw error;
+    }
+  }
+
+  /** Revokes the lease, or else lets it expire. It never throws, which would hide an error of the block. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.revoke().catch(() => {});
+  }
+
+  /** @internal */
+  markLost(reason: string): void {
+    if (this.signal.aborted) return;
+    this.#view.shared.leases.delete(this);
+    this.#end(reason);
+  }
+
+  #end(reason: string): void {
+    this.#lifetime.abort(notApplied("lease_lost", `lease ${this.id} has ended: ${reason}`));
+  }
+
+  async #watchClock(): Promise<void> {
+    while (this.alive) {
+      await sleep(this.#view.shared.clock, Math.min(this.#ttlMs - this.#sinceRenewal(), LEASE_CHECK_MS), this.signal);
+    }
+  }
+
+  async #keepRenewing(): Promise<void> {
+    while (this.alive) {
+      let pause = Math.min(this.#ttlMs / 3 - this.#sinceRenewal(), LEASE_CHECK_MS);
+      try {
+        if (pause <= 0) await this.#renew();
+      } catch (error) {
+        if (isRefusal(error, "lease_not_found")) this.markLost("it has expired or was revoked");
+        this.#lastFailure = `: ${String(error)}`;
+        pause = this.#ttlMs / 20;
+      }
+      await sleep(this.#view.shared.clock, pause, this.signal);
+    }
+  }
+
+  async #renew(): Promise<void> {
+    const sinceStart = stopwatch(this.#view.shared.clock);
+    const rules = { signal: this.signal, skipsQueue: true, tryMaxMs: Math.max(this.#ttlMs / 6, RENEWAL_TRY_MIN_MS) };
+    const reply = await send(this.#view, { ...rules, method: "POST", path: `${leasePath(this.id)}/renew` });
+    reply.parse((renewed: wire.Lease) => required(renewed.id));
+    if (this.lock && !(await this.lock.isHeld(rules))) this.markLost("it no longer holds its lock");
+    if (this.alive) this.#sinceRenewal = sinceStart;
+    this.#lastFailure = "";
+  }
+
+  /** Releases the lock and revokes the lease, both within one timeout. */
+  async #sendRevocation({ signal }: CallOptions): Promise<void> {
+    const timeoutMs = this.#view.timeoutMs / (this.lock ? 2 : 1);
+    const remove = (call: Call) =>
+      send({ ...this.#view, timeoutMs }, { ...call, method: "DELETE", isCleanup: true, signal, ...idempotent() });
+    // The release only makes the handover immediate: the lock also ends with its lease.
+    if (this.lock) await remove({ path: this.lock.releasePath }).catch(() => {});
+    await nullIf("lease_not_found", remove({ path: leasePath(this.id), headers: { prefer: "return=minimal" } }));
+  }
+}

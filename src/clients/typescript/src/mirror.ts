@@ -1,0 +1,173 @@
+// A live copy of a key prefix that never shows part of a transaction.
+
+import { Scope, type CallOptions } from "./abort.js";
+import { backoffMs, sleep, stopwatch } from "./clock.js";
+import { atLeast, keyName, type Key } from "./encoding.js";
+import type { Entry } from "./entry.js";
+import { HistoryGoneError, isRefusal, notApplied, UnavailableError } from "./errors.js";
+import { openFeed, restartCursor } from "./feed.js";
+import { MIRROR_BYTES_DEFAULT } from "./limits.js";
+import { MirrorState } from "./mirror-state.js";
+import type { Query } from "./paths.js";
+import { prefixQuery } from "./scans.js";
+import type { View } from "./shared.js";
+
+/** The options of `mirror`. Its `signal` applies to the first load only. */
+export interface MirrorOptions extends CallOptions {
+  /** The size at which the mirror fails with `too_large`. Default: 256 MiB. */
+  maxBytes?: number | undefined;
+}
+
+/** The entries of a mirror at one point, by their full keys. It never changes. */
+export type Snapshot = ReadonlyMap<string, Entry>;
+
+/** A copy of some keys that updates itself. After a final error, or `close`, every read throws. */
+export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
+  readonly #view: View;
+  readonly #query: Query;
+  readonly #state: MirrorState;
+  /** Aborts with the error that ends the mirror. */
+  readonly #scope: Scope;
+  /** Aborts at the next change, if someone waits for it. */
+  #nextChange: AbortController | null = null;
+  #snapshot: Snapshot | null = null;
+  #hasUnits = true;
+  #isLoaded = false;
+  #sinceLine: () => number;
+  /** The most that any try of the first load has received. Starting over is no progress. */
+  #progress: { bytes: number; since: () => number } | null = null;
+
+  private constructor(view: View, query: Query, maxBytes: number) {
+    this.#view = view;
+    this.#query = query;
+    this.#state = new MirrorState(maxBytes);
+    this.#scope = new Scope(view.shared.closed);
+    this.#sinceLine = stopwatch(view.shared.clock);
+  }
+
+  /** @internal */
+  static async open(view: View, prefix: Key, options: MirrorOptions): Promise<Mirror> {
+    const maxBytes = atLeast(1, "maxBytes", options.maxBytes ?? MIRROR_BYTES_DEFAULT);
+    const mirror = new Mirror({ ...view, session: null }, prefixQuery(prefix), maxBytes);
+    mirror.#follow().catch((error: unknown) => mirror.#scope.abort(error));
+    try {
+      while (!mirror.#isLoaded) {
+        const left = view.timeoutMs - (mirror.#progress?.since() ?? 0);
+        if (left <= 0) throw notApplied("no_response", "loading the mirror made no progress within the timeout");
+        await mirror.#waitForChange(left, options.signal);
+      }
+    } catch (error) {
+      mirror.close();
+      throw error;
+    }
+    return mirror;
+  }
+
+  /** The time since a node was last heard. It grows while the mirror is cut off, and may be out of date. */
+  get ageMs(): number {
+    return this.#sinceLine();
+  }
+
+  /** Returns the present entries. They have all of a transaction or nothing of it. */
+  snapshot(): Snapshot {
+    this.#scope.signal.throwIfAborted();
+    return (this.#snapshot ??= new Map(this.#state.entries));
+  }
+
+  /** Returns the present entry of a key. Two calls with an `await` between them may straddle a transaction. */
+  get(key: Key): Entry | null {
+    this.#scope.signal.throwIfAborted();
+    return this.#state.entries.get(keyName(key)) ?? null;
+  }
+
+  /** Waits until there is a newer snapshot than this one. Returns false if the timeout passes first. */
+  async wait(snapshot: Snapshot, options: CallOptions & { timeoutMs?: number | undefined } = {}): Promise<boolean> {
+    const timeoutMs = atLeast(0, "timeoutMs", options.timeoutMs ?? Infinity);
+    this.#scope.signal.throwIfAborted();
+    if (snapshot === this.#snapshot) await this.#waitForChange(timeoutMs, options.signal);
+    return snapshot !== this.#snapshot;
+  }
+
+  /** Stops the updates, and ends all iterations. */
+  close(): void {
+    this.#scope.abort(notApplied("closed", "the mirror is closed"));
+  }
+
+  /** Yields the present snapshot, then the newest after each change. Leaving the loop does not close the mirror. */
+  async *[Symbol.asyncIterator](): AsyncIterableIterator<Snapshot> {
+    try {
+      for (;;) {
+        const snapshot = this.snapshot();
+        yield snapshot;
+        await this.wait(snapshot);
+      }
+    } catch (error) {
+      if (!isRefusal(error, "closed")) throw error;
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.close();
+  }
+
+  async #waitForChange(ms: number, signal: AbortSignal | undefined): Promise<void> {
+    this.#nextChange ??= new AbortController();
+    await sleep(this.#view.shared.clock, ms, this.#nextChange.signal, this.#scope.signal, signal);
+    signal?.throwIfAborted();
+    this.#scope.signal.throwIfAborted();
+  }
+
+  async #follow(): Promise<void> {
+    const state = this.#state;
+    for (let pauses = 0; !this.#scope.signal.aborted; pauses++) {
+      const before = state.cursor;
+      try {
+        await this.#receive();
+        if (state.cursor !== before) pauses = 0;
+      } catch (error) {
+        this.#recover(error);
+      }
+      state.discardPending();
+      await sleep(this.#view.shared.clock, backoffMs(pauses), this.#scope.signal);
+    }
+  }
+
+  /** Applies the lines of one connection. */
+  async #receive(): Promise<void> {
+    const state = this.#state;
+    const { clock } = this.#view.shared;
+    const query = { ...this.#query, units: this.#hasUnits, since: state.cursor, initial: state.cursor === null };
+    const feed = await openFeed(this.#view, query, this.#scope.signal);
+    this.#progress ??= { bytes: 0, since: stopwatch(clock) };
+    for await (const line of feed) {
+      // Only linearizable keys have revisions: the namespace has been switched, and can have transactions now.
+      if (!this.#hasUnits && line.revision !== undefined) return this.#reload(true);
+      this.#sinceLine = stopwatch(clock);
+      if (state.take(line, this.#hasUnits)) this.#publish();
+      if (state.pendingBytes > this.#progress.bytes) {
+        this.#progress = { bytes: state.pendingBytes, since: this.#sinceLine };
+      }
+    }
+  }
+
+  #publish(): void {
+    this.#isLoaded = true;
+    this.#snapshot = null;
+    this.#nextChange?.abort();
+    this.#nextChange = null;
+  }
+
+  /** Prepares the next connection, or throws an error that is final. */
+  #recover(error: unknown): void {
+    const needsCopy = error instanceof HistoryGoneError || isRefusal(error, "invalid_cursor") || restartCursor(error);
+    if (this.#hasUnits && isRefusal(error, "mode_unsupported")) this.#reload(false);
+    else if (this.#isLoaded && needsCopy) this.#reload(true);
+    else if (!this.#isLoaded || !(error instanceof UnavailableError)) throw error;
+  }
+
+  /** Asks for a new copy. The old one stays readable until that is complete. */
+  #reload(hasUnits: boolean): void {
+    this.#hasUnits = hasUnits;
+    this.#state.cursor = null;
+  }
+}

@@ -1,0 +1,262 @@
+// One call: where its tries go, when it is retried, and the outcome with which it ends.
+//
+// After a try that may have taken effect, a call never ends as `not_applied` without proof.
+
+import { randomBytes } from "node:crypto";
+import { Scope, type CallOptions } from "./abort.js";
+import { backoffMs, sleep, stopwatch } from "./clock.js";
+import { parseObject } from "./encoding.js";
+import {
+  amend,
+  createError,
+  errorOfResponse,
+  isSilence,
+  isTransient,
+  notApplied,
+  settlesEarlierTries,
+  TetrarchError,
+} from "./errors.js";
+import type { Reply, Request } from "./http.js";
+import { CALL_MAX_MS, RETRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
+import type { Shared, View } from "./shared.js";
+
+/** A request with the rules for its tries. */
+export interface Call extends Request, CallOptions {
+  idempotencyKey?: string;
+  /** The writes that an idempotency key alone does not make safe to retry. */
+  kind?: "patch" | "deletePrefix" | "rollback";
+  /** The keys to whose leader the request should go. */
+  keys?: readonly Uint8Array[];
+  /** The time that the node may wait for a lock. It is added to the call and to each try. */
+  waitMs?: number;
+  tryMaxMs?: number;
+  /** Exempts the call from the limit of requests in flight. */
+  skipsQueue?: boolean;
+  /** Lets the call run while the client closes. */
+  isCleanup?: boolean;
+}
+
+/** Returns the fields that make a call a write with an idempotency key. */
+export function idempotent(key = randomBytes(16).toString("hex")): { isWrite: true; idempotencyKey: string } {
+  if (typeof key === "string" && /^[!-~]{1,255}$/.test(key)) return { isWrite: true, idempotencyKey: key };
+  throw new RangeError("an idempotency key has 1 to 255 printable characters without spaces");
+}
+
+/** Sends a call until it succeeds, fails for good, or runs out of time. */
+export function send(view: View, call: Call): Promise<Reply> {
+  return new Tries(view, call).run();
+}
+
+/** The tries of one call. */
+export class Tries {
+  readonly #shared: Shared;
+  readonly #signals: (AbortSignal | undefined)[];
+  readonly #elapsed: () => number;
+  readonly #timeoutMs: number;
+  #address: string;
+  #failures = 0;
+  #nodeError: TetrarchError | null = null;
+  #sentToken: string | undefined;
+  #sentTriedElsewhere = false;
+  #hasReloadedToken = false;
+  #needsAllTime = false;
+
+  constructor(
+    private readonly view: View,
+    private readonly call: Call,
+    /** The address of each try that may have taken effect. */
+    readonly unknownAt: string[] = [],
+  ) {
+    this.#shared = view.shared;
+    this.#signals = [call.signal, call.isCleanup ? undefined : view.shared.closed];
+    this.#elapsed = stopwatch(view.shared.clock);
+    this.#timeoutMs = Math.min(view.timeoutMs + (call.waitMs ?? 0), CALL_MAX_MS);
+    this.#address = this.#choose(null);
+  }
+
+  /** Sends the same request in each try. */
+  run(): Promise<Reply> {
+    return this.repeat(() => this.sendOnce(this.call));
+  }
+
+  /** Repeats `attempt`, which must call `sendOnce` once, while it throws transient errors. */
+  async repeat<T>(attempt: () => Promise<T>): Promise<T> {
+    for (;;) {
+      const leave = await this.#waitForTurn();
+      try {
+        return await attempt().finally(leave);
+      } catch (error) {
+        if (!(error instanceof TetrarchError)) throw error;
+        await this.#prepareRetry(error);
+      }
+    }
+  }
+
+  /** Makes one try. An error has the outcome of this try alone. */
+  async sendOnce(call: Call): Promise<Reply> {
+    const { http, addresses, members, routes, settings } = this.#shared;
+    const session = this.view.session?.token ?? null;
+    this.#sentToken = settings.token.header;
+    this.#sentTriedElsewhere = this.#isTriedElsewhere(call);
+    const headers = {
+      ...call.headers,
+      authorization: this.#sentToken,
+      "idempotency-key": call.idempotencyKey,
+      "kv-session": session,
+      "kv-tried-elsewhere": this.#sentTriedElsewhere ? "?1" : null,
+    };
+    const reply = await http.send(this.#address, { ...call, headers }, this.#tryMs(), this.#signals);
+    this.view.session?.advance(session, reply.header("kv-session"));
+    if (call.keys) routes?.learn(this.view.namespace, call.keys, reply);
+    const error = reply.isSuccess ? null : errorOfResponse(reply.status, parseObject(reply.body));
+    if (!error || settlesEarlierTries(error)) {
+      addresses.noteWorking(reply.address);
+      if (!settings.endpointsOnly) members.follow();
+    }
+    if (!error) return reply;
+    const retryAfter = reply.number("retry-after");
+    if (retryAfter !== null && isTransient(error)) addresses.noteRetryAfter(reply.address, retryAfter);
+    throw error;
+  }
+
+  /** Returns whether another node of an eventual namespace may also have made the write that this try confirms. */
+  mayBeDuplicate(isReplayed: boolean): boolean {
+    if (this.unknownAt.length === (isReplayed ? 1 : 0)) return false;
+    return this.unknownAt.some((address) => !this.#isSameNode(address));
+  }
+
+  #isSameNode(address: string): boolean {
+    return address === this.#address && this.#shared.addresses.isOneNode(address);
+  }
+
+  /** In an eventual namespace, only the node of the first unknown try can tell whether it made a patch. */
+  #isTriedElsewhere({ kind }: Call): boolean {
+    const [first] = this.unknownAt;
+    return first !== undefined && (kind === "deletePrefix" || (kind === "patch" && !this.#isSameNode(first)));
+  }
+
+  #leftMs(): number {
+    return this.#timeoutMs - this.#elapsed();
+  }
+
+  /** Returns the time within which a delayed try must start, so that its response can still arrive. */
+  #spareMs(): number {
+    return this.#leftMs() - Math.min(this.#timeoutMs / 10, RETRY_MIN_MS);
+  }
+
+  /** A frozen node must not use up the whole timeout, since another one may respond. */
+  #tryMs(): number {
+    const { waitMs = 0, tryMaxMs = Infinity } = this.call;
+    const left = this.#leftMs();
+    const share = this.#needsAllTime ? left : Math.max((left - waitMs) / 3, TRY_MIN_MS) + waitMs;
+    return Math.min(left, share, tryMaxMs);
+  }
+
+  #choose(failed: string | null): string {
+    const leader = this.call.keys && this.#shared.routes?.leader(this.view.namespace, this.call.keys);
+    return leader && leader !== failed ? leader : this.#shared.addresses.current();
+  }
+
+  async #waitForTurn(): Promise<(() => void) | undefined> {
+    this.#throwIfAborted();
+    if (this.call.skipsQueue) return undefined;
+    const scope = new Scope(...this.#signals);
+    const cancelTimer = this.#shared.clock.after(this.#spareMs(), () => scope.abort());
+    const leave = await this.#shared.inFlight.enter(this.#address, scope.signal).catch(() => null);
+    cancelTimer();
+    scope.detach();
+    if (!leave || this.#leftMs() <= 0) {
+      leave?.();
+      this.#throwIfAborted();
+      throw this.#final(this.#nodeError ?? notApplied("unreachable", "the timeout passed behind other requests"));
+    }
+    // The address may have fallen silent while this call was in its queue.
+    const better = this.#shared.addresses.isResting(this.#address) && this.#failures === 0 && this.#choose(null);
+    if (!better || this.#shared.addresses.isResting(better)) return leave;
+    leave();
+    this.#address = better;
+    return this.#waitForTurn();
+  }
+
+  /** Records a failed try, and waits for the next one. Throws the call's error if there is none. */
+  async #prepareRetry(error: TetrarchError): Promise<void> {
+    const { addresses, members } = this.#shared;
+    if (this.call.isWrite && error.outcome === "unknown") this.unknownAt.push(this.#address);
+    if (error.status === 401 && (await this.#hasNewToken())) return;
+    if (!isTransient(error)) throw this.#final(error);
+    this.#throwIfAborted();
+
+    if (isSilence(error)) this.#shared.noteSilence(this.#address);
+    else addresses.noteFailure(this.#address);
+    if (error.problem) this.#nodeError = error;
+    this.#needsAllTime ||= error.status === 408;
+
+    const isLeftToFirst = this.#sentTriedElsewhere && error.code === "undetermined";
+    if (this.unknownAt.length > 0) {
+      if (this.call.kind === "patch" && addresses.members.length === 0) void members.read();
+      const isUnsafe = this.call.kind === "deletePrefix" && (isLeftToFirst || !(await this.#hasSafeRetries()));
+      if (isUnsafe) throw this.#final(error);
+    }
+    if (!(await this.#pause(isLeftToFirst ? this.unknownAt[0] : undefined))) {
+      throw this.#final(this.#nodeError ?? error);
+    }
+  }
+
+  /** Chooses the next address and waits until it may be tried. Returns false if the time does not suffice. */
+  async #pause(preferred: string | undefined): Promise<boolean> {
+    const { addresses, clock } = this.#shared;
+    const failed = this.#address;
+    const choose = (): string => (preferred && addresses.mayUse(preferred) ? preferred : this.#choose(failed));
+    let ms = this.#failures === 0 && choose() !== failed ? 0 : backoffMs(this.#failures);
+    this.#failures++;
+    do {
+      if (ms >= this.#spareMs()) return false;
+      if (ms > 0) await sleep(clock, ms, ...this.#signals);
+      this.#throwIfAborted();
+      this.#address = choose();
+      ms = addresses.retryDelayMs(this.#address);
+    } while (ms > 0);
+    return this.#spareMs() > 0;
+  }
+
+  async #hasNewToken(): Promise<boolean> {
+    if (this.#hasReloadedToken) return false;
+    this.#hasReloadedToken = true;
+    const { token } = this.#shared.settings;
+    await token.reload();
+    return token.header !== this.#sentToken && this.#spareMs() > 0;
+  }
+
+  async #hasSafeRetries(): Promise<boolean> {
+    const { members, clock } = this.#shared;
+    if (members.hasSafeRetries) return true;
+    const read = new AbortController();
+    void members.read().then(() => read.abort());
+    await sleep(clock, this.#spareMs(), read.signal, ...this.#signals);
+    this.#throwIfAborted();
+    return members.hasSafeRetries;
+  }
+
+  #throwIfAborted(): void {
+    const signal = this.#signals.find((signal) => signal?.aborted);
+    if (!signal) return;
+    if (signal === this.#shared.closed) throw this.#final(signal.reason);
+    if (this.unknownAt.length === 0) throw signal.reason;
+    throw this.#final(abortedWrite(signal.reason));
+  }
+
+  /** Gives the error of the last try the outcome of the whole call. */
+  #final(error: TetrarchError): TetrarchError {
+    const { isWrite, kind, idempotencyKey } = this.call;
+    if (!isWrite) return error.outcome === "not_applied" ? error : amend(error, { outcome: "not_applied" });
+    // These take several log entries, so the refusal of one try says nothing about another.
+    const hasSteps = kind === "rollback" || kind === "deletePrefix";
+    const isSettled = hasSteps ? error.outcome === "applied" : settlesEarlierTries(error);
+    return amend(error, { idempotencyKey, outcome: this.unknownAt[0] && !isSettled ? "unknown" : error.outcome });
+  }
+}
+
+/** Returns the error of a call that its signal ended after a write was sent. */
+export function abortedWrite(cause: unknown): TetrarchError {
+  return createError({ code: "aborted", outcome: "unknown", detail: "the call was aborted", cause });
+}

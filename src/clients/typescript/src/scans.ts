@@ -1,0 +1,91 @@
+// Calls about ranges of keys.
+
+import type { CallOptions } from "./abort.js";
+import { atLeast, decodeKey, encodeKey, encodePrefix, type Key } from "./encoding.js";
+import { entryOf, keyOf, type Entry } from "./entry.js";
+import { PAGE_SIZE_DEFAULT } from "./limits.js";
+import { keyQuery, namespacePath, withQuery, type Query } from "./paths.js";
+import { idempotent, send } from "./retry.js";
+import type { View } from "./shared.js";
+import { required } from "./wire.js";
+import type * as wire from "./wire.js";
+
+/** The options of `scan` and `keys`. */
+export interface ScanOptions extends CallOptions {
+  /** Only keys from this one on. */
+  start?: Key | undefined;
+  /** Only keys before this one. */
+  end?: Key | undefined;
+  /** Descending order. */
+  reverse?: boolean | undefined;
+  /** The most keys in total. */
+  limit?: number | undefined;
+  /** Reads all groups at one point in time. */
+  snapshot?: boolean | undefined;
+  /** The most keys of one request. */
+  pageSize?: number | undefined;
+}
+
+/** Yields the items of all pages. Each page is a call of its own, and may be empty. */
+export async function* paginate<Page, Item>(
+  view: View,
+  path: string,
+  { signal }: CallOptions,
+  itemsOf: (page: Page) => Item[],
+): AsyncGenerator<Item> {
+  let cursor: string | undefined;
+  do {
+    const reply = await send(view, { path: withQuery(path, { cursor }), signal });
+    const page = reply.parse((body: Page & { next?: string }) => ({ items: itemsOf(body), next: body.next }));
+    yield* page.items;
+    cursor = page.next;
+  } while (cursor);
+}
+
+export function scan(view: View, prefix: Key, options: ScanOptions): AsyncGenerator<Entry> {
+  return scanRows(view, prefixQuery(prefix), options, entryOf);
+}
+
+export function keys(view: View, prefix: Key, options: ScanOptions): AsyncGenerator<string> {
+  return scanRows(view, { ...prefixQuery(prefix), fields: "key" }, options, (row) => decodeKey(keyOf(row)));
+}
+
+export async function count(view: View, prefix: Key, { signal }: CallOptions): Promise<number> {
+  const path = namespacePath(view.namespace, "keys", { ...prefixQuery(prefix), fields: "count" });
+  return (await send(view, { path, signal })).parse((body: { count: number }) => required(body.count));
+}
+
+export async function deletePrefix(view: View, prefix: Key, { signal }: CallOptions): Promise<number> {
+  const path = namespacePath(view.namespace, "keys", prefixQuery(encodeKey(prefix)));
+  const headers = { "kv-confirm": "prefix" };
+  const reply = await send(view, { method: "DELETE", path, headers, kind: "deletePrefix", signal, ...idempotent() });
+  return reply.parse((body: { deleted: number }) => required(body.deleted));
+}
+
+/** Returns the parameter for a prefix, or none for all keys. */
+export function prefixQuery(prefix: Key): Query {
+  return encodePrefix(prefix).length === 0 ? {} : keyQuery("prefix", prefix);
+}
+
+async function* scanRows<Item>(
+  view: View,
+  query: Query,
+  options: ScanOptions,
+  convert: (row: wire.Row) => Item,
+): AsyncGenerator<Item> {
+  let left = Math.floor(atLeast(0, "limit", options.limit ?? Infinity));
+  if (left === 0) return;
+  const pageSize = atLeast(1, "pageSize", options.pageSize ?? PAGE_SIZE_DEFAULT);
+  const path = namespacePath(view.namespace, "keys", {
+    ...query,
+    ...keyQuery("start", options.start),
+    ...keyQuery("end", options.end),
+    reverse: options.reverse,
+    snapshot: options.snapshot,
+    limit: left < pageSize ? left : options.pageSize,
+  });
+  for await (const item of paginate(view, path, options, (page: { items: wire.Row[] }) => page.items.map(convert))) {
+    yield item;
+    if (--left === 0) return;
+  }
+}

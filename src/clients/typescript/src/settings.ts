@@ -1,0 +1,119 @@
+// The settings of a client, from its options and the environment variables of the command line.
+
+import { readFile } from "node:fs/promises";
+import { atLeast } from "./encoding.js";
+import { TIMEOUT_DEFAULT_MS } from "./limits.js";
+import { checkNamespace } from "./paths.js";
+
+/** The options of `connect`. Each takes precedence over its environment variable. */
+export interface ConnectOptions {
+  /** `HOST:PORT` or URLs, as a list or with commas. Default: `TETRARCH_ENDPOINTS`, or `127.0.0.1:7101`. */
+  endpoints?: string | readonly string[] | undefined;
+  /** Default: `TETRARCH_NAMESPACE`, or `default`. */
+  namespace?: string | undefined;
+  /** The time for one call with its retries. Default: 5 seconds. */
+  timeoutMs?: number | undefined;
+  /** Default: `TETRARCH_TOKEN`. */
+  token?: string | undefined;
+  /** A file with the token, which is read again after a 401. Default: `TETRARCH_TOKEN_FILE`. */
+  tokenFile?: string | undefined;
+  /** The certificate authorities to trust instead of the default ones. Default: `TETRARCH_CA_FILE`. */
+  caFile?: string | undefined;
+  /** The client's certificate. Default: `TETRARCH_CERT_FILE`. */
+  certFile?: string | undefined;
+  /** The key of that certificate. Default: `TETRARCH_KEY_FILE`. */
+  keyFile?: string | undefined;
+  /** Never uses the addresses that nodes advertise. Default: `TETRARCH_ENDPOINTS_ONLY`. */
+  endpointsOnly?: boolean | undefined;
+}
+
+/** Checked settings, with the contents of their files. */
+export interface Settings {
+  endpoints: string[];
+  endpointsOnly: boolean;
+  /** The scheme for advertised addresses. */
+  scheme: "http" | "https";
+  namespace: string;
+  timeoutMs: number;
+  token: Token;
+  tls: { ca?: string; cert?: string; key?: string };
+}
+
+/** The bearer token, if there is one. Printing this object does not show it. */
+export class Token {
+  #text: string | undefined;
+  readonly #file: string | undefined;
+
+  constructor(text?: string, file?: string) {
+    this.#text = text === undefined ? undefined : checkToken(text);
+    this.#file = file;
+  }
+
+  get header(): string | undefined {
+    return this.#text && `Bearer ${this.#text}`;
+  }
+
+  async reload(): Promise<void> {
+    try {
+      if (this.#file) this.#text = checkToken(await readFile(this.#file, "utf8"));
+    } catch {
+      // The file may be in the middle of its replacement. The caller reports the node's refusal.
+    }
+  }
+}
+
+export async function loadSettings(
+  options: ConnectOptions,
+  env: Record<string, string | undefined>,
+): Promise<Settings> {
+  const read = (file: string | undefined) => (file ? readFile(file, "utf8") : undefined);
+  const ca = await read(options.caFile || env.TETRARCH_CA_FILE);
+  const cert = await read(options.certFile || env.TETRARCH_CERT_FILE);
+  const key = await read(options.keyFile || env.TETRARCH_KEY_FILE);
+  if ([ca, cert, key].some((pem) => pem !== undefined && !pem.includes("-----BEGIN "))) {
+    throw new RangeError("the files of the CA, the certificate and its key must be in PEM format");
+  }
+  if (Boolean(cert) !== Boolean(key)) throw new RangeError("certFile and keyFile must be given together");
+  const hasTls = Boolean(ca || cert);
+
+  const tokenFile = options.tokenFile || (options.token ? undefined : env.TETRARCH_TOKEN_FILE);
+  const token = new Token((await read(tokenFile)) ?? (options.token || env.TETRARCH_TOKEN || undefined), tokenFile);
+
+  const listed = options.endpoints || env.TETRARCH_ENDPOINTS || "127.0.0.1:7101";
+  const names = (typeof listed === "string" ? listed.split(",") : listed).map((name) => name.trim()).filter(Boolean);
+  const endpoints = names.map((name) => {
+    const url = baseUrl(name, hasTls ? "https" : "http");
+    if (url) return url;
+    throw new RangeError("an endpoint must be HOST:PORT, or an HTTP or HTTPS URL without credentials and query");
+  });
+  if (endpoints.length === 0) throw new RangeError("there must be at least one endpoint");
+  if (hasTls && token.header && endpoints.some((url) => url.startsWith("http:"))) {
+    throw new RangeError("an http:// endpoint would get the token unencrypted; use https://");
+  }
+  return {
+    endpoints: [...new Set(endpoints)],
+    endpointsOnly: options.endpointsOnly ?? !/^(|0|f|false|n|no|off)$/i.test(env.TETRARCH_ENDPOINTS_ONLY ?? ""),
+    scheme: endpoints.some((url) => url.startsWith("https:")) ? "https" : "http",
+    namespace: checkNamespace(options.namespace ?? (env.TETRARCH_NAMESPACE || "default")),
+    timeoutMs: atLeast(1, "timeoutMs", options.timeoutMs ?? TIMEOUT_DEFAULT_MS),
+    token,
+    tls: { ca, cert, key },
+  };
+}
+
+/** Returns an address as a URL without a final slash, or null if it is invalid. */
+export function baseUrl(address: string, scheme: string): string | null {
+  const hasScheme = address.includes("://");
+  const text = hasScheme ? address : `${scheme}://${address}`;
+  if (!URL.canParse(text) || !(hasScheme || /:\d+(\/|$)/.test(address))) return null;
+  const url = new URL(text);
+  if (!/^https?:$/.test(url.protocol) || url.username || url.password || url.search || url.hash) return null;
+  return url.origin + url.pathname.replace(/\/+$/, "");
+}
+
+function checkToken(text: string): string {
+  // `trim` also removes a byte order mark.
+  const token = text.trim();
+  if (/^[!-~]+$/.test(token)) return token;
+  throw new RangeError("a token has printable characters without spaces; was the right file read?");
+}

@@ -1,0 +1,67 @@
+// The network. This is the only module that knows the HTTP library.
+
+import { createSecureContext } from "node:tls";
+import { Agent, fetch, type Dispatcher } from "undici";
+import { CONNECT_MS, CONNECT_TLS_MS, HEADER_BYTES_MAX, KEEP_ALIVE_MS } from "./limits.js";
+import type { Settings } from "./settings.js";
+
+export interface RawRequest {
+  method: string;
+  headers: Record<string, string>;
+  body: Uint8Array | string | undefined;
+  /** Ends the request and the body of its response. An aborted request is not sent later. */
+  signal: AbortSignal;
+  /** Runs before the first byte is written. A request that fails before that certainly had no effect. */
+  onSend(): void;
+}
+
+export interface RawResponse {
+  status: number;
+  headers: { get(name: string): string | null };
+  chunks: Chunks;
+}
+
+export type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+
+/** Sends requests, without retries or redirects. */
+export interface Transport {
+  send(url: string, request: RawRequest): Promise<RawResponse>;
+  close(): Promise<void>;
+}
+
+/** Creates a transport on undici's `fetch`, since the global one cannot be given a CA. */
+export function fetchTransport({ scheme, tls }: Settings): Transport {
+  const agent = new Agent({
+    connect:
+      scheme === "https"
+        ? { timeout: CONNECT_TLS_MS, secureContext: createSecureContext(tls) }
+        : { timeout: CONNECT_MS },
+    keepAliveTimeout: KEEP_ALIVE_MS,
+    maxHeaderSize: HEADER_BYTES_MAX,
+    headersTimeout: 0,
+    bodyTimeout: 0,
+  });
+  return {
+    async send(url, request) {
+      const { method, headers, body, signal } = request;
+      const dispatcher = reportingSend(agent, request);
+      const response = await fetch(url, { method, headers, body, signal, dispatcher, redirect: "manual" });
+      // `values` locks the body now. An unlocked one is cancelled when its response is garbage collected.
+      return { status: response.status, headers: response.headers, chunks: response.body?.values() ?? [] };
+    },
+    close: () => agent.destroy(),
+  };
+}
+
+/** Hooks into `onConnect`, which undici calls just before it writes a request to a new or reused connection. */
+function reportingSend(agent: Agent, request: RawRequest): Dispatcher {
+  return agent.compose((dispatch) => (options, handler) => {
+    const onConnect = handler.onConnect?.bind(handler);
+    handler.onConnect = (abort) => {
+      if (request.signal.aborted) return abort();
+      request.onSend();
+      onConnect?.(abort);
+    };
+    return dispatch(options, handler);
+  });
+}

@@ -1,0 +1,186 @@
+// Watches that survive the loss of connections and nodes. The consumer pulls each event, so there is no queue.
+
+import { Scope, type CallOptions } from "./abort.js";
+import { backoffMs, sleep } from "./clock.js";
+import { encodeKey, type Key } from "./encoding.js";
+import { UnavailableError } from "./errors.js";
+import { feedLine, openFeed, restartCursor, type Feed, type FeedLine, type WatchEvent } from "./feed.js";
+import { keyQuery, namespacePath, type Query } from "./paths.js";
+import { send } from "./retry.js";
+import { prefixQuery } from "./scans.js";
+import type { View } from "./shared.js";
+import { required } from "./wire.js";
+import type * as wire from "./wire.js";
+
+/** The options of `watch`. Its `signal` also ends the iteration, which then throws the reason. */
+export interface WatchOptions extends CallOptions {
+  /** Watches one key instead of a prefix. */
+  key?: Key | undefined;
+  /** A cursor, or `start` for the oldest change that is kept. Default: now. */
+  since?: string | null | undefined;
+  /** Delivers the existing keys first, and then `synced`. */
+  initial?: boolean | undefined;
+  /** Adds the previous entry to each change. */
+  previous?: boolean | undefined;
+}
+
+/** The changes of some keys. Leaving a `for await` loop closes it. */
+export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable {
+  readonly #view: View;
+  readonly #query: Query;
+  readonly #options: WatchOptions;
+  readonly #scope: Scope;
+  readonly #events = this.#run();
+  /** The newest delivered change of each group. A cursor can lie before changes of the same log entry. */
+  readonly #delivered = new Map<number, { index: number; seq: number }>();
+  #feed: Feed | FeedLine[] = [];
+  #cursor: string | null;
+  #owesReset = false;
+
+  private constructor(view: View, query: Query, options: WatchOptions) {
+    this.#view = view;
+    this.#query = query;
+    this.#options = options;
+    this.#cursor = options.since ?? null;
+    this.#scope = new Scope(options.signal, view.shared.closed);
+  }
+
+  /** @internal */
+  static async open(view: View, prefix: Key, options: WatchOptions): Promise<Watch> {
+    const { key, since, initial, previous } = options;
+    if (since && initial) throw new TypeError("give either since or initial");
+    if (key !== undefined && prefix.length > 0) throw new TypeError("give either a prefix or a key");
+    const keys = key === undefined ? prefixQuery(prefix) : keyQuery("key", encodeKey(key));
+    const watch = new Watch({ ...view, session: null }, { ...keys, prev: previous }, { ...options });
+    try {
+      await (watch.#cursor === null && !initial ? watch.#startNow() : watch.#connect());
+    } catch (error) {
+      watch.close();
+      throw error;
+    }
+    return watch;
+  }
+
+  /** A watch with this as `since` continues after the delivered events. It is null during the initial state. */
+  get cursor(): string | null {
+    return this.#cursor;
+  }
+
+  /** Waits for the next event. An error ends the watch. */
+  next(): Promise<IteratorResult<WatchEvent, undefined>> {
+    return this.#events.next();
+  }
+
+  /** Closes the watch when a loop is left. */
+  return(): Promise<IteratorResult<WatchEvent, undefined>> {
+    this.close();
+    return this.#events.return(undefined);
+  }
+
+  /** Ends the watch, and with it a waiting iteration. */
+  close(): void {
+    this.#scope.abort();
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.close();
+  }
+
+  /** Fixes the start with a long poll, because a stream has no cursor before its first line. */
+  async #startNow(): Promise<void> {
+    const { signal } = this.#scope;
+    const path = namespacePath(this.#view.namespace, "watch", this.#query);
+    const reply = await send(this.#view, { path, headers: { prefer: "wait=0" }, signal });
+    if (reply.status === 204) {
+      this.#cursor = reply.header("kv-cursor");
+      if (this.#cursor === null) throw reply.unusable("bad_response", "no cursor; does a proxy remove headers?");
+      return this.#connect();
+    }
+    const poll = reply.parse((body: { events: wire.Event[]; cursor: string }) => ({
+      lines: [...body.events, { type: "bookmark", cursor: body.cursor }].map(feedLine),
+      cursor: required(body.cursor),
+    }));
+    this.#feed = chain(poll.lines, await openFeed(this.#view, { ...this.#query, since: poll.cursor }, signal));
+  }
+
+  async #connect(): Promise<void> {
+    const open = (): Promise<Feed> => {
+      const start = this.#cursor === null ? { initial: true } : { since: this.#cursor };
+      return openFeed(this.#view, { ...this.#query, ...start }, this.#scope.signal);
+    };
+    try {
+      this.#feed = await open();
+    } catch (error) {
+      const restart = restartCursor(error);
+      if (restart === null) throw error;
+      this.#cursor = this.#options.initial ? null : restart;
+      this.#owesReset = true;
+      this.#feed = await open();
+    }
+  }
+
+  async *#run(): AsyncGenerator<WatchEvent, undefined> {
+    const { signal } = this.#scope;
+    try {
+      for (let pauses = 0; !signal.aborted; pauses++) {
+        const before = this.#cursor;
+        yield* this.#deliver();
+        if (this.#cursor !== before) pauses = 0;
+        this.#owesReset = this.#cursor === null;
+        await this.#reconnect(pauses);
+      }
+      this.#options.signal?.throwIfAborted();
+    } finally {
+      this.close();
+    }
+  }
+
+  /** Tries until the watch is connected, closed or refused. */
+  async #reconnect(pauses: number): Promise<void> {
+    const { signal } = this.#scope;
+    while (!signal.aborted) {
+      await sleep(this.#view.shared.clock, backoffMs(pauses++), signal);
+      try {
+        return await this.#connect();
+      } catch (error) {
+        if (!signal.aborted && !(error instanceof UnavailableError)) throw error;
+      }
+    }
+  }
+
+  /** Yields the new events of the present connection. */
+  async *#deliver(): AsyncGenerator<WatchEvent> {
+    if (this.#owesReset) {
+      this.#delivered.clear();
+      yield marker("reset", this.#cursor);
+    }
+    for await (const line of this.#feed) {
+      if (this.#scope.signal.aborted) return;
+      const isLoading = this.#options.initial && this.#cursor === null && line.type !== "synced";
+      if (!isLoading) this.#cursor = line.cursor ?? this.#cursor;
+      if (line.type === "synced") yield marker("synced", line.cursor);
+      else if (line.change && (line.initial || this.#markDelivered(line))) yield line.change;
+    }
+  }
+
+  /** Returns false for a change that was delivered before. */
+  #markDelivered({ group = 0, index = 0, seq = 0 }: FeedLine): boolean {
+    const newest = this.#delivered.get(group);
+    if (newest && (index < newest.index || (index === newest.index && seq <= newest.seq))) return false;
+    this.#delivered.set(group, { index, seq });
+    return true;
+  }
+}
+
+function marker(type: "synced" | "reset", cursor: string | null): WatchEvent {
+  return { type, key: "", keyBytes: new Uint8Array(), entry: null, previous: null, initial: false, cursor };
+}
+
+async function* chain(first: FeedLine[], rest: Feed): Feed {
+  yield* first;
+  yield* rest;
+}
