@@ -11,7 +11,7 @@ from ._encoding import Duration, Key, key_bytes, key_text, seconds
 from ._errors import TetrarchError, UnavailableError
 from ._feed import Feed, Item, Position
 from ._results import Entry
-from ._time import Scope
+from ._time import Scope, Stopwatch
 
 Snapshot = Mapping[str, Entry]
 
@@ -34,6 +34,9 @@ class Replica:
         self._pending: dict[str, Entry | None] = {}
         self._pending_bytes = 0
         self._is_loaded = False
+        # A load that starts over makes progress only once it gets further than before.
+        self._most_pending = 0
+        self._progress = Stopwatch()
         self._error: TetrarchError | None = None
         # Closed and replaced at each change, which wakes those who sleep in it.
         self._unchanged = Scope()
@@ -43,7 +46,7 @@ class Replica:
     async def load(self) -> None:
         try:
             while not self._is_loaded:
-                left = self.feed.view.timeout - self.feed.last_line.elapsed()
+                left = self.feed.view.timeout - self._progress.elapsed()
                 if left <= 0:
                     raise UnavailableError("no_response", "loading the mirror made no progress for a whole timeout")
                 await self._unchanged.sleep(left)
@@ -92,6 +95,8 @@ class Replica:
             while self._error is None:
                 for item in await self._read():
                     self._take(item)
+                if len(self._pending) > self._most_pending:
+                    self._most_pending, self._progress = len(self._pending), Stopwatch()
         except TetrarchError as error:
             self._end(error)
         finally:

@@ -54,7 +54,9 @@ class _Tries:
         if self._call.keys:
             self._cluster.prepare_routes(self._view.namespace)
         backoff = Backoff()
-        address = self._choose(None, go_back=True)
+        # Only a batch begins with earlier tries. It alternates between their first address and others.
+        earlier = self._call.unknown_at
+        address = self._choose(None, go_back=bool(earlier) and earlier[-1] != earlier[0])
         await self._pause(address, 0)
         while True:
             token, is_elsewhere, is_first = self._token.text, self._is_elsewhere(address), self._cause is None

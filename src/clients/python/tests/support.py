@@ -1,0 +1,168 @@
+"""Scripted nodes on loopback, and an event loop whose clock jumps ahead whenever it would wait."""
+
+import asyncio
+import functools
+import json
+import selectors
+import unittest
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+from unittest import mock
+
+from tetrarch import TetrarchError
+from tetrarch.asyncio import Client
+
+SIMULATED_SECONDS_MAX = 3600
+
+
+class _Selector(selectors.DefaultSelector):
+    time = 0.0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        # Both ends of every socket are in this loop. The short wait is for the kernel to pass bytes between them.
+        ready = super().select(0 if timeout == 0 else 0.001)
+        if not ready:
+            assert timeout is not None and self.time < SIMULATED_SECONDS_MAX, "the test hangs"
+            self.time += timeout + 1e-6
+        return ready
+
+
+@dataclass
+class Request:
+    line: str
+    headers: dict[str, str]
+    body: bytes
+    time: float
+
+
+@dataclass
+class Response:
+    """Bytes to send. After them the connection is kept for the next request, closed, or left hanging."""
+
+    data: bytes = b""
+    then: str = "keep"
+
+
+DROP = Response(then="close")
+HANG = Response(then="hang")
+
+
+def reply(document: object = None, status: int = 200, **headers: object) -> Response:
+    body = b"" if document is None else json.dumps(document).encode()
+    head = "".join(f"{name.replace('_', '-')}: {value}\r\n" for name, value in headers.items())
+    return Response(f"HTTP/1.1 {status} X\r\nContent-Length: {len(body)}\r\n{head}\r\n".encode() + body)
+
+
+def problem(status: int, code: str, outcome: str = "not_applied", **fields: object) -> Response:
+    return reply({"code": code, "outcome": outcome, "detail": code, **fields}, status)
+
+
+def lines(*documents: object, then: str = "close", tail: str = "") -> Response:
+    head = "HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\nConnection: close\r\n\r\n"
+    return Response((head + "".join(json.dumps(line) + "\n" for line in documents) + tail).encode(), then)
+
+
+@dataclass
+class Node:
+    """Answers the request lines in `fixed` from there, and others from `script`, whose last response repeats."""
+
+    script: list[Response]
+    fixed: dict[str, Response] = field(default_factory=lambda: {
+        "GET /v1/cluster": problem(403, "forbidden"), "GET /v1/cluster/members": problem(403, "forbidden"),
+    })
+    requests: list[Request] = field(default_factory=list)
+    fixed_requests: list[Request] = field(default_factory=list)
+    stops_after_script: bool = False
+
+    async def start(self) -> None:
+        self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.address = f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
+
+    def header(self, name: str) -> list[str | None]:
+        return [request.headers.get(name) for request in self.requests]
+
+    def asked(self, line: str) -> list[Request]:
+        return [request for request in self.fixed_requests if request.line == line]
+
+    def set_members(self, *nodes: "Node", **headers: Any) -> None:
+        members = {"cluster": "c", "epoch": 1, "addresses": [node.address for node in nodes]}
+        self.fixed["GET /v1/cluster/members"] = reply(members, **headers)
+
+    def _respond(self, request: Request) -> Response:
+        if request.line in self.fixed:
+            self.fixed_requests.append(request)
+            return self.fixed[request.line]
+        self.requests.append(request)
+        if len(self.script) > 1:
+            return self.script.pop(0)
+        if self.stops_after_script:
+            self.server.close()
+        return self.script[0]
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(asyncio.IncompleteReadError, ConnectionError):
+            response = Response()
+            while response.then == "keep":
+                line, *fields = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
+                headers = dict(item.split(": ", 1) for item in fields)
+                body = await reader.readexactly(int(headers.get("Content-Length", 0)))
+                time = asyncio.get_running_loop().time()
+                response = self._respond(Request(line.removesuffix(" HTTP/1.1"), headers, body, time))
+                writer.write(response.data)
+            if response.then == "hang":
+                await reader.read()
+        writer.close()
+
+
+class Case(unittest.TestCase):
+    """Has the nodes and clients of a `simulated` test. Adding to `suspended` moves only the clock of leases."""
+
+    stack: AsyncExitStack
+    suspended = 0.0
+
+    async def node(self, *script: Response) -> Node:
+        node = Node(list(script))
+        await node.start()
+        self.stack.callback(node.server.close)
+        return node
+
+    def client(self, *nodes: Node, **options: Any) -> Client:
+        """Returns a client that begins at the first node."""
+        first = mock.patch("tetrarch._time.RANDOM.choice", lambda urls: urls[0])
+        with first, mock.patch.dict("os.environ", clear=True):
+            client = Client([node.address for node in nodes], **options)
+        self.stack.push_async_callback(client.close)
+        return client
+
+    async def fails(self, call: Awaitable[object], code: str, outcome: str = "not_applied") -> TetrarchError:
+        with self.assertRaises(TetrarchError) as caught:
+            await call
+        self.assertEqual((caught.exception.code, caught.exception.outcome), (code, outcome))
+        return caught.exception
+
+
+C = TypeVar("C", bound=Case)
+
+
+def simulated(test: Callable[[C], Coroutine[Any, Any, None]]) -> Callable[[C], None]:
+    """Runs a test in simulated time, and checks that closing its clients leaves no task or connection."""
+    async def run(case: C) -> None:
+        async with AsyncExitStack() as case.stack:
+            await test(case)
+        await asyncio.sleep(0.01)
+        case.assertEqual(asyncio.all_tasks(), {asyncio.current_task()})
+
+    @functools.wraps(test)
+    def start(case: C) -> None:
+        selector = _Selector()
+        loop = asyncio.SelectorEventLoop(selector)
+        case.addCleanup(loop.close)
+        with (
+            mock.patch.object(loop, "time", lambda: selector.time),
+            mock.patch("tetrarch._time.read_clocks", lambda: (selector.time + case.suspended,)),
+            case.assertNoLogs("asyncio", "ERROR"),
+        ):
+            loop.run_until_complete(run(case))
+    return start

@@ -1,0 +1,93 @@
+"""Leases and locks."""
+
+import asyncio
+
+from support import HANG, Case, Node, Response, problem, reply, simulated
+from tetrarch import LeaseLostError
+
+GRANT, RENEW, REVOKE = "POST /v1/leases", "POST /v1/leases/L/renew", "DELETE /v1/leases/L"
+HOLDER, RELEASE = "GET /v1/ns/default/locks/x", "DELETE /v1/ns/default/locks/x?lease=L"
+ACQUIRED = reply({"token": 7})
+
+
+def holder(token: int, lease: str = "L") -> Response:
+    return reply({"holder": {"owner": "", "token": token, "lease": lease}})
+
+
+class Leases(Case):
+    async def node(self, *script: Response) -> Node:
+        node = await super().node(*script)
+        lease = reply({"id": "L", "ttl_ms": 3000})
+        node.fixed |= {GRANT: lease, RENEW: lease, REVOKE: reply(), HOLDER: holder(7), RELEASE: reply()}
+        return node
+
+    @simulated
+    async def test_outlives_a_frozen_node_and_ends_with_the_client(self) -> None:
+        frozen, other = await self.node(), await self.node()
+        frozen.fixed[RENEW] = HANG
+        kv = self.client(frozen, other, timeout=30)
+        lease = await kv.lease(3)
+        self.assertFalse(await lease.wait_lost(10))
+        await kv.close()
+        self.assertEqual((lease.alive, len(other.asked(REVOKE))), (False, 1))
+
+    @simulated
+    async def test_is_lost_one_ttl_after_the_last_renewal_began(self) -> None:
+        node = await self.node(HANG, reply({"ttl_ms": 3000}), HANG)
+        del node.fixed[RENEW]
+        await (await self.client(node).lease(3)).wait_lost()
+        self.assertAlmostEqual(asyncio.get_running_loop().time(), node.requests[0].time + 3, 2)
+
+    @simulated
+    async def test_suspend_counts_before_the_loop_runs_again(self) -> None:
+        lease = await self.client(await self.node()).lease(3)
+        self.suspended += 3
+        self.assertRaises(LeaseLostError, lease.check)
+
+    @simulated
+    async def test_lock_needs_its_lease_and_its_token(self) -> None:
+        for answer in holder(8), holder(7, "M"), reply({}), problem(404, "namespace_not_found"):
+            node = await self.node(ACQUIRED)
+            lock = await self.client(node).lock("x")
+            self.assertFalse(await lock.wait_lost(1.5))
+            node.fixed[HOLDER] = answer
+            self.assertTrue(await lock.wait_lost(1))
+
+    @simulated
+    async def test_wait_outlasts_outages_lost_leases_and_stale_replays(self) -> None:
+        node = await self.node(
+            problem(409, "lock_held"), *[problem(503, "unavailable")] * 3, problem(404, "lease_not_found"),
+            reply({"token": 6}, KV_Replayed="?1"), ACQUIRED,
+        )
+        self.assertEqual((await self.client(node).campaign("x", "me")).token, 7)
+        self.assertEqual(len(node.asked(GRANT)), 2)
+
+    @simulated
+    async def test_failed_or_cancelled_wait_revokes_the_lease(self) -> None:
+        node = await self.node(problem(409, "lock_held"), HANG)
+        kv = self.client(node)
+        await self.fails(kv.lock("x", wait=0), "lock_held")
+        with self.assertRaises(asyncio.TimeoutError):
+            await asyncio.wait_for(kv.lock("x"), 2)
+        self.assertEqual(len(node.asked(REVOKE)), 2)
+
+    @simulated
+    async def test_failed_release_does_not_mask_the_bodys_exception(self) -> None:
+        node = await self.node(ACQUIRED)
+        node.fixed[REVOKE] = problem(403, "forbidden")
+        kv = self.client(node)
+        with self.assertRaises(KeyError):
+            async with await kv.lock("x"):
+                raise KeyError
+        lock = await kv.lock("x")
+        await self.fails(lock.release(), "forbidden")
+        await lock.release()
+
+    @simulated
+    async def test_refused_fence_marks_the_lock_lost(self) -> None:
+        kv = self.client(await self.node(ACQUIRED, reply({"succeeded": False, "results": []})))
+        lock = await kv.lock("x")
+        with self.assertRaises(ValueError):
+            await kv.namespace("other").transact(["k"], self.fail, lock=lock)
+        await self.fails(kv.transact(["k"], self.fail, lock=lock), "lease_lost")
+        self.assertFalse(lock.held)

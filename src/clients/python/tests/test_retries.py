@@ -1,0 +1,143 @@
+"""Retries, outcomes and bounds of single calls."""
+
+import asyncio
+import pickle
+import tempfile
+from pathlib import Path
+from unittest import mock
+
+import tetrarch
+from support import DROP, HANG, Case, Response, problem, reply, simulated
+
+UNDETERMINED = problem(504, "undetermined", "unknown")
+
+
+class Retries(Case):
+    @simulated
+    async def test_frozen_node_gets_a_third_of_the_time(self) -> None:
+        frozen, other = await self.node(HANG), await self.node(reply())
+        await self.client(frozen, other, timeout=9).put("k", "v")
+        self.assertAlmostEqual(other.requests[0].time, 3, 2)
+        self.assertEqual(frozen.header("Request-Timeout"), ["2700ms"])
+        self.assertEqual(frozen.requests[0].headers["Idempotency-Key"], other.requests[0].headers["Idempotency-Key"])
+
+    @simulated
+    async def test_put_to_a_node_that_then_dies_is_unknown(self) -> None:
+        node = await self.node(reply(), DROP)
+        node.stops_after_script = True
+        kv = self.client(node, endpoints_only=True)
+        await kv.get("k")  # aiohttp resends on a reused connection.
+        error = await self.fails(kv.put("k", "v"), "unreachable", "unknown")
+        self.assertEqual(error.idempotency_key, node.header("Idempotency-Key")[1])
+        await self.fails(kv.put("k", "v"), "unreachable")
+
+    @simulated
+    async def test_outcome_and_class_follow_from_all_tries(self) -> None:
+        unknown, cut = tetrarch.UnknownOutcomeError, Response(reply("text").data[:-1], "close")
+        for script, code, outcome, kind in [
+            ([problem(401, "unauthenticated")], "unauthenticated", "not_applied", tetrarch.AuthError),
+            ([DROP, problem(401, "unauthenticated")], "unauthenticated", "unknown", unknown),
+            ([DROP, problem(400, "invalid")], "invalid", "unknown", unknown),
+            ([DROP, problem(409, "patch_conflict")], "patch_conflict", "not_applied", tetrarch.ConflictError),
+            ([DROP, reply(status=404)], "bad_response", "unknown", unknown),
+            ([problem(503, "unavailable")], "unavailable", "not_applied", tetrarch.UnavailableError),
+            ([problem(503, "unavailable"), DROP], "unavailable", "unknown", unknown),
+            ([problem(504, "unacknowledged", "applied"), reply()], "unacknowledged", "applied", tetrarch.TetrarchError),
+            ([problem(507, "quota_exceeded"), reply()], "quota_exceeded", "not_applied", tetrarch.TetrarchError),
+            ([reply(status=307, Location="/"), reply()], "bad_response", "unknown", unknown),
+            ([cut], "no_response", "unknown", unknown),
+        ]:
+            error = await self.fails(self.client(await self.node(*script), timeout=1).put("k", 1), code, outcome)
+            copy = pickle.loads(pickle.dumps(error))
+            self.assertEqual((type(copy), vars(copy)), (kind, vars(error)))
+
+    @simulated
+    async def test_failed_read_is_not_applied_and_not_a_missing_key(self) -> None:
+        kv = self.client(await self.node(problem(404, "namespace_not_found"), DROP))
+        await self.fails(kv.get("k"), "namespace_not_found")
+        await self.fails(kv.get("k"), "no_response")
+
+    @simulated
+    async def test_retry_after_and_slow_bodies_get_their_time(self) -> None:
+        node = await self.node(reply(status=429, Retry_After=2), problem(408, "request_timeout"), reply())
+        await self.client(node, timeout=12).put("k", 1)
+        self.assertGreaterEqual(node.requests[1].time, 2)
+        self.assertRegex(node.requests[2].headers["Request-Timeout"], r"^89\d\dms")
+
+    @simulated
+    async def test_patch_is_repeated_freely_only_at_its_first_node(self) -> None:
+        first, other = await self.node(DROP, reply(1)), await self.node(UNDETERMINED)
+        other.set_members(first, other)
+        await self.client(first, other, endpoints_only=True).add("k")
+        self.assertEqual(first.header("KV-Tried-Elsewhere"), [None, None])
+        self.assertEqual(other.header("KV-Tried-Elsewhere"), ["?1"])
+
+    @simulated
+    async def test_balancer_is_not_taken_for_one_node(self) -> None:
+        balancer = await self.node(DROP, reply(KV_Receipt="r"), DROP, UNDETERMINED)
+        balancer.set_members(await self.node(), await self.node())
+        kv = self.client(balancer, endpoints_only=True)
+        self.assertTrue((await kv.put("k", 1)).maybe_duplicate)
+        await self.fails(kv.add("k"), "undetermined", "unknown")
+        self.assertEqual(set(balancer.header("KV-Tried-Elsewhere")[3:]), {"?1"})
+
+    @simulated
+    async def test_prefix_deletion_is_repeated_only_where_that_is_safe(self) -> None:
+        node = await self.node(DROP, DROP, UNDETERMINED, reply("nonsense"))
+        kv = self.client(node)
+        await self.fails(kv.delete_prefix("p"), "no_response", "unknown")
+        node.set_members(node, KV_Safe_Retries="?1")
+        await self.fails(kv.delete_prefix("p"), "undetermined", "unknown")
+        self.assertEqual(node.header("KV-Tried-Elsewhere"), [None, None, "?1"])
+        await self.fails(kv.delete_prefix("p"), "bad_response", "applied")
+
+    @simulated
+    async def test_rollback_that_may_have_written_is_unknown(self) -> None:
+        changes = [{"key": "k", "action": "update", "status": "done"}]
+        for step in DROP, reply({"undo_at": "2026-01-01T00:00:00.000Z", "next": "n", "changes": changes}):
+            node = await self.node(reply({"start": "s"}), step, problem(410, "view_gone"))
+            await self.fails(self.client(node).rollback(prefix="k", at=60), "view_gone", "unknown")
+            self.assertEqual(node.requests[1].body, b'{"cursor":"s","dry_run":false}')
+
+    @simulated
+    async def test_scan_passes_empty_pages_and_never_restarts(self) -> None:
+        pages = reply({"items": [], "next": "a"}), reply({"items": [{"key": "k"}], "next": "b"})
+        keys = self.client(await self.node(*pages, problem(410, "view_gone"))).keys()
+        self.assertEqual(await anext(keys), "k")
+        self.assertIsInstance(await self.fails(anext(keys), "view_gone"), tetrarch.HistoryGoneError)
+
+    @simulated
+    async def test_changed_token_file_is_tried_once(self) -> None:
+        file = Path(self.stack.enter_context(tempfile.TemporaryDirectory()), "token")
+        file.write_text("\ufeffold\n", "utf-8")
+        node = await self.node(problem(401, "unauthenticated"))
+        kv = self.client(node, token="unused", token_file=file)
+        file.write_text("new")
+        await self.fails(kv.get("k"), "unauthenticated")
+        self.assertEqual(node.header("Authorization"), ["Bearer old", "Bearer new"])
+
+    @simulated
+    async def test_only_sessions_track_tokens_also_from_errors(self) -> None:
+        node = await self.node(reply({"code": "key_not_found", "outcome": "not_applied"}, 404, KV_Session="s"))
+        kv = self.client(node)
+        session = kv.session()
+        for view in kv, session, session.namespace("other"), kv:
+            await view.get("k")
+        self.assertEqual(node.header("KV-Session"), [None, None, "s", None])
+
+    @simulated
+    async def test_close_tells_sent_writes_from_queued_ones(self) -> None:
+        self.stack.enter_context(mock.patch("tetrarch._limits.REQUESTS_PER_ADDRESS_MAX", 1))
+        kv = self.client(await self.node(HANG))
+        await kv.namespace("view").close()
+        sent, queued = asyncio.create_task(kv.put("a", 1)), asyncio.create_task(kv.put("b", 1))
+        await asyncio.sleep(0.1)
+        await kv.close()
+        await self.fails(sent, "closed", "unknown")
+        await self.fails(queued, "closed")
+        await self.fails(kv.put("c", 1), "closed")
+
+    @simulated
+    async def test_bodies_are_bounded(self) -> None:
+        self.stack.enter_context(mock.patch("tetrarch._limits.BODY_BYTES_MAX", 3))
+        await self.fails(self.client(await self.node(reply(1234))).add("k"), "too_large", "applied")

@@ -1,0 +1,122 @@
+"""Watches and mirrors."""
+
+import asyncio
+
+from support import DROP, Case, Node, lines, problem, reply, simulated
+
+
+def put(key: str, index: int = 0) -> object:
+    """Without an index, it is part of the initial state."""
+    return {"type": "put", "key": key, "value": "", "group": 1, "index": index, "cursor": key, "initial": not index}
+
+
+def mark(kind: str) -> object:
+    return {"type": kind, "cursor": kind}
+
+
+def queries(node: Node) -> list[str]:
+    return [request.line.partition("?")[2] for request in node.requests]
+
+
+class Watches(Case):
+    @simulated
+    async def test_resumes_without_gaps_or_repeats(self) -> None:
+        node = await self.node(
+            reply(status=204, KV_Cursor="0"), lines(), lines(put("a", 1), mark("future"), tail='{"type":'),
+            lines(put("a", 1), put("b", 2), mark("bookmark"), mark("end"), then="hang"), problem(410, "view_gone"),
+        )
+        watch = await self.client(node).watch()
+        for key in "ab":
+            self.assertEqual(((await anext(watch)).key, watch.cursor), (key, key))
+        await self.fails(anext(watch), "view_gone")
+        self.assertEqual(queries(node), ["", "since=0", "since=0", "since=a", "since=bookmark"])
+
+    @simulated
+    async def test_events_of_the_first_poll_come_and_outages_pass(self) -> None:
+        poll = reply({"events": [put("a", 1)], "cursor": "a"})
+        watch = await self.client(await self.node(poll, lines(), *[DROP] * 30, lines(put("b", 2))), timeout=1).watch()
+        self.assertEqual([(await anext(watch)).key for _ in range(2)], ["a", "b"])
+
+    @simulated
+    async def test_silence_counts_only_while_reading(self) -> None:
+        silent, other = await self.node(lines(then="hang")), await self.node(lines(put("a", 1)))
+        watch = await self.client(silent, other).watch(since="0")
+        await asyncio.sleep(100)
+        await anext(watch)
+        self.assertEqual(round(other.requests[0].time), 115)
+
+    @simulated
+    async def test_break_in_the_initial_state_resets(self) -> None:
+        node = await self.node(lines(put("a")), lines(put("b"), mark("synced")))
+        watch = await self.client(node).watch(initial=True)
+        self.assertEqual([(await anext(watch)).type for _ in range(4)], ["put", "reset", "put", "synced"])
+        self.assertEqual(queries(node), ["initial=1"] * 2)
+
+    @simulated
+    async def test_nodes_that_stay_behind_reset(self) -> None:
+        node = await self.node(lines(put("a", 5)), problem(503, "session_behind", restart="r"))
+        node.fixed["GET /v1/ns/default/watch?since=r"] = lines(put("b", 1))
+        watch = await self.client(node).watch(since="0")
+        self.assertEqual([(await anext(watch)).type for _ in range(3)], ["put", "reset", "put"])
+
+    @simulated
+    async def test_survives_cancellation_and_ends_with_close(self) -> None:
+        kv = self.client(await self.node(lines(then="hang")))
+        first, second = await kv.watch(since="0"), await kv.watch(since="0")
+        for watch, close in (first, first.close), (second, kv.close):
+            with self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(anext(watch), 1)
+            waiting = asyncio.create_task(watch.__anext__())
+            await asyncio.sleep(1)
+            await close()
+            with self.assertRaises(StopAsyncIteration):
+                await waiting
+
+
+class Mirrors(Case):
+    @simulated
+    async def test_half_a_unit_is_neither_shown_nor_passed(self) -> None:
+        node = await self.node(
+            lines(mark("synced"), put("torn", 1), mark("bookmark"), then="hang"),
+            lines(put("a", 1), put("b", 1), mark("commit"), then="hang"),
+        )
+        mirror = await self.client(node).mirror()
+        before = mirror.snapshot()
+        self.assertFalse(await mirror.wait(before, 10))
+        self.assertEqual(round(mirror.age), 10)
+        self.assertTrue(await mirror.wait(before))
+        self.assertEqual((set(before), set(mirror.snapshot())), (set(), {"a", "b"}))
+        self.assertEqual(queries(node)[1], "since=synced&units=1")
+
+    @simulated
+    async def test_old_copy_serves_until_a_new_one_is_whole(self) -> None:
+        node = await self.node(
+            lines(put("old"), mark("synced")), problem(410, "history_trimmed"), lines(put("partial")),
+            lines(put("new"), mark("synced")), problem(401, "unauthenticated"),
+        )
+        mirror = await self.client(node).mirror()
+        snapshots = aiter(mirror)
+        self.assertEqual([set(await anext(snapshots)) for _ in range(2)], [{"old"}, {"new"}])
+        await self.fails(anext(snapshots), "unauthenticated")
+        self.assertRaisesRegex(Exception, "unauthenticated", mirror.get, "new")
+
+    @simulated
+    async def test_goes_without_units_only_while_eventual(self) -> None:
+        node = await self.node(
+            problem(422, "mode_unsupported"), lines(mark("synced"), put("a", 1)), problem(400, "invalid_cursor"),
+            problem(400, "invalid"),
+        )
+        mirror = await self.client(node).mirror()
+        self.assertIsNotNone(mirror.get("a"))
+        await self.fails(mirror.wait(mirror.snapshot()), "invalid")
+        self.assertEqual(queries(node), ["initial=1&units=1", "initial=1", "since=a", "initial=1&units=1"])
+
+    @simulated
+    async def test_load_is_bounded_in_size_and_time(self) -> None:
+        kv = self.client(await self.node(lines(put("a"), put("b"), then="hang")))
+        await self.fails(kv.mirror(max_bytes=300), "too_large")
+        await self.fails(kv.mirror(), "no_response")
+
+    @simulated
+    async def test_load_that_always_breaks_is_no_progress(self) -> None:
+        await self.fails(self.client(await self.node(lines(put("a")))).mirror(), "no_response")
