@@ -107,11 +107,16 @@ export function fieldBytes(text: string | undefined, text64: string | undefined)
   return typeof text64 === "string" ? new Uint8Array(Buffer.from(text64, "base64url")) : null;
 }
 
+/** Returns plain decimal digits, since a node takes no exponent in a string. */
 export function amountText(amount: Amount): string {
   if (typeof amount === "bigint") return String(amount);
   if (typeof amount !== "number") throw new TypeError("an amount must be a number or a bigint");
-  if (Math.abs(amount) <= Number.MAX_SAFE_INTEGER) return String(amount);
-  throw new RangeError(`${amount} is not an exact amount; pass a bigint`);
+  if (Number.isNaN(amount) || Math.abs(amount) > Number.MAX_SAFE_INTEGER) {
+    throw new RangeError(`${amount} is not an exact amount; pass a bigint`);
+  }
+  const [digits = "", exponent] = String(Math.abs(amount)).split("e-");
+  const plain = exponent ? `0.${"0".repeat(Number(exponent) - 1)}${digits.replace(".", "")}` : digits;
+  return amount < 0 ? `-${plain}` : plain;
 }
 
 /** Checks a duration or a size. It may be `Infinity`. */

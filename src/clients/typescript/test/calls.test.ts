@@ -1,0 +1,169 @@
+// Retries, outcomes and cancellation.
+
+import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
+import { writeFile } from "node:fs/promises";
+import { test } from "node:test";
+import { IN_FLIGHT_MAX } from "../src/limits.js";
+import { collect, inTurn, members, problem, simulate, temporaryFile, type Answer } from "./support.js";
+
+const UNKNOWN = { name: "UnknownOutcomeError", outcome: "unknown" };
+const UNDETERMINED = problem(504, "undetermined", "unknown");
+
+const OUTCOMES: [string, Answer[], object][] = [
+  ["refused connections", ["refused"], { name: "UnavailableError", outcome: "not_applied" }],
+  ["a loss, then refusals", ["lost", "refused"], UNKNOWN],
+  ["a loss, then 401", ["lost", problem(401, "unauthenticated")], UNKNOWN],
+  ["a loss, then 400", ["lost", problem(400, "invalid")], UNKNOWN],
+  ["a loss, then a proxy's 404", ["lost", { status: 404 }], UNKNOWN],
+  ["a loss, then 412", ["lost", problem(412, "precondition_failed")], { name: "ConflictError" }],
+  ["a proxy's 502", [{ status: 502 }], UNKNOWN],
+  ["a redirect", [{ status: 302 }, {}], UNKNOWN],
+  ["a proxy's 403", [{ status: 403 }, {}], { name: "AuthError", outcome: "not_applied" }],
+  ["507", [problem(507, "quota_exceeded"), {}], { name: "TetrarchError" }],
+  ["an applied 504", ["lost", problem(504, "unacknowledged", "applied"), {}], { outcome: "applied" }],
+  ["503, then silence", [problem(503, "overloaded"), "refused"], { code: "overloaded" }],
+];
+for (const [name, answers, expected] of OUTCOMES) {
+  test(`the outcome of a write after ${name}`, async (t) => {
+    const { kv } = await simulate(t, inTurn(...answers));
+    await assert.rejects(kv.put("k", "v"), { ...expected, idempotencyKey: /^[0-9a-f]{32}$/ });
+  });
+}
+
+test("a failed read is not applied, and a strange 200 is applied", async (t) => {
+  const { kv } = await simulate(t, inTurn({ json: {} }, "lost"));
+  await assert.rejects(kv.deletePrefix("k"), { code: "bad_response", outcome: "applied" });
+  await assert.rejects(kv.get("k"), { name: "UnavailableError", idempotencyKey: null });
+});
+
+test("a frozen node gets a third, then the same bytes go elsewhere", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn("frozen", {}), { timeoutMs: 9000 });
+  const value = Buffer.from("v");
+  await Promise.all([kv.put("k", value), value.fill("x")]);
+  assert.deepEqual(sent.map(({ at, body }) => `${at} ${body}`), ["0 v", "3000 v"]);
+  assert.equal(sent[0]?.headers["request-timeout"], "2700ms");
+  assert.equal(sent[0]?.headers["idempotency-key"], sent[1]?.headers["idempotency-key"]);
+  assert.notEqual(sent[0]?.host, sent[1]?.host);
+});
+
+test("Retry-After delays a try, and 408 gives it all the time", async (t) => {
+  const slow = { status: 408, headers: { "retry-after": "2" } };
+  const { kv, sent } = await simulate(t, inTurn(slow, {}), { endpoints: "a:1" });
+  await kv.put("k", "v");
+  assert.deepEqual([sent[1]?.at, sent[1]?.headers["request-timeout"]], [2000, "2700ms"]);
+});
+
+test("a write is not retried after its record may have expired", async (t) => {
+  const { kv, sent, clock } = await simulate(t, () => ((clock.suspendedMs += 900_000), "lost"));
+  await assert.rejects(kv.withTimeout(Infinity).put("k", "v"), UNKNOWN);
+  assert.equal(sent.length, 1);
+});
+
+for (const [name, nodes, last] of [["a node", "a:1,b:1,c:1", undefined], ["a balancer", "x:1,y:1", "?1"]] as const) {
+  test(`a lost patch returns to ${name}`, async (t) => {
+    const options = { endpoints: "a:1,b:1,c:1", endpointsOnly: true, background: () => members(nodes.split(",")) };
+    const { kv, sent } = await simulate(t, inTurn("lost", UNDETERMINED, { json: 1 }), options);
+    await kv.add("k");
+    assert.deepEqual(sent.map(({ headers }) => headers["kv-tried-elsewhere"]), [undefined, "?1", last]);
+    assert.equal(sent[2]?.host, sent[0]?.host);
+  });
+}
+
+test("an eventual put says when it may be a duplicate", async (t) => {
+  const made = { headers: { "kv-receipt": "r" } };
+  const replayed = { headers: { ...made.headers, "kv-replayed": "?1" } };
+  const { kv } = await simulate(t, inTurn(made, "lost", made, "lost", replayed, "lost", "lost", replayed, "lost", {}));
+  for (const is of [false, true, false, true, false]) assert.equal((await kv.put("k", "v")).maybeDuplicate, is);
+});
+
+test("deleting a prefix is retried only where that is safe", async (t) => {
+  for (const [headers, marks] of [[{}, [undefined]], [{ "kv-safe-retries": "?1" }, [undefined, "?1"]]]) {
+    const { kv, sent } = await simulate(t, inTurn("lost", UNDETERMINED), { background: () => members([], headers) });
+    await assert.rejects(kv.deletePrefix("p"), UNKNOWN);
+    assert.deepEqual(sent.map(({ headers }) => headers["kv-tried-elsewhere"]), marks);
+  }
+});
+
+test("a rollback writes by cursors, and is unknown once begun", async (t) => {
+  const step = (status: string) => ({ json: { start: "s", next: "n", changes: [{ key: "k", status }] } });
+  for (const [second, cursor] of [[step("done"), "n"], ["lost", "s"]] as const) {
+    const { kv, sent } = await simulate(t, inTurn(step("planned"), second, problem(410, "view_gone")));
+    await assert.rejects(kv.rollback({ prefix: "p", agoMs: 1 }), UNKNOWN);
+    const expected = [{ at: "1ms", dry_run: true }, { cursor: "s", dry_run: false }, { cursor, dry_run: false }];
+    assert.deepEqual(sent.map(({ body }) => JSON.parse(body)), expected);
+  }
+});
+
+test("a scan passes an empty page, and throws a 410", async (t) => {
+  const { kv } = await simulate(t, inTurn({ json: { items: [], next: "n" } }, problem(410, "view_gone")));
+  await assert.rejects(collect(kv.scan()), { name: "HistoryGoneError" });
+});
+
+test("transact runs again after a conflict, never after unknown", async (t) => {
+  const read = { json: { succeeded: true, results: [{ key: "a", row: { key: "a", etag: "e" } }, { key: "b" }] } };
+  const { kv, sent } = await simulate(t, inTurn(read, { json: { succeeded: false, results: [] } }, read, "lost"));
+  let runs = 0;
+  await assert.rejects(kv.transact(["a", "b"], (tx) => tx.put("c", ++runs)), UNKNOWN);
+  assert.equal(runs, 2);
+  assert.deepEqual(JSON.parse(sent[1]!.body).if, [{ key: "a", etag: "e" }, { key: "b", exists: false }]);
+  assert.notEqual(sent[1]?.headers["idempotency-key"], sent[3]?.headers["idempotency-key"]);
+});
+
+test("transact commits nothing after misuse, and gives up in time", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn({ json: { succeeded: false, results: [] } }));
+  await assert.rejects(kv.transact([], (tx) => [tx.put("k", 1), tx.add("k")]), RangeError);
+  await assert.rejects(kv.transact([], (tx) => tx.get("k")), RangeError);
+  assert.equal(await kv.transact([], () => 7), 7);
+  assert.equal(sent.length, 0);
+  await assert.rejects(kv.transact([], (tx) => tx.delete("k")), { name: "ConflictError" });
+});
+
+test("only a session sends tokens, also those of errors", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn({ ...problem(404, "key_not_found"), headers: { "kv-session": "s" } }));
+  const session = kv.session();
+  for (const client of [kv, session, kv, session.namespace("n")]) assert.equal(await client.get("k"), null);
+  assert.deepEqual(sent.map(({ headers }) => headers["kv-session"]), [undefined, undefined, undefined, "s"]);
+});
+
+test("a 401 is retried once if the token file has changed", async (t) => {
+  const tokenFile = await temporaryFile(t, "old");
+  const { kv, sent } = await simulate(t, inTurn(problem(401, "unauthenticated")), { tokenFile });
+  await assert.rejects(kv.get("k"));
+  await writeFile(tokenFile, "new");
+  await assert.rejects(kv.get("k"));
+  assert.deepEqual(sent.map(({ headers }) => headers.authorization), ["Bearer old", "Bearer old", "Bearer new"]);
+});
+
+test("an abort gives its reason, unless a write was sent", async (t) => {
+  const { kv, clock } = await simulate(t, inTurn({}, "frozen"));
+  const [controller, reason] = [new AbortController(), new Error("stop")];
+  const { signal } = controller;
+  await kv.get("k", { signal });
+  assert.deepEqual(getEventListeners(signal, "abort"), []);
+  clock.after(10, () => controller.abort(reason));
+  await Promise.all([
+    assert.rejects(kv.get("k", { signal }), reason),
+    assert.rejects(kv.put("k", "v", { signal }), { ...UNKNOWN, code: "aborted", cause: reason }),
+  ]);
+  await assert.rejects(kv.put("k", "v", { signal }), reason);
+});
+
+test("closing fails sent and queued writes with their outcomes", async (t) => {
+  const { kv, sent, pass } = await simulate(t, inTurn("frozen"));
+  await kv.namespace("view").close();
+  const calls = Array.from({ length: IN_FLIGHT_MAX + 1 }, (_, at) =>
+    assert.rejects(kv.put("k", "v"), { code: "closed", outcome: at < IN_FLIGHT_MAX ? "unknown" : "not_applied" }),
+  );
+  await pass(10);
+  await Promise.all([kv.close(), ...calls]);
+  await assert.rejects(kv.get("k"), { code: "closed" });
+  assert.equal(sent.length, IN_FLIGHT_MAX);
+});
+
+test("queued calls avoid a node that has fallen silent", async (t) => {
+  let frozen: string | undefined;
+  const { kv, sent } = await simulate(t, ({ host }) => (host === (frozen ??= host) ? "frozen" : {}));
+  await Promise.all(Array.from({ length: IN_FLIGHT_MAX + 50 }, () => kv.get("k")));
+  assert.ok(sent.filter(({ host }) => host === frozen).length <= IN_FLIGHT_MAX + 1);
+});

@@ -1,0 +1,86 @@
+// The renewal and loss of leases, and the wait for locks.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { test } from "node:test";
+import { inTurn, problem, simulate, type Answer, type Sent } from "./support.js";
+
+const LEASE = { json: { id: "1", ttl_ms: 3000 } };
+const HELD = { json: { token: 7 } };
+const LOST = { name: "LeaseLostError" };
+const heldBy = (lease: string, token: number) => ({ json: { holder: { lease, token } } });
+const deletions = (sent: Sent[]) => sent.filter(({ method }) => method === "DELETE").map(({ path }) => path);
+
+/** A node that grants the leases 1, 2, …, with scripts for the other requests. */
+function node({ renew = inTurn(LEASE), acquire = inTurn(HELD), holder = inTurn(heldBy("1", 7)) }) {
+  let leases = 0;
+  return (sent: Sent): Answer => {
+    if (sent.method === "DELETE") return {};
+    if (sent.path === "/v1/leases") return { json: { ...LEASE.json, id: `${++leases}` } };
+    if (sent.path.endsWith("/txn")) return { json: { succeeded: false, results: [] } };
+    if (sent.path.endsWith("/renew")) return renew(sent);
+    return sent.method === "GET" ? holder(sent) : acquire(sent);
+  };
+}
+
+test("a lease is lost one TTL after its last renewal began", async (t) => {
+  const { kv, sent, clock } = await simulate(t, node({ renew: inTurn("frozen", LEASE, "frozen") }));
+  const lease = await kv.lease();
+  await once(lease.signal, "abort");
+  assert.deepEqual([sent[1]?.at, sent[2]?.at, clock.now()], [1000, 1500, 4000]);
+  assert.equal(sent[1]?.headers["idempotency-key"], undefined);
+  assert.throws(() => lease.check(), LOST);
+});
+
+test("a suspended machine loses its lease for good", async (t) => {
+  const { kv, clock } = await simulate(t, inTurn(LEASE, "refused"));
+  const lease = await kv.lease();
+  for (clock.suspendedMs of [3000, 0]) assert.equal(lease.alive, false);
+  await lease.revoke();
+});
+
+test("a lock is lost at the first round that does not show it", async (t) => {
+  for (const answer of [heldBy("2", 7), heldBy("1", 8), problem(404, "namespace_not_found")]) {
+    const { kv, clock } = await simulate(t, node({ holder: inTurn(heldBy("1", 7), answer) }));
+    await once((await kv.lock("l")).signal, "abort");
+    assert.equal(clock.now(), 2000);
+  }
+});
+
+test("a wait outlasts outages and the loss of its lease", async (t) => {
+  const acquire = ({ at }: Sent) => (at < 60_000 ? "frozen" : HELD);
+  const { kv } = await simulate(t, node({ acquire, renew: inTurn(problem(404, "lease_not_found"), LEASE) }));
+  assert.equal((await kv.campaign("l", "me")).lease, "2");
+});
+
+test("a replayed acquisition is verified", async (t) => {
+  const replayed = { json: { token: 3 }, headers: { "kv-replayed": "?1" } };
+  const { kv } = await simulate(t, node({ acquire: inTurn(replayed, HELD) }));
+  assert.equal((await kv.lock("l")).token, 7);
+});
+
+test("a failed or aborted wait revokes its lease", async (t) => {
+  const { kv, sent, clock } = await simulate(t, node({ acquire: inTurn(problem(409, "lock_held"), "frozen") }));
+  await assert.rejects(kv.lock("l", { waitMs: 0 }), { name: "LockHeldError" });
+  const controller = new AbortController();
+  clock.after(10, () => controller.abort());
+  await assert.rejects(kv.lock("l", { signal: controller.signal }), { name: "AbortError" });
+  assert.deepEqual(deletions(sent), ["/v1/leases/1", "/v1/leases/2"]);
+});
+
+test("closing the client releases a lock once", async (t) => {
+  const { kv, sent } = await simulate(t, node({}));
+  const lock = await kv.lock("l");
+  await kv.close();
+  assert.equal(lock.held, false);
+  await lock.release();
+  assert.deepEqual(deletions(sent), ["/v1/ns/default/locks/l?lease=1", "/v1/leases/1"]);
+});
+
+test("transact does not run under a lost or foreign lock", async (t) => {
+  const { kv } = await simulate(t, node({}));
+  const lock = await kv.lock("l");
+  await assert.rejects(kv.namespace("n").transact([], () => assert.fail(), { lock }), RangeError);
+  await assert.rejects(kv.transact([], () => assert.fail(), { lock }), LOST);
+  assert.equal(lock.held, false);
+});
