@@ -9,11 +9,6 @@ from contextlib import asynccontextmanager, suppress
 
 from . import _limits as limits
 
-if sys.version_info >= (3, 11):
-    from asyncio import Timeout, timeout
-else:
-    from async_timeout import Timeout, timeout
-
 # Independent of the application's seed, and of a parent process.
 RANDOM = random.SystemRandom()
 
@@ -56,19 +51,55 @@ class Backoff:
         return pause
 
 
+class _Timeout:
+    """Like asyncio.timeout, which Python 3.10 lacks. Its backport cannot be rescheduled by another task."""
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._task = task
+        self._timers: list[asyncio.TimerHandle] = []
+        self._has_expired = False
+        if sys.version_info >= (3, 11):
+            self._earlier_cancellations = task.cancelling()
+
+    def expire_in(self, seconds: float) -> None:
+        self._timers.append(self._task.get_loop().call_later(seconds, self._expire))
+
+    def __enter__(self) -> "_Timeout":
+        return self
+
+    def __exit__(self, raised: object, *_: object) -> None:
+        for timer in self._timers:
+            timer.cancel()
+        if not self._has_expired:
+            return
+        if sys.version_info >= (3, 11) and self._task.uncancel() > self._earlier_cancellations:
+            return  # Somebody else has cancelled the task too.
+        if raised is asyncio.CancelledError:
+            raise asyncio.TimeoutError
+
+    def _expire(self) -> None:
+        if not self._has_expired:
+            self._has_expired = True
+            self._task.cancel()
+
+
 class Scope:
     """A set of waits that `close` ends early, as if they had timed out."""
 
     def __init__(self) -> None:
         self.closed = False
-        self._timeouts: set[Timeout] = set()
+        self._timeouts: set[_Timeout] = set()
 
     @asynccontextmanager
     async def limit(self, seconds: float | None = None) -> AsyncIterator[None]:
         """Raises asyncio.TimeoutError after `seconds`, or when the scope is closed."""
         if self.closed:
             raise asyncio.TimeoutError
-        async with timeout(seconds) as running:
+        with _Timeout() as running:
+            if seconds is not None:
+                running.expire_in(seconds)
             self._timeouts.add(running)
             try:
                 yield
@@ -84,5 +115,4 @@ class Scope:
     def close(self) -> None:
         self.closed = True
         for running in self._timeouts:
-            if not running.expired():
-                running.reschedule(now())
+            running.expire_in(0)
