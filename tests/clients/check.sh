@@ -28,7 +28,9 @@ check() {
 sed -n '/^```python$/,/^```$/{/^```/!p}' docs/guides/python-client.md >"$scratch/guide.py"
 cp -r src/clients/typescript/{src,test} "$scratch"
 
-check "unit tests of Python" "$python" -m unittest discover -s src/clients/python/tests
+# Not `unittest discover`, which passes if it finds no tests.
+unit_tests=(src/clients/python/tests/test_*.py)
+check "unit tests of Python" env -C src/clients/python/tests "$python" -m unittest "${unit_tests[@]##*/}"
 check "types of Python" mypy --strict --python-version 3.10 --python-executable "$python" \
   --cache-dir "$installed/mypy" src/clients/python/{tetrarch,tests} docs/examples/python tests/clients/recipes.py \
   "$scratch/guide.py"
