@@ -31,7 +31,7 @@ cp -r src/clients/typescript/{src,test} "$scratch"
 # Not `unittest discover`, which passes if it finds no tests.
 unit_tests=(src/clients/python/tests/test_*.py)
 check "unit tests of Python" env -C src/clients/python/tests "$python" -m unittest "${unit_tests[@]##*/}"
-check "types of Python" mypy --strict --python-version 3.10 --python-executable "$python" \
+check "types of Python" mypy --strict --python-version 3.11 --python-executable "$python" \
   --cache-dir "$installed/mypy" src/clients/python/{tetrarch,tests} docs/examples/python tests/clients/recipes.py \
   "$scratch/guide.py"
 check "lints of Python" flake8 --max-line-length 120 src/clients/python/{tetrarch,tests}

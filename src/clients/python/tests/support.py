@@ -43,6 +43,7 @@ class Response:
 
     data: bytes = b""
     then: str = "keep"
+    delay: float = 0
 
 
 DROP = Response(then="close")
@@ -110,6 +111,8 @@ class Node:
                 body = await reader.readexactly(int(headers.get("Content-Length", 0)))
                 time = asyncio.get_running_loop().time()
                 response = self._respond(Request(line.removesuffix(" HTTP/1.1"), headers, body, time))
+                if response.delay:
+                    await asyncio.sleep(response.delay)
                 writer.write(response.data)
             if response.then == "hang":
                 await reader.read()

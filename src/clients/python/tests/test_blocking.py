@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 import unittest
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from unittest import mock
 
 import tetrarch
@@ -26,6 +26,11 @@ with kv.lease(600) as lease:
     assert os.wait()[1] == 0 and lease.alive
     kv.put("parent", 1)
 kv.lease(600)
+"""
+OUTLIVE_MAIN = """
+import sys, tetrarch, threading
+kv = tetrarch.Client(sys.argv[1].replace("127.0.0.1", "localhost"), timeout=600, endpoints_only=True)
+threading.Thread(target=lambda: (threading.main_thread().join(), kv.put("k", 1))).start()
 """
 
 
@@ -53,6 +58,11 @@ class Blocking(unittest.TestCase):
     def client(self) -> tetrarch.Client:
         return tetrarch.Client(self.node.address, timeout=HANG_SECONDS, endpoints_only=True)
 
+    def run_program(self, program: str) -> None:
+        command = [sys.executable, "-B", "-Wdefault", "-c", program, self.node.address]
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS)
+        self.assertEqual((ended.returncode, ended.stderr), (0, ""))
+
     def test_has_every_public_name_of_the_asyncio_client(self) -> None:
         for kind in tetrarch.asyncio.__all__:
             for name in dir(getattr(tetrarch.asyncio, kind)):
@@ -79,6 +89,19 @@ class Blocking(unittest.TestCase):
             self.assertRaises(KeyboardInterrupt, kv.get, "k")
             self.assertTrue(result.call_args.args[0].cancelled())
 
+    def test_interrupt_that_comes_too_late_leaves_no_lease(self) -> None:
+        def interrupt(future: Future[object]) -> None:
+            future.exception(HANG_SECONDS)
+            raise KeyboardInterrupt
+
+        with self.client() as kv, mock.patch.object(Future, "result", interrupt):
+            self.assertRaises(KeyboardInterrupt, kv.lease, 600)
+            self.assertEqual([request.line for request in self.node.requests], ["DELETE /v1/leases/L"])
+
+    def test_resolves_names_after_the_main_thread_has_ended(self) -> None:
+        self.run_program(OUTLIVE_MAIN)
+        self.assertEqual(len(self.node.requests), 1)
+
     def test_thread_lives_as_long_as_a_handle(self) -> None:
         before = set(threading.enumerate())
         lease = self.client().lease(600)
@@ -92,7 +115,5 @@ class Blocking(unittest.TestCase):
 
     @unittest.skipUnless(hasattr(os, "fork"), "needs fork")
     def test_fork_spares_the_parent_and_exit_is_clean(self) -> None:
-        command = [sys.executable, "-B", "-Wdefault", "-c", FORK_AND_EXIT, self.node.address]
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=HANG_SECONDS)
-        self.assertEqual((ended.returncode, ended.stderr), (0, ""))
+        self.run_program(FORK_AND_EXIT)
         self.assertEqual([request.line.split("/")[-1] for request in self.node.requests], ["child", "parent", "L", "L"])

@@ -61,6 +61,8 @@ class Formats(unittest.TestCase):
 
     def test_numbers_and_durations_are_exact(self) -> None:
         self.assertIn(b'"value":9007199254740993.1}', check.value("k", "ge", Decimal("9007199254740993.1")).encoded)
+        self.assertIn(b'"add":"0.0000001"', op.add("k", 1e-7).encoded)
+        self.assertIn(b'"max":"1200"', op.patch("k", max=Decimal("1.2E+3")).encoded)
         self.assertIn(b'"add":"0.1","ttl":"keep,2007ms"', op.add("k", 0.1, ttl=2.007, keep_ttl=True).encoded)
 
     def test_wrong_arguments_are_refused(self) -> None:

@@ -1,6 +1,7 @@
 """Leases and locks."""
 
 import asyncio
+import json
 
 from support import HANG, Case, Node, Response, problem, reply, simulated
 from tetrarch import LeaseLostError
@@ -63,6 +64,21 @@ class Leases(Case):
         self.assertEqual(len(node.asked(GRANT)), 2)
 
     @simulated
+    async def test_broken_wait_goes_on_with_the_time_that_is_left(self) -> None:
+        for broken, left in (Response(then="close", delay=6), 2), (HANG, 0):
+            node = await self.node(broken, ACQUIRED)
+            await self.client(node, endpoints_only=True).lock("x", wait=8)
+            wait = json.loads(node.requests[1].body).get("wait", "0ms")
+            self.assertEqual(round(int(wait.removesuffix("ms")) / 1000), left)
+
+    @simulated
+    async def test_retry_after_of_another_call_delays_no_renewal(self) -> None:
+        kv = self.client(await self.node(reply(status=429, Retry_After=4), reply()))
+        lease = await kv.lease(3)
+        await kv.put("k", 1)
+        self.assertTrue(lease.alive)
+
+    @simulated
     async def test_failed_or_cancelled_wait_revokes_the_lease(self) -> None:
         node = await self.node(problem(409, "lock_held"), HANG)
         kv = self.client(node)
@@ -72,13 +88,15 @@ class Leases(Case):
         self.assertEqual(len(node.asked(REVOKE)), 2)
 
     @simulated
-    async def test_failed_release_does_not_mask_the_bodys_exception(self) -> None:
+    async def test_failed_release_does_not_change_how_a_block_ends(self) -> None:
         node = await self.node(ACQUIRED)
         node.fixed[REVOKE] = problem(403, "forbidden")
         kv = self.client(node)
         with self.assertRaises(KeyError):
             async with await kv.lock("x"):
                 raise KeyError
+        async with await kv.lock("x"), await kv.lease():
+            pass
         lock = await kv.lock("x")
         await self.fails(lock.release(), "forbidden")
         await lock.release()

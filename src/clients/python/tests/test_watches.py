@@ -1,8 +1,10 @@
 """Watches and mirrors."""
 
 import asyncio
+import gc
+from contextlib import suppress
 
-from support import DROP, Case, Node, lines, problem, reply, simulated
+from support import DROP, HANG, Case, Node, lines, problem, reply, simulated
 
 
 def put(key: str, index: int = 0) -> object:
@@ -44,6 +46,35 @@ class Watches(Case):
         await asyncio.sleep(100)
         await anext(watch)
         self.assertEqual(round(other.requests[0].time), 115)
+
+    @simulated
+    async def test_consumer_with_a_short_timeout_gets_past_frozen_nodes(self) -> None:
+        node = await self.node(lines(then="hang"), HANG, lines(put("a", 1), then="hang"))
+        watch, keys = await self.client(node).watch(since="0"), []
+        for _ in range(20):
+            with suppress(TimeoutError):
+                keys.append((await asyncio.wait_for(anext(watch), 1)).key)
+        self.assertEqual(keys, ["a"])
+
+    @simulated
+    async def test_closing_is_no_failure_of_the_node(self) -> None:
+        node, other = await self.node(lines(then="hang"), reply()), await self.node(reply())
+        kv = self.client(node, other)
+        async with await kv.watch(since="0") as watch:
+            waiting = asyncio.ensure_future(anext(watch, None))
+            await asyncio.sleep(0.1)
+        await waiting
+        await kv.get("k")
+        self.assertEqual(other.requests, [])
+
+    @simulated
+    async def test_dropped_watch_and_mirror_close_their_connections(self) -> None:
+        kv = self.client(await self.node(lines(mark("synced"), then="hang")), endpoints_only=True)
+        await kv.watch(initial=True)
+        await kv.mirror()
+        gc.collect()
+        await asyncio.sleep(1)
+        self.assertEqual(asyncio.all_tasks(), {asyncio.current_task()})
 
     @simulated
     async def test_break_in_the_initial_state_resets(self) -> None:
@@ -99,6 +130,13 @@ class Mirrors(Case):
         self.assertEqual([set(await anext(snapshots)) for _ in range(2)], [{"old"}, {"new"}])
         await self.fails(anext(snapshots), "unauthenticated")
         self.assertRaisesRegex(Exception, "unauthenticated", mirror.get, "new")
+
+    @simulated
+    async def test_old_copy_ages_while_new_ones_fail_to_load(self) -> None:
+        node = await self.node(lines(mark("synced")), problem(410, "history_trimmed"), lines(put("partial")))
+        mirror = await self.client(node).mirror()
+        await asyncio.sleep(3)
+        self.assertEqual(round(mirror.age), 3)
 
     @simulated
     async def test_goes_without_units_only_while_eventual(self) -> None:

@@ -3,6 +3,7 @@
 import functools
 import inspect
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -24,6 +25,7 @@ from .op import Op
 P = ParamSpec("P")
 R = TypeVar("R")
 H = TypeVar("H")
+A = TypeVar("A", bound=AbstractAsyncContextManager[Any])
 
 
 def _blocking(
@@ -36,11 +38,21 @@ def _blocking(
 
 
 def _opening(
-    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, R]], handle: Callable[[R, Threads], H],
+    method: Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, A]], handle: Callable[[A, Threads], H],
 ) -> Callable[Concatenate["Client", P], H]:
     @functools.wraps(method)
     def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> H:
-        return handle(self._run(method(self._async_client(), *args, **kwargs)), self._threads)
+        client, opened = self._async_client(), AsyncExitStack()
+
+        async def open_handle() -> A:
+            return opened.push_async_exit(await method(client, *args, **kwargs))
+        try:
+            return handle(self._run(open_handle()), self._threads)
+        except BaseException:
+            # An interrupt can come too late to cancel the call. Nobody could then release its lock.
+            with suppress(TetrarchError):
+                self._run(opened.aclose())
+            raise
     return call
 
 

@@ -2,7 +2,9 @@
 
 import asyncio
 import os
+import weakref
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from ._cluster import Cluster
@@ -31,6 +33,16 @@ class Connection:
     def is_inherited(self) -> bool:
         """Whether this process is a fork of the one that owns the connection."""
         return self._pid != os.getpid()
+
+    def end_when_collected(self, handle: object, end: Callable[[], None]) -> None:
+        """Calls `end`, which must not refer to `handle`, in the running loop once the application has dropped that."""
+        loop = asyncio.get_running_loop()
+
+        def schedule() -> None:
+            if not self.is_inherited:
+                with suppress(RuntimeError):  # The loop is closed.
+                    loop.call_soon_threadsafe(end)
+        weakref.finalize(handle, schedule).atexit = False
 
     async def close(self) -> None:
         if self._closing is None:

@@ -97,9 +97,11 @@ class Feed:
             async with self.view.connection.calls.limit(limits.WATCH_SILENCE_MAX):
                 lines = await self._reply.stream.read()
         items = self._parse(lines or [])
-        if items:
+        # Until a new copy is complete, a mirror serves its old one, which keeps ageing.
+        if items and self.position.cursor:
             self.last_line = Stopwatch()
-        if lines is None or len(items) < len(lines):
+        # Without a reply, the watch was closed meanwhile, which is no failure of the node.
+        if self._reply and (lines is None or len(items) < len(lines)):
             self.disconnect()
             self.view.connection.cluster.note_failure(address, responded=False)
             items.append(Item("break", self.position.cursor))

@@ -50,10 +50,11 @@ class Watch(Iterator[Event]):
 
     def __next__(self) -> Event:
         self._owner.check_process()
-        while not self._watch._scope.closed:
-            if event := self._watch._take():
+        reader = self._watch._reader
+        while not reader.scope.closed:
+            if event := reader.take():
                 return event
-            self._owner.run_if_open(self._watch._fill())
+            self._owner.run_if_open(reader.fill())
         raise StopIteration
 
     def __enter__(self) -> "Watch":
@@ -68,6 +69,7 @@ class Mirror(_mirror.BaseMirror):
 
     def __init__(self, mirror: _mirror.Mirror, threads: Threads) -> None:
         super().__init__(mirror._replica)
+        self._mirror = mirror  # Its collection stops the replica.
         self._owner = _Owner(threads)
 
     def wait(self, snapshot: Snapshot, timeout: Duration | None = None) -> bool:
@@ -115,8 +117,8 @@ class Lease(_lease.BaseLease):
     def __enter__(self) -> "Lease":
         return self
 
-    def __exit__(self, raised: object, *_: object) -> None:
-        self._owner.run_if_open(self._keeper.revoke(quiet=raised is not None))
+    def __exit__(self, *_: object) -> None:
+        self._owner.run_if_open(self._keeper.revoke(quiet=True))
 
 
 class Lock(_lock.BaseLock):
@@ -138,5 +140,5 @@ class Lock(_lock.BaseLock):
     def __enter__(self) -> "Lock":
         return self
 
-    def __exit__(self, raised: object, *_: object) -> None:
-        self._owner.run_if_open(self._keeper.revoke(quiet=raised is not None))
+    def __exit__(self, *_: object) -> None:
+        self._owner.run_if_open(self._keeper.revoke(quiet=True))

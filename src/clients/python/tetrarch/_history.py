@@ -1,11 +1,13 @@
 """Past versions, and rollbacks to them."""
 
+from datetime import datetime
+
 from . import _limits as limits
 from ._call import Call, Reply
 from ._connection import View
 from ._encoding import Document, key_text, to_json
 from ._errors import TetrarchError, with_outcome
-from ._results import Rollback, RollbackChange, Version, read_key, read_optional_entry, read_time
+from ._results import Rollback, RollbackChange, Version, read_key, read_optional_entry
 from ._retry import send
 
 
@@ -14,7 +16,7 @@ def read_versions(page: Document) -> list[Version]:
 
 
 def _read_version(item: Document) -> Version:
-    time = read_time(item["time"]) if item.get("time") else None
+    time = datetime.fromisoformat(item["time"]) if item.get("time") else None
     return Version(item["id"], item["type"], time, read_optional_entry(item.get("row")))
 
 
@@ -49,4 +51,4 @@ async def _send_step(view: View, path: str, target: Document, dry_run: bool) -> 
 
 def _read_step(step: Document) -> tuple[Rollback, str | None]:
     changes = [RollbackChange(key_text(read_key(item)), item["action"], item["status"]) for item in step["changes"]]
-    return Rollback(changes, bool(step.get("atomic")), read_time(step["undo_at"])), step.get("next")
+    return Rollback(changes, bool(step.get("atomic")), datetime.fromisoformat(step["undo_at"])), step.get("next")

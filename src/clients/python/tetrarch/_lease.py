@@ -88,7 +88,10 @@ class Keeper:
         return holder is not None and (holder.lease, holder.token) == (self.id, token)
 
     async def revoke(self, quiet: bool = False) -> None:
-        """Goes on if the caller is cancelled. Reports a failure only if the lease was alive, and not `quiet`."""
+        """Goes on if the caller is cancelled. Reports a failure only if the lease was alive, and not `quiet`.
+
+        Leaving `with` is quiet: a `not_applied` from there would invite a second run of a block that has succeeded.
+        """
         was_alive = self.is_alive()
         if self._revocation is None:
             self._end("it was given up")
@@ -186,8 +189,8 @@ class Lease(BaseLease):
     async def __aenter__(self) -> "Lease":
         return self
 
-    async def __aexit__(self, raised: object, *_: object) -> None:
-        await self._keeper.revoke(quiet=raised is not None)
+    async def __aexit__(self, *_: object) -> None:
+        await self._keeper.revoke(quiet=True)
 
 
 def lease_id(lease: BaseLease | str | None) -> str | None:

@@ -46,8 +46,8 @@ class Lock(BaseLock):
     async def __aenter__(self) -> "Lock":
         return self
 
-    async def __aexit__(self, raised: object, *_: object) -> None:
-        await self._keeper.revoke(quiet=raised is not None)
+    async def __aexit__(self, *_: object) -> None:
+        await self._keeper.revoke(quiet=True)
 
 
 class Acquisition:
@@ -61,6 +61,8 @@ class Acquisition:
         self._path = view.path(lock_route(name))
         self._owner = owner
         self._end = now() + wait
+        # If a node hangs for the whole wait, there is still time to ask another.
+        self._deadline = self._end + view.timeout
         self._backoff = Backoff()
 
     async def run(self, ttl: float) -> Lock:
@@ -90,16 +92,17 @@ class Acquisition:
             raise
 
     async def _wait_in_queue(self, keeper: Keeper) -> int:
-        while now() < self._end + self._view.timeout:
+        while now() < self._deadline:
             keeper.check()
+            is_last = now() >= self._end
             try:
                 if (token := await self._request(keeper)) is not None:
                     return token
             except TetrarchError as error:
-                if now() >= self._end or not (is_transient(error) or error.code == "lock_held"):
-                    raise
-                if error.code == "lock_held":
+                if error.code == "lock_held" and now() < self._end:
                     self._backoff = Backoff()
+                elif not is_transient(error) or is_last or now() + limits.BACKOFF_MAX >= self._deadline:
+                    raise
             await self._view.connection.calls.sleep(self._backoff.next())
         raise LeaseLostError("lock_not_held", f"the lock {self._name!r} could not be confirmed in time")
 
@@ -107,7 +110,8 @@ class Acquisition:
         """Returns the token, or None if a retry found that the first try's place or lock is gone."""
         wait = min(max(0, self._end - now()), limits.LOCK_WAIT_MAX)
         body = present(lease=keeper.id, owner=self._owner, wait=duration_text(wait) if wait else None)
-        call = Call("POST", self._path, to_json(body), kind="write", wait=wait, queues=False)
+        timeout = min(self._view.timeout, self._deadline - now())
+        call = Call("POST", self._path, to_json(body), kind="write", timeout=timeout, wait=wait, queues=False)
         reply = await send_unless("lock_not_held", keeper.view, call)
         if reply is None:
             return None

@@ -73,9 +73,12 @@ class Replica:
         self._check()
         return snapshot is not self._snapshot
 
-    async def close(self) -> None:
+    def stop(self) -> None:
         self._end(TetrarchError("closed", "the mirror is closed"))
         self._task.cancel()
+
+    async def close(self) -> None:
+        self.stop()
         await asyncio.wait([self._task])
 
     def _check(self) -> None:
@@ -169,6 +172,10 @@ class BaseMirror:
 
 class Mirror(BaseMirror):
     """A live copy of a prefix. Iteration yields the present snapshot, then the newest after each change."""
+
+    def __init__(self, replica: Replica) -> None:
+        super().__init__(replica)
+        replica.feed.view.connection.end_when_collected(self, replica.stop)
 
     async def wait(self, snapshot: Snapshot, timeout: Duration | None = None) -> bool:
         """Waits for a newer snapshot than this one, and returns whether there is one."""

@@ -188,10 +188,6 @@ def read_key(document: Document) -> bytes:
     return key_bytes(read_bytes(document, "key") or b"")
 
 
-def read_time(text: str) -> datetime:
-    return datetime.fromisoformat(text.replace("Z", "+00:00"))
-
-
 def read_siblings(row: Document) -> tuple[Sibling, ...]:
     items = row.get("siblings") or ()
     return tuple(Sibling(read_bytes(item, "value"), item.get("content_type"), item["receipt"]) for item in items)

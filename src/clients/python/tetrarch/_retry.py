@@ -57,7 +57,6 @@ class _Tries:
         # Only a batch begins with earlier tries. It alternates between their first address and others.
         earlier = self._call.unknown_at
         address = self._choose(None, go_back=bool(earlier) and earlier[-1] != earlier[0])
-        await self._pause(address, 0)
         while True:
             token, is_elsewhere, is_first = self._token.text, self._is_elsewhere(address), self._cause is None
             try:
@@ -145,12 +144,12 @@ class _Tries:
         return self._cluster.has_safe_retries and not is_left_to_first
 
     async def _pause(self, address: str, pause: float) -> None:
-        """Waits until `address` may be tried, or gives up. Every call gets at least one try."""
+        """Waits until `address` may be tried again, or gives up."""
         pause = max(pause, self._cluster.addresses[address].retry_after - now())
-        if not is_time_for_try(self._deadline - now() - pause, self._timeout):
-            if self._cause:
-                raise self._final(self._cause)
-        elif pause > 0:
+        if not is_time_for_try(self._deadline - now() - pause - self._call.wait, self._timeout):
+            assert self._cause is not None, "only a failed try is followed by a pause"
+            raise self._final(self._cause)
+        if pause > 0:
             await self._scope.sleep(pause)
 
     def _final(self, error: TetrarchError) -> TetrarchError:

@@ -5,7 +5,8 @@ import atexit
 import os
 import threading
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from ._connection import Connection
@@ -15,6 +16,22 @@ T = TypeVar("T")
 
 # In a forked child, this also keeps the parent's loops from being collected.
 _running: set["LoopThread"] = set()
+
+
+class _Lookups(ThreadPoolExecutor):
+    """Gives each DNS lookup a thread. A real pool refuses work once the main thread has ended, though others go on."""
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        future: Future[T] = Future()
+        future.set_running_or_notify_cancel()
+
+        def work() -> None:
+            try:
+                future.set_result(fn(*args, **kwargs))
+            except Exception as error:
+                future.set_exception(error)
+        threading.Thread(target=work, name="tetrarch lookup", daemon=True).start()
+        return future
 
 
 class LoopThread:
@@ -56,6 +73,7 @@ class LoopThread:
 
     def _start(self) -> asyncio.AbstractEventLoop:
         loop = asyncio.new_event_loop()
+        loop.set_default_executor(_Lookups())
         thread = threading.Thread(target=self._serve, args=[loop], name="tetrarch", daemon=True)
         thread.start()
         self._loop, self._thread = loop, thread

@@ -52,7 +52,7 @@ class Backoff:
 
 
 class _Timeout:
-    """Like asyncio.timeout, which Python 3.10 lacks. Its backport cannot be rescheduled by another task."""
+    """Like asyncio.timeout, which before Python 3.11.3 fails in the clean-up of a cancelled task."""
 
     def __init__(self) -> None:
         task = asyncio.current_task()
@@ -60,8 +60,7 @@ class _Timeout:
         self._task = task
         self._timers: list[asyncio.TimerHandle] = []
         self._has_expired = False
-        if sys.version_info >= (3, 11):
-            self._earlier_cancellations = task.cancelling()
+        self._earlier_cancellations = task.cancelling()
 
     def expire_in(self, seconds: float) -> None:
         self._timers.append(self._task.get_loop().call_later(seconds, self._expire))
@@ -74,7 +73,7 @@ class _Timeout:
             timer.cancel()
         if not self._has_expired:
             return
-        if sys.version_info >= (3, 11) and self._task.uncancel() > self._earlier_cancellations:
+        if self._task.uncancel() > self._earlier_cancellations:
             return  # Somebody else has cancelled the task too.
         if raised is asyncio.CancelledError:
             raise asyncio.TimeoutError

@@ -10,33 +10,92 @@ from ._results import Event
 from ._time import Scope
 
 
+class Reader:
+    """The undelivered events of a watch.
+
+    A read is a task that outlives a cancelled consumer. Otherwise a consumer with a short timeout would keep
+    restarting the waits for a silent node and for a new connection, and never get another event.
+    """
+
+    def __init__(self, feed: Feed, items: list[Item], since: str | None) -> None:
+        self.cursor = since if items else feed.position.cursor
+        self.scope = Scope()
+        self._feed = feed
+        self._items = deque(items)
+        self._reading: asyncio.Task[TetrarchError | None] | None = None
+        self._has_consumer = False
+        feed.view.connection.closers.add(self.close)
+
+    def take(self) -> Event | None:
+        while self._items:
+            item = self._items.popleft()
+            self.cursor = item.cursor
+            if item.event:
+                return item.event
+        return None
+
+    async def fill(self) -> None:
+        if self._has_consumer:
+            raise RuntimeError("another consumer is waiting for this watch")
+        if self._items:
+            return  # They came after a blocking consumer looked.
+        reading = self._reading = self._reading or asyncio.create_task(self._read(), name="tetrarch watch")
+        self._has_consumer = True
+        try:
+            await asyncio.wait([reading])
+        finally:
+            self._has_consumer = False
+        self._reading = None
+        if error := reading.result():
+            self.stop()
+            if error.code != "closed":
+                raise error
+
+    def stop(self) -> None:
+        self.scope.close()
+        self._feed.disconnect()
+        self._feed.view.connection.closers.discard(self.close)
+
+    async def close(self) -> None:
+        self.stop()
+        if self._reading:
+            await asyncio.wait([self._reading])
+
+    async def _read(self) -> TetrarchError | None:
+        try:
+            async with self.scope.limit():
+                self._items.extend(await self._feed.read())
+        except asyncio.TimeoutError:
+            pass  # The watch was closed.
+        except TetrarchError as error:
+            return error
+        finally:
+            if self.scope.closed:
+                self._feed.disconnect()
+        return None
+
+
 class Watch(AsyncIterator[Event]):
     """The changes of a key or prefix, for one consumer. It resumes by itself after any transient failure."""
 
     def __init__(self, feed: Feed, items: list[Item], since: str | None) -> None:
-        self._feed = feed
-        self._items = deque(items)
-        self._cursor = since if items else feed.position.cursor
-        self._scope = Scope()
-        self._is_reading = False
-        feed.view.connection.closers.add(self.close)
+        self._reader = Reader(feed, items, since)
+        feed.view.connection.end_when_collected(self, self._reader.stop)
 
     @property
     def cursor(self) -> str | None:
         """Pass this as `since` to continue after the last delivered event. None during the initial state."""
-        return self._cursor
+        return self._reader.cursor
 
     async def close(self) -> None:
         """Ends the iteration, also one that is waiting."""
-        self._scope.close()
-        self._feed.disconnect()
-        self._feed.view.connection.closers.discard(self.close)
+        await self._reader.close()
 
     async def __anext__(self) -> Event:
-        while not self._scope.closed:
-            if event := self._take():
+        while not self._reader.scope.closed:
+            if event := self._reader.take():
                 return event
-            await self._fill()
+            await self._reader.fill()
         raise StopAsyncIteration
 
     async def __aenter__(self) -> "Watch":
@@ -44,29 +103,3 @@ class Watch(AsyncIterator[Event]):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-    def _take(self) -> Event | None:
-        while self._items:
-            item = self._items.popleft()
-            self._cursor = item.cursor
-            if item.event:
-                return item.event
-        return None
-
-    async def _fill(self) -> None:
-        if self._is_reading:
-            raise RuntimeError("another consumer is waiting for this watch")
-        self._is_reading = True
-        try:
-            async with self._scope.limit():
-                self._items.extend(await self._feed.read())
-        except asyncio.TimeoutError:
-            pass  # The watch was closed.
-        except TetrarchError as error:
-            await self.close()
-            if error.code != "closed":
-                raise
-        finally:
-            self._is_reading = False
-            if self._scope.closed:
-                self._feed.disconnect()
