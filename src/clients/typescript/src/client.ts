@@ -144,7 +144,8 @@ export class Client implements AsyncDisposable {
 
   /**
    * Runs independent operations, and returns a result for each: check their `error`. Unless the iterable throws,
-   * it rejects only if nothing can have been applied. That also holds for an abort.
+   * it rejects only if nothing can have been applied. That also holds for an abort. Otherwise it reads the iterable
+   * to its end, so one that waits must obey the signal itself.
    */
   batch(ops: Iterable<Op> | AsyncIterable<Op>, options: CallOptions = {}): Promise<BatchResult[]> {
     return batch(this.#view, ops, options);
@@ -182,7 +183,7 @@ export class Client implements AsyncDisposable {
     return Lease.grant(this.#view, options);
   }
 
-  /** Waits for a lock. Waiters get it in the order of their arrival. */
+  /** Waits for a lock. Waiters get it in the order of their arrival, but queue anew every 45 seconds. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     return new Acquisition(this.#view, name, options).run();
   }

@@ -45,7 +45,9 @@ export type Feed = AsyncIterable<FeedLine>;
 export async function openFeed(view: View, query: Query, signal: AbortSignal): Promise<Feed> {
   const path = namespacePath(view.namespace, "watch", query);
   const reply = await send(view, { path, headers: { accept: NDJSON }, isStream: true, skipsQueue: true, signal });
-  return readFeed(view, reply, signal);
+  if (reply.header("content-type")?.startsWith(NDJSON)) return readFeed(view, reply, signal);
+  reply.stream?.cancel();
+  throw reply.unusable("bad_response", "no stream of events; is it a Tetrarch node?");
 }
 
 export function feedLine(line: wire.Event): FeedLine {

@@ -3,7 +3,7 @@
 import { Scope, type CallOptions } from "./abort.js";
 import { sleep, stopwatch } from "./clock.js";
 import { atLeast, durationText, encodeJson, encodeKey, encodeText } from "./encoding.js";
-import { isRefusal, isTransient, LeaseLostError, TetrarchError } from "./errors.js";
+import { isRefusal, isTransient, LeaseLostError, notApplied, TetrarchError } from "./errors.js";
 import { JSON_HEADERS } from "./http.js";
 import { Lease, type LeaseOptions } from "./lease.js";
 import { BACKOFF_MAX_MS, BACKOFF_MIN_MS, LOCK_REQUEST_WAIT_MS } from "./limits.js";
@@ -104,7 +104,7 @@ export class Acquisition {
     this.#leftMs = () => waitMs - elapsed();
   }
 
-  /** Asks until the lock is held or the wait is over. The lease keeps its place in the queue between requests. */
+  /** Asks until the lock is held or the wait is over. Each request joins the end of the queue. */
   async run(): Promise<Lock> {
     const { clock, closed } = this.#view.shared;
     let lease: Lease | undefined;
@@ -117,6 +117,8 @@ export class Acquisition {
         }
         const lock = await this.#request(lease);
         if (lock) return lock;
+        const isOverdue = this.#leftMs() + this.#view.timeoutMs <= 0;
+        if (isOverdue) throw notApplied("lock_not_held", `the lock "${this.name}" could not be confirmed in time`);
       } catch (error) {
         if (!this.#mayGoOn(error)) {
           await lease?.[Symbol.asyncDispose]();

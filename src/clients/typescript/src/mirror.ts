@@ -63,7 +63,7 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     return mirror;
   }
 
-  /** The time since a node was last heard. It grows while the mirror is cut off, and may be out of date. */
+  /** The time since a node was last heard. It grows while the mirror is cut off or loads a new copy. */
   get ageMs(): number {
     return this.#sinceLine();
   }
@@ -142,10 +142,11 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     for await (const line of feed) {
       // Only linearizable keys have revisions: the namespace has been switched, and can have transactions now.
       if (!this.#hasUnits && line.revision !== undefined) return this.#reload(true);
-      this.#sinceLine = stopwatch(clock);
       if (state.take(line, this.#hasUnits)) this.#publish();
+      // Neither a node that gives up nor a part of a new copy says that the readable entries are current.
+      if (line.type !== "end" && state.cursor !== null) this.#sinceLine = stopwatch(clock);
       if (state.pendingBytes > this.#progress.bytes) {
-        this.#progress = { bytes: state.pendingBytes, since: this.#sinceLine };
+        this.#progress = { bytes: state.pendingBytes, since: stopwatch(clock) };
       }
     }
   }

@@ -68,7 +68,7 @@ export class Tries {
     readonly unknownAt: string[] = [],
   ) {
     this.#shared = view.shared;
-    this.#signals = [call.signal, call.isCleanup ? undefined : view.shared.closed];
+    this.#signals = [call.signal, call.isCleanup ? view.shared.disconnected : view.shared.closed];
     this.#elapsed = stopwatch(view.shared.clock);
     this.#timeoutMs = Math.min(view.timeoutMs + (call.waitMs ?? 0), CALL_MAX_MS);
     this.#address = this.#choose(null);
@@ -240,7 +240,7 @@ export class Tries {
   #throwIfAborted(): void {
     const signal = this.#signals.find((signal) => signal?.aborted);
     if (!signal) return;
-    if (signal === this.#shared.closed) throw this.#final(signal.reason);
+    if (signal !== this.call.signal) throw this.#final(signal.reason);
     if (this.unknownAt.length === 0) throw signal.reason;
     throw this.#final(abortedWrite(signal.reason));
   }

@@ -34,6 +34,9 @@ export class Shared {
   batchBytesMax = BATCH_BYTES_MAX;
   readonly #lifetime = new AbortController();
   readonly closed: AbortSignal = this.#lifetime.signal;
+  readonly #connections = new AbortController();
+  /** Aborts at the end of `close`, when not even a revocation can be sent any more. */
+  readonly disconnected: AbortSignal = this.#connections.signal;
   #closing: Promise<void> | null = null;
 
   constructor(
@@ -61,6 +64,7 @@ export class Shared {
     this.#lifetime.abort(notApplied("closed", "the client is closed"));
     // A lease that cannot be revoked expires.
     await Promise.allSettled([...this.leases].map((lease) => lease.revoke()));
+    this.#connections.abort(this.closed.reason);
     await this.transport.close();
   }
 }

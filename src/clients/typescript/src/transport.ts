@@ -1,7 +1,7 @@
 // The network. This is the only module that knows the HTTP library.
 
 import { createSecureContext } from "node:tls";
-import { Agent, fetch, type Dispatcher } from "undici";
+import { Agent, buildConnector, fetch, type Dispatcher } from "undici";
 import { CONNECT_MS, CONNECT_TLS_MS, HEADER_BYTES_MAX, KEEP_ALIVE_MS } from "./limits.js";
 import type { Settings } from "./settings.js";
 
@@ -11,7 +11,7 @@ export interface RawRequest {
   body: Uint8Array | string | undefined;
   /** Ends the request and the body of its response. An aborted request is not sent later. */
   signal: AbortSignal;
-  /** Runs before the first byte is written. A request that fails before that certainly had no effect. */
+  /** Runs before `send` settles, unless it is certain that no byte of the request was written. */
   onSend(): void;
 }
 
@@ -31,36 +31,49 @@ export interface Transport {
 
 /** Creates a transport on undici's `fetch`, since the global one cannot be given a CA. */
 export function fetchTransport({ scheme, tls }: Settings): Transport {
+  const connect = buildConnector(
+    scheme === "https" ? { timeout: CONNECT_TLS_MS, secureContext: createSecureContext(tls) } : { timeout: CONNECT_MS },
+  );
+  let hasConnected = false;
+  let hasHookRun = false;
   const agent = new Agent({
-    connect:
-      scheme === "https"
-        ? { timeout: CONNECT_TLS_MS, secureContext: createSecureContext(tls) }
-        : { timeout: CONNECT_MS },
+    connect: (options, done) =>
+      connect(options, (...result) => {
+        hasConnected ||= !result[0];
+        done(...result);
+      }),
     keepAliveTimeout: KEEP_ALIVE_MS,
     maxHeaderSize: HEADER_BYTES_MAX,
     headersTimeout: 0,
     bodyTimeout: 0,
   });
   return {
-    async send(url, request) {
-      const { method, headers, body, signal } = request;
-      const dispatcher = reportingSend(agent, request);
-      const response = await fetch(url, { method, headers, body, signal, dispatcher, redirect: "manual" });
-      // `values` locks the body now. An unlocked one is cancelled when its response is garbage collected.
-      return { status: response.status, headers: response.headers, chunks: response.body?.values() ?? [] };
+    async send(url, { onSend, ...request }) {
+      const dispatcher = beforeWrite(agent, (abort) => {
+        hasHookRun = true;
+        if (request.signal.aborted) abort();
+        else onSend();
+      });
+      try {
+        const response = await fetch(url, { ...request, dispatcher, redirect: "manual" });
+        // `values` locks the body now. An unlocked one is cancelled when its response is garbage collected.
+        return { status: response.status, headers: response.headers, chunks: response.body?.values() ?? [] };
+      } finally {
+        // Another version of undici may ignore the hook. Until it has run once, its silence proves nothing.
+        if (hasConnected && !hasHookRun) onSend();
+      }
     },
     close: () => agent.destroy(),
   };
 }
 
 /** Hooks into `onConnect`, which undici calls just before it writes a request to a new or reused connection. */
-function reportingSend(agent: Agent, request: RawRequest): Dispatcher {
+function beforeWrite(agent: Agent, hook: (abort: () => void) => void): Dispatcher {
   return agent.compose((dispatch) => (options, handler) => {
     const onConnect = handler.onConnect?.bind(handler);
     handler.onConnect = (abort) => {
-      if (request.signal.aborted) return abort();
-      request.onSend();
       onConnect?.(abort);
+      hook(abort);
     };
     return dispatch(options, handler);
   });

@@ -35,13 +35,15 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
   readonly #delivered = new Map<number, { index: number; seq: number }>();
   #feed: Feed | FeedLine[] = [];
   #cursor: string | null;
-  #owesReset = false;
+  /** A `reset` that is yet to be delivered. The feed starts at its cursor, which `cursor` must not show before. */
+  #reset: WatchEvent | null = null;
 
   private constructor(view: View, query: Query, options: WatchOptions) {
     this.#view = view;
     this.#query = query;
     this.#options = options;
-    this.#cursor = options.since ?? null;
+    // A node also takes `now`, but resuming from that would skip the changes in between.
+    this.#cursor = options.since === "now" ? null : (options.since ?? null);
     this.#scope = new Scope(options.signal, view.shared.closed);
   }
 
@@ -109,16 +111,15 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
 
   async #connect(): Promise<void> {
     const open = (): Promise<Feed> => {
-      const start = this.#cursor === null ? { initial: true } : { since: this.#cursor };
-      return openFeed(this.#view, { ...this.#query, ...start }, this.#scope.signal);
+      const since = this.#reset ? this.#reset.cursor : this.#cursor;
+      return openFeed(this.#view, { ...this.#query, since, initial: since === null }, this.#scope.signal);
     };
     try {
       this.#feed = await open();
     } catch (error) {
       const restart = restartCursor(error);
       if (restart === null) throw error;
-      this.#cursor = this.#options.initial ? null : restart;
-      this.#owesReset = true;
+      this.#reset = marker("reset", this.#options.initial ? null : restart);
       this.#feed = await open();
     }
   }
@@ -130,7 +131,7 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
         const before = this.#cursor;
         yield* this.#deliver();
         if (this.#cursor !== before) pauses = 0;
-        this.#owesReset = this.#cursor === null;
+        this.#reset = this.#cursor === null ? marker("reset", null) : null;
         await this.#reconnect(pauses);
       }
       this.#options.signal?.throwIfAborted();
@@ -154,9 +155,10 @@ export class Watch implements AsyncIterableIterator<WatchEvent>, AsyncDisposable
 
   /** Yields the new events of the present connection. */
   async *#deliver(): AsyncGenerator<WatchEvent> {
-    if (this.#owesReset) {
+    if (this.#reset) {
       this.#delivered.clear();
-      yield marker("reset", this.#cursor);
+      this.#cursor = this.#reset.cursor;
+      yield this.#reset;
     }
     for await (const line of this.#feed) {
       if (this.#scope.signal.aborted) return;

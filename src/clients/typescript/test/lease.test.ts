@@ -84,3 +84,19 @@ test("transact does not run under a lost or foreign lock", async (t) => {
   await assert.rejects(kv.transact([], () => assert.fail(), { lock }), LOST);
   assert.equal(lock.held, false);
 });
+
+test("a limited wait ends although the lock is never confirmed", async (t) => {
+  const acquire = ({ at }: Sent) => (at < 10_000 ? problem(409, "lock_not_held") : HELD);
+  const { kv, sent } = await simulate(t, node({ acquire }));
+  await assert.rejects(kv.lock("l", { waitMs: 0 }), LOST);
+  assert.deepEqual(deletions(sent), ["/v1/leases/1"]);
+});
+
+test("a closed client does not try to revoke a lost lease", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn(LEASE, "refused"));
+  const lease = await kv.lease();
+  await once(lease.signal, "abort");
+  await kv.close();
+  await lease.revoke();
+  assert.deepEqual(deletions(sent), []);
+});

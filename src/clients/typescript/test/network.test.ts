@@ -5,6 +5,7 @@ import { once } from "node:events";
 import { createServer, type RequestListener } from "node:http";
 import type { AddressInfo } from "node:net";
 import { test, type TestContext } from "node:test";
+import { Agent } from "undici";
 import { systemClock } from "../src/clock.js";
 import { Http } from "../src/http.js";
 import { loadSettings } from "../src/settings.js";
@@ -82,4 +83,23 @@ test("a cut body is no response, and a redirect is not followed", async (t) => {
   await assert.rejects(put("/cut"), { code: "no_response" });
   const { status, etag } = await put("/");
   assert.deepEqual([status, etag], [307, '"1"']);
+});
+
+test("a sent request is unknown even if undici ignores the hook", async (t) => {
+  t.mock.method(Agent.prototype, "compose", function (this: Agent) {
+    return this;
+  });
+  const dying = await listen(t, ({ socket }) => void socket.destroy());
+  await assert.rejects(dying.put("/"), { outcome: "unknown" });
+  const dead = await listen(t, () => {});
+  dead.stop();
+  await assert.rejects(dead.put("/"), { outcome: "not_applied" });
+});
+
+// undici 6.21 returns the part that has arrived, as if it were the whole value.
+test("a cut chunked body on a closing connection is no response", async (t) => {
+  const { put } = await listen(t, ({ socket }, response) => {
+    response.writeHead(200, { connection: "close" }).write("1", () => socket.end());
+  });
+  await assert.rejects(put("/"), { code: "no_response" });
 });

@@ -7,6 +7,7 @@ import type { TestContext } from "node:test";
 import { Client } from "../src/client.js";
 import { sleep, type Clock } from "../src/clock.js";
 import { loadHash } from "../src/hash.js";
+import { NDJSON } from "../src/http.js";
 import { loadSettings, type ConnectOptions } from "../src/settings.js";
 import { Shared } from "../src/shared.js";
 import type { RawRequest, RawResponse, Transport } from "../src/transport.js";
@@ -107,7 +108,8 @@ class Nodes implements Transport {
     if (answer !== "refused") onSend();
     if (answer === "frozen") await sleep(this.clock, Infinity, signal);
     if (typeof answer === "string") throw new Error(answer);
-    const get = (name: string) => answer.headers?.[name] ?? null;
+    const all: Record<string, string | undefined> = { "content-type": answer.lines && NDJSON, ...answer.headers };
+    const get = (name: string) => all[name] ?? null;
     return { status: answer.status ?? 200, headers: { get }, chunks: this.#chunks(answer, signal) };
   }
 

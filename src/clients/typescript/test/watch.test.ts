@@ -89,3 +89,31 @@ test("the first load may be slow, but not stuck or too large", async (t) => {
   await assert.rejects(kv.mirror("", { maxBytes: 300 }), { code: "too_large" });
   await assert.rejects(kv.mirror(), { name: "UnavailableError" });
 });
+
+test("a watch since now resumes from a fixed start", async (t) => {
+  const script = inTurn({ status: 204, headers: { "kv-cursor": "c0" } }, stream(), stream(put("a", 1)));
+  const { kv, sent } = await simulate(t, script);
+  await collect(await kv.watch("", { since: "now" }), 1);
+  assert.deepEqual(queries(sent), ["", "since=c0"]);
+});
+
+test("the cursor does not pass a reset that is not delivered", async (t) => {
+  const behind = problem(503, "session_behind", "not_applied", { restart: "r" });
+  const { kv } = await simulate(t, ({ path }) => (path.endsWith("=r") ? stream(Infinity) : behind));
+  const watch = await kv.watch("", { since: "s" });
+  assert.deepEqual([watch.cursor, (await watch.next()).value?.type, watch.cursor], ["s", "reset", "r"]);
+});
+
+test("a web page is not taken for a watch", async (t) => {
+  const { kv } = await simulate(t, inTurn({ headers: { "content-type": "text/html" }, lines: ["<html>\n"] }));
+  await assert.rejects(kv.watch("", { since: "s" }), { code: "bad_response" });
+});
+
+test("a mirror ages while its streams end or its new copy breaks", async (t) => {
+  for (const later of [[stream(mark("end"))], [problem(410, "history_trimmed"), stream(initial("a"))]]) {
+    const { kv, pass } = await simulate(t, inTurn(stream(mark("synced")), ...later));
+    await using mirror = await kv.mirror();
+    await pass(10_000);
+    assert.equal(mirror.ageMs, 10_000);
+  }
+});
