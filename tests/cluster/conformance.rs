@@ -85,10 +85,10 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(ThreeNodes, each eventual::session_covers_concurrent_writes),
     scenario!(ThreeNodes, each eventual::session_covers_a_batch),
     scenario!(ThreeNodes, each leases::lease_outlives_its_ttl),
-    scenario!(ThreeNodes, all node_faults::frozen_node),
-    scenario!(ThreeNodes, all node_faults::killed_node),
-    scenario!(ThreeNodes, all node_faults::resharding),
-    scenario!(ThreeNodes, all node_faults::all_nodes_killed),
+    scenario!(FailingNodes, all node_faults::frozen_node),
+    scenario!(FailingNodes, all node_faults::killed_node),
+    scenario!(FailingNodes, all node_faults::resharding),
+    scenario!(FailingNodes, all node_faults::all_nodes_killed),
     scenario!(Secure, each access::user_is_limited_to_a_prefix),
     scenario!(Secure, each access::wrong_ca_sends_nothing),
     scenario!(Secure, each access::revoked_token_ends_everything),
@@ -139,8 +139,14 @@ async fn all_clients_use_the_api() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Python and Node.js, and their registries"]
-async fn all_clients_survive_faults() {
+async fn all_clients_route_and_retry() {
     run(Setup::ThreeNodes, &selected_drivers()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Python and Node.js, and their registries"]
+async fn all_clients_survive_faults() {
+    run(Setup::FailingNodes, &selected_drivers()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

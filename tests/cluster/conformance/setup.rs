@@ -17,6 +17,8 @@ use crate::tls;
 pub(super) enum Setup {
     OneNode,
     ThreeNodes,
+    /// Three nodes that are frozen, killed or resharded.
+    FailingNodes,
     /// One node that requires TLS and tokens.
     Secure,
 }
@@ -28,7 +30,10 @@ impl Setup {
         names: &[&'static str],
         files: &Path,
     ) -> (Cluster, Vec<Driver>) {
-        let shape = if self == Self::ThreeNodes { Shape::default() } else { Shape::one_node() };
+        let shape = match self {
+            Self::ThreeNodes | Self::FailingNodes => Shape::default(),
+            Self::OneNode | Self::Secure => Shape::one_node(),
+        };
         let mut cluster = Cluster::start(&shape).await;
         let addresses = Vec::from_iter(cluster.ids().iter().map(|id| cluster.node(*id).address()));
         let mut env = json!({"TETRARCH_ENDPOINTS": addresses.join(",")});
