@@ -109,3 +109,10 @@ class Leases(Case):
             await kv.namespace("other").transact(["k"], self.fail, lock=lock)
         await self.fails(kv.transact(["k"], self.fail, lock=lock), "lease_lost")
         self.assertFalse(lock.held)
+
+    @simulated
+    async def test_full_queue_is_an_error_only_when_the_wait_ends(self) -> None:
+        full = problem(409, "lock_queue_full")
+        kv = self.client(await self.node(full, ACQUIRED, full))
+        self.assertTrue((await kv.lock("x")).held)
+        await self.fails(kv.lock("x", wait=2), "lock_queue_full")

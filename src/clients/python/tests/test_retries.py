@@ -141,3 +141,25 @@ class Retries(Case):
     async def test_bodies_are_bounded(self) -> None:
         self.stack.enter_context(mock.patch("tetrarch._limits.BODY_BYTES_MAX", 3))
         await self.fails(self.client(await self.node(reply(1234))).add("k"), "too_large", "applied")
+
+    @simulated
+    async def test_slow_response_leaves_the_next_try_all_the_time(self) -> None:
+        whole = reply("text").data
+        node = await self.node(Response(whole[:-1], "hang"), Response(whole, delay=3))
+        self.assertIsNotNone(await self.client(node).get("k"))
+
+    @simulated
+    async def test_wait_behind_other_requests_cuts_no_try_short(self) -> None:
+        self.stack.enter_context(mock.patch("tetrarch._limits.REQUESTS_PER_ADDRESS_MAX", 1))
+        node = await self.node(Response(reply().data, delay=0.8))
+        kv = self.client(node)
+        await asyncio.gather(*(kv.put("k", n) for n in range(6)), self.fails(kv.put("k", "late"), "unreachable"))
+        self.assertEqual(len(node.requests), 6)
+
+    @simulated
+    async def test_queued_calls_avoid_a_node_that_has_fallen_silent(self) -> None:
+        self.stack.enter_context(mock.patch("tetrarch._limits.REQUESTS_PER_ADDRESS_MAX", 1))
+        frozen = await self.node(HANG)
+        kv = self.client(frozen, await self.node(reply()))
+        await asyncio.gather(*(kv.put("k", n) for n in range(5)))
+        self.assertEqual(len(frozen.requests), 1)

@@ -39,6 +39,8 @@ class Call:
     queues: bool = True
     # Whether it may run while the client is being closed.
     is_cleanup: bool = False
+    # Whether a try ran out of time within the body of the request or the response.
+    has_slow_body: bool = False
     # The address of each try with an unknown outcome, in order.
     unknown_at: list[str] = field(default_factory=list)
 

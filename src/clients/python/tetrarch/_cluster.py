@@ -148,7 +148,7 @@ class Cluster:
     async def _probe(self, address: str, path: str) -> Reply | None:
         """Asks without the token, and returns only a success."""
         try:
-            call = Call("GET", path, queues=False)
+            call = Call("GET", path)
             reply = await self._http.send(address, call, {}, limits.ADDRESS_CHECK, self._scope)
         except TetrarchError:
             return None
@@ -158,7 +158,7 @@ class Cluster:
         address = self.addresses.choose()
         headers = authorization(self._settings.token.text)
         try:
-            reply = await self._http.send(address, Call("GET", path, queues=False), headers, timeout, self._scope)
+            reply = await self._http.send(address, Call("GET", path), headers, timeout, self._scope)
         except TetrarchError as error:
             if is_transient(error):
                 self.note_failure(address, responded=False)

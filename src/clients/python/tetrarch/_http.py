@@ -3,7 +3,6 @@
 import asyncio
 import io
 import ssl
-from contextlib import nullcontext
 from weakref import WeakValueDictionary
 
 import aiohttp
@@ -61,14 +60,17 @@ class Http:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._queues: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
 
+    def queue(self, address: str) -> asyncio.Semaphore:
+        """Limits the short requests that run at an address, and with them the connections."""
+        return self._queues.setdefault(address, asyncio.Semaphore(limits.REQUESTS_PER_ADDRESS_MAX))
+
     async def send(self, address: str, call: Call, headers: dict[str, str], timeout: float, scope: Scope) -> Reply:
         """Returns a response of any status. The lines of a batch may be incomplete."""
         deadline = now() + timeout
-        queue = self._queues.setdefault(address, asyncio.Semaphore(limits.REQUESTS_PER_ADDRESS_MAX))
         started = False
         reply = None
         try:
-            async with scope.limit(timeout), queue if call.queues else nullcontext():
+            async with scope.limit(timeout):
                 if scope.closed or now() >= deadline:
                     raise asyncio.TimeoutError
                 started = True
@@ -82,7 +84,8 @@ class Http:
             if scope.closed:
                 raise closed("unknown" if started else "not_applied") from None
             if not started:
-                raise TetrarchError("unreachable", f"timed out behind other requests to {address}") from None
+                raise TetrarchError("unreachable", f"no time was left for a request to {address}") from None
+            call.has_slow_body |= reply is not None and isinstance(cause, asyncio.TimeoutError)
             raise _no_response(address, cause) from None
 
     async def close(self) -> None:

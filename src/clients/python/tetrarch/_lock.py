@@ -101,6 +101,9 @@ class Acquisition:
             except TetrarchError as error:
                 if error.code == "lock_held" and now() < self._end:
                     self._backoff = Backoff()
+                elif error.code == "lock_queue_full" and now() < self._end:
+                    await self._view.connection.calls.sleep(min(limits.BACKOFF_MAX, self._end - now()))
+                    continue
                 elif not is_transient(error) or is_last or now() + limits.BACKOFF_MAX >= self._deadline:
                     raise
             await self._view.connection.calls.sleep(self._backoff.next())

@@ -1,10 +1,12 @@
 """Tries a call until it succeeds, is refused or runs out of time, and works out its outcome."""
 
+import asyncio
+
 from . import _limits as limits
 from ._call import Call, Reply
 from ._cluster import authorization
 from ._connection import View
-from ._errors import TetrarchError, is_transient, settles_earlier_tries, with_outcome
+from ._errors import TetrarchError, closed, is_transient, settles_earlier_tries, with_outcome
 from ._time import Backoff, now
 
 
@@ -25,7 +27,11 @@ async def send_unless(code: str, view: View, call: Call) -> Reply | None:
 
 def is_time_for_try(left: float, timeout: float) -> bool:
     """A try without time for its response would turn a certain refusal into an unknown outcome."""
-    return left > min(timeout / 10, limits.LAST_TRY_MIN)
+    return left > _last_try_min(timeout)
+
+
+def _last_try_min(timeout: float) -> float:
+    return min(timeout / 10, limits.LAST_TRY_MIN)
 
 
 def may_be_duplicate(view: View, reply: Reply, replayed: bool) -> bool:
@@ -46,7 +52,6 @@ class _Tries:
         self._timeout = min(view.timeout if call.timeout is None else call.timeout, limits.CALL_MAX)
         self._deadline = now() + self._timeout + call.wait
         self._is_unknown = False
-        self._has_slow_body = False
         self._has_new_token = False
         self._cause: TetrarchError | None = None
 
@@ -58,11 +63,15 @@ class _Tries:
         earlier = self._call.unknown_at
         address = self._choose(None, go_back=bool(earlier) and earlier[-1] != earlier[0])
         while True:
+            address, queue = await self._wait_for_turn(address) if self._call.queues else (address, None)
             token, is_elsewhere, is_first = self._token.text, self._is_elsewhere(address), self._cause is None
             try:
                 return await self._try(address, token, is_elsewhere)
             except TetrarchError as failure:
                 error = failure
+            finally:
+                if queue:
+                    queue.release()
             if error.status == 401 and self._reload_token(token):
                 continue
             is_left_to_first = is_elsewhere and error.code == "undetermined"
@@ -74,6 +83,25 @@ class _Tries:
             if not is_left_to_first:
                 # A check of another member may have passed meanwhile.
                 address = self._choose(failed, go_back=False)
+
+    async def _wait_for_turn(self, address: str) -> tuple[str, asyncio.Semaphore]:
+        """Returns an address and its acquired queue. The wait is no part of a try, and no failure of the node."""
+        addresses = self._cluster.addresses
+        while (queue := self._view.connection.http.queue(address)).locked():
+            try:
+                async with self._scope.limit(self._deadline - now() - _last_try_min(self._timeout)):
+                    await queue.acquire()
+            except asyncio.TimeoutError:
+                late = TetrarchError("unreachable", f"timed out behind other requests to {address}")
+                raise self._final(closed() if self._scope.closed else self._cause or late) from None
+            # The address may have fallen silent meanwhile.
+            better = self._choose(None, go_back=False) if self._cause is None and addresses[address].wait() else None
+            if better is None or addresses[better].wait():
+                return address, queue
+            queue.release()
+            address = better
+        await queue.acquire()
+        return address, queue
 
     async def _try(self, address: str, token: str | None, is_elsewhere: bool) -> Reply:
         view, call = self._view, self._call
@@ -96,7 +124,7 @@ class _Tries:
     def _try_timeout(self) -> float:
         """A node that hangs must not use up the whole timeout, since another may answer."""
         left, wait = self._deadline - now(), self._call.wait
-        share = left if self._has_slow_body else max((left - wait) / 3, limits.TRY_SHARE_MIN) + wait
+        share = left if self._call.has_slow_body else max((left - wait) / 3, limits.TRY_SHARE_MIN) + wait
         return min(left, share, self._call.try_max)
 
     def _choose(self, avoid: str | None, *, go_back: bool) -> str:
@@ -132,7 +160,7 @@ class _Tries:
                 self._call.unknown_at.append(address)
         if self._call.unknown_at:
             self._cluster.need_members()
-        self._has_slow_body |= error.status == 408
+        self._call.has_slow_body |= error.status == 408
         if error.problem or self._cause is None or not self._cause.problem:
             self._cause = error
 

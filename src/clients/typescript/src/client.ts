@@ -12,6 +12,7 @@ import { Lease, type LeaseOptions } from "./lease.js";
 import { Acquisition, holder, type Holder, type Lock, type LockOptions } from "./lock.js";
 import { Mirror, type MirrorOptions } from "./mirror.js";
 import { patchFields, type Op, type Patch } from "./ops.js";
+import { checkOptions, OPTIONS } from "./options.js";
 import { checkNamespace } from "./paths.js";
 import { get, ttlMs, type GetOptions } from "./reads.js";
 import { count, deletePrefix, keys, scan, type ScanOptions } from "./scans.js";
@@ -27,6 +28,7 @@ import type { DeleteOptions, Merge, Patched, PatchOptions, PutOptions, SetOption
 /** Creates a client. It reads the files of the settings, but does not use the network yet. */
 export async function connect(options: ConnectOptions = {}): Promise<Client> {
   if (typeof options !== "object" || Array.isArray(options)) throw new TypeError("use connect({ endpoints })");
+  checkOptions(options, OPTIONS.connect);
   const settings = await loadSettings(options, { ...process.env });
   return Client.owning(new Shared(settings, fetchTransport(settings), systemClock, await loadHash()));
 }
@@ -68,77 +70,92 @@ export class Client implements AsyncDisposable {
   }
 
   /** Reads a key. Returns null if it does not exist. */
-  get(key: Key, options: GetOptions = {}): Promise<Entry | null> {
+  async get(key: Key, options: GetOptions = {}): Promise<Entry | null> {
+    checkOptions(options, OPTIONS.get);
     return get(this.#view, key, options);
   }
 
   /** Writes a key: bytes as they are, a string as UTF-8, and everything else as JSON. */
-  put(key: Key, value: Value, options: PutOptions = {}): Promise<Written> {
+  async put(key: Key, value: Value, options: PutOptions = {}): Promise<Written> {
+    checkOptions(options, OPTIONS.put);
     return put(this.#view, key, value, options);
   }
 
   /** Deletes a key, and returns whether it existed. */
-  delete(key: Key, options: DeleteOptions = {}): Promise<boolean> {
+  async delete(key: Key, options: DeleteOptions = {}): Promise<boolean> {
+    checkOptions(options, OPTIONS.delete);
     return deleteKey(this.#view, key, options);
   }
 
   /** Deletes the keys with a prefix, which must not be empty, and returns their number. It is not atomic. */
-  deletePrefix(prefix: Key, options: CallOptions = {}): Promise<number> {
+  async deletePrefix(prefix: Key, options: CallOptions = {}): Promise<number> {
+    checkOptions(options, OPTIONS.call);
     return deletePrefix(this.#view, prefix, options);
   }
 
   /** Adds to a number or a counter, and returns the new value. A missing key counts as 0. */
   async add(key: Key, amount: Amount = 1, options: PatchOptions = {}): Promise<Patched> {
+    checkOptions(options, OPTIONS.patch);
     return patch(this.#view, key, { add: amountText(amount) }, options);
   }
 
   /** Changes a value atomically on the server, and returns the new value. */
   async patch(key: Key, change: Patch, options: PatchOptions = {}): Promise<Patched> {
+    checkOptions(options, OPTIONS.patch);
     return patch(this.#view, key, patchFields(change), options);
   }
 
   /** Adds to a set of an eventual namespace. Read the set with `get` and `json`. */
-  setAdd(key: Key, members: readonly string[], options: SetOptions = {}): Promise<Written> {
+  async setAdd(key: Key, members: readonly string[], options: SetOptions = {}): Promise<Written> {
+    checkOptions(options, OPTIONS.set);
     return editSet(this.#view, key, "set_add", members, options);
   }
 
   /** Removes from a set of an eventual namespace. */
-  setRemove(key: Key, members: readonly string[], options: SetOptions = {}): Promise<Written> {
+  async setRemove(key: Key, members: readonly string[], options: SetOptions = {}): Promise<Written> {
+    checkOptions(options, OPTIONS.set);
     return editSet(this.#view, key, "set_remove", members, options);
   }
 
   /** Reads a key. If it has siblings, it replaces them with the result of `merge`, and returns that. */
-  resolve(key: Key, merge: Merge, options: CallOptions = {}): Promise<Entry | null> {
+  async resolve(key: Key, merge: Merge, options: CallOptions = {}): Promise<Entry | null> {
+    checkOptions(options, OPTIONS.call);
     return resolve(this.#view, key, merge, options);
   }
 
   /** Returns the time until a key expires: `Infinity` if it is permanent, and null if it does not exist. */
-  ttlMs(key: Key, options: CallOptions = {}): Promise<number | null> {
+  async ttlMs(key: Key, options: CallOptions = {}): Promise<number | null> {
+    checkOptions(options, OPTIONS.call);
     return ttlMs(this.#view, key, options);
   }
 
   /** Yields the entries with a prefix, in the order of their keys. It reads a page at a time. */
   scan(prefix: Key = "", options: ScanOptions = {}): AsyncIterableIterator<Entry> {
+    checkOptions(options, OPTIONS.scan);
     return scan(this.#view, prefix, options);
   }
 
   /** Yields the keys with a prefix, without reading their values. */
   keys(prefix: Key = "", options: ScanOptions = {}): AsyncIterableIterator<string> {
+    checkOptions(options, OPTIONS.scan);
     return keys(this.#view, prefix, options);
   }
 
   /** Counts the keys with a prefix. */
-  count(prefix: Key = "", options: CallOptions = {}): Promise<number> {
+  async count(prefix: Key = "", options: CallOptions = {}): Promise<number> {
+    checkOptions(options, OPTIONS.call);
     return count(this.#view, prefix, options);
   }
 
   /** Yields the versions of a key, the newest first. */
   history(key: Key, options: CallOptions = {}): AsyncIterableIterator<Version> {
+    checkOptions(options, OPTIONS.call);
     return history(this.#view, key, options);
   }
 
   /** Takes a key or a prefix back to an earlier state. */
-  rollback(options: RollbackOptions): Promise<Rollback> {
+  async rollback(options: RollbackOptions): Promise<Rollback> {
+    checkOptions(options, OPTIONS.rollback);
     return rollback(this.#view, options);
   }
 
@@ -147,12 +164,14 @@ export class Client implements AsyncDisposable {
    * it rejects only if nothing can have been applied. That also holds for an abort. Otherwise it reads the iterable
    * to its end, so one that waits must obey the signal itself.
    */
-  batch(ops: Iterable<Op> | AsyncIterable<Op>, options: CallOptions = {}): Promise<BatchResult[]> {
+  async batch(ops: Iterable<Op> | AsyncIterable<Op>, options: CallOptions = {}): Promise<BatchResult[]> {
+    checkOptions(options, OPTIONS.call);
     return batch(this.#view, ops, options);
   }
 
   /** Atomically runs `then` if all conditions in `when` hold, and `otherwise` if not. */
-  txn(options: TxnOptions): Promise<TxnResult> {
+  async txn(options: TxnOptions): Promise<TxnResult> {
+    checkOptions(options, OPTIONS.txn);
     return txn(this.#view, options);
   }
 
@@ -160,42 +179,49 @@ export class Client implements AsyncDisposable {
    * Reads the keys, runs `fn`, and commits its writes if the keys are unchanged. After a conflict it starts over, so
    * `fn` should have no other effects. Returns the result of `fn`, or throws `ConflictError` after the timeout.
    */
-  transact<R>(
+  async transact<R>(
     keys: readonly Key[],
     fn: (transaction: Transaction) => R | Promise<R>,
     options: TransactOptions = {},
   ): Promise<R> {
+    checkOptions(options, OPTIONS.transact);
     return transact(this.#view, keys, fn, options);
   }
 
   /** Watches a prefix. No write that begins after this call has returned is missed. */
-  watch(prefix: Key = "", options: WatchOptions = {}): Promise<Watch> {
+  async watch(prefix: Key = "", options: WatchOptions = {}): Promise<Watch> {
+    checkOptions(options, OPTIONS.watch);
     return Watch.open(this.#view, prefix, options);
   }
 
   /** Loads the keys with a prefix into memory, and keeps them current. */
-  mirror(prefix: Key = "", options: MirrorOptions = {}): Promise<Mirror> {
+  async mirror(prefix: Key = "", options: MirrorOptions = {}): Promise<Mirror> {
+    checkOptions(options, OPTIONS.mirror);
     return Mirror.open(this.#view, prefix, options);
   }
 
   /** Creates a lease that renews itself. */
-  lease(options: LeaseOptions = {}): Promise<Lease> {
+  async lease(options: LeaseOptions = {}): Promise<Lease> {
+    checkOptions(options, OPTIONS.lease);
     return Lease.grant(this.#view, options);
   }
 
   /** Waits for a lock. Waiters get it in the order of their arrival, but queue anew every 45 seconds. */
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    checkOptions(options, OPTIONS.lock);
     return new Acquisition(this.#view, name, options).run();
   }
 
   /** Waits until `owner` is the leader of an election. It leads while it holds the lock. */
-  campaign(name: string, owner: string, options: LeaseOptions = {}): Promise<Lock> {
+  async campaign(name: string, owner: string, options: LeaseOptions = {}): Promise<Lock> {
+    checkOptions(options, OPTIONS.lease);
     return this.lock(name, { ...options, owner });
   }
 
   /** Returns who holds a lock or leads an election; null if nobody does. */
-  holder(name: string, { signal }: CallOptions = {}): Promise<Holder | null> {
-    return holder(this.#view, name, { signal });
+  async holder(name: string, options: CallOptions = {}): Promise<Holder | null> {
+    checkOptions(options, OPTIONS.call);
+    return holder(this.#view, name, { signal: options.signal });
   }
 
   /** Ends watches and mirrors, revokes leases and locks, and fails calls with `closed`. On a view it does nothing. */

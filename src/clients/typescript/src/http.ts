@@ -23,6 +23,8 @@ export interface Request {
   isStream?: boolean;
   /** Receives the body of a success line by line. */
   onLine?(line: Uint8Array): void;
+  /** Runs if the time ends between the headers of the response and the end of its body. */
+  onSlowBody?(): void;
 }
 
 /** A response of any status. */
@@ -92,7 +94,11 @@ export class Http {
       ...request.headers,
     });
     const scope = new Scope(...signals);
-    const cancelTimer = this.clock.after(ms, () => scope.abort(new Error("timed out")));
+    let hasHeaders = false;
+    const cancelTimer = this.clock.after(ms, () => {
+      if (hasHeaders) request.onSlowBody?.();
+      scope.abort(new Error("timed out"));
+    });
     let isSent = false;
     try {
       const response = await this.transport.send(address + request.path, {
@@ -102,6 +108,7 @@ export class Http {
         signal: scope.signal,
         onSend: () => (isSent = true),
       });
+      hasHeaders = true;
       const reply = new Reply(address, request, response);
       if (reply.isSuccess && request.isStream) {
         reply.stream = { chunks: response.chunks, cancel: () => scope.abort() };

@@ -135,7 +135,8 @@ export class Acquisition {
   #mayGoOn(error: unknown): boolean {
     const isOver = this.#leftMs() <= 0 || this.options.signal?.aborted || this.#view.shared.closed.aborted;
     if (isOver || !(error instanceof TetrarchError)) return false;
-    return isTransient(error) || error instanceof LeaseLostError || error.code === "lock_held";
+    const isTaken = error.code === "lock_held" || error.code === "lock_queue_full";
+    return isTransient(error) || error instanceof LeaseLostError || isTaken;
   }
 
   /** Makes one call. Returns null if it only showed that an earlier try has lost its place. */

@@ -4,6 +4,7 @@ import { amountText, bytesField, durationText, encodeJson, encodeKey, encodeValu
 import type { Amount, Key, Value } from "./encoding.js";
 import type { Lease } from "./lease.js";
 import type { Lock } from "./lock.js";
+import { checkOptions, OPTIONS } from "./options.js";
 
 /** When a key expires. Without these options a put makes it permanent, and a patch changes nothing. */
 export interface TtlOptions {
@@ -57,6 +58,7 @@ export const op = {
   },
   /** Writes a key. */
   put(key: Key, value: Value, options: ValueOptions = {}): Op {
+    checkOptions(options, OPTIONS.value);
     const { bytes, contentType } = encodeValue(value);
     return operation("put", key, {
       ...bytesField("value", bytes),
@@ -71,10 +73,12 @@ export const op = {
   },
   /** Adds to a number. A missing key counts as 0. */
   add(key: Key, amount: Amount = 1, options: TtlOptions = {}): Op {
+    checkOptions(options, OPTIONS.ttl);
     return operation("patch", key, { add: amountText(amount), ttl: ttlText(options) });
   },
   /** Changes a value on the server. */
   patch(key: Key, patch: Patch, options: TtlOptions = {}): Op {
+    checkOptions(options, OPTIONS.ttl);
     return operation("patch", key, { ...patchFields(patch), ttl: ttlText(options) });
   },
 };

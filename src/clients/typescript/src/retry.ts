@@ -105,7 +105,8 @@ export class Tries {
       "kv-session": session,
       "kv-tried-elsewhere": this.#sentTriedElsewhere ? "?1" : null,
     };
-    const reply = await http.send(this.#address, { ...call, headers }, this.#tryMs(), this.#signals);
+    const onSlowBody = () => (this.#needsAllTime = true);
+    const reply = await http.send(this.#address, { ...call, headers, onSlowBody }, this.#tryMs(), this.#signals);
     this.view.session?.advance(session, reply.header("kv-session"));
     if (call.keys) routes?.learn(this.view.namespace, call.keys, reply);
     const error = reply.isSuccess ? null : errorOfResponse(reply.status, parseObject(reply.body));

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { writeFile } from "node:fs/promises";
 import { test } from "node:test";
+import { connect, op } from "../src/index.js";
 import { IN_FLIGHT_MAX } from "../src/limits.js";
 import { collect, inTurn, members, problem, simulate, temporaryFile, type Answer } from "./support.js";
 
@@ -166,4 +167,26 @@ test("queued calls avoid a node that has fallen silent", async (t) => {
   const { kv, sent } = await simulate(t, ({ host }) => (host === (frozen ??= host) ? "frozen" : {}));
   await Promise.all(Array.from({ length: IN_FLIGHT_MAX + 50 }, () => kv.get("k")));
   assert.ok(sent.filter(({ host }) => host === frozen).length <= IN_FLIGHT_MAX + 1);
+});
+
+test("a slow response leaves the next try all the time", async (t) => {
+  const { kv } = await simulate(t, inTurn({ lines: ["sl", 3000, "ow"] }));
+  assert.equal((await kv.get("k"))?.text, "slow");
+});
+
+test("an unknown option is refused before anything is sent", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn({}));
+  const calls = [
+    () => kv.put("k", "v", { ttl: 60 } as never),
+    () => kv.put("k", "v", 60 as never),
+    () => kv.delete("k", { if_match: "e" } as never),
+    () => kv.txn({ if: [], then: [op.delete("k")] } as never),
+    () => kv.rollback({ prefix: "p", agoMs: 1, dry_run: true } as never),
+    () => kv.lock("l", { wait: 0 } as never),
+    () => connect({ endpoint: "a:1" } as never),
+    async () => kv.scan("", { page_size: 1 } as never),
+    async () => op.put("k", "v", { ifAbsent: true } as never),
+  ];
+  for (const call of calls) await assert.rejects(call, { name: "TypeError", message: /option/ });
+  assert.deepEqual(sent, []);
 });

@@ -100,3 +100,10 @@ test("a closed client does not try to revoke a lost lease", async (t) => {
   await lease.revoke();
   assert.deepEqual(deletions(sent), []);
 });
+
+test("a full queue is an error only when the wait ends", async (t) => {
+  const full = problem(409, "lock_queue_full");
+  const { kv } = await simulate(t, node({ acquire: inTurn(full, HELD, full) }));
+  assert.ok((await kv.lock("l")).held);
+  await assert.rejects(kv.lock("l", { waitMs: 2000 }), { code: "lock_queue_full" });
+});
