@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::command::{Action, Command};
 use super::etcd::EtcdOp;
-use super::op::{KeyExpiry, LeaseOp, RowTest, Txn, WriteOp};
+use super::op::{HolderProof, KeyExpiry, LeaseOp, LockOp, RowTest, Txn, WriteOp};
 use super::reshard::{MovedRow, Reshard};
 use super::transaction::Settle;
 
@@ -42,7 +42,11 @@ impl Action {
             Self::Key(_, op) => op.op.min_format(),
             Self::Many(_, ops) => ops.iter().map(|op| op.op.min_format()).max().unwrap_or(1),
             Self::Catalog(_)
-            | Self::Lock(..)
+            | Self::Lock(
+                _,
+                LockOp::Acquire { .. }
+                | LockOp::Release { by: HolderProof::Token(_) | HolderProof::Lease(_), .. },
+            )
             | Self::Lease(LeaseOp::Grant { .. } | LeaseOp::Renew { .. } | LeaseOp::Revoke { .. }) => {
                 1
             }
@@ -55,6 +59,7 @@ impl Action {
             | Self::KeyedMany(..)
             | Self::Load(..)
             | Self::Batch(..)
+            | Self::Lock(_, LockOp::Release { by: HolderProof::Waiter(_), .. })
             | Self::Lease(LeaseOp::RevokeCounted { .. }) => 4,
         }
     }

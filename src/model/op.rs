@@ -459,4 +459,6 @@ pub enum HolderProof {
     Token(u64),
     /// By its lease.
     Lease(LeaseId),
+    /// By its lease, and only while it waits: the holder stays. Needs catalog format 4.
+    Waiter(LeaseId),
 }

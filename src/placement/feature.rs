@@ -102,7 +102,7 @@ pub enum Feature {
     KeyHistory,
     /// Marks in the history, which link the parts of a transaction across groups.
     Marks,
-    /// The condition of a transaction that a lock is held with a fencing token.
+    /// The condition of a transaction that a lock is held, and that of a release that it is not.
     LockConditions,
     /// The topology `zones` of eventual namespaces.
     ZoneTopology,

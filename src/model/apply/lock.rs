@@ -123,11 +123,14 @@ fn release(
 ) -> Result<LockReply, ApplyError> {
     let is_it = |entry: &LockQueueEntry| match by {
         HolderProof::Token(token) => entry.token == token,
-        HolderProof::Lease(lease) => entry.lease == lease,
+        HolderProof::Lease(lease) | HolderProof::Waiter(lease) => entry.lease == lease,
     };
     let Some(entry) = existing.row.queue.iter().find(|entry| is_it(entry)) else {
         return Ok(LockReply::NotHeld);
     };
+    if matches!(by, HolderProof::Waiter(_)) && existing.row.holder().is_some_and(is_it) {
+        return Ok(LockReply::Held { token: entry.token });
+    }
     let lease = entry.lease;
     batch.detach(lease, &existing.row_key)?;
     leave(batch, existing, lease, CHANGE_DELETE)?;

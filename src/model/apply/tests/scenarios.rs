@@ -296,6 +296,10 @@ fn released_lock_passes_on_with_a_larger_token() {
     assert_eq!(group.leases[&b].renewed, group.index - 1);
     let release = |by| LockOp::Release { slot: slot(3), name: Bytes::from_static(b"l"), by };
     assert_eq!(lock(&mut group, release(HolderProof::Token(first))), LockReply::NotHeld);
+    assert_eq!(
+        lock(&mut group, release(HolderProof::Waiter(b))),
+        LockReply::Held { token: second }
+    );
     assert_eq!(lock(&mut group, release(HolderProof::Token(second))), LockReply::Released);
     assert_eq!(lock(&mut group, release(HolderProof::Lease(c))), LockReply::Released);
     assert_eq!(group.rows.rows.get(&lock_key(NamespaceId(1), b"l")), None);
