@@ -225,7 +225,7 @@ pub enum ErrorKind {
     /// Another client holds the lock.
     #[error(
         "the lock is held by {}",
-        holder.as_ref().map_or("another client", |h| h.owner.as_str())
+        holder.as_ref().filter(|h| !h.owner.is_empty()).map_or("another client", |h| &h.owner[..])
     )]
     LockBusy {
         /// The holder, when it is known.

@@ -10,16 +10,16 @@
 //! is queued twice. A repetition never acquires the lock again: a client that held it gets the
 //! first response. A client that gives up leaves the queue, also when it disconnects. A lease that
 //! was created for the request is renewed while the request waits, and is revoked when the request
-//! ends without the lock. Does not promise that a holder still holds the lock when its response
+//! is refused or leaves the queue. Does not promise that a holder still holds the lock when its response
 //! arrives: the protected resource must compare tokens. Relies on the group of the lock for the
 //! order, and on leases to end abandoned entries.
 
 use bytes::Bytes;
 
 use tetrarch_model::{
-    Action, GroupId, HolderProof, LockOp, LockReply, LockRow, Reply, Slot, lock_key,
+    Action, GroupId, HolderProof, LeaseId, LockOp, LockReply, LockRow, Reply, Slot, lock_key,
 };
-use tetrarch_placement::slot_of;
+use tetrarch_placement::{Feature, slot_of};
 
 use super::waiter::LockWaiter;
 use crate::error::{ErrorKind, ServiceError};
@@ -33,6 +33,19 @@ use crate::routing::forward::{
 use crate::routing::retry::{GroupResult, RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, check_key, internal};
+
+/// The result of leaving the queue of a lock.
+pub(super) enum Dequeued {
+    Removed,
+    /// The lease has no entry.
+    Absent,
+    /// The entry holds the lock by now, and stays.
+    Held {
+        token: u64,
+        group: GroupId,
+        index: u64,
+    },
+}
 
 impl Service {
     /// Acquires a lock, and waits in its queue for as long as the request allows. Dropping the
@@ -121,6 +134,40 @@ impl Service {
             Reply::Lock(LockReply::NotHeld) => {
                 let error = ServiceError::from(ErrorKind::LockNotHeld);
                 Err(error.with_group(group, Some(by)).with_replayed(replayed))
+            }
+            _ => Err(result.unexpected()),
+        }
+    }
+
+    /// Removes the queue entry of a lease, unless it holds the lock.
+    pub(super) async fn lock_dequeue(
+        &self,
+        namespace: &str,
+        name: &Bytes,
+        lease: LeaseId,
+        context: &Context,
+    ) -> Result<Dequeued, ServiceError> {
+        let mut by = HolderProof::Waiter(lease);
+        // Older nodes cannot check and remove in one log entry.
+        if self.with_catalog(|it| it.allows(Feature::LockConditions)) != Some(true) {
+            let LockView { holder, queue, group, index, .. } =
+                Box::pin(self.lock_get(namespace, name.clone(), context.clone())).await?;
+            if let Some(holder) = holder.filter(|it| it.lease == lease) {
+                return Ok(Dequeued::Held { token: holder.token, group, index });
+            }
+            let Some(entry) = queue.iter().find(|it| it.lease == lease) else {
+                return Ok(Dequeued::Absent);
+            };
+            by = HolderProof::Token(entry.token);
+        }
+        let idempotency_key = self.coordinator.idempotency_key(context);
+        let op = |slot, name| LockOp::Release { slot, name, by };
+        let result = self.lock_op(namespace, name, &op, &idempotency_key, context).await?;
+        match result.reply {
+            Reply::Lock(LockReply::Released) => Ok(Dequeued::Removed),
+            Reply::Lock(LockReply::NotHeld) => Ok(Dequeued::Absent),
+            Reply::Lock(LockReply::Held { token }) => {
+                Ok(Dequeued::Held { token, group: result.group, index: result.index })
             }
             _ => Err(result.unexpected()),
         }

@@ -3,9 +3,9 @@
 //! Why it exists: a waiting request has an entry in the queue, which must not outlive the request.
 //! Promises: a [`LockWaiter`] that does not acquire the lock leaves the queue, whether it ends by a
 //! response, an error or a drop. A response that says "not held" waits a moment for the removal of
-//! the entry, and says so when the removal is not confirmed. A client that is told to repeat its
-//! request may get the lock through another node meanwhile, so its entry stays. Relies on the lease as
-//! the last resort: when it ends, the entry is removed.
+//! the entry, and says so when the removal is not confirmed. The entry stays if the client is told to
+//! retry, or if it holds the lock and a retry can have seen that: this node may have been frozen for any
+//! time. Relies on the lease as the last resort: when it ends, the entry is removed.
 
 use std::time::Duration;
 
@@ -13,11 +13,10 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::limits::{LOCK_LEAVE_MARGIN, LOCK_LEAVE_MAX};
-use tetrarch_model::{
-    GroupId, HolderProof, LeaseId, LockOp, LockQueueEntry, LockReply, LockRow, Reply,
-};
+use tetrarch_model::{GroupId, LeaseId, LockOp, LockQueueEntry, LockReply, LockRow, Reply};
 use tetrarch_runtime::Moment;
 
+use super::lock::Dequeued;
 use crate::Service;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::keys::rejection::rejection_kind;
@@ -48,12 +47,14 @@ pub(crate) struct LockWaiter {
     needs_cleanup: bool,
     /// Whether the client can repeat the request at another node.
     is_repeatable: bool,
+    /// Whether the group has refused the enqueue, as it will each retry.
+    is_refused: bool,
 }
 
 impl Drop for LockWaiter {
     fn drop(&mut self) {
         if self.needs_cleanup {
-            drop(self.dequeue(self.is_repeatable, LOCK_LEAVE_MAX));
+            drop(self.dequeue(LOCK_LEAVE_MAX));
         }
     }
 }
@@ -68,7 +69,16 @@ impl LockWaiter {
     ) -> Self {
         let namespace = namespace.to_owned();
         let needs_cleanup = own_lease_ttl.is_some();
-        Self { service, namespace, name, lease, own_lease_ttl, needs_cleanup, is_repeatable: false }
+        Self {
+            service,
+            namespace,
+            name,
+            lease,
+            own_lease_ttl,
+            needs_cleanup,
+            is_repeatable: false,
+            is_refused: false,
+        }
     }
 
     /// Returns the waiter as it is when the connection of a client breaks that can repeat its request.
@@ -97,16 +107,21 @@ impl LockWaiter {
         let env = &self.service.coordinator.env;
         let is_repeated = error.outcome() == Outcome::Unknown || env.tasks.are_waits_ended();
         let is_kept = self.is_repeatable && is_repeated;
-        if !self.needs_cleanup || is_kept {
+        // An entry that the lease has by now is that of a later request.
+        let is_gone = matches!(error.kind, ErrorKind::NoLease { .. } | ErrorKind::LockNotHeld);
+        if !self.needs_cleanup || is_kept || (is_gone && self.is_shared()) {
             self.needs_cleanup = false;
             return Err(error);
         }
         self.needs_cleanup = false;
         // A client that is told to repeat its request may have the lock after that time.
         let time = if self.is_repeatable { LOCK_LEAVE_MARGIN } else { LOCK_LEAVE_MAX };
-        let removed = tokio::time::timeout(LOCK_LEAVE_MARGIN, self.dequeue(false, time)).await;
-        if matches!(removed, Ok(Ok(true))) {
-            return Err(error);
+        match tokio::time::timeout(LOCK_LEAVE_MARGIN, self.dequeue(time)).await {
+            Ok(Ok(Ok(Dequeued::Held { token, group, index }))) => {
+                return Ok(self.acquired(token, group, index, false));
+            }
+            Ok(Ok(Ok(Dequeued::Removed | Dequeued::Absent))) => return Err(error),
+            _ => {}
         }
         let reason = format!("{error}; the queue entry may remain until its lease ends");
         Err(ServiceError { kind: ErrorKind::OutcomeUnknown { reason }, ..error })
@@ -130,11 +145,13 @@ impl LockWaiter {
         };
         let result =
             self.service.lock_op(&self.namespace, &self.name, &op, idempotency_key, context).await;
-        // An enqueue with an unknown outcome may have created an entry.
-        self.needs_cleanup |= result.as_ref().is_err_and(|e| e.outcome() == Outcome::Unknown);
+        if let Err(error) = &result {
+            // An unknown outcome may leave an entry. Otherwise there is only the lease, which a retry may use.
+            self.needs_cleanup = error.outcome() == Outcome::Unknown || !self.is_shared();
+        }
         let result = result?;
         let (group, index, replayed) = (result.group, result.index, result.replayed);
-        match enqueue_result(result)? {
+        match enqueue_result(result).inspect_err(|_| self.is_refused = true)? {
             // Returned also when the first execution was long ago and the lock is released: the
             // token identifies that acquisition.
             EnqueueResult::Held { token } => Ok(self.acquired(token, group, index, replayed)),
@@ -240,40 +257,44 @@ impl LockWaiter {
         LockAcquired { token, lease: self.lease, ttl: self.own_lease_ttl, group, index, replayed }
     }
 
-    /// Removes the queue entry in a separate task, which continues when no caller waits for it; the
-    /// receiver gets whether it was removed. With `unless_held`, an entry stays that has the lock by now.
-    fn dequeue(&self, unless_held: bool, time: Duration) -> oneshot::Receiver<bool> {
+    /// Returns whether a retry at another node can get the lock with the same lease.
+    const fn is_shared(&self) -> bool {
+        !self.is_refused && (self.is_repeatable || self.own_lease_ttl.is_none())
+    }
+
+    /// Removes the queue entry in a separate task, which continues when no caller waits for it.
+    fn dequeue(&self, time: Duration) -> oneshot::Receiver<Result<Dequeued, ServiceError>> {
         let (sender, removed) = oneshot::channel();
         let service = self.service.clone();
         let (namespace, name) = (self.namespace.clone(), self.name.clone());
-        let (lease, owns_lease) = (self.lease, self.own_lease_ttl.is_some());
+        let (lease, owns_lease, is_shared) =
+            (self.lease, self.own_lease_ttl.is_some(), self.is_shared());
+        assert!(is_shared || owns_lease, "the lease of a client is never revoked for it");
         let task = async move {
             let deadline = service.coordinator.env.clock.now() + time;
             let context = Context::new(deadline, "leave a lock queue");
-            if unless_held {
-                let lock = service.lock_get(&namespace, name.clone(), context.clone()).await;
-                if lock.is_ok_and(|lock| lock.holder.is_some_and(|holder| holder.lease == lease)) {
-                    return;
-                }
-            }
-            let result = if owns_lease {
-                // The queue entry ends with its lease, in one log entry.
-                service.revoke(lease, crate::KeyCount::OwnerGroup, context).await.map(drop)
+            let revoke =
+                || Box::pin(service.revoke(lease, crate::KeyCount::OwnerGroup, context.clone()));
+            let result = if is_shared {
+                service.lock_dequeue(&namespace, &name, lease, &context).await
             } else {
-                let by = HolderProof::Lease(lease);
-                service.lock_release(&namespace, name, by, context).await.map(drop)
+                // The queue entry ends with its lease, in one log entry.
+                revoke().await.map(|_| Dequeued::Absent)
             };
-            let is_removed = match result {
-                Ok(()) => true,
-                Err(error) => matches!(
-                    error.kind,
-                    ErrorKind::NoLease { .. }
-                        | ErrorKind::LockNotHeld
-                        | ErrorKind::NamespaceNotFound { .. }
-                ),
-            };
-            if sender.send(is_removed).is_err() {
+            let result = result.or_else(|error| match error.kind {
+                ErrorKind::NoLease { .. } | ErrorKind::NamespaceNotFound { .. } => {
+                    Ok(Dequeued::Absent)
+                }
+                _ if error.code() == "mode_unsupported" => Ok(Dequeued::Absent),
+                _ => Err(error),
+            });
+            // Only the lease of a removed entry is certainly unused. Any other ends with its time to live.
+            let is_lease_unused = owns_lease && matches!(result, Ok(Dequeued::Removed));
+            if sender.send(result).is_err() {
                 tracing::debug!("a lock request ended before its queue entry was removed");
+            }
+            if is_lease_unused && let Err(error) = revoke().await {
+                tracing::debug!(%error, "cannot revoke the lease of a lock request");
             }
         };
         self.service.coordinator.env.tasks.spawn("leave a lock", task);

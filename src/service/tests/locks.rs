@@ -225,6 +225,38 @@ async fn abandoned_attempt_does_not_release_the_lock() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn frozen_wait_does_not_release_the_lock_that_its_retry_has_got() {
+    for (is_finalized, has_lease) in [(true, true), (true, false), (false, true), (false, false)] {
+        let world = World::new();
+        if !is_finalized {
+            world.begin_upgrade(tetrarch_placement::PendingUpgrade::default());
+        }
+        let service = world.service(1, true);
+        let first = acquire(&service, lock_request("one", 0)).await.unwrap();
+        let lease = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap().id;
+        let send = || {
+            let lifetime =
+                if has_lease { LockLifetime::Lease(lease) } else { LockLifetime::Ttl(TTL) };
+            let idempotency_key = Some(IdempotencyKey::new(Bytes::from_static(b"wait"), [0; 16]));
+            let context = Context { idempotency_key, ..within(&service, 2_000) };
+            let request = LockRequest { lifetime, ..lock_request("two", 1_000) };
+            Box::pin(service.lock_acquire("default", "l".into(), request, context))
+        };
+        let mut frozen = send();
+        tokio::select! {
+            result = &mut frozen => panic!("{result:?}"),
+            () = wait_for_queue(&service, 1) => {}
+        }
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        release(&service, first.token).await.unwrap();
+        let held = send().await.unwrap();
+        assert_eq!(frozen.await.unwrap().token, held.token);
+        tokio::time::sleep(LOCK_LEAVE_MAX).await;
+        assert_eq!(lock_view(&service).await.holder.unwrap().token, held.token);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn renewal_with_a_lost_response_is_repeated() {
     let world = World::new();
     let service = world.service(1, true);
