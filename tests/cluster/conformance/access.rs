@@ -39,7 +39,7 @@ pub(super) async fn wrong_ca_sends_nothing(_: &Cluster, driver: &Driver) {
     let variables = json!({"TETRARCH_TOKEN": token, "TETRARCH_CA_FILE": other.authority()});
     driver.connect_with_timeout(variables, SHORT_TIMEOUT_MS).await;
     let put = json!({"key": "own/ca", "value": "x", "if_absent": true});
-    driver.expect_error("put", put.clone(), json!({"outcome": "not_applied"})).await;
+    driver.expect_unsent(&put).await;
     // Only the CA was wrong, and the key is still absent.
     driver.connect(json!({"TETRARCH_TOKEN": token})).await;
     driver.call("put", put).await;

@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::rust_driver::RustDriver;
-use crate::support::wait::GIVE_UP_AFTER;
+use crate::support::wait::{GIVE_UP_AFTER, wait_until};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -90,6 +90,20 @@ impl Driver {
         let result = self.try_call(op, request.clone()).await;
         let is_expected = result.as_ref().is_err_and(|error| includes(error, &expected));
         assert!(is_expected, "{op} {request} gave {result:?}, not the error {expected}");
+    }
+
+    /// Asserts that a put which cannot be sent is `not_applied`. The Rust client says `unknown` if its deadline
+    /// interrupts a connection attempt, and then tries again.
+    pub(super) async fn expect_unsent(&self, put: &Value) {
+        wait_until("the put is known to be unsent", async || {
+            let error = self.try_call("put", put.clone()).await.unwrap_err();
+            if self.name == "rust" && error["outcome"] == "unknown" {
+                return Err(error.to_string());
+            }
+            assert_eq!(error["outcome"], "not_applied", "{error}");
+            Ok(())
+        })
+        .await;
     }
 
     /// Closes all handles, and creates a client with these variables over the usual ones.

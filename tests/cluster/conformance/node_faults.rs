@@ -52,7 +52,7 @@ pub(super) async fn all_nodes_killed(cluster: &mut Cluster, drivers: &[Driver]) 
     each(drivers, |driver| async move {
         driver.add_client("new", json!({}), SHORT_TIMEOUT_MS).await;
         let put = json!({"on": "new", "key": "outage", "value": "x"});
-        driver.expect_error("put", put, json!({"outcome": "not_applied"})).await;
+        driver.expect_unsent(&put).await;
         expect_loss(driver, "lease").await;
     })
     .await;
