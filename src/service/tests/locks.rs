@@ -229,7 +229,7 @@ async fn frozen_wait_does_not_release_the_lock_that_its_retry_has_got() {
     for (is_finalized, has_lease) in [(true, true), (true, false), (false, true), (false, false)] {
         let world = World::new();
         if !is_finalized {
-            world.begin_upgrade(tetrarch_placement::PendingUpgrade::default());
+            world.begin_upgrade(tetrarch_consensus::PendingUpgrade::default());
         }
         let service = world.service(1, true);
         let first = acquire(&service, lock_request("one", 0)).await.unwrap();
