@@ -1,9 +1,17 @@
-"""Scripted nodes on loopback, and an event loop whose clock jumps ahead whenever it would wait."""
+"""Scripted nodes, and an event loop whose clock jumps ahead whenever it would wait.
+
+In simulated time, connections are Unix sockets, whose bytes are readable as soon as they are written. TCP may deliver
+them later, even on loopback, and the clock would jump past a timeout meanwhile.
+"""
 
 import asyncio
 import functools
 import json
+import logging
+import random
 import selectors
+import socket
+import tempfile
 import unittest
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
@@ -16,13 +24,15 @@ from tetrarch.asyncio import Client
 
 SIMULATED_SECONDS_MAX = 3600
 
+logging.getLogger("tetrarch").addHandler(logging.NullHandler())
+
 
 class _Selector(selectors.DefaultSelector):
     time = 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        # Both ends of every socket are in this loop. The short wait is for the kernel to pass bytes between them.
-        ready = super().select(0 if timeout == 0 else 0.001)
+        # Both ends of every socket are in this loop.
+        ready = super().select(0)
         if not ready:
             assert timeout is not None and self.time < SIMULATED_SECONDS_MAX, "the test hangs"
             self.time += timeout + 1e-6
@@ -78,8 +88,13 @@ class Node:
     stops_after_script: bool = False
 
     async def start(self) -> None:
+        """Listens on loopback, for a test in real time."""
         self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
         self.address = f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
+
+    async def start_simulated(self, directory: str, port: int) -> None:
+        self.server = await asyncio.start_unix_server(self._serve, f"{directory}/{port}")
+        self.address = f"127.0.0.1:{port}"
 
     def header(self, name: str) -> list[str | None]:
         return [request.headers.get(name) for request in self.requests]
@@ -123,13 +138,24 @@ class Case(unittest.TestCase):
     """Has the nodes and clients of a `simulated` test. Adding to `suspended` moves only the clock of leases."""
 
     stack: AsyncExitStack
+    directory: str
     suspended = 0.0
+    _last_port = 0
 
     async def node(self, *script: Response) -> Node:
         node = Node(list(script))
-        await node.start()
+        self._last_port += 1
+        await node.start_simulated(self.directory, self._last_port)
         self.stack.callback(node.server.close)
         return node
+
+    async def connect(self, addr_infos: list[Any], **_: object) -> socket.socket:
+        """Replaces the function with which aiohttp opens a TCP connection."""
+        _host, port = addr_infos[0][-1]
+        with socket.socket(socket.AF_UNIX) as connection:
+            connection.setblocking(False)
+            connection.connect(f"{self.directory}/{port}")
+            return connection.dup()
 
     def client(self, *nodes: Node, **options: Any) -> Client:
         """Returns a client that begins at the first node."""
@@ -163,6 +189,9 @@ def simulated(test: Callable[[C], Coroutine[Any, Any, None]]) -> Callable[[C], N
         loop = asyncio.SelectorEventLoop(selector)
         case.addCleanup(loop.close)
         with (
+            tempfile.TemporaryDirectory() as case.directory,
+            mock.patch("aiohappyeyeballs.start_connection", case.connect),
+            mock.patch("tetrarch._time.RANDOM.random", random.Random(0).random),
             mock.patch.object(loop, "time", lambda: selector.time),
             mock.patch("tetrarch._time.read_clocks", lambda: (selector.time + case.suspended,)),
             case.assertNoLogs("asyncio", "ERROR"),

@@ -54,6 +54,9 @@ class Blocking(unittest.TestCase):
             self.loop.run_until_complete(asyncio.wait_for(task, HANG_SECONDS))
         self.loop.run_until_complete(asyncio.sleep(0))
         self.loop.close()
+        # asyncio logs the unfinished tasks that it collects, which would fail whichever test runs then.
+        del self.loop, self.node
+        gc.collect()
 
     def client(self) -> tetrarch.Client:
         return tetrarch.Client(self.node.address, timeout=HANG_SECONDS, endpoints_only=True)

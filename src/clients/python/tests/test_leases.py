@@ -67,6 +67,7 @@ class Leases(Case):
     async def test_broken_wait_goes_on_with_the_time_that_is_left(self) -> None:
         for broken, left in (Response(then="close", delay=6), 2), (HANG, 0):
             node = await self.node(broken, ACQUIRED)
+            node.fixed[HOLDER] = holder(6, "M")
             await self.client(node, endpoints_only=True).lock("x", wait=8)
             wait = json.loads(node.requests[1].body).get("wait", "0ms")
             self.assertEqual(round(int(wait.removesuffix("ms")) / 1000), left)
@@ -116,3 +117,26 @@ class Leases(Case):
         kv = self.client(await self.node(full, ACQUIRED, full))
         self.assertTrue((await kv.lock("x")).held)
         await self.fails(kv.lock("x", wait=2), "lock_queue_full")
+
+    @simulated
+    async def test_wait_leaves_a_frozen_node_once_the_lock_is_ours_or_free(self) -> None:
+        for answer, token in (holder(8), 8), (reply({"holder": None}), 7):
+            frozen, other = await self.node(HANG), await self.node(ACQUIRED)
+            frozen.fixed |= {RENEW: HANG, HOLDER: HANG}
+            other.fixed[HOLDER] = holder(6, "M")
+            waiting = asyncio.create_task(self.client(frozen, other).lock("x"))
+            await asyncio.sleep(10)
+            self.assertFalse(waiting.done())
+            other.fixed[HOLDER] = answer
+            self.assertEqual((await asyncio.wait_for(waiting, 4)).token, token)
+
+    @simulated
+    async def test_wait_warns_of_failures_once_a_minute(self) -> None:
+        node = await self.node(problem(409, "lock_held"), ACQUIRED)
+        kv = self.client(node)
+        with self.assertNoLogs("tetrarch"):
+            await (await kv.lock("x")).release()
+        node.fixed[GRANT] = problem(503, "overloaded")
+        with self.assertLogs("tetrarch", "WARNING") as logs:
+            await self.fails(kv.lock("x", wait=80), "overloaded")
+        self.assertEqual(["overloaded" in line for line in logs.output], [True, True])

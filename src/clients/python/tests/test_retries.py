@@ -2,12 +2,13 @@
 
 import asyncio
 import pickle
+import socket
 import tempfile
 from pathlib import Path
 from unittest import mock
 
 import tetrarch
-from support import DROP, HANG, Case, Response, problem, reply, simulated
+from support import DROP, HANG, Case, Node, Response, problem, reply, simulated
 
 UNDETERMINED = problem(504, "undetermined", "unknown")
 
@@ -163,3 +164,34 @@ class Retries(Case):
         kv = self.client(frozen, await self.node(reply()))
         await asyncio.gather(*(kv.put("k", n) for n in range(5)))
         self.assertEqual(len(frozen.requests), 1)
+
+    @simulated
+    async def test_try_that_ends_in_the_tls_handshake_is_not_applied(self) -> None:
+        silent = self.stack.enter_context(socket.socket(socket.AF_UNIX))
+        silent.bind(f"{self.directory}/443")
+        silent.listen()
+        node = Node([])
+        node.address = "https://127.0.0.1:443"
+        kv = self.client(node)
+        await self.fails(kv.put("k", 1), "unreachable")
+        connecting = asyncio.create_task(kv.put("k", 1))
+        await asyncio.sleep(0.1)
+        await kv.close()
+        await self.fails(connecting, "closed")
+
+    @simulated
+    async def test_try_that_times_out_after_connecting_is_unknown(self) -> None:
+        kv = self.client(await self.node(reply(), HANG), timeout=1, endpoints_only=True)
+        await kv.get("k")
+        for _connection in "reused", "new":
+            await self.fails(kv.put("k", 1), "no_response", "unknown")
+
+    @simulated
+    async def test_missing_etag_is_not_taken_for_no_condition(self) -> None:
+        kv = self.client(await self.node(reply()))
+        for write in (
+            kv.put("k", 1, if_match=None), kv.delete("k", if_match=None), kv.add("k", if_match=None),
+            kv.patch("k", max=1, if_match=None),
+        ):
+            with self.assertRaisesRegex(TypeError, "if_absent"):
+                await write

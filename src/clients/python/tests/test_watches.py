@@ -103,6 +103,11 @@ class Watches(Case):
             with self.assertRaises(StopAsyncIteration):
                 await waiting
 
+    @simulated
+    async def test_now_is_no_cursor_to_resume_from(self) -> None:
+        with self.assertRaises(ValueError):
+            await self.client(await self.node(lines())).watch(since="now")
+
 
 class Mirrors(Case):
     @simulated

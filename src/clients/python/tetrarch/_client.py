@@ -18,7 +18,7 @@ from ._encoding import (
 )
 from ._feed import Feed
 from ._history import read_versions, roll_back
-from ._keys import Write
+from ._keys import IfMatch, Write
 from ._lease import BaseLease, Lease, grant, lease_id, read_holder
 from ._lock import Acquisition, BaseLock, Lock
 from ._mirror import Mirror, Replica
@@ -62,7 +62,7 @@ class Client(BaseClient):
 
     async def put(
         self, key: Key, value: Value, *, ttl: Duration | None = None, keep_ttl: bool = False,
-        if_match: str | None = None, if_absent: bool = False, lease: BaseLease | str | None = None,
+        if_match: IfMatch = ..., if_absent: bool = False, lease: BaseLease | str | None = None,
         content_type: str | None = None, context: str | None = None, ack: int | None = None,
         idempotency_key: str | None = None,
     ) -> Written:
@@ -72,14 +72,14 @@ class Client(BaseClient):
         applies only if the key has none. In an eventual namespace, the value replaces those that were read with
         `context`, and the call waits until `ack` nodes have it.
         """
-        if if_absent and if_match is not None:
+        if if_absent and if_match is not ...:
             raise ValueError("give if_match or if_absent, not both")
         body, default_type = encode_value(value)
         write = Write(self._view, key_bytes(key), ttl_text(ttl, keep_ttl), if_match, ack, idempotency_key, context)
         return await write.put(body, content_type or default_type, if_absent, lease_id(lease))
 
     async def delete(
-        self, key: Key, *, if_match: str | None = None, context: str | None = None, ack: int | None = None,
+        self, key: Key, *, if_match: IfMatch = ..., context: str | None = None, ack: int | None = None,
         idempotency_key: str | None = None,
     ) -> bool:
         """Deletes a key, and returns whether it existed. An eventual retry may find it deleted by the first try."""
@@ -95,7 +95,7 @@ class Client(BaseClient):
 
     async def add(
         self, key: Key, amount: Number = 1, *, ttl: Duration | None = None, keep_ttl: bool = False,
-        if_match: str | None = None, ack: int | None = None, idempotency_key: str | None = None,
+        if_match: IfMatch = ..., ack: int | None = None, idempotency_key: str | None = None,
     ) -> Patched:
         """Adds to a number or an eventual counter, at most once. A missing key counts as 0."""
         write = Write(self._view, key_bytes(key), ttl_text(ttl, keep_ttl), if_match, ack, idempotency_key)
@@ -105,7 +105,7 @@ class Client(BaseClient):
         self, key: Key, *, merge: object = None, json: Sequence[Mapping[str, object]] | None = None,
         append: str | None = None, max: Number | None = None, min: Number | None = None,
         fields: Mapping[str, Mapping[str, object]] | None = None, ttl: Duration | None = None, keep_ttl: bool = False,
-        if_match: str | None = None, ack: int | None = None, idempotency_key: str | None = None,
+        if_match: IfMatch = ..., ack: int | None = None, idempotency_key: str | None = None,
     ) -> Patched:
         """Changes a value atomically.
 

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import ssl
+from types import SimpleNamespace
 from weakref import WeakValueDictionary
 
 import aiohttp
@@ -51,6 +52,25 @@ class _Stream:
         self._response.close()
 
 
+class _Progress:
+    """Whether a request may have been sent. Should aiohttp report nothing, it counts as sent from its start."""
+
+    may_be_sent = False
+
+
+def _trace_progress() -> aiohttp.TraceConfig:
+    async def connecting(_session: object, context: SimpleNamespace, _details: object) -> None:
+        context.trace_request_ctx["progress"].may_be_sent = False
+
+    async def connected(_session: object, context: SimpleNamespace, _details: object) -> None:
+        context.trace_request_ctx["progress"].may_be_sent = True
+
+    trace = aiohttp.TraceConfig()
+    trace.on_connection_create_start.append(connecting)
+    trace.on_connection_create_end.append(connected)
+    return trace
+
+
 class Http:
     """A connection pool, bound to the event loop of its first request."""
 
@@ -67,14 +87,14 @@ class Http:
     async def send(self, address: str, call: Call, headers: dict[str, str], timeout: float, scope: Scope) -> Reply:
         """Returns a response of any status. The lines of a batch may be incomplete."""
         deadline = now() + timeout
-        started = False
+        progress = _Progress()
         reply = None
         try:
             async with scope.limit(timeout):
                 if scope.closed or now() >= deadline:
                     raise asyncio.TimeoutError
-                started = True
-                response = await self._request(address, call, headers, deadline - now())
+                progress.may_be_sent = True
+                response = await self._request(address, call, headers, deadline - now(), progress)
                 reply = Reply(call, address, response.status, response.headers)
                 await _read(response, reply)
                 return reply
@@ -82,9 +102,9 @@ class Http:
             if reply and reply.lines:
                 return reply
             if scope.closed:
-                raise closed("unknown" if started else "not_applied") from None
-            if not started:
-                raise TetrarchError("unreachable", f"no time was left for a request to {address}") from None
+                raise closed("unknown" if progress.may_be_sent else "not_applied") from None
+            if not progress.may_be_sent:
+                raise TetrarchError("unreachable", f"{address} could not be reached in time") from None
             call.has_slow_body |= reply is not None and isinstance(cause, asyncio.TimeoutError)
             raise _no_response(address, cause) from None
 
@@ -92,20 +112,22 @@ class Http:
         if self._session:
             await self._session.close()
 
-    async def _request(self, address: str, call: Call, extra: dict[str, str], left: float) -> aiohttp.ClientResponse:
+    async def _request(
+        self, address: str, call: Call, extra: dict[str, str], left: float, progress: _Progress,
+    ) -> aiohttp.ClientResponse:
         headers = {"Accept": "*/*", "Accept-Encoding": "identity", **extra}
         if call.body is not None:
             headers["Content-Type"] = JSON
         headers.update((name, value) for name, value in call.headers.items() if value is not None)
-        # Both inner timeouts end before the try does, because their errors say more about the outcome.
-        connect = min(limits.TLS_CONNECT if address.startswith("https:") else limits.CONNECT, 0.9 * left)
+        connect = limits.TLS_CONNECT if address.startswith("https:") else limits.CONNECT
         if call.response != "stream":
+            # The node gives up before the try does, because its error says more about the outcome.
             headers["Request-Timeout"] = duration_text(0.9 * max(left - call.wait, min(left, limits.TRY_SHARE_MIN), 0))
         body = call.body
         return await self._open().request(
             call.method, URL(address + call.path, encoded=True), headers=headers, allow_redirects=False,
             data=io.BytesIO(body) if body and len(body) > limits.SINGLE_WRITE_BYTES_MAX else body,
-            timeout=aiohttp.ClientTimeout(total=None, connect=connect),
+            timeout=aiohttp.ClientTimeout(total=None, connect=connect), trace_request_ctx={"progress": progress},
         )
 
     def _open(self) -> aiohttp.ClientSession:
@@ -115,6 +137,7 @@ class Http:
                 connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=limits.KEEP_ALIVE, ssl=self._tls or True),
                 cookie_jar=aiohttp.DummyCookieJar(), trust_env=False, middlewares=(_send_once,),
                 max_line_size=limits.HEADER_BYTES_MAX, max_field_size=limits.HEADER_BYTES_MAX,
+                trace_configs=[_trace_progress()],
             )
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("the client belongs to another event loop; create one for each loop")

@@ -2,12 +2,16 @@
 
 import math
 from dataclasses import dataclass, replace
+from types import EllipsisType
 
 from ._call import Call, Reply
 from ._connection import View
 from ._encoding import Document, Parameter, Value, encode_value, key_route, segment, to_json
 from ._results import Entry, Patched, Written, read_siblings
 from ._retry import may_be_duplicate, send, send_unless
+
+# `...` means no condition. None is refused, but is in the type so that `Entry.etag` can be passed as it is.
+IfMatch = str | None | EllipsisType
 
 _PATCH_TYPES = {"merge": "application/merge-patch+json", "json": "application/json-patch+json"}
 
@@ -55,10 +59,14 @@ class Write:
     view: View
     key: bytes
     ttl: str | None = None
-    if_match: str | None = None
+    if_match: IfMatch = ...
     ack: int | None = None
     idempotency_key: str | None = None
     context: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.if_match is None:
+            raise TypeError("if_match must be an ETag, not None; for a missing key, put with if_absent=True instead")
 
     async def put(self, body: bytes, content_type: str, if_absent: bool = False, lease: str | None = None) -> Written:
         headers = {"Content-Type": content_type, "If-None-Match": "*" if if_absent else None, "KV-Lease": lease}
@@ -80,9 +88,10 @@ class Write:
         return await self.patch(name, members, minimal=True)
 
     def _call(self, method: str, body: bytes | None, headers: dict[str, str | None]) -> Call:
+        if_match = None if isinstance(self.if_match, EllipsisType) else self.if_match
         return Call(
             method, self.view.path(key_route(self.key), ttl=self.ttl, ack=self.ack), body,
-            {"If-Match": self.if_match, "KV-Context": self.context, **headers},
+            {"If-Match": if_match, "KV-Context": self.context, **headers},
             kind="patch" if method == "PATCH" else "write", idempotency_key=self.idempotency_key, keys=[self.key],
         )
 

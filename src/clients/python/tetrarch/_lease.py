@@ -83,8 +83,11 @@ class Keeper:
             await self.lifetime.sleep(None if timeout is None else seconds(timeout))
         return not self.is_alive()
 
+    async def holder(self, path: str) -> Holder | None:
+        return (await self._ask("GET", path)).parse(read_holder)
+
     async def holds(self, path: str, token: int) -> bool:
-        holder = (await self._ask("GET", path)).parse(read_holder)
+        holder = await self.holder(path)
         return holder is not None and (holder.lease, holder.token) == (self.id, token)
 
     async def revoke(self, quiet: bool = False) -> None:

@@ -1,6 +1,7 @@
 """Locks, each with a lease of its own."""
 
 import asyncio
+import logging
 from contextlib import suppress
 
 from . import _limits as limits
@@ -10,7 +11,9 @@ from ._encoding import Duration, duration_text, lock_route, present, to_json
 from ._errors import LeaseLostError, TetrarchError, closed, is_transient
 from ._lease import Keeper, grant
 from ._retry import send_unless
-from ._time import Backoff, now
+from ._time import Backoff, Scope, now
+
+_LOG = logging.getLogger("tetrarch")
 
 
 class BaseLock:
@@ -64,6 +67,7 @@ class Acquisition:
         # If a node hangs for the whole wait, there is still time to ask another.
         self._deadline = self._end + view.timeout
         self._backoff = Backoff()
+        self._next_warning = now()
 
     async def run(self, ttl: float) -> Lock:
         while True:
@@ -72,6 +76,7 @@ class Acquisition:
             except TetrarchError as error:
                 if now() >= self._end or not (is_transient(error) or isinstance(error, LeaseLostError)):
                     raise
+                self._warn(str(error))
             await self._view.connection.calls.sleep(self._backoff.next())
 
     async def _acquire_with(self, keeper: Keeper) -> Lock:
@@ -96,18 +101,54 @@ class Acquisition:
             keeper.check()
             is_last = now() >= self._end
             try:
-                if (token := await self._request(keeper)) is not None:
+                token = await (self._request(keeper) if is_last else self._request_and_poll(keeper))
+                if token is not None:
                     return token
             except TetrarchError as error:
                 if error.code == "lock_held" and now() < self._end:
                     self._backoff = Backoff()
                 elif error.code == "lock_queue_full" and now() < self._end:
+                    self._warn(str(error))
                     await self._view.connection.calls.sleep(min(limits.BACKOFF_MAX, self._end - now()))
                     continue
                 elif not is_transient(error) or is_last or now() + limits.BACKOFF_MAX >= self._deadline:
                     raise
+                else:
+                    self._warn(str(error))
             await self._view.connection.calls.sleep(self._backoff.next())
         raise LeaseLostError("lock_not_held", f"the lock {self._name!r} could not be confirmed in time")
+
+    def _warn(self, reason: str) -> None:
+        if now() >= self._next_warning:
+            self._next_warning = now() + limits.LOCK_WARNING_EVERY
+            _LOG.warning("still trying to get the lock %r: %s", self._name, reason)
+
+    async def _request_and_poll(self, keeper: Keeper) -> int | None:
+        """A frozen node is as silent as one that waits for the lock. Only the lock's holder tells them apart."""
+        polling = Scope()
+        poll = asyncio.create_task(self._poll(keeper), name="tetrarch lock poll")
+        poll.add_done_callback(lambda _: polling.close())
+        try:
+            async with polling.limit():
+                return await self._request(keeper)
+        except asyncio.TimeoutError:
+            return poll.result()
+        finally:
+            poll.cancel()
+
+    async def _poll(self, keeper: Keeper) -> int | None:
+        """Returns the token once the lease holds the lock, or None once nobody does."""
+        while True:
+            await asyncio.sleep(limits.LOCK_CHECK_EVERY)
+            with suppress(TetrarchError):
+                holder = await keeper.holder(self._path)
+                if holder is None:
+                    self._warn("it is free, but the request for it has not succeeded")
+                    return None
+                if holder.lease == keeper.id:
+                    # Lets a healthy node answer. An older one releases the lock if the connection closes first.
+                    await asyncio.sleep(limits.LOCK_RESPONSE_GRACE)
+                    return holder.token
 
     async def _request(self, keeper: Keeper) -> int | None:
         """Returns the token, or None if a retry found that the first try's place or lock is gone."""

@@ -89,6 +89,7 @@ export class Http {
   /** Returns the response, or throws `unreachable` if nothing was sent, and `no_response` otherwise. */
   async send(address: string, request: Request, ms: number, signals: (AbortSignal | undefined)[]): Promise<Reply> {
     const headers = checkHeaders({
+      accept: "*/*",
       "accept-encoding": "identity",
       "request-timeout": request.isStream ? null : `${Math.max(1, Math.floor(ms * 0.9))}ms`,
       ...request.headers,
@@ -153,9 +154,7 @@ function checkHeaders(headers: NonNullable<Request["headers"]>): Record<string, 
   return present;
 }
 
-function silence(address: string, isSent: boolean, error: unknown): TetrarchError {
-  // The outer error only says "fetch failed".
-  const cause = error instanceof Error ? (error.cause ?? error) : error;
+function silence(address: string, isSent: boolean, cause: unknown): TetrarchError {
   const reason = String(cause instanceof AggregateError ? cause.errors[0] : cause);
   return createError(
     isSent

@@ -20,8 +20,8 @@ export const TIMER_MAX_MS = 2 ** 31 - 1;
 export const CONNECT_MS = 1_000;
 export const CONNECT_TLS_MS = 3_000;
 export const KEEP_ALIVE_MS = 30_000;
-/** Short requests at one address. */
-export const IN_FLIGHT_MAX = 256;
+/** Short requests at one address. With many more, a busy process spends their tries on opening connections. */
+export const IN_FLIGHT_MAX = 64;
 
 // Addresses and routes.
 export const ADDRESS_SKIP_MS = 500;
@@ -60,3 +60,6 @@ export const LEASE_TTL_DEFAULT_MS = 10_000;
 export const LEASE_CHECK_MS = 250;
 export const RENEWAL_TRY_MIN_MS = 250;
 export const LOCK_REQUEST_WAIT_MS = 45_000;
+export const LOCK_CHECK_EVERY_MS = 3_000;
+export const LOCK_WARNING_EVERY_MS = 60_000;
+export const LOCK_RESPONSE_GRACE_MS = 1_000;

@@ -6,7 +6,14 @@ import { atLeast, durationText, encodeJson, encodeKey, encodeText } from "./enco
 import { isRefusal, isTransient, LeaseLostError, notApplied, TetrarchError } from "./errors.js";
 import { JSON_HEADERS } from "./http.js";
 import { Lease, type LeaseOptions } from "./lease.js";
-import { BACKOFF_MAX_MS, BACKOFF_MIN_MS, LOCK_REQUEST_WAIT_MS } from "./limits.js";
+import {
+  BACKOFF_MAX_MS,
+  BACKOFF_MIN_MS,
+  LOCK_CHECK_EVERY_MS,
+  LOCK_REQUEST_WAIT_MS,
+  LOCK_RESPONSE_GRACE_MS,
+  LOCK_WARNING_EVERY_MS,
+} from "./limits.js";
 import { lockPath } from "./paths.js";
 import { idempotent, send, type Call } from "./retry.js";
 import type { View } from "./shared.js";
@@ -90,6 +97,7 @@ export async function holder(view: View, name: string, rules: Partial<Call>): Pr
 export class Acquisition {
   readonly #view: View;
   readonly #leftMs: () => number;
+  #nextWarning = 0;
 
   constructor(
     view: View,
@@ -115,7 +123,7 @@ export class Acquisition {
           await lease?.revoke();
           lease = await Lease.grant(this.#view, this.options, this.name);
         }
-        const lock = await this.#request(lease);
+        const lock = await this.#waitInQueue(lease);
         if (lock) return lock;
         const isOverdue = this.#leftMs() + this.#view.timeoutMs <= 0;
         if (isOverdue) throw notApplied("lock_not_held", `the lock "${this.name}" could not be confirmed in time`);
@@ -126,7 +134,10 @@ export class Acquisition {
           closed.throwIfAborted();
           throw error;
         }
-        if (!isRefusal(error, "lock_held")) pause = Math.min(BACKOFF_MAX_MS, this.#leftMs());
+        if (!isRefusal(error, "lock_held")) {
+          this.#warn(String(error));
+          pause = Math.min(BACKOFF_MAX_MS, this.#leftMs());
+        }
       }
       await sleep(clock, pause, this.options.signal, closed);
     }
@@ -139,27 +150,21 @@ export class Acquisition {
     return isTransient(error) || error instanceof LeaseLostError || isTaken;
   }
 
-  /** Makes one call. Returns null if it only showed that an earlier try has lost its place. */
-  async #request(lease: Lease): Promise<Lock | null> {
+  #warn(reason: string): void {
+    const now = this.#view.shared.clock.now();
+    if (now < this.#nextWarning) return;
+    this.#nextWarning = now + LOCK_WARNING_EVERY_MS;
+    process.emitWarning(`still trying to get the lock "${this.name}": ${reason}`, "TetrarchWarning");
+  }
+
+  /** Waits in the queue once. Returns null if the lease turns out to have no place there. */
+  async #waitInQueue(lease: Lease): Promise<Lock | null> {
     const { namespace } = this.#view;
-    const waitMs = Math.max(0, Math.min(this.#leftMs(), LOCK_REQUEST_WAIT_MS));
-    const wait = waitMs > 0 ? durationText("waitMs", waitMs) : undefined;
     const scope = new Scope(this.options.signal, lease.signal);
     try {
-      const reply = await send(this.#view, {
-        method: "POST",
-        path: lockPath(namespace, this.name),
-        headers: JSON_HEADERS,
-        body: encodeJson({ lease: lease.id, owner: this.options.owner, wait }),
-        waitMs,
-        skipsQueue: true,
-        signal: scope.signal,
-        ...idempotent(),
-      });
-      const token = reply.parse((held: Holder) => required(held.token));
-      const lock = new Lock(namespace, this.name, token, lease);
-      // A replayed response has the original token, even if the lock has been released since.
-      if (reply.header("kv-replayed") && !(await isHeld(this.#view, lock, { signal: scope.signal }))) return null;
+      const request = this.#request(lease, scope.signal);
+      const lock = await (this.#leftMs() > 0 ? Promise.race([request, this.#poll(lease, scope.signal)]) : request);
+      if (!lock) return null;
       lease.check();
       lease.lock = {
         isHeld: (rules) => isHeld(this.#view, lock, rules),
@@ -171,7 +176,46 @@ export class Acquisition {
       if (isRefusal(error, "lock_not_held")) return null;
       throw error;
     } finally {
-      scope.detach();
+      scope.abort();
+    }
+  }
+
+  async #request(lease: Lease, signal: AbortSignal): Promise<Lock | null> {
+    const { namespace } = this.#view;
+    const waitMs = Math.max(0, Math.min(this.#leftMs(), LOCK_REQUEST_WAIT_MS));
+    const wait = waitMs > 0 ? durationText("waitMs", waitMs) : undefined;
+    const reply = await send(this.#view, {
+      method: "POST",
+      path: lockPath(namespace, this.name),
+      headers: JSON_HEADERS,
+      body: encodeJson({ lease: lease.id, owner: this.options.owner, wait }),
+      waitMs,
+      skipsQueue: true,
+      signal,
+      ...idempotent(),
+    });
+    const token = reply.parse((held: Holder) => required(held.token));
+    const lock = new Lock(namespace, this.name, token, lease);
+    // A replayed response has the original token, even if the lock has been released since.
+    return reply.header("kv-replayed") && !(await isHeld(this.#view, lock, { signal })) ? null : lock;
+  }
+
+  /** A frozen node is as silent as one that waits for the lock. Only the lock's holder tells them apart. */
+  async #poll(lease: Lease, signal: AbortSignal): Promise<Lock | null> {
+    for (;;) {
+      await sleep(this.#view.shared.clock, LOCK_CHECK_EVERY_MS, signal);
+      signal.throwIfAborted();
+      const present = await holder(this.#view, this.name, { signal }).catch(() => undefined);
+      if (present?.lease === lease.id) {
+        // Lets a healthy node answer. An older one releases the lock if the connection closes first.
+        await sleep(this.#view.shared.clock, LOCK_RESPONSE_GRACE_MS, signal);
+        signal.throwIfAborted();
+        return new Lock(this.#view.namespace, this.name, present.token, lease);
+      }
+      if (present === null) {
+        this.#warn("it is free, but the request for it has not succeeded");
+        return null;
+      }
     }
   }
 }

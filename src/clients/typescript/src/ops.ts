@@ -128,7 +128,7 @@ export function checkOp(candidate: Op): void {
 }
 
 /** Refuses a missing ETag, which must not turn a conditional write into an unconditional one. */
-export function checkEtag(etag: string | null): string {
+function checkEtag(etag: string | null): string {
   if (typeof etag === "string") return etag;
   throw new TypeError("an ETag must be a string");
 }

@@ -3,7 +3,7 @@
 // After a try that may have taken effect, a call never ends as `not_applied` without proof.
 
 import { randomBytes } from "node:crypto";
-import { Scope, type CallOptions } from "./abort.js";
+import type { CallOptions } from "./abort.js";
 import { backoffMs, sleep, stopwatch } from "./clock.js";
 import { parseObject } from "./encoding.js";
 import {
@@ -161,11 +161,7 @@ export class Tries {
   async #waitForTurn(): Promise<(() => void) | undefined> {
     this.#throwIfAborted();
     if (this.call.skipsQueue) return undefined;
-    const scope = new Scope(...this.#signals);
-    const cancelTimer = this.#shared.clock.after(this.#spareMs(), () => scope.abort());
-    const leave = await this.#shared.inFlight.enter(this.#address, scope.signal).catch(() => null);
-    cancelTimer();
-    scope.detach();
+    const leave = await this.#shared.inFlight.enter(this.#address, this.#spareMs(), this.#signals);
     if (!leave || this.#leftMs() <= 0) {
       leave?.();
       this.#throwIfAborted();

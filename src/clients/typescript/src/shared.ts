@@ -27,7 +27,7 @@ export class Shared {
   readonly addresses: Addresses;
   readonly members: Members;
   readonly routes: Routes | null;
-  readonly inFlight = new InFlight();
+  readonly inFlight: InFlight;
   /** The leases that `close` must revoke. */
   readonly leases = new Set<{ revoke(): Promise<void> }>();
   /** Shrinks when a proxy refuses a batch as too large. */
@@ -46,6 +46,7 @@ export class Shared {
     readonly hash: Hash,
   ) {
     this.http = new Http(transport, clock, settings.token, this.closed);
+    this.inFlight = new InFlight(clock);
     this.addresses = new Addresses(settings, this.http);
     this.members = new Members(this.http, this.addresses);
     this.routes = settings.endpointsOnly ? null : new Routes(this.http, this.addresses, hash);

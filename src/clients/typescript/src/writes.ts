@@ -5,7 +5,7 @@ import { encodeJson, encodeKey, encodeValue, type Key, type Value } from "./enco
 import { Content, Entry, type Sibling } from "./entry.js";
 import { nullIf } from "./errors.js";
 import type { Reply } from "./http.js";
-import { checkEtag, leaseId, ttlText, type TtlOptions, type ValueOptions } from "./ops.js";
+import { leaseId, ttlText, type TtlOptions, type ValueOptions } from "./ops.js";
 import { keyPath } from "./paths.js";
 import { entryOfReply, readKey } from "./reads.js";
 import { idempotent, Tries, type Call } from "./retry.js";
@@ -13,8 +13,8 @@ import type { View } from "./shared.js";
 
 /** The options of every write of one key. */
 export interface WriteOptions extends CallOptions {
-  /** Throws `ConflictError` unless the key has this ETag; `*` stands for any. Null is a `TypeError`. */
-  ifMatch?: string | null | undefined;
+  /** Throws `ConflictError` unless the key has this ETag; `*` stands for any. Null or undefined is a `TypeError`. */
+  ifMatch?: string | null;
   /** In an eventual namespace: the number of nodes that must have the write on disk. */
   ack?: number | undefined;
   /** Makes this call a retry of an earlier one with the same key. Default: a random key. */
@@ -123,12 +123,14 @@ async function write(
   request: Partial<Call>,
 ): Promise<{ reply: Reply; written: Written }> {
   const bytes = encodeKey(key);
-  const ifMatch = options.ifMatch === undefined ? null : checkEtag(options.ifMatch);
+  if ("ifMatch" in options && typeof options.ifMatch !== "string") {
+    throw new TypeError("ifMatch must be an ETag; for a missing key, put with ifAbsent instead");
+  }
   const tries = new Tries(view, {
     ...request,
     ...idempotent(options.idempotencyKey),
     path: keyPath(view.namespace, bytes, { ttl: ttlText(options), ack: options.ack }),
-    headers: { ...request.headers, "if-match": ifMatch, "kv-context": options.context },
+    headers: { ...request.headers, "if-match": options.ifMatch, "kv-context": options.context },
     keys: [bytes],
     signal: options.signal,
   });

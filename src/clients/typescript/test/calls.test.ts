@@ -190,3 +190,10 @@ test("an unknown option is refused before anything is sent", async (t) => {
   for (const call of calls) await assert.rejects(call, { name: "TypeError", message: /option/ });
   assert.deepEqual(sent, []);
 });
+
+test("a burst fails only the calls that get no turn, and sends none twice", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn({ lines: [800] }));
+  const served = Array.from({ length: 6 * IN_FLIGHT_MAX }, () => kv.put("k", "v"));
+  await Promise.all([...served, assert.rejects(kv.put("k", "late"), { outcome: "not_applied" })]);
+  assert.equal(sent.length, served.length);
+});

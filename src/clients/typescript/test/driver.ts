@@ -123,7 +123,7 @@ const commands: Record<string, (r: Request) => unknown> = {
   get: async (r) => describe(await kv(r).get(bytes(r.key), { read: r.read, version: r.version })),
   async put(r) {
     const { etag, replayed, maybeDuplicate } = await kv(r).put(bytes(r.key), bytes(r.value), {
-      ifMatch: r.if_match,
+      ...(r.if_match ? { ifMatch: r.if_match } : {}),
       ifAbsent: r.if_absent,
       ttlMs: r.ttl_ms,
       keepTtl: r.keep_ttl,
@@ -133,7 +133,7 @@ const commands: Record<string, (r: Request) => unknown> = {
     });
     return { etag, replayed, maybe_duplicate: maybeDuplicate };
   },
-  delete: (r) => kv(r).delete(bytes(r.key), { ifMatch: r.if_match }),
+  delete: (r) => kv(r).delete(bytes(r.key), r.if_match ? { ifMatch: r.if_match } : {}),
   delete_prefix: (r) => kv(r).deletePrefix(bytes(r.prefix)),
   count: (r) => kv(r).count(bytes(r.prefix)),
   add: async (r) => (await kv(r).add(bytes(r.key), BigInt(r.amount), { ttlMs: r.ttl_ms, keepTtl: r.keep_ttl })).text,

@@ -107,3 +107,22 @@ test("a full queue is an error only when the wait ends", async (t) => {
   assert.ok((await kv.lock("l")).held);
   await assert.rejects(kv.lock("l", { waitMs: 2000 }), { code: "lock_queue_full" });
 });
+
+test("a wait leaves a frozen node once the lock is ours or free", async (t) => {
+  for (const [answer, token, seconds] of [[heldBy("1", 8), 8, 10], [{ json: { holder: null } }, 7, 9]] as const) {
+    const holder = inTurn(heldBy("other", 6), problem(403, "forbidden"), answer);
+    const { kv, clock } = await simulate(t, node({ acquire: inTurn("frozen", HELD), holder }));
+    const lock = await kv.lock("l");
+    assert.deepEqual([lock.token, Math.round(clock.now() / 1000)], [token, seconds]);
+    await lock.release();
+  }
+});
+
+test("a wait warns of failures once a minute", async (t) => {
+  let script = node({ acquire: inTurn(problem(409, "lock_held"), HELD) });
+  const { kv, warnings } = await simulate(t, (sent) => script(sent));
+  await (await kv.lock("l")).release();
+  script = inTurn(problem(503, "overloaded"));
+  await assert.rejects(kv.lock("l", { waitMs: 80_000 }), { code: "overloaded" });
+  assert.deepEqual(warnings.map((warning) => warning.includes("overloaded")), [true, true]);
+});

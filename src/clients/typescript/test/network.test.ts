@@ -3,13 +3,14 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, type RequestListener } from "node:http";
-import type { AddressInfo } from "node:net";
+import { createServer as createTcpServer, type AddressInfo } from "node:net";
 import { test, type TestContext } from "node:test";
 import { Agent } from "undici";
+import { readBody } from "../src/body.js";
 import { systemClock } from "../src/clock.js";
 import { Http } from "../src/http.js";
 import { loadSettings } from "../src/settings.js";
-import { fetchTransport } from "../src/transport.js";
+import { createTransport } from "../src/transport.js";
 import { inTurn, members, problem, simulate, type Answer, type Sent } from "./support.js";
 
 /** A cluster of a and b, in which b leads the only group. */
@@ -54,16 +55,19 @@ test("polling pauses after a 401 until a call succeeds", async (t) => {
   assert.deepEqual(asked.map(({ at }) => at), [1000, 21_000]);
 });
 
+const HANG_MS = 60_000;
+
 async function listen(t: TestContext, listener: RequestListener) {
   const server = createServer(listener).listen(0, "127.0.0.1");
   await once(server, "listening");
   const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const settings = await loadSettings({ endpoints: address }, {});
-  const transport = fetchTransport(settings);
+  const transport = createTransport(settings, HANG_MS);
   const http = new Http(transport, systemClock, settings.token, t.signal);
   const stop = () => server.close().closeAllConnections();
   t.after(() => transport.close().finally(stop));
-  return { stop, put: (path: string) => http.send(address, { method: "PUT", path, body: "v" }, 60_000, []) };
+  const put = (path: string) => http.send(address, { method: "PUT", path, body: "v" }, HANG_MS, []);
+  return { stop, http, address, put };
 }
 
 test("a request that the server dies on is unknown, the next unsent", async (t) => {
@@ -102,4 +106,30 @@ test("a cut chunked body on a closing connection is no response", async (t) => {
     response.writeHead(200, { connection: "close" }).write("1", () => socket.end());
   });
   await assert.rejects(put("/"), { code: "no_response" });
+});
+
+test("an abort in the TLS handshake ends the request as unsent", async (t) => {
+  const controller = new AbortController();
+  const silent = createTcpServer().listen(0, "127.0.0.1");
+  await once(silent, "listening");
+  const { http } = await listen(t, () => {});
+  const address = `https://127.0.0.1:${(silent.address() as AddressInfo).port}`;
+  const sending = http.send(address, { method: "PUT", path: "/" }, HANG_MS, [controller.signal]);
+  const [socket] = await once(silent, "connection");
+  t.after(() => silent.close() && socket.destroy());
+  controller.abort(new Error("stopped"));
+  await assert.rejects(sending, { outcome: "not_applied", detail: /stopped/ });
+});
+
+test("a stream that breaks before it is read fails only its reader", async (t) => {
+  const { http, address, put, stop } = await listen(t, (_, response) => void response.write("1"));
+  const { stream } = await http.send(address, { path: "/", isStream: true }, HANG_MS, []);
+  stop();
+  await assert.rejects(put("/"));
+  await assert.rejects(readBody(stream?.chunks ?? [], 9));
+});
+
+test("a compressed body is not taken for the value", async (t) => {
+  const { put } = await listen(t, (_, response) => void response.setHeader("content-encoding", "gzip").end("1"));
+  await assert.rejects(put("/"), { outcome: "unknown", detail: /compressed/ });
 });

@@ -128,10 +128,12 @@ class Nodes implements Transport {
 export async function simulate(t: TestContext, script: Script, options: ConnectOptions & { background?: Script } = {}) {
   const nodes = new Nodes(script, options.background ?? (() => problem(404, "not_found")));
   const { clock, sent, asked } = nodes;
+  const warnings: string[] = [];
+  t.mock.method(process, "emitWarning", (warning: string) => warnings.push(warning));
   const settings = await loadSettings({ endpoints: "a:1,b:1", ...options }, {});
   const kv = Client.owning(new Shared(settings, nodes, clock, hash));
   t.after(() => kv.close());
-  return { kv, sent, asked, clock, pass: (ms: number) => sleep(clock, ms) };
+  return { kv, sent, asked, warnings, clock, pass: (ms: number) => sleep(clock, ms) };
 }
 
 export async function collect<T>(items: AsyncIterable<T>, count = Infinity): Promise<T[]> {
