@@ -19,7 +19,7 @@ import { count, deletePrefix, keys, scan, type ScanOptions } from "./scans.js";
 import { Session } from "./session.js";
 import { loadSettings, type ConnectOptions } from "./settings.js";
 import { Shared, type View } from "./shared.js";
-import { createTransport } from "./transport.js";
+import { fetchTransport } from "./transport.js";
 import { transact, txn, type Transaction, type TransactOptions, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type WatchOptions } from "./watch.js";
 import { deleteKey, editSet, patch, put, resolve } from "./writes.js";
@@ -30,7 +30,7 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
   if (typeof options !== "object" || Array.isArray(options)) throw new TypeError("use connect({ endpoints })");
   checkOptions(options, OPTIONS.connect);
   const settings = await loadSettings(options, { ...process.env });
-  return Client.owning(new Shared(settings, createTransport(settings), systemClock, await loadHash()));
+  return Client.owning(new Shared(settings, fetchTransport(settings), systemClock, await loadHash()));
 }
 
 /** A client for one namespace. It routes to leaders, fails over and retries. Create one with `connect`. */

@@ -89,7 +89,6 @@ export class Http {
   /** Returns the response, or throws `unreachable` if nothing was sent, and `no_response` otherwise. */
   async send(address: string, request: Request, ms: number, signals: (AbortSignal | undefined)[]): Promise<Reply> {
     const headers = checkHeaders({
-      accept: "*/*",
       "accept-encoding": "identity",
       "request-timeout": request.isStream ? null : `${Math.max(1, Math.floor(ms * 0.9))}ms`,
       ...request.headers,
@@ -154,7 +153,9 @@ function checkHeaders(headers: NonNullable<Request["headers"]>): Record<string, 
   return present;
 }
 
-function silence(address: string, isSent: boolean, cause: unknown): TetrarchError {
+function silence(address: string, isSent: boolean, error: unknown): TetrarchError {
+  // The outer error only says "fetch failed".
+  const cause = error instanceof Error ? (error.cause ?? error) : error;
   const reason = String(cause instanceof AggregateError ? cause.errors[0] : cause);
   return createError(
     isSent

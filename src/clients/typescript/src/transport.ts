@@ -1,8 +1,7 @@
 // The network. This is the only module that knows the HTTP library.
 
 import { createSecureContext } from "node:tls";
-import { Agent, buildConnector, request as sendRequest, type Dispatcher } from "undici";
-import { onAbort } from "./abort.js";
+import { Agent, buildConnector, fetch, type Dispatcher } from "undici";
 import { CONNECT_MS, CONNECT_TLS_MS, HEADER_BYTES_MAX, KEEP_ALIVE_MS } from "./limits.js";
 import type { Settings } from "./settings.js";
 
@@ -30,8 +29,8 @@ export interface Transport {
   close(): Promise<void>;
 }
 
-/** Creates a transport on undici's `request`. With its `fetch`, a call takes twice the CPU time. */
-export function createTransport(
+/** Creates a transport on undici's `fetch`, since the global one cannot be given a CA. */
+export function fetchTransport(
   { scheme, tls }: Settings,
   timeout = scheme === "https" ? CONNECT_TLS_MS : CONNECT_MS,
 ): Transport {
@@ -56,31 +55,17 @@ export function createTransport(
         if (request.signal.aborted) abort();
         else onSend();
       });
-      let unsubscribe = (): void => {};
       try {
-        request.signal.throwIfAborted();
-        return await new Promise((resolve, reject) => {
-          // undici would report an abort only once it has a connection.
-          unsubscribe = onAbort(request.signal, () => reject(request.signal.reason));
-          const method = request.method as Dispatcher.HttpMethod;
-          sendRequest(url, { ...request, method, dispatcher }).then(toRawResponse).then(resolve, reject);
-        });
+        const response = await fetch(url, { ...request, dispatcher, redirect: "manual" });
+        // `values` locks the body now. An unlocked one is cancelled when its response is garbage collected.
+        return { status: response.status, headers: response.headers, chunks: response.body?.values() ?? [] };
       } finally {
-        unsubscribe();
         // Another version of undici may ignore the hook. Until it has run once, its silence proves nothing.
         if (hasConnected && !hasHookRun) onSend();
       }
     },
     close: () => agent.destroy(),
   };
-}
-
-function toRawResponse({ statusCode, headers, body }: Dispatcher.ResponseData): RawResponse {
-  // The reader gets the error. Without a listener, one that comes before the first read would end the process.
-  body.on("error", () => {});
-  const get = (name: string) => headers[name]?.toString() ?? null;
-  if ((get("content-encoding") ?? "identity") !== "identity") throw new Error("a proxy has compressed the response");
-  return { status: statusCode, headers: { get }, chunks: body };
 }
 
 /** Hooks into `onConnect`, which undici calls just before it writes a request to a new or reused connection. */

@@ -5,12 +5,13 @@ import { once } from "node:events";
 import { createServer, type RequestListener } from "node:http";
 import { createServer as createTcpServer, type AddressInfo } from "node:net";
 import { test, type TestContext } from "node:test";
+import { gzipSync } from "node:zlib";
 import { Agent } from "undici";
 import { readBody } from "../src/body.js";
 import { systemClock } from "../src/clock.js";
 import { Http } from "../src/http.js";
 import { loadSettings } from "../src/settings.js";
-import { createTransport } from "../src/transport.js";
+import { fetchTransport } from "../src/transport.js";
 import { inTurn, members, problem, simulate, type Answer, type Sent } from "./support.js";
 
 /** A cluster of a and b, in which b leads the only group. */
@@ -62,7 +63,7 @@ async function listen(t: TestContext, listener: RequestListener) {
   await once(server, "listening");
   const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const settings = await loadSettings({ endpoints: address }, {});
-  const transport = createTransport(settings, HANG_MS);
+  const transport = fetchTransport(settings, HANG_MS);
   const http = new Http(transport, systemClock, settings.token, t.signal);
   const stop = () => server.close().closeAllConnections();
   t.after(() => transport.close().finally(stop));
@@ -130,6 +131,6 @@ test("a stream that breaks before it is read fails only its reader", async (t) =
 });
 
 test("a compressed body is not taken for the value", async (t) => {
-  const { put } = await listen(t, (_, response) => void response.setHeader("content-encoding", "gzip").end("1"));
-  await assert.rejects(put("/"), { outcome: "unknown", detail: /compressed/ });
+  const { put } = await listen(t, (_, response) => void response.setHeader("content-encoding", "gzip").end(gzipSync("1")));
+  assert.equal(Buffer.from((await put("/")).body).toString(), "1");
 });
