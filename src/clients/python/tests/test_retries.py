@@ -76,7 +76,7 @@ class Retries(Case):
     @simulated
     async def test_balancer_is_not_taken_for_one_node(self) -> None:
         balancer = await self.node(DROP, reply(KV_Receipt="r"), DROP, UNDETERMINED)
-        balancer.set_members(await self.node(), await self.node())
+        balancer.set_members(await self.node())  # More nodes may have joined since.
         kv = self.client(balancer, endpoints_only=True)
         self.assertTrue((await kv.put("k", 1)).maybe_duplicate)
         await self.fails(kv.add("k"), "undetermined", "unknown")

@@ -155,6 +155,13 @@ class Mirrors(Case):
         self.assertEqual(queries(node), ["initial=1&units=1", "initial=1", "since=a", "initial=1&units=1"])
 
     @simulated
+    async def test_returns_to_units_after_a_switch_during_the_load(self) -> None:
+        linearizable = {"type": "put", "key": "a", "value": "", "initial": True, "revision": 1}
+        node = await self.node(problem(422, "mode_unsupported"), lines(linearizable, mark("synced"), then="hang"))
+        self.assertIsNotNone((await self.client(node).mirror()).get("a"))
+        self.assertEqual(queries(node), ["initial=1&units=1", "initial=1", "initial=1&units=1"])
+
+    @simulated
     async def test_load_is_bounded_in_size_and_time(self) -> None:
         kv = self.client(await self.node(lines(put("a"), put("b"), then="hang")))
         await self.fails(kv.mirror(max_bytes=300), "too_large")

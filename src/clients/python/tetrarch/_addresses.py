@@ -48,7 +48,7 @@ class Addresses:
 
     def is_one_node(self, url: str) -> bool:
         """Whether the address cannot be a load balancer in front of several nodes."""
-        return url in self.members or len(self.members) == 1
+        return url in self.members
 
     def choose(self, avoid: str | None = None) -> str:
         urls = list(self._endpoints)

@@ -122,6 +122,10 @@ class Feed:
             for line in map(json.loads, lines):
                 if line["type"] == "end":
                     break
+                if self._wants_units and not self.position.has_units and "revision" in line:
+                    # Only linearizable keys have revisions: the mode was switched, and there can be transactions.
+                    self.position = Position()
+                    break
                 items.append(self.position.take(line))
         return items
 

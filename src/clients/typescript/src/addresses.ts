@@ -70,7 +70,7 @@ export class Addresses {
 
   /** Returns whether all requests to an address reach the same node, as opposed to a load balancer's. */
   isOneNode(address: string): boolean {
-    return this.members.length === 1 || this.members.includes(address);
+    return this.members.includes(address);
   }
 
   /** Returns the URL for an address that a node has named, with the scheme of the endpoints. */

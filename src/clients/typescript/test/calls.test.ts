@@ -61,7 +61,7 @@ test("a write is not retried after its record may have expired", async (t) => {
   assert.equal(sent.length, 1);
 });
 
-for (const [name, nodes, last] of [["a node", "a:1,b:1,c:1", undefined], ["a balancer", "x:1,y:1", "?1"]] as const) {
+for (const [name, nodes, last] of [["a node", "a:1,b:1,c:1", undefined], ["a balancer", "x:1", "?1"]] as const) {
   test(`a lost patch returns to ${name}`, async (t) => {
     const options = { endpoints: "a:1,b:1,c:1", endpointsOnly: true, background: () => members(nodes.split(",")) };
     const { kv, sent } = await simulate(t, inTurn("lost", UNDETERMINED, { json: 1 }), options);
