@@ -45,7 +45,7 @@ class ConflictError(TetrarchError):
 
 
 class LockHeldError(TetrarchError):
-    """Somebody else held the lock until the wait ended."""
+    """Another client held the lock until the wait ended."""
 
 
 class LeaseLostError(TetrarchError):

@@ -88,7 +88,7 @@ class Feed:
         return items
 
     async def read(self) -> list[Item]:
-        """Returns what comes next, which may be nothing. Raises only errors that another try would not mend."""
+        """Returns what comes next, which may be nothing. Raises only errors that a retry would not fix."""
         if self._reply is None:
             return await self._reconnect()
         assert self._reply.stream is not None

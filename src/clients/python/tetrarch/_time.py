@@ -74,7 +74,7 @@ class _Timeout:
         if not self._has_expired:
             return
         if self._task.uncancel() > self._earlier_cancellations:
-            return  # Somebody else has cancelled the task too.
+            return  # The task was also cancelled from outside.
         if raised is asyncio.CancelledError:
             raise asyncio.TimeoutError
 
