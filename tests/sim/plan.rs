@@ -304,6 +304,14 @@ impl Plan {
         })
     }
 
+    /// Returns the lowest replication factor of the run.
+    pub fn fewest_replicas(&self) -> u64 {
+        self.faults.iter().fold(self.replicas, |fewest, fault| match fault.kind {
+            FaultKind::Replicas(count) => fewest.min(count),
+            _ => fewest,
+        })
+    }
+
     /// Returns the plan with these faults only.
     pub fn only(mut self, numbers: &[usize]) -> Self {
         self.faults.retain(|fault| numbers.contains(&fault.number));

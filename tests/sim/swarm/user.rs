@@ -144,9 +144,14 @@ impl User {
         }
     }
 
-    /// Returns whether a watch was refused for its history, and the disks were filled since it began.
+    /// Returns whether a watch was refused for its history, and each replica may have lost that since it began.
     pub fn is_given_up(&self, refusal: &str, began: Duration) -> bool {
-        self.filled_until.get() >= Some(began) && refusal.contains("history_trimmed")
+        let since = began.saturating_sub(DISK_REPORT_LAG);
+        let faults =
+            self.world.activity.lock().disk_faults.values().filter(|end| **end >= since).count();
+        let may_be_all = faults as u64 >= self.world.plan.fewest_replicas();
+        (may_be_all || self.filled_until.get() >= Some(began))
+            && refusal.contains("history_trimmed")
     }
 
     /// Returns whether any disk was full or damaged since a time. One is enough to drop retired parents, or to
