@@ -120,8 +120,12 @@ async fn answer(State(script): State<Script>, request: Request) -> Response {
     let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
     script.bodies.lock().push(String::from_utf8_lossy(&body).into_owned());
     let step = script.steps.lock().pop_front();
+    respond(step.expect("the script has a step for every request")).await
+}
+
+async fn respond(step: Step) -> Response {
     let response = Response::builder();
-    match step.expect("the script has a step for every request") {
+    match step {
         Step::Answer(status, body) => response.status(status).body(body.into()).unwrap(),
         Step::Replayed(body) => response.header(KV_REPLAYED, "?1").body(body.into()).unwrap(),
         Step::Problem(status, code, outcome) => {
