@@ -22,6 +22,9 @@ jobs:
         with:
           fetch-depth: 0 # the rolling upgrade builds the last release
           persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20 # Debian 12 has only 18
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
