@@ -60,8 +60,8 @@ class Case(unittest.TestCase):
     """Gives each test its own namespace."""
 
     def setUp(self) -> None:
-        os.environ["TETRARCH_NAMESPACE"] = self.id().rpartition(".")[2].replace("_", "-")
-        create_namespace(os.environ["TETRARCH_NAMESPACE"])
+        os.environ["TETRARCH_NS"] = self.id().rpartition(".")[2].replace("_", "-")
+        create_namespace(os.environ["TETRARCH_NS"])
         self.kv = tetrarch.Client(timeout=GIVE_UP_SECONDS)
         self.addCleanup(self.kv.close)
         self.lines: Queue[str] = Queue()

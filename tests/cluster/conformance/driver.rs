@@ -53,7 +53,7 @@ enum Program {
 
 impl Driver {
     pub(super) async fn start(name: &'static str, mut env: Value, admin: Client) -> Self {
-        env["TETRARCH_NAMESPACE"] = json!(name);
+        env["TETRARCH_NS"] = json!(name);
         let program = Mutex::new(Program::start(name).await);
         Self { name, admin, env, program, handles: RefCell::default() }
     }

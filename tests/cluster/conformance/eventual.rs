@@ -10,7 +10,7 @@ const SESSION_KEYS: [&str; 6] = ["s/1", "s/2", "s/3", "s/4", "s/5", "s/6"];
 
 pub(super) async fn siblings_are_resolved(_: &Cluster, driver: &Driver) {
     let namespace = driver.create_eventual("mv", "mv").await;
-    driver.connect(json!({"TETRARCH_NAMESPACE": namespace})).await;
+    driver.connect(json!({"TETRARCH_NS": namespace})).await;
     driver.expect("resolve", json!({"key": "k"}), Value::Null).await;
     driver.call("put", json!({"key": "k", "value": "old"})).await;
     let old = driver.call("get", json!({"key": "k"})).await;
@@ -26,12 +26,12 @@ pub(super) async fn siblings_are_resolved(_: &Cluster, driver: &Driver) {
 
 pub(super) async fn counters_and_sets_change(_: &Cluster, driver: &Driver) {
     let counters = driver.create_eventual("counter", "counter").await;
-    driver.connect(json!({"TETRARCH_NAMESPACE": counters})).await;
+    driver.connect(json!({"TETRARCH_NS": counters})).await;
     driver.expect("add", json!({"key": "k", "amount": "5"}), json!("5")).await;
     driver.expect("add", json!({"key": "k", "amount": "-7"}), json!("-2")).await;
 
     let sets = driver.create_eventual("set", "set").await;
-    driver.connect(json!({"TETRARCH_NAMESPACE": sets})).await;
+    driver.connect(json!({"TETRARCH_NS": sets})).await;
     driver.call("set_add", json!({"key": "k", "members": ["a", "b"]})).await;
     driver.call("set_remove", json!({"key": "k", "members": ["a"]})).await;
     driver.expect("get", json!({"key": "k"}), json!({"value": r#"["b"]"#})).await;
@@ -63,7 +63,7 @@ async fn session_covers(cluster: &Cluster, driver: &Driver, op: &str, request: &
             json!({
                 "TETRARCH_ENDPOINTS": cluster.url(node),
                 "TETRARCH_ENDPOINTS_ONLY": "1",
-                "TETRARCH_NAMESPACE": name,
+                "TETRARCH_NS": name,
             })
         };
         driver.connect(at(1)).await;

@@ -58,7 +58,7 @@ pub(super) async fn values_keep_their_bytes(_: &Cluster, driver: &Driver) {
         driver.expect("scan", json!({"prefix": "bytes"}), json!([entry])).await;
         driver.expect("get", json!({"key": "bytes"}), entry).await;
     }
-    driver.connect(json!({"TETRARCH_NAMESPACE": "missing"})).await;
+    driver.connect(json!({"TETRARCH_NS": "missing"})).await;
     driver
         .expect_error("get", json!({"key": "bytes"}), json!({"code": "namespace_not_found"}))
         .await;

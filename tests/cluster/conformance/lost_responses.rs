@@ -114,7 +114,7 @@ pub(super) async fn eventual_add_counts_once_behind_a_balancer(cluster: &Cluster
 }
 
 fn variables(endpoints: &str, namespace: &str) -> Value {
-    json!({"TETRARCH_ENDPOINTS": endpoints, "TETRARCH_NAMESPACE": namespace})
+    json!({"TETRARCH_ENDPOINTS": endpoints, "TETRARCH_NS": namespace})
 }
 
 /// Loses the response of an addition, and closes the relay of its node if there is one. Returns the

@@ -77,7 +77,7 @@ class Formats(unittest.TestCase):
             self.assertRaises(ValueError, Client, endpoint)
 
     def test_arguments_beat_the_environment(self) -> None:
-        variables = {"TETRARCH_ENDPOINTS": "a:1, http://b/kv/", "TETRARCH_NAMESPACE": "", "TETRARCH_TOKEN_FILE": "no"}
+        variables = {"TETRARCH_ENDPOINTS": "a:1, http://b/kv/", "TETRARCH_NS": "", "TETRARCH_TOKEN_FILE": "no"}
         with mock.patch.dict("os.environ", variables, clear=True):
             self.assertEqual(repr(Client(token="t")), "Client(['http://a:1', 'http://b/kv'], namespace='default')")
             self.assertRaises(ValueError, Client)

@@ -30,7 +30,7 @@ class BaseClient:
         tls = load_tls(ca_file, cert_file, key_file)
         settings = load_settings(endpoints, endpoints_only, Token(token, token_file), tls)
         if namespace is None:
-            namespace = variable("NAMESPACE") or "default"
+            namespace = variable("NS") or "default"
         self._attach(View(Connection(settings), namespace, positive_seconds(timeout)))
 
     def namespace(self: C, name: str) -> C:

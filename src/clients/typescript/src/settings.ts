@@ -9,7 +9,7 @@ import { checkNamespace } from "./paths.js";
 export interface ConnectOptions {
   /** `HOST:PORT` or URLs, as a list or with commas. Default: `TETRARCH_ENDPOINTS`, or `127.0.0.1:7101`. */
   endpoints?: string | readonly string[] | undefined;
-  /** Default: `TETRARCH_NAMESPACE`, or `default`. */
+  /** Default: `TETRARCH_NS`, or `default`. */
   namespace?: string | undefined;
   /** The time for one call with its retries. Default: 5 seconds. */
   timeoutMs?: number | undefined;
@@ -94,7 +94,7 @@ export async function loadSettings(
     endpoints: [...new Set(endpoints)],
     endpointsOnly: options.endpointsOnly ?? !/^(|0|f|false|n|no|off)$/i.test(env.TETRARCH_ENDPOINTS_ONLY ?? ""),
     scheme: endpoints.some((url) => url.startsWith("https:")) ? "https" : "http",
-    namespace: checkNamespace(options.namespace ?? (env.TETRARCH_NAMESPACE || "default")),
+    namespace: checkNamespace(options.namespace ?? (env.TETRARCH_NS || "default")),
     timeoutMs: atLeast(1, "timeoutMs", options.timeoutMs ?? TIMEOUT_DEFAULT_MS),
     token,
     tls: { ca, cert, key },

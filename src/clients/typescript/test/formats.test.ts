@@ -133,7 +133,7 @@ test("options beat variables, and a file beats a token", async (t) => {
   const env = {
     TETRARCH_ENDPOINTS: "a:1, https://b/kv/",
     TETRARCH_ENDPOINTS_ONLY: "off",
-    TETRARCH_NAMESPACE: "",
+    TETRARCH_NS: "",
     TETRARCH_TOKEN: "other",
     TETRARCH_TOKEN_FILE: await temporaryFile(t, "\ufeffsecret\r\n"),
     TETRARCH_CA_FILE: await temporaryFile(t, "-----BEGIN CERTIFICATE-----"),

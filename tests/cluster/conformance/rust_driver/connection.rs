@@ -45,7 +45,7 @@ impl Connection {
         if let Some(token) = token.as_ref().or(env.get("TETRARCH_TOKEN")) {
             client = client.with_token(token.trim()).unwrap();
         }
-        Self { client, ns: env["TETRARCH_NAMESPACE"].clone(), env, timeout }
+        Self { client, ns: env["TETRARCH_NS"].clone(), env, timeout }
     }
 
     /// Returns a new client, since each has one session.
