@@ -94,8 +94,9 @@ class Retries(Case):
 
     @simulated
     async def test_rollback_that_may_have_written_is_unknown(self) -> None:
-        changes = [{"key": "k", "action": "update", "status": "done"}]
-        for step in DROP, reply({"undo_at": "2026-01-01T00:00:00.000Z", "next": "n", "changes": changes}):
+        for status in None, "done", "overwritten":
+            changes = [{"key": "k", "action": "update", "status": status}]
+            step = reply({"undo_at": "2026-01-01T00:00:00.000Z", "next": "n", "changes": changes}) if status else DROP
             node = await self.node(reply({"start": "s"}), step, problem(410, "view_gone"))
             await self.fails(self.client(node).rollback(prefix="k", at=60), "view_gone", "unknown")
             self.assertEqual(node.requests[1].body, b'{"cursor":"s","dry_run":false}')

@@ -36,7 +36,8 @@ async def roll_back(view: View, path: str, target: Document, dry_run: bool) -> R
                 raise with_outcome(error, "unknown") from None
             raise
         changes += step.changes
-        has_written |= bool(reply.call.unknown_at) or any(change.status == "done" for change in step.changes)
+        has_written |= any(change.status in ("done", "overwritten") for change in step.changes)
+        has_written |= bool(reply.call.unknown_at)
         if cursor is None:
             return Rollback(changes, step.atomic, step.undo_at)
         target = {"cursor": cursor}

@@ -7,7 +7,7 @@ import { amend, TetrarchError } from "./errors.js";
 import { JSON_HEADERS } from "./http.js";
 import { ROLLBACK_STEP_MIN_MS } from "./limits.js";
 import { keyQuery, namespacePath } from "./paths.js";
-import { abortedWrite, send, type Call } from "./retry.js";
+import { abortedWrite, Tries, type Call } from "./retry.js";
 import { paginate } from "./scans.js";
 import type { View } from "./shared.js";
 import { required } from "./wire.js";
@@ -91,20 +91,22 @@ export async function rollback(view: View, options: RollbackOptions): Promise<Ro
 
   let step = await sendStep(view, call, past, true);
   const changes = dryRun ? step.changes : [];
+  let mayHaveWritten = false;
   try {
     for (let cursor = dryRun ? step.next : step.start; cursor; cursor = step.next) {
       step = await sendStep(view, call, { cursor }, dryRun);
       changes.push(...step.changes);
+      mayHaveWritten ||= step.hadUnknownTry || step.changes.some(({ status }) => /^(done|overwritten)$/.test(status));
     }
   } catch (error) {
-    if (!changes.some(({ status }) => status === "done" || status === "overwritten")) throw error;
+    if (!mayHaveWritten) throw error;
     throw error instanceof TetrarchError ? amend(error, { outcome: "unknown" }) : abortedWrite(error);
   }
   return { changes, atomic: step.atomic ?? false, undoAt: new Date(step.undo_at) };
 }
 
 async function sendStep(view: View, call: Call, from: object, isDryRun: boolean) {
-  const reply = await send(
+  const tries = new Tries(
     { ...view, timeoutMs: Math.max(view.timeoutMs, ROLLBACK_STEP_MIN_MS) },
     {
       ...call,
@@ -115,8 +117,9 @@ async function sendStep(view: View, call: Call, from: object, isDryRun: boolean)
       kind: "rollback",
     },
   );
-  return reply.parse((step: wire.RollbackStep) => ({
+  return (await tries.run()).parse((step: wire.RollbackStep) => ({
     ...step,
+    hadUnknownTry: tries.unknownAt.length > 0,
     start: required(step.start),
     changes: step.changes.map(({ action, status, ...name }) => ({ key: decodeKey(keyOf(name)), action, status })),
   }));
