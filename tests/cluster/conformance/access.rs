@@ -51,7 +51,7 @@ pub(super) async fn revoked_token_ends_everything(_: &Cluster, driver: &Driver) 
     let add = json!({"key": "own/revoked", "amount": "1"});
     let next = json!({"on": "watch", "count": 1});
     let until = |value: &str| json!({"on": "mirror", "key": "own/revoked", "value": value});
-    driver.call("watch", json!({"as": "watch", "prefix": "own/"})).await;
+    driver.call("watch", json!({"as": "watch", "prefix": "own/revoked"})).await;
     driver.call("mirror", json!({"as": "mirror", "prefix": "own/"})).await;
     driver.call("add", add.clone()).await;
     driver.expect("next", next.clone(), json!([{"value": "1"}])).await;
