@@ -344,3 +344,22 @@ fn the_tests_of_the_guarantees_exist() {
         assert!(files.iter().any(|(_, text)| text.contains(&declared)), "no test is called {name}");
     }
 }
+
+#[test]
+fn clients_agree_on_the_stored_refusals() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    let codes = |path: &str, declaration: &str| -> Vec<String> {
+        let text = read(path);
+        let lines = text.lines().skip_while(|line| !line.contains(declaration)).skip(1);
+        let list: String = lines.take_while(|line| line.starts_with(' ')).collect();
+        list.split('"').skip(1).step_by(2).map(str::to_owned).collect()
+    };
+    let rust = codes("src/client/error.rs", "const STORED_REFUSALS");
+    assert!(!rust.is_empty());
+    assert_eq!(codes("src/clients/python/tetrarch/_errors.py", "STORED_REFUSALS ="), rust);
+    assert_eq!(codes("src/clients/typescript/src/errors.ts", "STORED_REFUSALS ="), rust);
+    let declared = read("src/service/error/code.rs");
+    for code in rust {
+        assert!(declared.contains(&format!("\"{code}\", 4")), "{code} is no code of a 4xx");
+    }
+}

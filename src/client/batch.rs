@@ -39,7 +39,7 @@ use serde::Deserialize;
 
 use super::call::{Call, Idempotency, Repeat, random_key};
 use super::encoding::space_path;
-use super::error::OUT_OF_ORDER;
+use super::error::STORED_REFUSALS;
 use super::retry::Answer;
 use super::retry_state::BACKOFF;
 use super::session::Session;
@@ -373,8 +373,8 @@ fn is_transient(status: u16) -> bool {
 
 /// Whether an operation was refused before its group decided. That proves nothing about an earlier try.
 fn is_turned_away(result: &BatchResult) -> bool {
-    let is_out_of_order = result.code.as_deref().is_some_and(|code| OUT_OF_ORDER.contains(&code));
-    result.outcome == Outcome::NotApplied && (is_transient(result.status) || is_out_of_order)
+    let is_not_stored = result.code.as_deref().is_some_and(|code| !STORED_REFUSALS.contains(&code));
+    result.outcome == Outcome::NotApplied && (is_transient(result.status) || is_not_stored)
 }
 
 /// Copies the results of a response. Returns the reason if the server stopped reading for a cause

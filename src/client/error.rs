@@ -231,7 +231,10 @@ impl ClientError {
     /// of the same request, since one idempotency key has one result.
     pub(super) fn is_group_decision(&self) -> bool {
         match self {
-            Self::Refused { problem, .. } => !OUT_OF_ORDER.contains(&problem.code.as_str()),
+            Self::Refused { problem, .. } => {
+                problem.outcome == Outcome::Applied
+                    || STORED_REFUSALS.contains(&problem.code.as_str())
+            }
             _ => false,
         }
     }
@@ -326,19 +329,24 @@ const LOCK_NOT_HELD: &str = "lock_not_held";
 const RESULT_NOT_KEPT: &str = "result_not_kept";
 const REQUEST_TIMEOUT: &str = "request_timeout";
 
-/// Errors that a node gives before the group decides, that the group does not store, or where there is
-/// no group: an earlier try may have got further.
-pub(super) const OUT_OF_ORDER: &[&str] = &[
-    "namespace_not_found",
-    "idempotency_mismatch",
-    "not_found",
-    "unauthenticated",
-    "forbidden",
-    "tls_required",
-    REQUEST_TIMEOUT,
-    "quota_exceeded",
-    "read_replica",
-    "too_many_siblings",
+/// The refusals that a group stores with the idempotency key. After any other, an earlier try may have got further.
+pub(super) const STORED_REFUSALS: &[&str] = &[
+    "key_not_found",
+    "lease_exists",
+    "lease_keys_exceeded",
+    "lease_not_found",
+    "leases_exceeded",
+    "lock_held",
+    "lock_not_held",
+    "lock_queue_full",
+    "namespace_exists",
+    "namespace_not_empty",
+    "patch_conflict",
+    "patch_invalid",
+    "precondition_failed",
+    "refused",
+    "result_not_kept",
+    "result_too_large",
 ];
 
 /// The innermost cause: the outer errors only say that a request failed.

@@ -27,10 +27,14 @@ pub(super) fn losses() -> Vec<Step> {
 
 #[tokio::test]
 async fn only_a_stored_result_settles_a_lost_try() {
-    use tetrarch_wire::Outcome::{Applied, Unknown};
+    use tetrarch_wire::Outcome::{Applied, NotApplied, Unknown};
     for (answer, outcome) in [
         (Step::Problem(409, "result_not_kept", "applied"), Applied),
+        (Step::Problem(412, "precondition_failed", "not_applied"), NotApplied),
         (Step::Problem(507, "quota_exceeded", "not_applied"), Unknown),
+        (Step::Problem(413, "too_large", "not_applied"), Unknown),
+        (Step::Problem(422, "mode_unsupported", "not_applied"), Unknown),
+        (Step::Problem(409, "code_of_a_later_release", "not_applied"), Unknown),
     ] {
         let (url, script) = serve(vec![Step::Lose, answer]).await;
         let error =

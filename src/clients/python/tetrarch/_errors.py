@@ -5,10 +5,11 @@ from typing import Any, Literal
 
 Outcome = Literal["not_applied", "unknown", "applied"]
 
-# A node gives these without consulting its idempotency records.
-_OUT_OF_ORDER = frozenset({
-    "forbidden", "idempotency_mismatch", "invalid", "mode_unsupported", "namespace_not_found", "not_found",
-    "quota_exceeded", "read_replica", "request_timeout", "tls_required", "too_many_siblings", "unauthenticated",
+# The refusals that a group stores with the idempotency key. After any other, an earlier try may have got further.
+_STORED_REFUSALS = frozenset({
+    "key_not_found", "lease_exists", "lease_keys_exceeded", "lease_not_found", "leases_exceeded", "lock_held",
+    "lock_not_held", "lock_queue_full", "namespace_exists", "namespace_not_empty", "patch_conflict", "patch_invalid",
+    "precondition_failed", "refused", "result_not_kept", "result_too_large",
 })
 
 
@@ -109,4 +110,4 @@ def settles_earlier_tries(error: TetrarchError) -> bool:
     """Whether the error's outcome is also that of all earlier tries with the same idempotency key."""
     if error.outcome == "applied":
         return True
-    return bool(error.problem) and not is_transient(error) and error.code not in _OUT_OF_ORDER
+    return bool(error.problem) and error.code in _STORED_REFUSALS

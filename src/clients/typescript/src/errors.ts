@@ -72,20 +72,24 @@ const CLASS_OF_CODE = new Map([
   ["siblings", SiblingsError],
 ]);
 
-/** Refusals that are not decided in a group's log: an earlier try may have got further. */
-const OUT_OF_ORDER = new Set([
-  "namespace_not_found",
-  "idempotency_mismatch",
-  "not_found",
-  "unauthenticated",
-  "forbidden",
-  "tls_required",
-  "request_timeout",
-  "quota_exceeded",
-  "read_replica",
-  "too_many_siblings",
-  "invalid",
-  "mode_unsupported",
+/** The refusals that a group stores with the idempotency key. After any other, an earlier try may have got further. */
+const STORED_REFUSALS = new Set([
+  "key_not_found",
+  "lease_exists",
+  "lease_keys_exceeded",
+  "lease_not_found",
+  "leases_exceeded",
+  "lock_held",
+  "lock_not_held",
+  "lock_queue_full",
+  "namespace_exists",
+  "namespace_not_empty",
+  "patch_conflict",
+  "patch_invalid",
+  "precondition_failed",
+  "refused",
+  "result_not_kept",
+  "result_too_large",
 ]);
 
 /** Creates the error of the first class that matches, so that an unknown outcome never looks like a refusal. */
@@ -133,7 +137,7 @@ export function isTransient(error: ErrorFields): boolean {
 /** Returns whether an error also gives the outcome of earlier tries with the same idempotency key. */
 export function settlesEarlierTries(error: TetrarchError): boolean {
   if (error.outcome === "applied") return true;
-  return error.problem !== null && !isTransient(error) && !OUT_OF_ORDER.has(error.code);
+  return error.problem !== null && STORED_REFUSALS.has(error.code);
 }
 
 /** Returns whether something that was thrown is a certain refusal with one of these codes. */
