@@ -16,6 +16,8 @@ use super::{Change, ChangeKind, Client, ClientError, Row, Since, Unit, WatchRequ
 use crate::limits::CLIENT_MIRROR_BYTES_MAX;
 use tetrarch_runtime::{Env, Moment};
 
+const MODE_UNSUPPORTED: &str = "mode_unsupported";
+
 /// The rows of a [`Mirror`] at one moment, by their whole keys.
 pub type Snapshot = Arc<BTreeMap<Bytes, Row>>;
 
@@ -108,22 +110,42 @@ struct Source {
 impl Source {
     /// Returns the present rows, and the units after them.
     async fn load(&self) -> Result<(State, Units), ClientError> {
-        let refusal = match self.load_with(true).await {
-            Err(error) if error.code() == Some("mode_unsupported") => error,
+        match self.load_with(true).await {
+            Err(error) if error.code() == Some(MODE_UNSUPPORTED) => {}
             loaded => return loaded,
-        };
-        // Only a namespace without transactions can do without units.
-        if self.client.namespace(&self.ns).await?.mode != "eventual" {
-            return Err(refusal);
         }
-        self.load_with(false).await
+        // Only a namespace without transactions can do without units.
+        if self.client.namespace(&self.ns).await?.mode == "eventual" {
+            match self.load_with(false).await {
+                Err(error) if error.code() == Some(MODE_UNSUPPORTED) => {}
+                loaded => return loaded,
+            }
+        }
+        // The mode may have been switched since the first refusal.
+        self.load_with(true).await
+    }
+
+    /// Returns a watch. Without units it fails at a row with a revision, which only linearizable keys have.
+    fn watch(&self, request: WatchRequest, has_units: bool) -> Units {
+        let check = move |unit: Unit| {
+            if has_units || unit.changes.iter().all(|change| change.row.revision.is_none()) {
+                return Ok(unit);
+            }
+            Err(ClientError::not_applied(
+                422,
+                MODE_UNSUPPORTED,
+                "the namespace's mode was switched",
+            ))
+        };
+        let units = self.client.receive_units(&self.ns, request, has_units);
+        units.map(move |unit| unit.and_then(check)).boxed()
     }
 
     async fn load_with(&self, has_units: bool) -> Result<(State, Units), ClientError> {
         let (client, prefix) = (&self.client, self.prefix.clone());
         let patience = Some(client.inner.options.timeout);
         let request = WatchRequest { prefix, initial: true, patience, ..WatchRequest::default() };
-        let mut initial = client.receive_units(&self.ns, request.clone(), has_units).boxed();
+        let mut initial = self.watch(request.clone(), has_units);
         let unit = next_unit(&mut initial).await?;
         let now = client.inner.env.clock.now();
         let mut state = State { rows: Ok(Snapshot::default()), bytes: 0, confirmed_at: now };
@@ -135,14 +157,14 @@ impl Source {
             patience: None,
             ..request
         };
-        Ok((state, client.receive_units(&self.ns, rest, has_units).boxed()))
+        Ok((state, self.watch(rest, has_units)))
     }
 
     /// Loads the rows after a watch has ended with an error, unless that is final.
     async fn reload(&self, mut error: ClientError) -> Result<(State, Units), ClientError> {
         let mut backoff = BACKOFF;
         // A restore or a switch of the mode has made the cursor useless.
-        let mut is_replaced = matches!(error.code(), Some("invalid_cursor" | "mode_unsupported"));
+        let mut is_replaced = matches!(error.code(), Some("invalid_cursor" | MODE_UNSUPPORTED));
         while is_replaced || error.is_transient() || matches!(error, ClientError::Gone { .. }) {
             tokio::time::sleep(backoff.jittered(&self.client.inner.env.rng)).await;
             backoff.grow();

@@ -17,6 +17,16 @@ fn loaded() -> Step {
     stream(&[("put", "a"), ("synced", "s")])
 }
 
+fn no_units() -> Step {
+    Step::Problem(422, "mode_unsupported", "not_applied")
+}
+
+fn namespace(mode: &str) -> Step {
+    let namespace = json!({"name": "n", "id": 2, "mode": mode, "layout": "spread", "history": "1h", "groups": 0,
+        "limits": {}});
+    Step::Lines(vec![namespace.to_string()], false)
+}
+
 fn keys(mirror: &Mirror) -> Vec<Bytes> {
     mirror.snapshot().unwrap().keys().cloned().collect()
 }
@@ -60,25 +70,37 @@ async fn every_read_returns_the_final_error() {
 
 #[tokio::test]
 async fn only_an_eventual_namespace_is_mirrored_without_units() {
-    let steps = |mode: &str| {
-        let namespace = json!({"name": "n", "id": 2, "mode": mode, "layout": "spread", "history": "1h", "groups": 0,
-            "limits": {}});
-        let refusal = Step::Problem(422, "mode_unsupported", "not_applied");
-        vec![
-            refusal,
-            Step::Lines(vec![namespace.to_string()], false),
-            loaded(),
-            stream(&[("put", "b")]),
-            Step::Hang,
-        ]
-    };
-    let (mut mirror, script) = mirror_of(steps("eventual")).await;
+    let steps =
+        vec![no_units(), namespace("eventual"), loaded(), stream(&[("put", "b")]), Step::Hang];
+    let (mut mirror, script) = mirror_of(steps).await;
     mirror.changed().await.unwrap();
     assert_eq!(keys(&mirror), ["a", "b"]);
     assert_eq!(script.queries.lock()[3], "since=s");
-    let (url, _) = serve(steps("linearizable")).await;
+    let (url, _) = serve(vec![no_units(), namespace("linearizable"), no_units()]).await;
     let error = client(&[&url], 60_000).mirror("n", b"").await.unwrap_err();
     assert_eq!(error.code(), Some("mode_unsupported"));
+}
+
+#[tokio::test]
+async fn mirror_asks_for_units_after_a_switch_during_its_load() {
+    let half = json!({"type": "put", "key": "half", "value": "v", "revision": 1, "cursor": "c"})
+        .to_string();
+    let synced = json!({"type": "synced", "cursor": "s"}).to_string();
+    let rows = |lines: &[&String]| Step::Lines(lines.iter().copied().cloned().collect(), false);
+    for switch in [
+        vec![namespace("linearizable")],
+        vec![namespace("eventual"), rows(&[&half, &synced])],
+        vec![namespace("eventual"), rows(&[&synced]), rows(&[&half])],
+    ] {
+        let reload = switch.len() + 1;
+        let steps = [no_units()].into_iter().chain(switch).chain([loaded(), Step::Hang]);
+        let (mut mirror, script) = mirror_of(steps.collect()).await;
+        if keys(&mirror).is_empty() {
+            mirror.changed().await.unwrap();
+        }
+        assert_eq!(keys(&mirror), ["a"]);
+        assert_eq!(script.queries.lock()[reload], "since=now&initial=1&units=1");
+    }
 }
 
 #[tokio::test]
