@@ -96,6 +96,14 @@ test("a rollback writes by cursors, and is unknown once begun", async (t) => {
   }
 });
 
+test("a rollback is unknown after a lost step whose retry wrote nothing", async (t) => {
+  const step = { json: { start: "s", next: "n", changes: [] } };
+  for (const [lost, outcome] of [[[], "not_applied"], [["lost"], "unknown"]] as const) {
+    const { kv } = await simulate(t, inTurn(step, ...lost, step, problem(410, "view_gone")));
+    await assert.rejects(kv.rollback({ prefix: "p", agoMs: 1 }), { outcome });
+  }
+});
+
 test("a scan passes an empty page, and throws a 410", async (t) => {
   const { kv } = await simulate(t, inTurn({ json: { items: [], next: "n" } }, problem(410, "view_gone")));
   await assert.rejects(collect(kv.scan()), { name: "HistoryGoneError" });
