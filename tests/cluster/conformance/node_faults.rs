@@ -75,7 +75,10 @@ async fn survive(cluster: &mut Cluster, drivers: &[Driver], fault: Fault) {
     let mut loads = BTreeMap::new();
     for driver in drivers {
         let relays = Relays::start(cluster).await;
-        loads.insert(driver.name, Load { driver, relays, fault, node, rounds: Cell::new(0) });
+        loads.insert(
+            driver.name,
+            Load { driver, relays, fault, node, starts: Cell::new(0), rounds: Cell::new(0) },
+        );
     }
     each(drivers, |driver| loads[driver.name].open()).await;
 
@@ -137,12 +140,14 @@ struct Load<'a> {
     fault: Fault,
     /// The client's only endpoint.
     node: u64,
+    /// Each start has its own keys, because a new watch may show a change from just before.
+    starts: Cell<u64>,
     rounds: Cell<i64>,
 }
 
 impl Load<'_> {
     fn key(&self, name: &str) -> String {
-        format!("{:?}{name}", self.fault)
+        format!("{:?}{}{name}", self.fault, self.starts.get())
     }
 
     /// Returns the nodes that serve the watch and the mirror.
@@ -155,6 +160,8 @@ impl Load<'_> {
     async fn open(&self) {
         let driver = self.driver;
         wait_until("the watch and the mirror are at the endpoint", async || {
+            self.starts.set(self.starts.get() + 1);
+            self.rounds.set(0);
             driver.connect(json!({"TETRARCH_ENDPOINTS": self.relays.address(self.node)})).await;
             self.relays.clear_log();
             driver.call("watch", json!({"as": "watch", "prefix": self.key("counter")})).await;
