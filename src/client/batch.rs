@@ -39,7 +39,7 @@ use serde::Deserialize;
 
 use super::call::{Call, Idempotency, Repeat, random_key};
 use super::encoding::space_path;
-use super::error::STORED_REFUSALS;
+use super::error::{STORED_REFUSALS, may_be_unstored};
 use super::retry::Answer;
 use super::retry_state::BACKOFF;
 use super::session::Session;
@@ -373,7 +373,9 @@ fn is_transient(status: u16) -> bool {
 
 /// Whether an operation was refused before its group decided. That proves nothing about an earlier try.
 fn is_turned_away(result: &BatchResult) -> bool {
-    let is_not_stored = result.code.as_deref().is_some_and(|code| !STORED_REFUSALS.contains(&code));
+    let is_not_stored = result.code.as_deref().is_some_and(|code| {
+        !STORED_REFUSALS.contains(&code) || (!result.replayed && may_be_unstored(code, "", false))
+    });
     result.outcome == Outcome::NotApplied && (is_transient(result.status) || is_not_stored)
 }
 

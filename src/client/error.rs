@@ -9,7 +9,7 @@ use super::http_client::tls_advice;
 use super::retry::Answer;
 use super::{LogPosition, endpoint};
 use tetrarch_runtime::text::escaped;
-use tetrarch_wire::{BatchResult, Outcome, Problem};
+use tetrarch_wire::{BatchResult, LEASES_PATH, Outcome, Problem};
 
 /// A token has characters that no token has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -340,7 +340,6 @@ pub(super) const STORED_REFUSALS: &[&str] = &[
     "lock_not_held",
     "lock_queue_full",
     "namespace_exists",
-    "namespace_not_empty",
     "patch_conflict",
     "patch_invalid",
     "precondition_failed",
@@ -348,6 +347,20 @@ pub(super) const STORED_REFUSALS: &[&str] = &[
     "result_not_kept",
     "result_too_large",
 ];
+
+/// Returns whether a node may have given one of the [`STORED_REFUSALS`] without storing it, unless it is replayed.
+pub(super) fn may_be_unstored(code: &str, path: &str, names_group: bool) -> bool {
+    match code {
+        // The lease of a write is checked first, if it belongs to another group.
+        LEASE_NOT_FOUND => {
+            let is_lock = path.split('/').nth(4).is_some_and(|route| route.starts_with("lock"));
+            !is_lock && !path.starts_with(LEASES_PATH)
+        }
+        // Eventual namespaces and the checks before the log name no group.
+        "patch_conflict" | "patch_invalid" | "refused" => !names_group,
+        _ => false,
+    }
+}
 
 /// The innermost cause: the outer errors only say that a request failed.
 pub(super) fn reason(error: &(dyn Error + 'static)) -> String {

@@ -126,6 +126,7 @@ impl Source {
     }
 
     /// Returns a watch. Without units it fails at a row with a revision, which only linearizable keys have.
+    /// Deletions have none, but they change nothing before the first such row.
     fn watch(&self, request: WatchRequest, has_units: bool) -> Units {
         let check = move |unit: Unit| {
             if has_units || unit.changes.iter().all(|change| change.row.revision.is_none()) {

@@ -124,7 +124,8 @@ impl Client {
     /// Returns a call that may have to wait for a node that does not answer.
     fn restore_call(&self, method: Method, path: String, repeat: Repeat) -> Call<'static> {
         let timeout = Some(self.inner.options.timeout.max(CLIENT_RESTORE_STEP_MAX));
-        Call { timeout, ..Call::new(method, path, repeat) }
+        let is_each_try_separate = repeat == Repeat::Free;
+        Call { timeout, is_each_try_separate, ..Call::new(method, path, repeat) }
     }
 }
 

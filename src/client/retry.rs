@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::call::{Call, Repeat, is_left_to_first, is_tried_elsewhere};
 use super::endpoints::Advertised;
-use super::error::reason;
+use super::error::{may_be_unstored, reason};
 use super::http_client::{HttpClient, SendError};
 use super::http2::{HttpVersion, is_not_begun};
 use super::retry_state::RetryState;
@@ -237,9 +237,14 @@ impl Client {
         let leader = leader.filter(|_| first && !inner.options.pinned);
         state.hint = leader.or_else(|| state.hint.take());
         state.avoid = Some(endpoint.to_owned());
+        let error = ClientError::of(answer, call.method == Method::HEAD);
+        let names_group = answer.header(KV_GROUP).is_some();
+        let is_unstored = answer.header(KV_REPLAYED).is_none()
+            && error.code().is_some_and(|code| may_be_unstored(code, &call.path, names_group));
         state.is_from_check = call.is_each_try_separate
-            || (call.optional_key.is_some() && answer.header(KV_GROUP).is_none());
-        ClientError::of(answer, call.method == Method::HEAD)
+            || is_unstored
+            || (call.optional_key.is_some() && !names_group);
+        error
     }
 
     /// Skips an endpoint that has not responded. A call's second try goes elsewhere without a pause.

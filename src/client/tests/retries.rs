@@ -45,6 +45,25 @@ async fn only_a_stored_result_settles_a_lost_try() {
 }
 
 #[tokio::test]
+async fn refusal_that_may_be_unstored_settles_no_lost_try() {
+    use tetrarch_wire::Outcome::{NotApplied, Unknown};
+    for (code, header, outcome) in [
+        ("lease_not_found", ("kv-group", "1"), Unknown),
+        ("lease_not_found", ("kv-replayed", "?1"), NotApplied),
+        ("patch_conflict", ("kv-node", "1"), Unknown),
+        ("patch_conflict", ("kv-group", "1"), NotApplied),
+    ] {
+        let refusal = Step::WithHeader(409, header, problem_text(409, code, "not_applied").leak());
+        let (url, _) = serve(vec![Step::Lose, refusal]).await;
+        let error = client(&[&url], 60_000).put("locks", b"lock", Bytes::new()).await.unwrap_err();
+        assert_eq!((error.code(), error.outcome()), (Some(code), outcome), "{header:?}");
+    }
+    for path in ["/v1/leases/a", "/v1/ns/n/locks/a", "/v1/ns/n/lock?name=a"] {
+        assert!(!crate::error::may_be_unstored("lease_not_found", path, false), "{path}");
+    }
+}
+
+#[tokio::test]
 async fn retried_write_keeps_its_idempotency_key() {
     let mut steps = losses();
     steps.push(Step::Answer(201, ""));

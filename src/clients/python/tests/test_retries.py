@@ -35,11 +35,16 @@ class Retries(Case):
     @simulated
     async def test_outcome_and_class_follow_from_all_tries(self) -> None:
         unknown, cut = tetrarch.UnknownOutcomeError, Response(reply("text").data[:-1], "close")
+        conflict, no_lease = ({"code": it, "outcome": "not_applied"} for it in ("patch_conflict", "lease_not_found"))
         for script, code, outcome, kind in [
             ([problem(401, "unauthenticated")], "unauthenticated", "not_applied", tetrarch.AuthError),
             ([DROP, problem(401, "unauthenticated")], "unauthenticated", "unknown", unknown),
             ([DROP, problem(400, "invalid")], "invalid", "unknown", unknown),
-            ([DROP, problem(409, "patch_conflict")], "patch_conflict", "not_applied", tetrarch.ConflictError),
+            ([DROP, problem(413, "too_large")], "too_large", "unknown", unknown),
+            ([DROP, reply(conflict, 409)], "patch_conflict", "unknown", unknown),
+            ([DROP, reply(conflict, 409, KV_Group=1)], "patch_conflict", "not_applied", tetrarch.ConflictError),
+            ([DROP, reply(no_lease, 404, KV_Group=1)], "lease_not_found", "unknown", unknown),
+            ([DROP, reply(no_lease, 404, KV_Replayed="?1")], "lease_not_found", "not_applied", tetrarch.LeaseLostError),
             ([DROP, reply(status=404)], "bad_response", "unknown", unknown),
             ([problem(503, "unavailable")], "unavailable", "not_applied", tetrarch.UnavailableError),
             ([problem(503, "unavailable"), DROP], "unavailable", "unknown", unknown),

@@ -115,7 +115,7 @@ class _Line:
     def take(self, answer: Document, may_be_duplicate: bool) -> None:
         if answer["status"] >= 400 and answer["code"] != "key_not_found":
             error = from_problem(answer, answer["status"])
-            self.fail(error, settles=settles_earlier_tries(error))
+            self.fail(error, settles=settles_earlier_tries(error, replayed=bool(answer.get("replayed"))))
             self.is_open = is_transient(error)
             return
         if answer.get("siblings"):

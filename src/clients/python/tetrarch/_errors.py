@@ -1,5 +1,6 @@
 """The errors, and the rules that choose among them."""
 
+import re
 from collections.abc import Mapping
 from typing import Any, Literal
 
@@ -8,7 +9,7 @@ Outcome = Literal["not_applied", "unknown", "applied"]
 # The refusals that a group stores with the idempotency key. After any other, an earlier try may have got further.
 _STORED_REFUSALS = frozenset({
     "key_not_found", "lease_exists", "lease_keys_exceeded", "lease_not_found", "leases_exceeded", "lock_held",
-    "lock_not_held", "lock_queue_full", "namespace_exists", "namespace_not_empty", "patch_conflict", "patch_invalid",
+    "lock_not_held", "lock_queue_full", "namespace_exists", "patch_conflict", "patch_invalid",
     "precondition_failed", "refused", "result_not_kept", "result_too_large",
 })
 
@@ -106,8 +107,14 @@ def is_transient(error: TetrarchError) -> bool:
     return error.status in (408, 429) or (error.status >= 500 and error.status not in (501, 507))
 
 
-def settles_earlier_tries(error: TetrarchError) -> bool:
+def settles_earlier_tries(error: TetrarchError, *, replayed: bool, path: str = "", names_group: bool = False) -> bool:
     """Whether the error's outcome is also that of all earlier tries with the same idempotency key."""
     if error.outcome == "applied":
         return True
+    if error.code == "lease_not_found":
+        # The lease of a write is checked first, if it belongs to another group.
+        return replayed or re.match(r"/v1/(leases|ns/[^/]+/lock)", path) is not None
+    if error.code in ("patch_conflict", "patch_invalid", "refused"):
+        # Eventual namespaces and the checks before the log name no group.
+        return replayed or names_group
     return bool(error.problem) and error.code in _STORED_REFUSALS

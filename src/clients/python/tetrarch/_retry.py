@@ -52,6 +52,7 @@ class _Tries:
         self._timeout = min(view.timeout if call.timeout is None else call.timeout, limits.CALL_MAX)
         self._deadline = now() + self._timeout + call.wait
         self._is_unknown = False
+        self._is_settled = False
         self._has_new_token = False
         self._cause: TetrarchError | None = None
 
@@ -118,7 +119,9 @@ class _Tries:
         if view.session:
             view.session.advance(session_token, reply.headers.get("KV-Session"))
         if not reply.ok:
-            raise reply.error()
+            error, replayed, names_group = reply.error(), "KV-Replayed" in reply.headers, "KV-Group" in reply.headers
+            self._is_settled = settles_earlier_tries(error, replayed=replayed, path=call.path, names_group=names_group)
+            raise error
         return reply
 
     def _try_timeout(self) -> float:
@@ -183,7 +186,7 @@ class _Tries:
     def _final(self, error: TetrarchError) -> TetrarchError:
         call, outcome = self._call, error.outcome
         # The other kinds write in steps, so a refusal says nothing about earlier tries.
-        is_settled = outcome == "applied" or (call.kind in ("write", "patch") and settles_earlier_tries(error))
+        is_settled = outcome == "applied" or (call.kind in ("write", "patch") and self._is_settled)
         if call.kind == "read":
             outcome = "not_applied"
         elif self._is_unknown and not is_settled:

@@ -70,7 +70,7 @@ class Line {
       this.isOpen = false;
     } else {
       const error = errorOfResponse(status, fields);
-      this.fail(error, settlesEarlierTries(error));
+      this.fail(error, settlesEarlierTries(error, fields.replayed === true));
       this.isOpen = isTransient(error);
     }
   }

@@ -83,7 +83,6 @@ const STORED_REFUSALS = new Set([
   "lock_not_held",
   "lock_queue_full",
   "namespace_exists",
-  "namespace_not_empty",
   "patch_conflict",
   "patch_invalid",
   "precondition_failed",
@@ -135,8 +134,12 @@ export function isTransient(error: ErrorFields): boolean {
 }
 
 /** Returns whether an error also gives the outcome of earlier tries with the same idempotency key. */
-export function settlesEarlierTries(error: TetrarchError): boolean {
+export function settlesEarlierTries(error: TetrarchError, isReplayed: boolean, path = "", namesGroup = false): boolean {
   if (error.outcome === "applied") return true;
+  // The lease of a write is checked first, if it belongs to another group.
+  if (error.code === "lease_not_found") return isReplayed || /^\/v1\/(leases|ns\/[^/]+\/lock)/.test(path);
+  // Eventual namespaces and the checks before the log name no group.
+  if (["patch_conflict", "patch_invalid", "refused"].includes(error.code)) return isReplayed || namesGroup;
   return error.problem !== null && STORED_REFUSALS.has(error.code);
 }
 

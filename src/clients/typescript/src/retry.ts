@@ -58,6 +58,8 @@ export class Tries {
   #nodeError: TetrarchError | null = null;
   #sentToken: string | undefined;
   #sentTriedElsewhere = false;
+  /** The response that also gives the outcome of the earlier tries. */
+  #settling: TetrarchError | null = null;
   #hasReloadedToken = false;
   #needsAllTime = false;
 
@@ -110,11 +112,13 @@ export class Tries {
     this.view.session?.advance(session, reply.header("kv-session"));
     if (call.keys) routes?.learn(this.view.namespace, call.keys, reply);
     const error = reply.isSuccess ? null : errorOfResponse(reply.status, parseObject(reply.body));
-    if (!error || settlesEarlierTries(error)) {
+    if (!error || (error.problem !== null && !isTransient(error) && reply.status !== 401)) {
       addresses.noteWorking(reply.address);
       if (!settings.endpointsOnly) members.follow();
     }
     if (!error) return reply;
+    const has = (name: string) => reply.header(name) !== null;
+    if (settlesEarlierTries(error, has("kv-replayed"), call.path, has("kv-group"))) this.#settling = error;
     const retryAfter = reply.number("retry-after");
     if (retryAfter !== null && isTransient(error)) addresses.noteRetryAfter(reply.address, retryAfter);
     throw error;
@@ -248,7 +252,7 @@ export class Tries {
     if (!isWrite) return error.outcome === "not_applied" ? error : amend(error, { outcome: "not_applied" });
     // These take several log entries, so the refusal of one try says nothing about another.
     const hasSteps = kind === "rollback" || kind === "deletePrefix";
-    const isSettled = hasSteps ? error.outcome === "applied" : settlesEarlierTries(error);
+    const isSettled = error.outcome === "applied" || (!hasSteps && error === this.#settling);
     return amend(error, { idempotencyKey, outcome: this.unknownAt[0] && !isSettled ? "unknown" : error.outcome });
   }
 }

@@ -10,6 +10,7 @@ import { collect, inTurn, members, problem, simulate, temporaryFile, type Answer
 
 const UNKNOWN = { name: "UnknownOutcomeError", outcome: "unknown" };
 const UNDETERMINED = problem(504, "undetermined", "unknown");
+const [CONFLICT, NO_LEASE] = [problem(409, "patch_conflict"), problem(404, "lease_not_found")];
 
 const OUTCOMES: [string, Answer[], object][] = [
   ["refused connections", ["refused"], { name: "UnavailableError", outcome: "not_applied" }],
@@ -18,6 +19,11 @@ const OUTCOMES: [string, Answer[], object][] = [
   ["a loss, then 400", ["lost", problem(400, "invalid")], UNKNOWN],
   ["a loss, then a proxy's 404", ["lost", { status: 404 }], UNKNOWN],
   ["a loss, then 412", ["lost", problem(412, "precondition_failed")], { name: "ConflictError" }],
+  ["a loss, then 413", ["lost", problem(413, "too_large")], UNKNOWN],
+  ["a loss, then an eventual 409", ["lost", CONFLICT], UNKNOWN],
+  ["a loss, then a group's 409", ["lost", { ...CONFLICT, headers: { "kv-group": "1" } }], { name: "ConflictError" }],
+  ["a loss, then a lease check", ["lost", { ...NO_LEASE, headers: { "kv-group": "1" } }], UNKNOWN],
+  ["a loss, then a replay", ["lost", { ...NO_LEASE, headers: { "kv-replayed": "?1" } }], { name: "LeaseLostError" }],
   ["a proxy's 502", [{ status: 502 }], UNKNOWN],
   ["a redirect", [{ status: 302 }, {}], UNKNOWN],
   ["a proxy's 403", [{ status: 403 }, {}], { name: "AuthError", outcome: "not_applied" }],
