@@ -39,6 +39,14 @@ pub(super) async fn lease_outlives_its_ttl(_: &Cluster, driver: &Driver) {
     driver.call("put", json!({"key": "renewed", "value": "x", "lease": lease["id"]})).await;
     driver.call("put", json!({"key": "expiring", "value": "x", "ttl_ms": SHORT_TTL_MS})).await;
     wait_deleted(driver, "expiring").await;
+    // A lease without renewals may outlast that key by a moment, but has no time left.
+    let id = lease["id"].as_str().unwrap();
+    wait_until("the cluster shows a recent renewal", async || {
+        let view = driver.admin.lease(id).await.expect("the client keeps its lease alive");
+        let is_renewed = view.expires_in_ms.is_some_and(|left| left > SHORT_TTL_MS / 2);
+        if is_renewed { Ok(()) } else { Err(format!("{view:?}")) }
+    })
+    .await;
     driver.expect("alive", json!({"on": "lease"}), json!(true)).await;
     assert_eq!(driver.stored("renewed").await, "x");
 }
