@@ -7,7 +7,7 @@
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 
 use tetrarch_model::eventual::{Context, DataType, KeyChange, KeyContent, Vector};
@@ -17,6 +17,7 @@ use tetrarch_service::eventual::{EventualRead, EventualWrite, EventualWriteResul
 use tetrarch_service::memory::{Reservation, view_bytes};
 use tetrarch_wire::{KV_CONTEXT, KV_EXPIRES_IN, KV_RECEIPT, KV_SIBLINGS};
 
+use super::super::ApiState;
 use super::super::access::check_key;
 use super::super::idempotency;
 use super::super::keys::read::{
@@ -29,7 +30,8 @@ use super::super::parse::{content_type, namespace_path};
 use super::super::server::body::read_body;
 use super::super::server::error::{ErrorExtras, HttpError};
 use super::{
-    EventualRequest, ack, parse_header, read_query, reject_unsupported, render, write_requests,
+    EventualRequest, ack, parse_header, read_query, reject_unsupported, render, unsupported,
+    write_requests,
 };
 use crate::keys::patch::Kind;
 use crate::parameters::query::TTL;
@@ -44,7 +46,7 @@ pub(in super::super) async fn get(
     let KeyTarget { key, query, .. } = key_address(&parts.uri, sets::GET_KEY.eventual_names())?;
     if crate::history::is_past(&query) {
         let detail = "an eventual namespace keeps no past versions: leave out version= and at=";
-        return Err(super::unsupported(detail));
+        return Err(unsupported(detail));
     }
     refuse_content_range(&parts.headers)?;
     let min_vector = read_query(&query)?;
@@ -82,6 +84,19 @@ pub(in super::super) async fn get(
         response.headers_mut().insert(KV_EXPIRES_IN, HeaderValue::from(ms));
     }
     Ok(eventual.read(hold(&eventual.state, response, memory), &vector))
+}
+
+/// Refuses a linearizable write whose context is from before a mode switch, or from a deleted namespace: it would
+/// overwrite values that its client has not seen. Such a write ignores any other context.
+pub(crate) fn reject_stale_context(state: &ApiState, headers: &HeaderMap) -> Result<(), HttpError> {
+    let Ok(Some(seen)) = parse_header::<Context>(headers, KV_CONTEXT) else { return Ok(()) };
+    let catalog = state.service.catalog();
+    if catalog.is_some_and(|it| it.namespaces.values().any(|entry| entry.id == seen.namespace)) {
+        return Ok(());
+    }
+    Err(unsupported(
+        "KV-Context is from before the namespace became linearizable: read the key again, and send If-Match",
+    ))
 }
 
 /// Sets a key.

@@ -72,6 +72,7 @@ pub(crate) fn put_key(
         let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PUT_KEY.names())?;
         let special = special_headers(&parts.headers);
         reject_unknown_conditions(special)?;
+        eventual::keys::reject_stale_context(state, special)?;
         refuse_encodings(special)?;
         let precondition = etag::condition(special)?;
         let expiry = expiry(&query, special)?;
@@ -144,6 +145,7 @@ pub(crate) async fn delete_key(
     }
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::DELETE_KEY.names())?;
     reject_unknown_conditions(&parts.headers)?;
+    eventual::keys::reject_stale_context(state, &parts.headers)?;
     let precondition = etag::condition(&parts.headers)?;
     let previous = query.flag(&PREV)?;
     let return_row = if previous { ReturnRow::Before } else { ReturnRow::Nothing };
@@ -196,6 +198,7 @@ pub(crate) async fn patch_key(
     let KeyTarget { namespace, key, query } = key_address(&parts.uri, sets::PATCH_KEY.names())?;
     let expiry = query.get(&TTL)?.unwrap_or(KeyExpiry::Keep);
     reject_unknown_conditions(&parts.headers)?;
+    eventual::keys::reject_stale_context(state, &parts.headers)?;
     refuse_encodings(&parts.headers)?;
     let precondition = etag::condition(&parts.headers)?;
     let accept = Accept::of(&parts.headers);

@@ -118,3 +118,22 @@ async fn write_keeps_its_outcome_where_the_new_mode_cannot_parse_it() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn context_from_before_a_switch_overwrites_nothing() {
+    let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
+    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let api = TestApi::of(service, world, HttpOptions::default());
+    let (key, create) = ("/v1/ns/n/keys/a", r#"{"name":"n","mode":"eventual","type":"mv"}"#);
+    assert_eq!(api.request("POST", "/v1/namespaces", create).await.status, 201);
+    let first = api.request("PUT", key, "1").await;
+    let headers =
+        [("kv-context", first.header("kv-context")), ("content-type", "application/kv-op+json")];
+    assert_eq!(api.with("PUT", "/v1/ns/default/keys/a", &headers, "1").await.status, 201);
+    switch(&api, TO_LINEARIZABLE).await;
+    assert_eq!(api.with("PUT", key, &[("kv-context", "")], "2").await.status, 204);
+    for (method, body) in [("PUT", "3"), ("PATCH", r#"{"add":1}"#), ("DELETE", "")] {
+        assert_eq!(api.with(method, key, &headers, body).await.problem().code, "mode_unsupported");
+    }
+    assert_eq!(api.request("GET", key, "").await.body, "2");
+}
