@@ -37,6 +37,7 @@ use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{Query, from_text, segment};
 use super::transact::without_effect;
 use super::{Client, ClientError, ReadMode, WriteOptions};
+use tetrarch_runtime::limits::LEASE_TTL_MIN;
 use tetrarch_wire::{
     ConflictDetailsPage, ConflictPage, Convergence, DuplicatePage, LossTotals, PassView,
     ReceiptView, Restored,
@@ -67,8 +68,10 @@ impl Client {
         };
         let merged = merge(&values.ok_or_else(omitted)?);
         let content_type = siblings.into_iter().find_map(|sibling| sibling.content_type);
+        // This TTL applies if the key has expired meanwhile.
+        let ttl = ttl.map(|left| left.max(LEASE_TTL_MIN));
         let options =
-            WriteOptions { context: read.context, content_type, ..WriteOptions::default() };
+            WriteOptions { context: read.context, content_type, ttl, ..WriteOptions::default() };
         match ttl {
             Some(_) => self.put_keep_ttl(ns, key, merged.clone(), &options).await?,
             None => self.put_with(ns, key, merged.clone(), &options).await?,

@@ -62,5 +62,5 @@ async fn resolve_writes_only_for_siblings_and_keeps_their_ttl() {
         assert_eq!(merged.unwrap().unwrap(), "ab");
     }
     assert_eq!(*script.bodies.lock(), ["", "ab", ""]);
-    assert_eq!(*script.queries.lock(), ["", "ttl=keep", ""]);
+    assert_eq!(*script.queries.lock(), ["", "ttl=keep%2C1000ms", ""]);
 }

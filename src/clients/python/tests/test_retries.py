@@ -114,6 +114,13 @@ class Retries(Case):
         self.assertIsInstance(await self.fails(anext(keys), "view_gone"), tetrarch.HistoryGoneError)
 
     @simulated
+    async def test_resolve_sends_a_ttl_for_a_key_that_expires_meanwhile(self) -> None:
+        siblings = [{"value": "a", "receipt": "1", "modified": "2027-01-01T00:00:00Z"}]
+        node = await self.node(reply({"siblings": siblings}, 300, KV_Expires_In_Ms=900), reply())
+        await self.client(node).resolve("k", lambda _: "merged")
+        self.assertIn("ttl=keep%2C1000ms", node.requests[-1].line)
+
+    @simulated
     async def test_changed_token_file_is_tried_once(self) -> None:
         file = Path(self.stack.enter_context(tempfile.TemporaryDirectory()), "token")
         file.write_text("\ufeffold\n", "utf-8")

@@ -105,6 +105,7 @@ class Write:
 async def replace_siblings(view: View, found: Found, merged: Value) -> Entry:
     key = found.entry.key_bytes
     body, content_type = encode_value(merged)
-    ttl = None if found.expires_in_ms is None else "keep"
+    # The duration applies if the key has expired meanwhile. A TTL has at least a second.
+    ttl = None if found.expires_in_ms is None else f"keep,{max(found.expires_in_ms, 1000)}ms"
     written = await Write(view, key, ttl, context=found.entry.context).put(body, content_type)
     return Entry(body, key, written.etag, content_type=content_type, context=written.context)

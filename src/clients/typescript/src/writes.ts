@@ -102,8 +102,10 @@ export async function resolve(view: View, key: Key, merge: Merge, { signal }: Ca
   const entry = entryOfReply(keyBytes, reply);
   if (entry.siblings.length === 0) return entry;
   const { bytes, contentType } = encodeValue(await merge(entry.siblings));
-  const keepTtl = reply.header("kv-expires-in-ms") !== null;
-  const written = await put(view, keyBytes, bytes, { contentType, context: entry.context, keepTtl, signal });
+  const leftMs = reply.number("kv-expires-in-ms");
+  // The duration applies if the key has expired meanwhile. A TTL has at least a second.
+  const ttl = leftMs === null ? {} : { keepTtl: true, ttlMs: Math.max(leftMs, 1000) };
+  const written = await put(view, keyBytes, bytes, { contentType, context: entry.context, ...ttl, signal });
   return new Entry(keyBytes, bytes, { ...written, content_type: contentType });
 }
 

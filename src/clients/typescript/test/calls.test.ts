@@ -110,6 +110,14 @@ test("a rollback is unknown after a lost step whose retry wrote nothing", async 
   }
 });
 
+test("resolve sends a TTL for a key that expires during the merge", async (t) => {
+  const json = { siblings: [{ value: "a", receipt: "1" }] };
+  const read = { status: 300, json, headers: { "kv-expires-in-ms": "900" } };
+  const { kv, sent } = await simulate(t, inTurn(read, {}));
+  await kv.resolve("k", () => "merged");
+  assert.match(decodeURIComponent(sent[1]!.path), /ttl=keep,1000ms$/);
+});
+
 test("a scan passes an empty page, and throws a 410", async (t) => {
   const { kv } = await simulate(t, inTurn({ json: { items: [], next: "n" } }, problem(410, "view_gone")));
   await assert.rejects(collect(kv.scan()), { name: "HistoryGoneError" });
