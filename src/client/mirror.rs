@@ -51,7 +51,8 @@ impl Mirror {
         })
     }
 
-    /// Returns the time since a node last confirmed the copy, which it does about once a second.
+    /// Returns the time since a node last sent changes or a bookmark, which it does about once a second. This shows an
+    /// outage, but not a backlog on a slow link.
     pub fn age(&self) -> Duration {
         self.env.clock.now().since(self.state.borrow().confirmed_at)
     }
@@ -202,7 +203,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// When the watch is refused, or no node sends anything for the client's timeout.
+    /// When the watch is refused, or the load makes no progress for the client's timeout.
     pub async fn mirror(&self, ns: &str, prefix: &[u8]) -> Result<Mirror, ClientError> {
         let source = Source {
             client: self.clone(),

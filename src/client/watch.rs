@@ -43,6 +43,7 @@ use serde::Deserialize;
 use super::call::Call;
 use super::encoding::{Query, space_path};
 use super::lines::Lines;
+use super::retry_state::BACKOFF;
 use super::row::{Fields, Row};
 use super::{Client, ClientError};
 use crate::limits;
@@ -317,7 +318,7 @@ impl Client {
         let mut position =
             Position { returns_existing: request.initial, has_units, ..Position::default() };
         stream! {
-            let mut begun = false;
+            let (mut begun, mut backoff) = (false, BACKOFF);
             let mut last_line_at = client.inner.env.clock.now();
             loop {
                 let lines = client.open_watch(&ns, &request, &mut position, begun).await;
@@ -325,7 +326,10 @@ impl Client {
                 let mut lines = match lines {
                     Ok((lines, restarted)) => {
                         if restarted {
+                            backoff.grow();
                             yield Ok(Received::Event(Event::Restarted));
+                        } else {
+                            backoff = BACKOFF;
                         }
                         begun = true;
                         lines
@@ -352,7 +356,7 @@ impl Client {
                 // Another endpoint may work better.
                 client.inner.selector.back_off(lines.endpoint(), client.inner.env.clock.now());
                 client.note_failure(lines.endpoint());
-                tokio::time::sleep(Duration::from_millis(limits::CLIENT_BACKOFF_MS.0)).await;
+                tokio::time::sleep(backoff.jittered(&client.inner.env.rng)).await;
             }
         }
     }

@@ -104,6 +104,14 @@ async fn mirror_asks_for_units_after_a_switch_during_its_load() {
 }
 
 #[tokio::test]
+async fn load_that_keeps_breaking_backs_off_and_fails() {
+    let (url, script) = serve((0..100).map(|_| stream(&[("put", "a")])).collect()).await;
+    let error = client(&[&url], 2_000).mirror("n", b"").await.unwrap_err();
+    assert!(error.to_string().contains("each connection broke"), "{error}");
+    assert!(script.queries.lock().len() < 50);
+}
+
+#[tokio::test]
 async fn dropped_mirror_ends_its_task() {
     let (url, _) = serve(vec![loaded(), Step::Hang]).await;
     let client = client(&[&url], 60_000);

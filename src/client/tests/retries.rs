@@ -59,7 +59,7 @@ async fn refusal_that_may_be_unstored_settles_no_lost_try() {
         assert_eq!((error.code(), error.outcome()), (Some(code), outcome), "{header:?}");
     }
     for path in ["/v1/leases/a", "/v1/ns/n/locks/a", "/v1/ns/n/lock?name=a"] {
-        assert!(!crate::error::may_be_unstored("lease_not_found", path, false), "{path}");
+        assert!(!error::may_be_unstored("lease_not_found", path, false), "{path}");
     }
 }
 

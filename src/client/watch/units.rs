@@ -72,9 +72,22 @@ impl Client {
         has_units: bool,
     ) -> impl Stream<Item = Result<Unit, ClientError>> + Send + use<> {
         let mut pending = Pending { is_initial: request.initial, ..Pending::default() };
+        let (env, patience) = (self.inner.env.clone(), request.patience);
+        // A load that starts over makes progress only once it gets further than before.
+        let (mut most_bytes, mut progress_at) = (0, env.clock.now());
         let mut received = Box::pin(self.receive_watch(ns, request, has_units));
         stream! {
             while let Some(next) = received.next().await {
+                if pending.is_initial && matches!(next, Ok(Received::Event(Event::Restarted))) {
+                    let now = env.clock.now();
+                    if pending.bytes > most_bytes {
+                        (most_bytes, progress_at) = (pending.bytes, now);
+                    } else if patience.is_some_and(|patience| now.since(progress_at) >= patience) {
+                        let detail = "each connection broke before all keys had arrived: check network and proxies";
+                        yield Err(ClientError::not_applied(503, "unavailable", detail));
+                        return;
+                    }
+                }
                 match next.and_then(|next| pending.take(next, has_units)) {
                     Ok(Some(unit)) => yield Ok(unit),
                     Ok(None) => {}
