@@ -181,6 +181,8 @@ async fn log_makes_room_for_the_keys_that_a_deletion_leaves() {
     fill(cluster).await;
     make_room(cluster).await;
     wait_until("half of the disk is free", async || {
+        // The history of the deletion may take the log's room. It is dropped early only when writes need the space.
+        put(cluster, "again").await?;
         let found = rustix::fs::statvfs(&disk.at).unwrap();
         let is_free = found.f_bavail > found.f_blocks / 2;
         is_free.then_some(()).ok_or_else(|| cluster.node(1).tail())
