@@ -131,7 +131,7 @@ pub(super) async fn test_all(args: TestAllArgs) -> Result<Validity, String> {
     found.validity(std::env::var_os("CI").is_some_and(|value| !value.is_empty()))
 }
 
-/// Returns the options of all runs, with consecutive seeds.
+/// Returns the options of all runs, with ascending seeds.
 fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
     let workloads = if args.workloads.is_empty() {
         let has_etcd = args.run.target().can_serve_etcd();
@@ -147,7 +147,14 @@ fn planned_runs(args: &TestAllArgs) -> Vec<TestOptions> {
     let runs = pairs.zip(0..).map(|((workload, nemesis), offset)| {
         with_all_cases(args.run.options(workload, &nemesis, first.wrapping_add(offset)))
     });
-    runs.collect()
+    let mut runs: Vec<_> = runs.collect();
+    if args.workloads.is_empty() && args.run.has_older_binary() {
+        for refused in workload::all().iter().filter(|it| it.needs_finalized_upgrade()) {
+            print::complain(format!("{} is not run: it needs a finalized upgrade", refused.name()));
+            runs.retain(|run| run.workload != refused.name());
+        }
+    }
+    runs
 }
 
 /// Returns whether a run needs events that a fixed time does not ensure: the cases of its workload, or
@@ -291,6 +298,14 @@ mod tests {
                 assert_eq!(count, 1, "{} under {}", workload.name(), kind.name);
             }
         }
+    }
+
+    #[test]
+    fn older_release_gets_no_workload_that_it_refuses() {
+        let words = ["test-all", "--older-binary", "/nonexistent/tetrarch"];
+        let runs = planned_runs(&Command::try_parse_from(words).unwrap().args);
+        let has = |name: &str| runs.iter().any(|run| run.workload == name);
+        assert!(has("bank-spread") && !has("bank-watch"));
     }
 
     #[test]

@@ -83,6 +83,11 @@ pub trait Workload: Send + Sync {
         false
     }
 
+    /// Returns whether a cluster refuses its requests until the upgrade from the last release is finalized.
+    fn needs_finalized_upgrade(&self) -> bool {
+        false
+    }
+
     /// Returns whether it proves nothing under faults unless a node misses writes for a while.
     fn needs_absent_node(&self) -> bool {
         false

@@ -122,6 +122,10 @@ impl Workload for Bank {
         self.is_hot
     }
 
+    fn needs_finalized_upgrade(&self) -> bool {
+        self.mirrors.is_some()
+    }
+
     fn crosses_groups(&self) -> bool {
         self.is_spread
     }
