@@ -13,6 +13,7 @@ mod terminal;
 use std::path::PathBuf;
 
 use crate::support::command::require_tool;
+use crate::support::host_disk;
 use crate::support::wait::wait_until;
 use output::Values;
 use page::Example;
@@ -54,6 +55,10 @@ async fn check(
     example: &Example,
 ) -> Result<(), String> {
     let (succeeded, output) = terminal.run(&values.fill_in(&example.command)).await;
+    if !succeeded && example.output == "ok, …" && host_disk::is_only_problem(&output) {
+        println!("$ {} # on a nearly full disk\n{output}", example.command);
+        return Ok(());
+    }
     if succeeded == example.must_fail() {
         let how = if succeeded { "succeeds" } else { "fails" };
         return Err(format!("it {how}, and prints\n{output}"));

@@ -13,6 +13,7 @@ use super::root::{Root, UNIT};
 use super::{Server, build, printed};
 use crate::s3_server::S3Server;
 use crate::support::command::{require_tool, tool};
+use crate::support::host_disk;
 use crate::support::node::binary_path;
 use crate::support::ports;
 use crate::support::wait::wait_until;
@@ -89,8 +90,12 @@ async fn the_production_guide_works_on_three_machines() {
     }
     let restored = shell(dir, &commands("## Test a restore").join("\n")).unwrap();
     assert!(restored.trim_end().ends_with("hello"), "{restored}");
-    let health = ". cluster/admin.env; tetrarch cluster health";
-    wait_until("the cluster is healthy", async || shell(dir, health)).await;
+    wait_until("the cluster is healthy", async || {
+        let health = shell(dir, ". cluster/admin.env; tetrarch cluster health > health 2>&1");
+        let output = fs::read_to_string(dir.join("health")).unwrap();
+        if health.is_ok() || host_disk::is_only_problem(&output) { Ok(()) } else { Err(output) }
+    })
+    .await;
     only_valid_changes_are_installed(dir, &nodes[0].1);
 }
 

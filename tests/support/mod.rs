@@ -13,6 +13,7 @@ pub(crate) mod cluster;
 pub(crate) mod command;
 pub(crate) mod digests;
 pub(crate) mod gaps;
+pub(crate) mod host_disk;
 pub(crate) mod load;
 pub(crate) mod node;
 pub(crate) mod pace;
