@@ -20,6 +20,9 @@ readonly NOTABLE=(
   'LEFT OUT: .*|^(MISSING|RESULT): .*'
 )
 
+# How much of a failed step's panic messages the summary repeats: a CI service may show only the end of the output.
+readonly PANIC_LINES_MAX=12 PANIC_COLUMNS_MAX=200
+
 summary=()
 failures=0
 
@@ -37,8 +40,11 @@ step() {
   summary+=("$(printf '%-7s %5s s  %s' "$result" $((SECONDS - began)) "$name")")
   echo "== ${summary[-1]}"
   mapfile -t -O "${#summary[@]}" summary < <(
-    grep -aoE "${NOTABLE[@]/#/--regexp=}" "$log" | sed -E 's/^ +([^[]+) \[[^]]*\]( \([^)]*\))?/\1/' |
-      sort -u | sed 's/^/                   /'
+    {
+      grep -aoE "${NOTABLE[@]/#/--regexp=}" "$log" | sed -E 's/^ +([^[]+) \[[^]]*\]( \([^)]*\))?/\1/' | sort -u
+      [ "$result" = ok ] || grep -aA4 --no-group-separator 'panicked at' "$log" |
+        grep -am "$PANIC_LINES_MAX" '[^ ]' | cut -c "-$PANIC_COLUMNS_MAX"
+    } | sed 's/^/                   /'
   )
   rm -f "$log"
   [ "$result" = ok ]
