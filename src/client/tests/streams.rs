@@ -266,6 +266,26 @@ async fn unanswered_retry_of_an_operation_is_unknown() {
 }
 
 #[tokio::test]
+async fn only_a_stored_refusal_settles_a_lost_operation() {
+    for (status, code, replayed, outcome) in [
+        (412, "precondition_failed", false, Outcome::NotApplied),
+        (413, "too_large", false, Outcome::Unknown),
+        (404, "lease_not_found", false, Outcome::Unknown),
+        (404, "lease_not_found", true, Outcome::NotApplied),
+        (409, "patch_conflict", false, Outcome::Unknown),
+        (409, "patch_conflict", true, Outcome::NotApplied),
+    ] {
+        let line = format!(
+            r#"{{"n":1,"status":{status},"code":"{code}","outcome":"not_applied","replayed":{replayed}}}"#
+        );
+        let (url, _) = serve(vec![Step::Lose, Step::Lines(vec![line], false)]).await;
+        let op = BatchOp { op: ops::add(b"a", 1), ..BatchOp::default() };
+        let results = client(&[&url], 60_000).batch_once("default", &[op]).await.unwrap();
+        assert_eq!((results[0].code.as_deref(), results[0].outcome), (Some(code), outcome));
+    }
+}
+
+#[tokio::test]
 async fn unknown_operation_without_key_is_not_retried() {
     let (url, script) = serve(vec![batch_lines(&[(1, 504, "unknown")])]).await;
     let op = BatchOp { op: ops::put(b"a", b"1"), ..BatchOp::default() };

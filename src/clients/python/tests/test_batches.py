@@ -40,6 +40,20 @@ class Batches(Case):
             self.assertEqual(outcomes(results), ["forbidden unknown", "aborted not_applied"])
 
     @simulated
+    async def test_only_a_stored_refusal_settles_a_lost_line(self) -> None:
+        for status, code, replayed, outcome in [
+            (412, "precondition_failed", False, "not_applied"),
+            (413, "too_large", False, "unknown"),
+            (404, "lease_not_found", False, "unknown"),
+            (404, "lease_not_found", True, "not_applied"),
+            (409, "patch_conflict", False, "unknown"),
+            (409, "patch_conflict", True, "not_applied"),
+        ]:
+            refusal = {"n": 1, "status": status, "code": code, "outcome": "not_applied", "replayed": replayed}
+            results = await self.client(await self.node(DROP, lines(refusal, END))).batch([A])
+            self.assertEqual(outcomes(results), [f"{code} {outcome}"])
+
+    @simulated
     async def test_raises_only_if_nothing_was_applied(self) -> None:
         kv = self.client(await self.node(lines(line(1), END), problem(403, "forbidden")))
         self.assertEqual(outcomes(await kv.batch([A, A, A])), ["ok", "forbidden not_applied", "aborted not_applied"])

@@ -37,6 +37,22 @@ test("an unknown line stays unknown, and the rest is not sent", async (t) => {
   assert.equal(results[4]?.error?.code, "aborted");
 });
 
+for (const [status, code, replayed, outcome] of [
+  [412, "precondition_failed", false, "not_applied"],
+  [413, "too_large", false, "unknown"],
+  [404, "lease_not_found", false, "unknown"],
+  [404, "lease_not_found", true, "not_applied"],
+  [409, "patch_conflict", false, "unknown"],
+  [409, "patch_conflict", true, "not_applied"],
+] as const) {
+  test(`a lost line is ${outcome} after ${replayed ? "a replayed " : ""}${code}`, async (t) => {
+    const refusal = { n: 1, status, code, outcome: "not_applied", replayed };
+    const { kv } = await simulate(t, inTurn("lost", { lines: [refusal, END] }));
+    const [result] = await kv.batch(adds("a"));
+    assert.deepEqual([result?.error?.code, result?.error?.outcome], [code, outcome]);
+  });
+}
+
 test("a batch throws only if nothing can have been applied", async (t) => {
   const denied = problem(403, "forbidden");
   const { kv } = await simulate(t, inTurn(denied, "lost", denied, { lines: [ok(1), END] }, denied));
