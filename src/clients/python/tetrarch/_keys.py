@@ -4,6 +4,7 @@ import math
 from dataclasses import dataclass, replace
 from types import EllipsisType
 
+from . import _limits as limits
 from ._call import Call, Reply
 from ._connection import View
 from ._encoding import Document, Parameter, Value, encode_value, key_route, segment, to_json
@@ -105,7 +106,7 @@ class Write:
 async def replace_siblings(view: View, found: Found, merged: Value) -> Entry:
     key = found.entry.key_bytes
     body, content_type = encode_value(merged)
-    # The duration applies if the key has expired meanwhile. A TTL has at least a second.
-    ttl = None if found.expires_in_ms is None else f"keep,{max(found.expires_in_ms, 1000)}ms"
+    # The duration applies if the key has expired meanwhile.
+    ttl = None if found.expires_in_ms is None else f"keep,{max(found.expires_in_ms, limits.TTL_MIN_MS)}ms"
     written = await Write(view, key, ttl, context=found.entry.context).put(body, content_type)
     return Entry(body, key, written.etag, content_type=content_type, context=written.context)

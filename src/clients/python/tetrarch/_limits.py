@@ -1,4 +1,4 @@
-"""Every bound of the client. Times are in seconds."""
+"""Every bound of the client. Times are in seconds unless the name has a unit."""
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -45,6 +45,7 @@ SESSION_SPACES_MAX = 8
 SESSION_CHARS_MAX = 24 * KIB
 
 # Watches, leases and locks
+TTL_MIN_MS = 1000  # Nodes refuse a shorter TTL.
 WATCH_SILENCE_MAX = 15.0
 MIRROR_BYTES_DEFAULT = 256 * MIB
 MIRROR_ENTRY_OVERHEAD_BYTES = 256

@@ -55,6 +55,8 @@ export const MIRROR_BYTES_DEFAULT = 256 * MIB;
 export const MIRROR_ENTRY_BYTES = 256;
 
 // Leases and locks.
+/** Nodes refuse a shorter TTL. */
+export const TTL_MIN_MS = 1_000;
 export const LEASE_TTL_DEFAULT_MS = 10_000;
 /** How often a lease reads the clock, since timers stop while the machine is suspended. */
 export const LEASE_CHECK_MS = 250;

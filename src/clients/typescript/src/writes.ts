@@ -5,6 +5,7 @@ import { encodeJson, encodeKey, encodeValue, type Key, type Value } from "./enco
 import { Content, Entry, type Sibling } from "./entry.js";
 import { nullIf } from "./errors.js";
 import type { Reply } from "./http.js";
+import { TTL_MIN_MS } from "./limits.js";
 import { leaseId, ttlText, type TtlOptions, type ValueOptions } from "./ops.js";
 import { keyPath } from "./paths.js";
 import { entryOfReply, readKey } from "./reads.js";
@@ -103,8 +104,8 @@ export async function resolve(view: View, key: Key, merge: Merge, { signal }: Ca
   if (entry.siblings.length === 0) return entry;
   const { bytes, contentType } = encodeValue(await merge(entry.siblings));
   const leftMs = reply.number("kv-expires-in-ms");
-  // The duration applies if the key has expired meanwhile. A TTL has at least a second.
-  const ttl = leftMs === null ? {} : { keepTtl: true, ttlMs: Math.max(leftMs, 1000) };
+  // The duration applies if the key has expired meanwhile.
+  const ttl = leftMs === null ? {} : { keepTtl: true, ttlMs: Math.max(leftMs, TTL_MIN_MS) };
   const written = await put(view, keyBytes, bytes, { contentType, context: entry.context, ...ttl, signal });
   return new Entry(keyBytes, bytes, { ...written, content_type: contentType });
 }
