@@ -24,6 +24,7 @@ const DRAWN_LAST: &[&str] = &[
     features::HISTORY,
     features::EVENTUAL_TTLS,
     features::feeds::NAME,
+    features::siblings::NAME,
     SITES,
     HOT_KEYS,
     ETCD_LARGE,
@@ -116,11 +117,8 @@ pub fn plan(seed: u64) -> Plan {
     if rng.u8(0..6) == 0 {
         plan.features.push(LARGE_KEYS);
     }
-    if plan.features.contains(&"scans") {
-        plan.features.push(features::HISTORY);
-    }
     add_eventual_ttls(&mut plan);
-    add_feeds(&mut plan);
+    add_companions(&mut plan);
     plan.faults.sort_by_key(|fault| (fault.at, fault.number));
     plan
 }
@@ -133,10 +131,16 @@ fn add_eventual_ttls(plan: &mut Plan) {
     }
 }
 
-/// Adds watches of an eventual namespace to a plan that has watches.
-fn add_feeds(plan: &mut Plan) {
-    if plan.features.contains(&"watches") {
-        plan.features.push(features::feeds::NAME);
+/// Adds the features that a plan has whenever it has a certain other one.
+fn add_companions(plan: &mut Plan) {
+    for (feature, companion) in [
+        ("scans", features::HISTORY),
+        ("watches", features::feeds::NAME),
+        ("eventual", features::siblings::NAME),
+    ] {
+        if plan.features.contains(&feature) {
+            plan.features.push(companion);
+        }
     }
 }
 

@@ -16,6 +16,7 @@ mod large_keys;
 mod locks;
 mod resharding;
 mod scans;
+pub mod siblings;
 mod sites;
 mod switches;
 mod transactions;
@@ -77,7 +78,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     etcd_large,
     eventual_ttls,
     feeds,
-    large_keys
+    large_keys,
+    siblings
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

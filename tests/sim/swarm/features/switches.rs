@@ -1,5 +1,7 @@
-//! Switches of the mode end, keep every acknowledged write, and let no repeated one count twice.
+//! Switches of the mode end, keep every acknowledged write, and let no repeated one count twice. No
+//! linearizable write accepts a context from before a switch.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,12 +18,17 @@ use crate::simulation::swarm::user::{RETRY, User, Verdict, ensure};
 const NAME: &str = "switched";
 const PATH: &str = "/v1/namespaces/switched";
 
-struct Switches(Rc<Ledger>);
+struct Switches {
+    ledger: Rc<Ledger>,
+    /// The context of the last read that had one.
+    context: RefCell<Option<String>>,
+}
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     // The writes of these types are the same requests in both modes.
     let data_type = *pick(&mut user.rng(), &["lww", "counter"]);
-    Ok(Rc::new(Switches(Ledger::create(user, json!({"name": NAME}), data_type).await?)))
+    let ledger = Ledger::create(user, json!({"name": NAME}), data_type).await?;
+    Ok(Rc::new(Switches { ledger, context: RefCell::default() }))
 }
 
 impl Switches {
@@ -29,7 +36,7 @@ impl Switches {
         sleep(Duration::from_millis(user.rng().u64(300..3_000))).await;
         let order = match user.decide(&Call::get(PATH)).await?.json()["mode"].as_str() {
             Some("eventual") => json!({"to": "linearizable"}),
-            _ => json!({"to": "eventual", "type": self.0.data_type}),
+            _ => json!({"to": "eventual", "type": self.ledger.data_type}),
         };
         let path = format!("{PATH}/switch");
         let job = match user.try_at(user.node(), &Call::post(&path, &order)).await {
@@ -47,10 +54,26 @@ impl Switches {
         .await
     }
 
+    /// Deletes a key that never exists with the last context, which leaves the ledger as it is.
+    async fn keep_sending_context(&self, user: &User) -> Verdict<Step> {
+        loop {
+            let read = user.try_at(user.node(), &Call::get(&format!("/v1/ns/{NAME}/keys/0"))).await;
+            if let Some(context) = read.as_ref().ok().and_then(|it| it.header("kv-context")) {
+                self.context.replace(Some(context.to_owned()));
+            }
+            sleep(RETRY.mul_f64(user.rng().f64())).await;
+            let Some(context) = self.context.borrow().clone() else { continue };
+            let call =
+                Call::delete(&format!("/v1/ns/{NAME}/keys/absent")).header("kv-context", &context);
+            let position = user.try_at(user.node(), &call).await.ok().and_then(|it| it.position());
+            ensure!(position.is_none(), "a linearizable write ignores its context: {call}");
+        }
+    }
+
     async fn keep_writing(&self, user: &User) -> Verdict<Step> {
         loop {
-            self.0.write(user).await?;
-            self.0.repeat(user).await;
+            self.ledger.write(user).await?;
+            self.ledger.repeat(user).await;
             sleep(RETRY.mul_f64(user.rng().f64())).await;
         }
     }
@@ -63,10 +86,11 @@ impl Feature for Switches {
             biased;
             switched = self.switch(user) => switched,
             violation = self.keep_writing(user) => violation,
+            violation = self.keep_sending_context(user) => violation,
         }
     }
 
     async fn check(&self, user: &User) -> Verdict {
-        self.0.check_everywhere(user, NAME).await
+        self.ledger.check_everywhere(user, NAME).await
     }
 }
