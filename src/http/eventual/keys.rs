@@ -86,12 +86,11 @@ pub(in super::super) async fn get(
     Ok(eventual.read(hold(&eventual.state, response, memory), &vector))
 }
 
-/// Refuses a linearizable write whose context is from before a mode switch, or from a deleted namespace: it would
-/// overwrite values that its client has not seen. Such a write ignores any other context.
+/// Refuses a linearizable write whose context may be from before a mode switch or a restore: it would overwrite
+/// values that its client has not seen. As in older releases, it ignores the context of another, current namespace.
 pub(crate) fn reject_stale_context(state: &ApiState, headers: &HeaderMap) -> Result<(), HttpError> {
     let Ok(Some(seen)) = parse_header::<Context>(headers, KV_CONTEXT) else { return Ok(()) };
-    let catalog = state.service.catalog();
-    if catalog.is_some_and(|it| it.namespaces.values().any(|entry| entry.id == seen.namespace)) {
+    if state.service.is_current_context(&seen) {
         return Ok(());
     }
     Err(unsupported(

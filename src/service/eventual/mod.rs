@@ -12,6 +12,7 @@
 //! for the shards; does not know JSON.
 
 mod batch;
+mod contexts;
 mod export;
 mod keys;
 mod large_keys;

@@ -66,7 +66,7 @@ pub(super) fn to_plain_value(
 
 /// Returns the actor of the seed operations of a namespace: no other actor has this id, in any
 /// cluster.
-pub(super) fn seed_actor(cluster: ClusterId, target: NamespaceId) -> Actor {
+pub(crate) fn seed_actor(cluster: ClusterId, target: NamespaceId) -> Actor {
     let low =
         |number: u64| u32::try_from(number & u64::from(u32::MAX)).expect("it is masked to 32 bits");
     Actor { node: 0, short_incarnation: low(cluster.0 ^ (cluster.0 >> 32)), run: low(target.0) }

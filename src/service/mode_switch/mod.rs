@@ -41,6 +41,7 @@ use super::error::{ErrorCode, ErrorKind, ServiceError};
 use super::restore::missing_namespace;
 use super::{Context, Service};
 
+pub(crate) use convert::seed_actor;
 pub use inherited::InheritedLines;
 pub use precheck::{BlockedKey, Precheck};
 

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::HttpOptions;
 use crate::tests::{Answer, TestApi};
+use tetrarch_model::eventual::Context;
 use tetrarch_placement::NamespaceEntry;
 use tetrarch_service::mode_switch::driver;
 use tetrarch_service::testing::World;
@@ -136,4 +137,25 @@ async fn context_from_before_a_switch_overwrites_nothing() {
         assert_eq!(api.with(method, key, &headers, body).await.problem().code, "mode_unsupported");
     }
     assert_eq!(api.request("GET", key, "").await.body, "2");
+}
+
+#[tokio::test(start_paused = true)]
+async fn context_of_another_cluster_with_the_same_id_overwrites_nothing() {
+    let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
+    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let api = TestApi::of(service, world, HttpOptions::default());
+    assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
+    assert_eq!(api.request("PUT", "/v1/ns/n/keys/copied", "1").await.status, 201);
+    switch(&api, r#"{"to":"eventual","type":"mv"}"#).await;
+    assert!(api.request("PUT", "/v1/ns/n/keys/written", "1").await.status < 300);
+    for key in ["copied", "written"] {
+        let read = api.request("GET", &format!("/v1/ns/n/keys/{key}"), "").await;
+        let (own, path) = (read.header("kv-context"), format!("/v1/ns/default/keys/{key}"));
+        assert_eq!(api.with("PUT", &path, &[("kv-context", own)], "1").await.status, 201);
+        let mut foreign: Context = own.parse().unwrap();
+        foreign.dots[0].actor.short_incarnation ^= 1;
+        let refused = api.with("PUT", &path, &[("kv-context", &foreign.to_string())], "2").await;
+        assert_eq!(refused.problem().code, "mode_unsupported");
+        assert_eq!(api.request("GET", &path, "").await.body, "1");
+    }
 }
