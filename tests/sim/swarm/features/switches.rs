@@ -1,12 +1,14 @@
 //! Switches of the mode end, keep every acknowledged write, and let no repeated one count twice. No
 //! linearizable write accepts a context from before a switch.
 
-use std::cell::RefCell;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::json;
+use tetrarch::model::NamespaceId;
+use tetrarch::model::eventual::Context;
 use tokio::time::sleep;
 
 use super::{Feature, Step};
@@ -20,22 +22,26 @@ const PATH: &str = "/v1/namespaces/switched";
 
 struct Switches {
     ledger: Rc<Ledger>,
-    /// The context of the last read that had one.
-    context: RefCell<Option<String>>,
+    /// The id that the namespace had when it was last eventual.
+    eventual_id: Cell<Option<NamespaceId>>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     // The writes of these types are the same requests in both modes.
     let data_type = *pick(&mut user.rng(), &["lww", "counter"]);
     let ledger = Ledger::create(user, json!({"name": NAME}), data_type).await?;
-    Ok(Rc::new(Switches { ledger, context: RefCell::default() }))
+    Ok(Rc::new(Switches { ledger, eventual_id: Cell::default() }))
 }
 
 impl Switches {
     async fn switch(&self, user: &User) -> Verdict<Step> {
         sleep(Duration::from_millis(user.rng().u64(300..3_000))).await;
-        let order = match user.decide(&Call::get(PATH)).await?.json()["mode"].as_str() {
-            Some("eventual") => json!({"to": "linearizable"}),
+        let view = user.decide(&Call::get(PATH)).await?.json();
+        let order = match view["mode"].as_str() {
+            Some("eventual") => {
+                self.eventual_id.set(Some(NamespaceId(view["id"].as_u64().unwrap())));
+                json!({"to": "linearizable"})
+            }
             _ => json!({"to": "eventual", "type": self.ledger.data_type}),
         };
         let path = format!("{PATH}/switch");
@@ -54,15 +60,12 @@ impl Switches {
         .await
     }
 
-    /// Deletes a key that never exists with the last context, which leaves the ledger as it is.
+    /// Deletes a key that never exists with an eventual context, which leaves the ledger as it is.
     async fn keep_sending_context(&self, user: &User) -> Verdict<Step> {
         loop {
-            let read = user.try_at(user.node(), &Call::get(&format!("/v1/ns/{NAME}/keys/0"))).await;
-            if let Some(context) = read.as_ref().ok().and_then(|it| it.header("kv-context")) {
-                self.context.replace(Some(context.to_owned()));
-            }
             sleep(RETRY.mul_f64(user.rng().f64())).await;
-            let Some(context) = self.context.borrow().clone() else { continue };
+            let Some(namespace) = self.eventual_id.get() else { continue };
+            let context = Context { namespace, dots: Vec::new() }.to_string();
             let call =
                 Call::delete(&format!("/v1/ns/{NAME}/keys/absent")).header("kv-context", &context);
             let position = user.try_at(user.node(), &call).await.ok().and_then(|it| it.position());
