@@ -14,11 +14,12 @@ async fn wait_health(cluster: &Cluster, node: u64, problem: &str, code: i32) -> 
     wait_until(&format!("node {node} reports {problem:?} with {code}"), async || {
         let ran = tetrarch(&args).await;
         let said: Value = serde_json::from_str(&ran.stdout).expect(&ran.stderr);
-        let has = |wanted: &str| {
-            said["problems"].as_array().into_iter().flatten().any(|it| it["code"] == wanted)
-        };
+        let problems = || said["problems"].as_array().into_iter().flatten();
+        let has = |wanted: &str| problems().any(|it| it["code"] == wanted);
         // The disk of the machine that runs the tests may be nearly full.
-        let code = if code == 0 && has("disk_nearly_full") { 10 } else { code };
+        let is_only_disk = has("disk_nearly_full")
+            && problems().all(|it| it["code"] == "disk_nearly_full" || it["severity"] == "notice");
+        let code = if code == 0 && is_only_disk { 10 } else { code };
         let is_it = ran.code == Some(code) && (problem.is_empty() || has(problem));
         if is_it { Ok(said) } else { Err(format!("{:?}: {said}", ran.code)) }
     })
