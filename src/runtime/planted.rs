@@ -108,6 +108,10 @@ pub enum Bug {
     ReplicaDroppedEarly,
     /// A voter that suspects its leader takes over without asking the other voters.
     TakeoverWithoutPoll,
+    /// A node to which nobody can connect counts as well while its own connections deliver.
+    UnreachableLeaderStays,
+    /// Leadership returns to a node that cannot connect to the others.
+    LeadershipReturnsUnchecked,
     /// The voter with the shortest log campaigns in a takeover.
     ShorterLogCampaigns,
     /// A forwarded request goes on waiting for its node although another leader is known.
