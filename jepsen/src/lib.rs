@@ -10,6 +10,7 @@
 //! of the server, so that any binary can be tested.
 
 pub mod api;
+pub mod availability;
 pub mod checker;
 pub mod cli;
 pub mod clock;

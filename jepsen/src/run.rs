@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 pub use options::{RunError, Target, TestOptions};
 
 use crate::api::{Api, Variations, VariationsCount};
+use crate::availability;
 use crate::checker::access::AccessFindings;
 use crate::checker::coverage::{Evidence, FinalReads, coverage};
 use crate::checker::logs;
@@ -55,6 +56,8 @@ use verdicts::{after_error, finding, judge};
 
 /// How long open operations may continue after all faults are healed.
 const DRAIN: Duration = Duration::from_secs(60);
+/// A time that no run reaches.
+const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A finished run with its verdict.
 #[derive(Clone, Debug)]
@@ -107,6 +110,7 @@ pub async fn run(options: &TestOptions, progress: &Progress) -> Result<Finished,
             "{name} cannot use --attach, or an --older-binary before 0.3.0"
         )));
     }
+    availability::check_usage(options, &plan).map_err(RunError::Usage)?;
     let run_dir =
         RunDirectory::create(&options.store, &options.workload, &options.nemesis, options.seed)?;
     progress.set_phase("starting the cluster");
@@ -339,7 +343,15 @@ async fn perform(
         coverage(history, &evidence).validity == Validity::Valid && workload.may_end(history)
     };
     let repeating = repeat(&clients_api, &pacing, options.rate, own_seed);
-    let inject = async |timing: &Timing<'_>| plan.run(cluster, &recorder, &mut own, timing).await;
+    let mut available = None;
+    let inject = async |timing: &Timing<'_>| {
+        available = availability::run(options, &plan, cluster, &probes, &recorder).await;
+        if available.is_some() {
+            Ok(())
+        } else {
+            plan.run(cluster, &recorder, &mut own, timing).await
+        }
+    };
     // They change only while no client runs: a request and its retry in a batch are two requests.
     clients_api.variations().into_iter().for_each(Variations::begin);
     let healed = work_under_faults(options, &mut clients, repeating, inject, &is_covered).await?;
@@ -353,7 +365,8 @@ async fn perform(
     progress.set_phase("doing the final reads");
     let final_reads = clients.final_reads().await?;
     progress.set_phase("checking the final state");
-    let final_state = final_state(options, &voters, &api).await;
+    let mut final_state = final_state(options, &voters, &api).await;
+    final_state.extend(available);
     let (moves, access) = observer.stop().await;
     drop(clients);
     progress.unwatch();
@@ -386,7 +399,7 @@ async fn isolate(
 }
 
 /// Runs clients, repeats and nemesis at the same time, until the time limit or, with `--until-ok`,
-/// until the run is covered. Returns the result of the nemesis.
+/// until the run is covered; with `--availability`, until the nemesis ends. Returns the result of the nemesis.
 async fn work_under_faults<T>(
     options: &TestOptions,
     clients: &mut Clients,
@@ -401,7 +414,7 @@ async fn work_under_faults<T>(
         }
         covered.is_cancelled()
     };
-    let until = Instant::now() + options.time_limit;
+    let until = Instant::now() + options.availability.map_or(options.time_limit, |_| UNLIMITED);
     let timing = Timing {
         interval: options.interval,
         until: Deadline::after(options.time_limit),
@@ -416,7 +429,12 @@ async fn work_under_faults<T>(
         clients.stop();
         worked
     };
-    let (worked, injected) = tokio::join!(working, inject(&timing));
+    let injecting = async {
+        let injected = inject(&timing).await;
+        covered.cancel();
+        injected
+    };
+    let (worked, injected) = tokio::join!(working, injecting);
     worked.map(|()| injected)
 }
 

@@ -27,6 +27,7 @@ use crate::checker::Budget;
 use crate::checker::verdict::{Validity, Verdict};
 use crate::cluster::Backend;
 use crate::jobs::{self, JobError, Pool};
+use crate::nemesis::gray::GRAY;
 use crate::progress::Progress;
 use crate::run::{self, Finished, Target, TestOptions};
 pub use cases::SelfTestCase;
@@ -39,6 +40,8 @@ const SETTING: &str = "TETRARCH_PLANTED_BUG";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time within which every group must work again; with a bug that may never happen.
 const RECOVERY: Duration = Duration::from_secs(30);
+/// The slack of the bounds of availability, which the cases with gray failures check.
+const SLACK: Duration = Duration::from_secs(2);
 /// The number of client threads.
 const CONCURRENCY: u64 = 20;
 /// The file with the results so far.
@@ -330,6 +333,7 @@ impl SelfTest {
             keep_data: false,
             steady: false,
             http2: false,
+            availability: case.nemesis.starts_with(GRAY).then_some(SLACK),
             stops_early: true,
         }
     }

@@ -103,6 +103,13 @@ pub(super) struct RunArgs {
     /// Send the requests of the clients over HTTP/2, through one connection to each node
     #[arg(long)]
     http2: bool,
+    /// Inject each variant of the nemesis `gray` alone, for --time-limit, and check that the healthy
+    /// nodes go on serving
+    #[arg(long, conflicts_with_all = ["attach", "older_binary", "until_ok"])]
+    availability: bool,
+    /// Time that --availability adds to each of its bounds, for a busy machine
+    #[arg(long, default_value = "1s", value_parser = parse_duration, requires = "availability")]
+    slack: Duration,
     /// Print one JSON object
     #[arg(long)]
     pub(super) json: bool,
@@ -162,6 +169,7 @@ impl RunArgs {
             keep_data: self.keep_data,
             steady: self.steady,
             http2: self.http2,
+            availability: self.availability.then_some(self.slack),
             stops_early: false,
         }
     }

@@ -7,6 +7,7 @@ use std::io::Write;
 
 use anstyle::{AnsiColor, Style};
 
+use crate::availability::Figures;
 use crate::checker::verdict::{Validity, Verdict};
 use crate::run::Finished;
 
@@ -65,6 +66,11 @@ pub(super) fn finished(run: &Finished) {
         summary.faults.iter().map(|fault| format!("{} {}", fault.installed, fault.name)).collect();
     if !faults.is_empty() {
         line(format!("  faults: {}", faults.join(", ")));
+    }
+    if let Some(figures) = run.verdicts.iter().find_map(Figures::of) {
+        let mut table = comfy_table::Table::new();
+        table.load_preset(comfy_table::presets::ASCII_MARKDOWN).set_header(Figures::COLUMNS);
+        line(table.add_rows(figures.cells()));
     }
     line(format!("  again:  {}", summary.replay));
     line(format!("  page:   {}", run.dir.join("index.html").display()));

@@ -169,7 +169,7 @@ fn has_cases(options: &TestOptions) -> bool {
 
 /// Lets a run with cases go on until it has had all of them.
 fn with_all_cases(mut options: TestOptions) -> TestOptions {
-    if options.until_ok.is_none() && has_cases(&options) {
+    if options.until_ok.is_none() && options.availability.is_none() && has_cases(&options) {
         options.until_ok = Some(1);
         options.time_limit = options.time_limit.saturating_mul(CASES_TIME_FACTOR);
     }

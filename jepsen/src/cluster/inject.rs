@@ -328,6 +328,18 @@ impl Cluster {
         }
     }
 
+    /// Sets whether the connections that one node opens, or has opened, to another deliver nothing.
+    pub fn set_drops_dialled(&self, dialler: u32, listener: u32, drops: bool) {
+        if let Some(link) = self.links.get(dialler, listener) {
+            link.set_drops_dialled(drops);
+        }
+    }
+
+    /// Sets the bytes per second that a node can send to all others, and those that it can receive.
+    pub fn set_bandwidth(&self, node: u32, rate: Option<u64>) {
+        self.links.set_bandwidth(node, rate);
+    }
+
     /// Opens all links.
     pub fn open_links(&self) {
         self.links.iter().for_each(|(_, link)| link.set_block(LinkBlock::Open));

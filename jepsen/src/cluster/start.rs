@@ -19,6 +19,7 @@ use crate::node_urls::NodeUrls;
 
 use super::network::links::Links;
 use super::network::netns::Namespaces;
+use super::network::packet_switch::NODE_PORT;
 use super::network::proxy;
 use super::node::{ClusterEntry, NodeAddress, NodeCommand, TestNode};
 use super::secure_files::SecureFiles;
@@ -34,8 +35,6 @@ const NODES_MAX: u32 = 7;
 const PROXIED_MAX: u32 = 120;
 /// How many nodes can join in namespaces, which are all made at the start.
 const NAMESPACES_SPARE: u32 = 4;
-/// In a namespace every port is free.
-const NAMESPACE_PORT: u16 = 7101;
 /// The number of starts after which a taken port is not considered the cause any more.
 const STARTS_MAX: u32 = 5;
 /// The message of a node whose port was taken.
@@ -199,7 +198,7 @@ pub(super) async fn node_address(
     number: u32,
 ) -> Result<NodeAddress, ClusterError> {
     let (own, advertised, port, inside) = match namespace {
-        Some((own, inside)) => (own, own, NAMESPACE_PORT, inside),
+        Some((own, inside)) => (own, own, NODE_PORT, inside),
         None => {
             let own = proxy::own_address(number);
             let port = behind_proxy(tasks, links, number).await?;

@@ -32,6 +32,11 @@ impl Recorder {
         index
     }
 
+    /// Returns the time that an event would get now.
+    pub fn now(&self) -> u64 {
+        self.clock.now()
+    }
+
     /// Returns the number of events.
     pub fn len(&self) -> usize {
         self.events.lock().len()

@@ -1,11 +1,12 @@
 //! Divides the faults into a few plans, by a seed.
 //!
-//! Why it exists: a workload meets every fault in four runs instead of sixteen. Promises: each fault
+//! Why it exists: a workload meets every fault in four runs instead of seventeen. Promises: each fault
 //! except `upgrade`, which needs another cluster, is in exactly one plan. All faults of a plan can take
 //! effect in one run on four nodes. Relies on: the checker `coverage`, which requires each named fault.
 
 use fastrand::Rng;
 
+use super::gray::GRAY;
 use super::{MOVING, RESHARD, SLOW};
 
 /// Faults that take nodes out of service. A plan has two, since with more few operations succeed.
@@ -22,11 +23,12 @@ struct Template {
 
 /// The changes of the placement have fixed plans, because they prevent each other: no replica can move
 /// after the spare node has left, no node may be damaged while another one leaves, and a resharding
-/// waits for all of them. `reshard` and `files` are outages too.
+/// waits for all of them. `reshard` and `files` are outages too. `gray` is in the plan with the fewest
+/// other faults of links and processes.
 const TEMPLATES: [Template; 4] = [
     Template { fixed: &["join", "leave"], outages: 2, degradations: 0 },
     Template { fixed: &["replace"], outages: 2, degradations: 1 },
-    Template { fixed: &["move", "files"], outages: 1, degradations: 1 },
+    Template { fixed: &["move", "files", GRAY], outages: 1, degradations: 1 },
     Template { fixed: &[RESHARD], outages: 1, degradations: 2 },
 ];
 
@@ -74,7 +76,7 @@ mod tests {
     fn seeds_combine_each_fault_with_each_outage() {
         assert_eq!(covering_plans(7, false), covering_plans(7, false));
         let plans: BTreeSet<_> = (0..200).flat_map(|seed| covering_plans(seed, false)).collect();
-        assert!(plans.iter().all(|plan| plan.split(',').count() == 4));
+        assert!(plans.iter().all(|plan| plan.split(',').filter(|it| *it != GRAY).count() == 4));
         let meet = |one, other| plans.iter().any(|it| it.contains(one) && it.contains(other));
         for kind in faults().iter().filter(|kind| kind.name != UPGRADE) {
             assert!(OUTAGES.iter().all(|outage| meet(kind.name, *outage)), "{}", kind.name);

@@ -12,6 +12,7 @@
 mod clocks;
 mod covering;
 mod disks;
+pub(crate) mod gray;
 mod membership;
 mod packet;
 mod partition;

@@ -2,6 +2,7 @@
 
 use super::clocks::Clock;
 use super::disks::{Disk, Files, Power};
+use super::gray::{self, GRAY, Gray};
 use super::membership::{Join, Leave, Move, Replace};
 use super::packet::Packet;
 use super::partition::Partition;
@@ -84,6 +85,13 @@ static FAULTS: &[FaultKind] = &[
         requirements: FaultRequirements { shim: true, ..NOTHING },
         variants: slow::VARIANTS,
         make: |variant| Box::new(Slow::new(variant)),
+    },
+    FaultKind {
+        name: GRAY,
+        what: "lets a minority half work: one-way connections, a broken or slow link, little CPU, slow syncs",
+        requirements: FaultRequirements { shim: true, ..NOTHING },
+        variants: gray::VARIANTS,
+        make: |variant| Box::new(Gray::new(variant)),
     },
     FaultKind {
         name: "restarts",

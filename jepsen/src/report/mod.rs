@@ -10,6 +10,7 @@
 //! take less than three megabytes. It accepts any history: empty, without faults, from another
 //! harness. Relies on: maud for escaped markup, plotters for axes and lines.
 
+mod availability;
 mod faults;
 mod format;
 mod latency;

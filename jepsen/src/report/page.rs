@@ -8,7 +8,8 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::faults::{self, ImpactMeter};
 use super::plots::{self, Series};
-use super::{format, sections};
+use super::{availability, format, sections};
+use crate::availability::Figures;
 use crate::checker::verdict::Verdict;
 use crate::history::History;
 use crate::report::RunSummary;
@@ -34,6 +35,9 @@ pub(super) fn page(
         (sections::banner(summary))
         (sections::why(verdicts))
         (sections::anomalies(verdicts, &operations, &windows))
+        @if let Some(figures) = verdicts.iter().find_map(Figures::of) {
+            (availability::section(&figures, &series, &windows)?)
+        }
         @if !series.is_empty() { (over_time(&series, &windows)?) }
         (sections::operations(summary, &operations))
         (sections::faults(&windows, &meter))

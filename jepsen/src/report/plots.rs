@@ -46,11 +46,12 @@ pub(super) struct PlotStyle {
     pub(super) name: &'static str,
     /// The CSS class that determines the colour.
     pub(super) class: &'static str,
-    color: RGBColor,
+    pub(super) color: RGBColor,
 }
 
-const OK: PlotStyle = PlotStyle { name: "ok", class: "ok", color: RGBColor(2, 0, 1) };
-const FAIL: PlotStyle = PlotStyle { name: "fail", class: "fail", color: RGBColor(2, 0, 2) };
+pub(super) const OK: PlotStyle = PlotStyle { name: "ok", class: "ok", color: RGBColor(2, 0, 1) };
+pub(super) const FAIL: PlotStyle =
+    PlotStyle { name: "fail", class: "fail", color: RGBColor(2, 0, 2) };
 const INFO: PlotStyle = PlotStyle { name: "info", class: "info", color: RGBColor(2, 0, 3) };
 /// The outcomes of operations, in the order in which they are drawn.
 pub(super) const OUTCOMES: [PlotStyle; 3] = [OK, FAIL, INFO];
@@ -71,7 +72,7 @@ pub(super) struct Series {
     /// When each operation completed, how long it took and how it ended.
     points: Vec<(u64, u64, Kind)>,
     /// The end of the time axis.
-    end: u64,
+    pub(super) end: u64,
     bucket: u64,
 }
 
@@ -273,14 +274,14 @@ fn latency_scale(took: impl Iterator<Item = u64> + Clone) -> Range<f64> {
     shortest * 0.7..longest.max(shortest * 10.0) * 1.4
 }
 
-fn thousands(rate: f64) -> String {
+pub(super) fn thousands(rate: f64) -> String {
     if rate >= 10_000.0 { format!("{:.0}k", rate / 1e3) } else { format!("{rate:.0}") }
 }
 
 type Chart<'a, 'b, Y> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<RangedCoordf64, Y>>;
 
 /// Draws axes, shades, and the result of `draw`, which is under the names of the shades.
-fn plot<R, Y, D>(
+pub(super) fn plot<R, Y, D>(
     series: &Series,
     windows: &[Window],
     scale: R,
@@ -352,7 +353,11 @@ pub(super) fn across(nanos: u64, end: u64) -> f64 {
 }
 
 /// Draws the windows in which faults were in force, with their names if there is space.
-fn shades(series: &Series, windows: &[Window], area: &(Range<i32>, Range<i32>)) -> Markup {
+pub(super) fn shades(
+    series: &Series,
+    windows: &[Window],
+    area: &(Range<i32>, Range<i32>),
+) -> Markup {
     let height = area.1.end - area.1.start;
     let names = bands(series, windows);
     html! {

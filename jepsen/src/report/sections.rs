@@ -11,6 +11,7 @@ use serde_json::Value as Json;
 use super::faults::{ImpactMeter, Outcome, Window};
 use super::format::{self, verdict_name};
 use super::timeline::{self, TimelineView};
+use crate::availability::Figures;
 use crate::checker::verdict::{Anomaly, Validity, Verdict};
 use crate::history::{Event, Kind, Operation};
 use crate::report::{Ended, RunSummary};
@@ -84,7 +85,8 @@ pub(super) fn why(verdicts: &[Verdict]) -> Markup {
                     b { (verdict.checker) }
                     span { (verdict.reason) }
                 }
-                (figures(&verdict.figures))
+                // Those of availability have their own section.
+                @if Figures::of(verdict).is_none() { (figures(&verdict.figures)) }
             }
         }
     }

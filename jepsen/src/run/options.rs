@@ -135,6 +135,9 @@ pub struct TestOptions {
     pub steady: bool,
     /// Whether clients send their requests over HTTP/2.
     pub http2: bool,
+    /// The slack of the bounds, if the run checks availability: each gray failure then comes alone,
+    /// and lasts for `time_limit`.
+    pub availability: Option<Duration>,
     /// Whether the run ends before its workload if a fixed schedule has shown a violation.
     pub stops_early: bool,
 }
@@ -239,6 +242,8 @@ impl TestOptions {
         if self.http2 {
             words.push("--http2".to_owned());
         }
+        let slack = self.availability.map(|slack| slack.as_secs_f64());
+        words.extend(slack.map(|slack| format!("--availability --slack {slack}s")));
         words.join(" ")
     }
 
@@ -309,6 +314,7 @@ mod tests {
             keep_data: false,
             steady: true,
             http2: true,
+            availability: Some(Duration::from_secs(2)),
             stops_early: false,
         };
         assert_eq!(
@@ -316,7 +322,7 @@ mod tests {
             "tetrarch-jepsen test -w register -n partition,kill --binary target/release/tetrarch \
              --older-binary old/tetrarch --nodes 5 --backend proxy --link-delay 0.04s --serve-flag=--groups=8 --serve-env A=b \
              --secure --time-limit 1.5s --concurrency 20 --rate 500 --seed 7 --interval 5s --request-timeout 5s --recovery 60s \
-             --until-ok 300 --steady --http2"
+             --until-ok 300 --steady --http2 --availability --slack 2s"
         );
     }
 }

@@ -24,7 +24,7 @@ use crate::report::{Outcome, Window, windows};
 /// Faults that affect only links, and no node itself.
 const LINKS: &[&str] = &["partition", "packet"];
 /// Faults that affect only the nodes that they name.
-const OWN: &[&str] = &["kill", "pause", "restarts", "transfer"];
+const OWN: &[&str] = &["kill", "pause", "restarts", "transfer", "gray"];
 /// Changes of the cluster that no node has a reason to notice. A node that leaves is [`leaving`].
 const HARMLESS: &[&str] = &["join", "move"];
 /// Events of the nemesis that are no faults.
@@ -139,7 +139,7 @@ fn excuses(window: &Window, operation: &Operation<'_>) -> bool {
     }
     let is_clock = window.name == "clock";
     let after = if is_clock { AFTERMATH_OF_CLOCKS } else { AFTERMATH };
-    let named = nodes(&window.value);
+    let named = nodes(field(window, "nodes").unwrap_or(&window.value));
     let since = if node.is_some_and(|node| named.contains(&node)) { named_since } else { since };
     let touches =
         operation.invoke.time <= window.end.saturating_add(after) && ended(operation) >= since;

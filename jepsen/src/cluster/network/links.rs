@@ -3,7 +3,7 @@
 //! Why it exists: both networks (the proxies on loopback, the switch between namespaces) use the
 //! same settings and counters, so that a fault is implemented once and its effect can be checked on
 //! both. A link is a direction: it carries all bytes from one node to another, on any connection,
-//! requests as well as responses.
+//! requests as well as responses. A node can also have a bandwidth, which all its links share.
 //!
 //! Promises: settings take effect at once, also on data in flight; random choices come from the
 //! seed in the settings.
@@ -15,6 +15,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+
+/// The number of bytes that a connection sends before the others that share its bandwidth get a turn.
+const PACKET_BYTES: usize = 1500;
+/// The unused time that a limited node may make up for, since timers are late.
+const BURST: Duration = Duration::from_millis(50);
 
 /// Whether a link delivers data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +67,27 @@ impl LinkShape {
 pub(crate) struct Settings {
     pub(crate) block: LinkBlock,
     pub(crate) shape: LinkShape,
+    /// Whether the connections that the sender opens, or has opened, to the receiver deliver
+    /// nothing, in both directions. Those that the receiver opens are not affected.
+    pub(crate) drops_dialled: bool,
+}
+
+/// The bandwidth of a node in one direction, which all its connections share.
+#[derive(Debug, Default)]
+struct SharedBandwidth {
+    /// The bytes per second, and when all accepted bytes will have passed; `None` without a limit.
+    limit: Mutex<Option<(u64, Instant)>>,
+}
+
+impl SharedBandwidth {
+    /// Queues these bytes, and returns when they will have passed; `None` without a limit.
+    fn reserve(&self, bytes: usize) -> Option<Instant> {
+        let mut limit = self.limit.lock();
+        let (rate, free_at) = limit.as_mut()?;
+        let takes = Duration::from_secs_f64(bytes as f64 / (*rate).max(1) as f64);
+        *free_at = (*free_at).max(Instant::now() - BURST) + takes;
+        Some(*free_at)
+    }
 }
 
 /// Counters of a link since the cluster started, in bytes.
@@ -84,12 +111,15 @@ pub(crate) struct Link {
     withheld: AtomicU64,
     treated: AtomicU64,
     rng: Mutex<fastrand::Rng>,
+    /// The outgoing bandwidth of the sender, and the incoming one of the receiver.
+    ends: [Arc<SharedBandwidth>; 2],
 }
 
 impl Link {
-    fn new(length: Duration) -> Self {
+    fn new(length: Duration, ends: [Arc<SharedBandwidth>; 2]) -> Self {
         Self {
             length,
+            ends,
             settings: watch::Sender::new(Settings::default()),
             passed: AtomicU64::new(0),
             withheld: AtomicU64::new(0),
@@ -118,6 +148,28 @@ impl Link {
     pub(crate) fn set_shape(&self, shape: LinkShape) {
         *self.rng.lock() = fastrand::Rng::with_seed(shape.seed);
         self.settings.send_modify(|settings| settings.shape = shape);
+    }
+
+    pub(crate) fn set_drops_dialled(&self, drops: bool) {
+        self.settings.send_modify(|settings| settings.drops_dialled = drops);
+    }
+
+    /// Returns whether the node at one of its ends has a limited bandwidth.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.ends.iter().any(|end| end.limit.lock().is_some())
+    }
+
+    /// Waits until these bytes have passed the bandwidths of both nodes.
+    pub(crate) async fn transmit(&self, bytes: usize) {
+        for sent in (0..bytes).step_by(PACKET_BYTES) {
+            let packet = PACKET_BYTES.min(bytes - sent);
+            for end in &self.ends {
+                if let Some(passed) = end.reserve(packet) {
+                    self.count_treated(packet);
+                    sleep_until(passed).await;
+                }
+            }
+        }
     }
 
     pub(crate) fn count_passed(&self, bytes: usize) {
@@ -163,6 +215,11 @@ impl Link {
         // The sender lives as long as this link.
         drop(settings.wait_for(|settings| is_so(settings.block)).await);
     }
+
+    /// Waits until the connections that the sender has opened deliver.
+    pub(crate) async fn until_dialled_pass(&self) {
+        drop(self.watch().wait_for(|settings| !settings.drops_dialled).await);
+    }
 }
 
 /// The treatment of a packet.
@@ -190,7 +247,21 @@ impl Links {
     pub(crate) fn of_length(nodes: u32, length: Duration) -> Self {
         let pairs = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to)));
         let apart = pairs.filter(|(from, to)| from != to);
-        Self { all: Arc::new(apart.map(|pair| (pair, Link::new(length))).collect()) }
+        let (mut outgoing, mut incoming) = (BTreeMap::new(), BTreeMap::new());
+        let links = apart.map(|(from, to)| {
+            let ends = [outgoing.entry(from).or_default(), incoming.entry(to).or_default()];
+            ((from, to), Link::new(length, ends.map(|end| Arc::clone(end))))
+        });
+        Self { all: Arc::new(links.collect()) }
+    }
+
+    /// Sets the bytes per second that a node can send, and those that it can receive.
+    pub(crate) fn set_bandwidth(&self, node: u32, rate: Option<u64>) {
+        for ((from, to), link) in self.iter() {
+            for (_, end) in [from, to].into_iter().zip(&link.ends).filter(|(at, _)| **at == node) {
+                *end.limit.lock() = rate.map(|rate| (rate, Instant::now()));
+            }
+        }
     }
 
     pub(crate) fn get(&self, from: u32, to: u32) -> Option<&Link> {
@@ -201,11 +272,13 @@ impl Links {
         self.all.iter()
     }
 
-    /// Removes all blocks and shapes.
+    /// Removes all faults.
     pub(crate) fn clear(&self) {
         for link in self.all.values() {
             link.set_block(LinkBlock::Open);
             link.set_shape(LinkShape::default());
+            link.set_drops_dialled(false);
+            link.ends.iter().for_each(|end| *end.limit.lock() = None);
         }
     }
 }
@@ -249,6 +322,24 @@ mod tests {
         // Loss does not shift what the delays are.
         let delays = |shape| fates(shape).iter().map(|fate| fate.delay).collect::<Vec<_>>();
         assert_eq!(delays(shape), delays(LinkShape { loss: 900, ..shape }));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn links_of_a_node_share_its_bandwidth_in_each_direction() {
+        let links = Links::new(3);
+        let seconds = async |pairs: &[(u32, u32)]| {
+            let began = Instant::now();
+            let send = |pair: &(u32, u32)| links.get(pair.0, pair.1).unwrap().transmit(30_000);
+            futures_util::future::join_all(pairs.iter().map(send)).await;
+            began.elapsed().as_secs_f64().round()
+        };
+        links.set_bandwidth(3, Some(10_000));
+        assert_eq!(seconds(&[(1, 3), (1, 3), (2, 3)]).await, 9.0);
+        assert_eq!(seconds(&[(1, 3), (3, 1)]).await, 3.0);
+        assert_eq!(seconds(&[(3, 1), (3, 2)]).await, 6.0);
+        assert_eq!(seconds(&[(1, 2), (2, 1)]).await, 0.0);
+        links.clear();
+        assert_eq!(seconds(&[(1, 3), (3, 2)]).await, 0.0);
     }
 
     #[test]

@@ -21,6 +21,10 @@ use crate::cluster::tasks::TaskSet;
 const FRAME_MAX: usize = 65_536;
 /// The maximum number of frames in the queue of a link.
 const WAITING_MAX: usize = 2048;
+/// The same while a node has a limited bandwidth, at which a full queue would take half a minute.
+const LIMITED_WAITING_MAX: usize = 32;
+/// The TCP port at which every node listens: in a namespace every port is free.
+pub(crate) const NODE_PORT: u16 = 7101;
 /// The beginning of all Ethernet addresses; the last byte is the number of the port.
 const PREFIX: [u8; 5] = [2, 0x74, 0x65, 0x74, 0x72];
 
@@ -61,6 +65,9 @@ pub(crate) fn start(tasks: &TaskSet, links: &Links, ports: BTreeMap<u8, UnixData
                 for to in addressees(frame, from, &ports) {
                     let pair = (u32::from(from), u32::from(to));
                     match (links.get(pair.0, pair.1), queues.get(&pair)) {
+                        (Some(link), _) if is_dropped(frame, &links, pair) => {
+                            link.count_withheld(frame.len());
+                        }
                         (Some(link), Some(queue)) => pass(frame, link, queue, &ports, to),
                         _ => send(&ports, to, frame),
                     }
@@ -79,6 +86,18 @@ fn addressees(frame: &[u8], from: u8, ports: &Ports) -> Vec<u8> {
     }
 }
 
+/// Returns whether a frame between two nodes belongs to a connection that delivers nothing because of
+/// who has opened it.
+fn is_dropped(frame: &[u8], links: &Links, pair: (u32, u32)) -> bool {
+    // TCP in IPv4 without options, which Linux does not send.
+    let Some([0x08, 0x00, 0x45, _, _, _, _, _, _, _, _, 6]) = frame.get(12..24) else {
+        return false;
+    };
+    let is_to_listener = frame.get(36..38) == Some(&NODE_PORT.to_be_bytes()[..]);
+    let (dialler, listener) = if is_to_listener { pair } else { (pair.1, pair.0) };
+    links.get(dialler, listener).is_some_and(|link| link.settings().drops_dialled)
+}
+
 /// Sends without waiting: a port that does not accept the frame loses it.
 fn send(ports: &Ports, to: u8, frame: &[u8]) {
     if let Some(line) = ports.get(&to) {
@@ -92,8 +111,11 @@ fn pass(frame: &[u8], link: &Link, queue: &mpsc::Sender<DelayedFrame>, ports: &P
         return link.count_withheld(frame.len());
     }
     // Queued frames go first, even if the link has no faults any more.
-    let is_idle = queue.capacity() == queue.max_capacity();
-    if link.is_plain() && is_idle {
+    let waiting = queue.max_capacity() - queue.capacity();
+    if link.is_limited() && waiting >= LIMITED_WAITING_MAX {
+        return link.count_treated(frame.len());
+    }
+    if link.is_plain() && !link.is_limited() && waiting == 0 {
         link.count_passed(frame.len());
         return send(ports, to, frame);
     }
@@ -127,6 +149,7 @@ async fn deliver_late(
         (late.recv().await, links.get(from, to))
     {
         sleep_until(due).await;
+        link.transmit(frame.len()).await;
         let settings = link.settings();
         if settings.block != LinkBlock::Open {
             link.count_withheld(frame.len());
@@ -240,6 +263,21 @@ mod tests {
         let delay = Duration::from_millis(10);
         pair.shape(LinkShape { delay, jitter: delay, ..LinkShape::default() });
         assert_eq!(pair.numbers(30).await, (0..30).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn packets_are_dropped_by_who_opened_their_connection() {
+        let tcp = |source: u16, destination: u16| {
+            let ip = [0x08, 0x00, 0x45, 0, 0, 0, 0, 0, 0, 0, 64, 6];
+            [&[0; 12][..], &ip, &[0; 10], &source.to_be_bytes(), &destination.to_be_bytes()]
+                .concat()
+        };
+        let (request, response) = (tcp(40_000, NODE_PORT), tcp(NODE_PORT, 40_000));
+        let links = Links::new(2);
+        links.get(1, 2).unwrap().set_drops_dialled(true);
+        assert!(is_dropped(&request, &links, (1, 2)) && is_dropped(&response, &links, (2, 1)));
+        assert!(!is_dropped(&request, &links, (2, 1)) && !is_dropped(&response, &links, (1, 2)));
+        assert!(!is_dropped(&[0xff; 42], &links, (2, 1)), "it is not TCP");
     }
 
     #[test]

@@ -93,8 +93,8 @@ async fn carry(mut client: TcpStream, node: SocketAddr, route: &ProxyRoute) {
     let broken = {
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
-        let there = pump(from_client, to_server, route.there(), prelude);
-        let back = pump(from_server, to_client, route.back(), Vec::new());
+        let there = pump(from_client, to_server, route, route.there(), prelude);
+        let back = pump(from_server, to_client, route, route.back(), Vec::new());
         tokio::select! {
             () = route.until_cut() => true,
             // A reset of one end resets the other; an end that is only closed for writing may still
@@ -160,7 +160,7 @@ impl ProxyRoute {
     }
 
     fn is_open(&self) -> bool {
-        self.blocks().all(|block| block == LinkBlock::Open)
+        self.blocks().all(|block| block == LinkBlock::Open) && !self.is_dropped()
     }
 
     /// An attempt counts, although nothing was sent yet.
@@ -171,7 +171,7 @@ impl ProxyRoute {
     fn count_withheld(&self, bytes: usize) {
         for (from, to) in self.pairs().into_iter().flatten() {
             if let Some(link) = self.links.get(from, to)
-                && link.settings().block != LinkBlock::Open
+                && (link.settings().block != LinkBlock::Open || self.is_dropped())
             {
                 link.count_withheld(bytes);
             }
@@ -190,6 +190,7 @@ impl ProxyRoute {
 
     async fn until_open(&self) {
         while !self.is_open() {
+            self.until_not_dropped().await;
             for (from, to) in self.pairs().into_iter().flatten() {
                 if let Some(link) = self.links.get(from, to) {
                     link.until(|block| block == LinkBlock::Open).await;

@@ -40,6 +40,18 @@ impl ProxyRoute {
     pub(super) fn back(&self) -> Option<&Link> {
         self.links.get(self.to, self.from?)
     }
+
+    /// Returns whether the connection delivers nothing because of who has opened it.
+    pub(super) fn is_dropped(&self) -> bool {
+        self.there().is_some_and(|link| link.settings().drops_dialled)
+    }
+
+    /// Waits while the connection delivers nothing because of who has opened it.
+    pub(super) async fn until_not_dropped(&self) {
+        if let Some(link) = self.there() {
+            link.until_dialled_pass().await;
+        }
+    }
 }
 
 /// The other end must see a reset.
@@ -57,6 +69,7 @@ enum ProxyChunk {
 pub(super) async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
+    route: &ProxyRoute,
     link: Option<&Link>,
     prelude: Vec<u8>,
 ) -> Result<(), Reset> {
@@ -70,6 +83,9 @@ pub(super) async fn pump(
                 None => take(&mut from).await,
             };
             let is_last = !matches!(chunk, ProxyChunk::Bytes(_));
+            if let (Some(link), ProxyChunk::Bytes(bytes)) = (link, &chunk) {
+                link.transmit(bytes.len()).await;
+            }
             // TCP delivers in order, whatever happens to single packets.
             last = last.max(Instant::now() + lateness(link, &chunk));
             if queue.send((last, chunk)).await.is_err() || is_last {
@@ -80,7 +96,7 @@ pub(super) async fn pump(
     let write = async move {
         while let Some((at, chunk)) = due.recv().await {
             sleep_until(at).await;
-            passage(link, &chunk).await;
+            passage(route, link, &chunk).await;
             match chunk {
                 ProxyChunk::Reset => return Err(Reset),
                 ProxyChunk::End => {
@@ -145,16 +161,19 @@ fn lateness(link: Option<&Link>, chunk: &ProxyChunk) -> Duration {
     late
 }
 
-/// Waits while the link is blocked. A cut ends the connection elsewhere.
-async fn passage(link: Option<&Link>, chunk: &ProxyChunk) {
+/// Waits while the link or the connection is blocked. A cut ends the connection elsewhere.
+async fn passage(route: &ProxyRoute, link: Option<&Link>, chunk: &ProxyChunk) {
     let Some(link) = link else { return };
-    if link.settings().block == LinkBlock::Open {
+    if link.settings().block == LinkBlock::Open && !route.is_dropped() {
         return;
     }
     if let ProxyChunk::Bytes(bytes) = chunk {
         link.count_withheld(bytes.len());
     }
-    link.until(|block| block == LinkBlock::Open).await;
+    while link.settings().block != LinkBlock::Open || route.is_dropped() {
+        link.until(|block| block == LinkBlock::Open).await;
+        route.until_not_dropped().await;
+    }
 }
 
 async fn deliver(to: &mut WriteHalf<'_>, link: Option<&Link>, bytes: &[u8]) -> io::Result<()> {

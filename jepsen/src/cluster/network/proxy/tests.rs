@@ -199,3 +199,30 @@ async fn clients_bypass_link_faults() {
     let (mut two, _) = timeout(SOON, pair.node.accept()).await.unwrap().unwrap();
     passes(&mut client, &mut two, "from nowhere").await;
 }
+
+#[tokio::test]
+async fn connections_are_dropped_by_who_opened_them() {
+    let pair = Pair::new().await;
+    let (mut one, mut two) = pair.connect().await;
+    pair.links.get(2, 1).unwrap().set_drops_dialled(true);
+    passes(&mut one, &mut two, "node 1 has opened it").await;
+    passes(&mut two, &mut one, "so it works").await;
+    pair.counted(1, 2, |counts| counts.passed == 20).await;
+    pair.counted(2, 1, |counts| counts.passed == 11).await;
+
+    pair.links.get(1, 2).unwrap().set_drops_dialled(true);
+    one.write_all(b"there").await.unwrap();
+    two.write_all(b"back").await.unwrap();
+    pair.counted(1, 2, |counts| counts.withheld == 5).await;
+    pair.counted(2, 1, |counts| counts.withheld == 4).await;
+    let mut later = pair.dial().await;
+    later.write_all(b"new").await.unwrap();
+    pair.counted(1, 2, |counts| counts.withheld == 8).await;
+    assert_eq!((pair.counts(1, 2).passed, pair.counts(2, 1).passed), (20, 11));
+
+    pair.links.clear();
+    expect_text(&mut two, "there").await;
+    expect_text(&mut one, "back").await;
+    let (mut accepted, _) = timeout(SOON, pair.node.accept()).await.unwrap().unwrap();
+    expect_text(&mut accepted, "new").await;
+}
