@@ -42,6 +42,8 @@ pub struct ConsensusMetrics {
     pub takeovers: Counter,
     /// Forwarded writes that the local replica answered before the leader.
     pub follower_replies: Counter,
+    /// Read indexes that had to cover entries which only a follower may have committed.
+    pub follower_commit_reads: Counter,
     /// 1 while this node leads no group because its disk is in trouble.
     pub disk_in_trouble: Gauge,
     /// Checkpoints sent to followers.
@@ -97,6 +99,11 @@ impl ConsensusMetrics {
             leader_changes: counter(r, "leader_changes", "Changes of leader seen by this node"),
             hand_overs: counter(r, "hand_overs", "Leaderships transferred to the preferred node"),
             follower_replies: counter(r, "follower_replies", "Forwarded writes answered locally"),
+            follower_commit_reads: counter(
+                r,
+                "follower_commit_reads",
+                "Read indexes that had to cover entries which only a follower may have committed",
+            ),
             takeovers: counter(
                 r,
                 "takeovers",

@@ -195,6 +195,16 @@ pub enum Bug {
     WatchFrameOverwritten,
     /// A unit of a watch lacks one part of its transaction.
     UnitEndsEarly,
+    /// The writes of a forwarded batch whose reply is lost are sent again.
+    LostBatchResent,
+    /// A relayed write whose reply is lost is sent again.
+    LostRelayResent,
+    /// The transactions of a batch whose decision has no reply are executed again.
+    LostDecisionRetried,
+    /// A scan takes the groups whose first pages are lost for empty.
+    LostPagesEmpty,
+    /// The first pages of a scan do not wait for transactions that may have committed.
+    FirstPagesIgnoreIntents,
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -1,4 +1,4 @@
-//! The metrics of the service: forwarded requests, waits, and transactions across groups.
+//! The metrics of the service: forwarded requests, fast paths, waits, and transactions across groups.
 
 use std::sync::atomic::AtomicU64;
 
@@ -22,6 +22,42 @@ pub(super) enum ForwardOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ForwardLabel {
     result: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct FastPathLabels {
+    path: &'static str,
+    event: &'static str,
+}
+
+/// The rare cases of the fast paths. `tetrarch-jepsen` reads them to prove that a run has met these cases.
+#[derive(Clone, Debug)]
+pub(crate) struct FastPathMetrics {
+    pub(crate) forward_batch_lost: Counter,
+    pub(crate) forward_batch_locked: Counter,
+    pub(crate) relay_lost: Counter,
+    pub(crate) txn_batch_lost: Counter,
+    pub(crate) txn_batch_locked: Counter,
+    pub(crate) first_pages_lost: Counter,
+    pub(crate) first_pages_locked: Counter,
+}
+
+impl FastPathMetrics {
+    fn new(metrics: &Metrics) -> Self {
+        let help = "Times that a fast path had a `lost_reply` or met an `open_transaction`";
+        let events: Family<FastPathLabels, Counter> =
+            metrics.register(|r| r.add("fast_path_events", help, Family::default()));
+        let counter = |path, event| events.get_or_create_owned(&FastPathLabels { path, event });
+        Self {
+            forward_batch_lost: counter("forward_batch", "lost_reply"),
+            forward_batch_locked: counter("forward_batch", "open_transaction"),
+            relay_lost: counter("relay", "lost_reply"),
+            txn_batch_lost: counter("txn_batch", "lost_reply"),
+            txn_batch_locked: counter("txn_batch", "open_transaction"),
+            first_pages_lost: counter("first_pages", "lost_reply"),
+            first_pages_locked: counter("first_pages", "open_transaction"),
+        }
+    }
 }
 
 /// The metrics of transactions across groups.
@@ -82,6 +118,7 @@ pub struct ServiceMetrics {
     unknown: Counter,
     waits: Counter,
     overviews: Counter,
+    pub(crate) fast_paths: FastPathMetrics,
     pub(crate) memory: MemoryMetrics,
     pub(crate) transactions: TransactionMetrics,
 }
@@ -107,6 +144,7 @@ impl ServiceMetrics {
             unknown: counter("unknown"),
             waits,
             overviews,
+            fast_paths: FastPathMetrics::new(metrics),
             memory: metrics.register(MemoryMetrics::new),
             transactions: TransactionMetrics::new(metrics),
         }

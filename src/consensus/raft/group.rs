@@ -17,6 +17,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, ServerState, SnapshotPolicy, StepDownPolicy};
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 
@@ -135,6 +136,7 @@ pub struct Group {
     behind: Behind,
     followers: Followers,
     flush_notices: FlushNotices,
+    pub(crate) follower_commit_reads: Counter,
     local_replies: LocalReplies,
     proposals: ProposalQueue,
     barrier: Barrier,
@@ -201,6 +203,7 @@ impl Group {
             behind,
             followers: followers.clone(),
             flush_notices,
+            follower_commit_reads: metrics.follower_commit_reads.clone(),
             local_replies,
             proposals: ProposalQueue::start(
                 raft.clone(),

@@ -44,6 +44,9 @@ impl Group {
         let index = self.unconfirmed_index().ok()?.index;
         self.count_read();
         self.want_commit(index);
+        if noticed > index {
+            self.follower_commit_reads.inc();
+        }
         Some(index.max(noticed))
     }
 }

@@ -16,8 +16,10 @@ use futures_util::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use tetrarch_model::{CodecError, GroupId, NodeId, codec, split_data_key};
+use tetrarch_peer::PeerError;
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
+use tetrarch_runtime::planted::{self, Bug};
 
 use super::cover::cover;
 use super::limits::{
@@ -122,7 +124,15 @@ impl Coordinator {
         let leader = self.leaders.known(group);
         let attempt = RemoteAttempt { node, group, leader, is_repeatable: true, timeout };
         let reply = self.leaders.call(attempt, &FIRST_PAGES, FIRST_PAGES.encode_request(&request));
-        reply.await.ok()?.decode().ok()
+        let reply = reply.await;
+        if matches!(reply, Err(PeerError::Unknown { .. })) {
+            self.metrics.fast_paths.first_pages_lost.inc();
+            if planted::active(Bug::LostPagesEmpty) {
+                let empty = |(group, _): &GroupAt| (*group, PageResponse::default());
+                return Some(request.groups.iter().map(empty).collect());
+            }
+        }
+        reply.ok()?.decode().ok()
     }
 
     /// Returns the reply to the request of another node. Cancel-safe.

@@ -96,10 +96,17 @@ impl Coordinator {
         if planted::active(Bug::BatchAnswersSwapped) {
             results.reverse();
         }
+        let locked = &self.metrics.fast_paths.forward_batch_locked;
+        if !left_out.is_empty() {
+            locked.inc_by(left_out.len() as u64);
+        }
         let proposed = answers.iter_mut().enumerate().filter(|(at, _)| !left_out.contains(at));
         for ((_, answer), result) in proposed.zip(results) {
             *answer = match result {
-                Ok((reply, _)) if Reply::is_locked(&reply) => Answer::Alone,
+                Ok((reply, _)) if Reply::is_locked(&reply) => {
+                    locked.inc();
+                    Answer::Alone
+                }
                 Ok((reply, index)) => Answer::Applied { index, reply },
                 // `full_disk` may answer it after a read barrier.
                 Err(ProposeError::DiskFull) => Answer::Alone,

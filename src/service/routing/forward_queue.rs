@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use tetrarch_model::{Action, Command, GroupId, LeaseOp, NodeId};
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
 use super::forward::{ForwardError, answer_of};
@@ -150,12 +151,23 @@ impl ForwardQueue {
                         reason: "not one answer for each write".into(),
                     }),
                 })
-                .unwrap_or_else(|error| vec![Answer::Failed(error); count])
+                .unwrap_or_else(|error| vec![self.failed(error); count])
         };
         for ((_, caller), answer) in writes.into_iter().zip(answers) {
             // Its client may have left.
             drop(caller.send(answer));
         }
+    }
+
+    /// Returns the answer for each write of a batch whose call has failed.
+    fn failed(&self, error: ForwardError) -> Answer {
+        if matches!(error, ForwardError::Unknown { .. }) {
+            self.metrics.fast_paths.forward_batch_lost.inc();
+            if planted::active(Bug::LostBatchResent) {
+                return Answer::Alone;
+            }
+        }
+        Answer::Failed(error)
     }
 }
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tetrarch_consensus::Ticket;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::Feature;
+use tetrarch_runtime::planted::{self, Bug};
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::leaders::RemoteAttempt;
@@ -63,6 +64,12 @@ impl Coordinator {
             match self.forward(RemoteAttempt { node: voter, ..attempt }, relayed.encoded()).await {
                 // The write had no effect, and the cause may be at the voter.
                 Err(ForwardError::Stopped { .. } | ForwardError::Overloaded) => {}
+                lost @ Err(ForwardError::Unknown { .. }) => {
+                    self.metrics.fast_paths.relay_lost.inc();
+                    if !planted::active(Bug::LostRelayResent) {
+                        return lost;
+                    }
+                }
                 result => return result,
             }
             let spent = self.env.clock.now().since(began);

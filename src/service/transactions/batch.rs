@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tetrarch_model::transaction::batch::{Batch, Candidate, Decide, Member, Verdict};
 use tetrarch_model::transaction::{Settle, TxnId, TxnStatus};
 use tetrarch_model::{Action, GroupId, NamespaceId, Reply, Slot};
+use tetrarch_runtime::planted::{self, Bug};
 
 use super::attempt::Attempt;
 use super::failure::{Failure, aborted, finished, full};
@@ -201,6 +202,9 @@ impl Run<'_> {
         let forget = self.node.transactions.take_finished(self.home.id);
         let decided = self.propose(self.home, true, Some(&forget), context).await;
         self.attempt.may_commit = matches!(decided, Ok(_) | Err(Failure::Uncertain(_)));
+        if matches!(decided, Err(Failure::Uncertain(_))) {
+            self.node.metrics.fast_paths.txn_batch_lost.inc();
+        }
         let (intent, verdicts) = decided?;
         for (seat, verdict) in self.seats.iter_mut().zip(verdicts) {
             *seat.txn.stage.lock() = match *seat.verdict.get_or_insert(verdict) {
@@ -256,7 +260,10 @@ impl Run<'_> {
             Reply::TxnStatus(TxnStatus::Batch(verdicts)) => Ok((result.index, verdicts)),
             Reply::TxnStatus(TxnStatus::Aborted) => Err(aborted()),
             Reply::TxnStatus(TxnStatus::Full) => Err(full()),
-            Reply::Locked => Err(Failure::Conflict),
+            Reply::Locked => {
+                node.metrics.fast_paths.txn_batch_locked.inc();
+                Err(Failure::Conflict)
+            }
             other => Err(Failure::Uncertain(format!("group {} has answered {other:?}", group.id))),
         }
     }
@@ -361,6 +368,7 @@ impl Run<'_> {
         let has_leader = !self.node.lacks_leader(group);
         for seat in self.seats {
             let call = match &failure {
+                Failure::Uncertain(_) if planted::active(Bug::LostDecisionRetried) => Call::Again,
                 Failure::Uncertain(_) if seat.candidate.may_commit => {
                     Call::Ended(Err(failure.clone()))
                 }

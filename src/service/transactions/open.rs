@@ -3,6 +3,7 @@
 use tetrarch_model::rows::{ABORTS_KEY, DECISIONS_KEY, LOCKS_KEY};
 use tetrarch_model::transaction::{Decisions, LockTable, Locks, decode_table};
 use tetrarch_model::{CodecError, GroupId, NamespaceId};
+use tetrarch_runtime::planted::{self, Bug};
 
 use crate::error::ServiceError;
 use crate::limits::SCAN_PAGE_BYTES_MAX;
@@ -69,7 +70,10 @@ impl LocalExecution<'_> {
             self.coordinator.table(self.group, LOCKS_KEY).map_err(read_rejection)?;
         for locks in &table.locks {
             if may_write(locks, namespace) {
-                self.wait_for_intent(locks.intent).await?;
+                self.coordinator.metrics.fast_paths.first_pages_locked.inc();
+                if !planted::active(Bug::FirstPagesIgnoreIntents) {
+                    self.wait_for_intent(locks.intent).await?;
+                }
             }
         }
         Ok(())

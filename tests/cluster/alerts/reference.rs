@@ -30,7 +30,16 @@ const SECTIONS: [(&str, &[&str]); 9] = [
     ("Process and machine", &["process_", "memory_", "disk_", "data_"]),
     (
         "Requests",
-        &["http_", "namespace_request", "forwards", "follower_", "waits", "watches", "overviews"],
+        &[
+            "http_",
+            "namespace_request",
+            "fast_path_",
+            "forwards",
+            "follower_",
+            "waits",
+            "watches",
+            "overviews",
+        ],
     ),
     ("Namespaces, leases and transactions", &["namespace", "purged_", "lease", "once_", "txn_"]),
     (

@@ -104,6 +104,7 @@ impl Group {
         if !leads || noticed <= index.index {
             return Ok(leads.then_some(index));
         }
+        self.follower_commit_reads.inc();
         // Boxed, because every read would be larger by this future.
         let settled = Box::pin(self.settle_notices(leader, noticed));
         let remaining = deadline.since(self.env.clock.now());
