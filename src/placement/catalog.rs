@@ -72,6 +72,9 @@ pub struct Catalog {
     /// When the change histories begin. Empty before format 4.
     #[serde(skip)]
     pub history_times: HistoryTimes,
+    /// The nodes that should lead no group. Empty before format 5.
+    #[serde(skip)]
+    pub drained: BTreeSet<NodeId>,
     /// The format to which the catalog was finalized; it counts only once `placement` is set.
     #[serde(skip)]
     pub finalized_format: u8,
@@ -280,6 +283,7 @@ impl Catalog {
             name: String::new(),
             own_members_from: None,
             history_times: HistoryTimes::default(),
+            drained: BTreeSet::new(),
             finalized_format: VERSION_WITH_PLACEMENT,
         }
     }

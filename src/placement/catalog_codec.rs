@@ -4,7 +4,7 @@
 //! encoded. Relies on postcard, which writes a struct as its fields alone: each format is the one before it
 //! with further fields.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -53,6 +53,12 @@ struct Format4 {
     format_3: Format3,
     own_members_from: Option<NamespaceId>,
     history_times: HistoryTimes,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Format5 {
+    format_4: Format4,
+    drained: BTreeSet<NodeId>,
 }
 
 impl Format2 {
@@ -109,6 +115,16 @@ impl Format4 {
     }
 }
 
+impl Format5 {
+    fn of(mut catalog: Catalog) -> Self {
+        Self { drained: std::mem::take(&mut catalog.drained), format_4: Format4::of(catalog) }
+    }
+
+    fn into_catalog(self) -> Catalog {
+        Catalog { drained: self.drained, ..self.format_4.into_catalog() }
+    }
+}
+
 fn open<T: DeserializeOwned>(version: u8, bytes: &Bytes) -> Result<T, CodecError> {
     let (fields, tail) = codec::open_as(version, WHAT, bytes)?;
     codec::no_tail(WHAT, &tail)?;
@@ -122,7 +138,8 @@ impl Catalog {
             1 => codec::seal(self, &[]),
             2 => codec::seal_as(self.finalized_format, &Format2::of(self.clone())),
             3 => codec::seal_as(self.finalized_format, &Format3::of(self.clone())),
-            _ => codec::seal_as(self.finalized_format, &Format4::of(self.clone())),
+            4 => codec::seal_as(self.finalized_format, &Format4::of(self.clone())),
+            _ => codec::seal_as(self.finalized_format, &Format5::of(self.clone())),
         }
     }
 
@@ -133,7 +150,8 @@ impl Catalog {
             0 | 1 => open(1, bytes)?,
             2 => open::<Format2>(version, bytes)?.into_catalog(),
             3 => open::<Format3>(version, bytes)?.into_catalog(),
-            CATALOG_FORMAT => open::<Format4>(version, bytes)?.into_catalog(),
+            4 => open::<Format4>(version, bytes)?.into_catalog(),
+            CATALOG_FORMAT => open::<Format5>(version, bytes)?.into_catalog(),
             found => return Err(CodecError::Newer { what: WHAT, found, known: CATALOG_FORMAT }),
         };
         Ok(Self { finalized_format: version.max(VERSION_WITH_PLACEMENT), ..catalog })

@@ -311,6 +311,13 @@ pub enum PlacementCommand {
         /// The cancelled change.
         change: ReplicaChange,
     },
+    /// Keeps leadership off a node, or undoes that. The catalog must have format 5.
+    SetDrained {
+        /// The node.
+        node: NodeId,
+        /// Whether it is drained from now on.
+        is_drained: bool,
+    },
 }
 
 /// The result of a catalog command.

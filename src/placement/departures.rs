@@ -92,6 +92,7 @@ impl Catalog {
             self.pass_on_links(node);
             self.departures.remove(&node);
         }
+        self.drained.remove(&node);
         self.set_state(node, NodeState::Removed);
     }
 

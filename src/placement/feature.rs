@@ -16,8 +16,8 @@ use super::topology::Topology;
 /// The newest format of the catalog that this release knows.
 ///
 /// The format says what every node must understand, in the catalog and elsewhere. Release 0.1.0 knows
-/// format 1, release 0.2.0 format 2, and release 0.3.0 format 3.
-pub const CATALOG_FORMAT: u64 = 4;
+/// format 1, and each later release one more: release 0.4.0 knows format 4.
+pub const CATALOG_FORMAT: u64 = 5;
 
 /// Something that an older release does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +106,8 @@ pub enum Feature {
     LockConditions,
     /// The topology `zones` of eventual namespaces.
     ZoneTopology,
+    /// Drained nodes, and another preferred leader for a retired group.
+    Drain,
 }
 
 impl Feature {
@@ -154,6 +156,7 @@ impl Feature {
             | Self::FirstPages
             | Self::RestoreBlocks
             | Self::TrackedRemovals => 4,
+            Self::Drain => 5,
         }
     }
 }
@@ -250,6 +253,7 @@ impl PlacementCommand {
             | Self::FinishChange { .. }
             | Self::Prefer { .. } => 2,
             Self::CancelRemoval { .. } | Self::DropNode { .. } | Self::CompleteChange { .. } => 3,
+            Self::SetDrained { .. } => Feature::Drain.min_format(),
         }
     }
 }

@@ -22,6 +22,7 @@ pub mod change;
 mod cluster_name;
 pub mod command;
 mod departures;
+mod drain;
 mod etcd_urls;
 mod feature;
 mod floors;

@@ -60,6 +60,7 @@ impl Catalog {
         }
         next.restores.forget_progress();
         next.departures.clear();
+        next.drained.clear();
         next.resharding.operation = None;
         next.resharding.lineage.clear();
         next.cluster = cluster;

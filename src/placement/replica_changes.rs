@@ -65,6 +65,9 @@ impl Catalog {
             PlacementCommand::CompleteChange { group, change } => {
                 self.complete_change(*group, *change)
             }
+            PlacementCommand::SetDrained { node, is_drained } => {
+                self.set_drained(*node, *is_drained)
+            }
         }
     }
 
@@ -285,6 +288,7 @@ impl Catalog {
                 known.remove(&gone);
             }
         }
+        let drained = self.drained.clone();
         let Some(entry) = self.placed_group_mut(group) else { return unknown_group(group) };
         if change.is_cancelled {
             return Ok(Change::Made);
@@ -297,8 +301,9 @@ impl Catalog {
             (None, Some(add)) => entry.replicas.push(add),
             (_, None) => entry.replicas.retain(|node| Some(*node) != change.remove),
         }
+        let successors = change.add.iter().chain(&entry.replicas).copied();
         if !entry.replicas.contains(&entry.preferred)
-            && let Some(next) = change.add.or_else(|| entry.replicas.first().copied())
+            && let Some(next) = successors.min_by_key(|node| drained.contains(node))
         {
             entry.preferred = next;
         }
@@ -307,7 +312,11 @@ impl Catalog {
 
     fn prefer(&mut self, leaders: &[(GroupId, NodeId)]) -> Result<Change, CatalogRejection> {
         for (group, node) in leaders {
-            let Some(entry) = self.groups.get(group) else { return unknown_group(*group) };
+            // Older releases refuse a retired group.
+            let is_known = self.groups.contains_key(group) || self.allows(Feature::Drain);
+            let Some(entry) = self.placed_group(*group).filter(|_| is_known) else {
+                return unknown_group(*group);
+            };
             if !entry.replicas.contains(node) {
                 return refuse(
                     RejectionCode::NotPlanned,
@@ -317,7 +326,7 @@ impl Catalog {
         }
         let mut change = Change::None;
         for (group, node) in leaders {
-            if let Some(entry) = self.groups.get_mut(group)
+            if let Some(entry) = self.placed_group_mut(*group)
                 && entry.preferred != *node
             {
                 entry.preferred = *node;

@@ -12,11 +12,21 @@ use tokio::sync::watch;
 use crate::error::ProposeError;
 use crate::limits::FORMAT_WAIT_MAX;
 use tetrarch_model::Command;
-use tetrarch_placement::{Catalog, min_format_of};
+use tetrarch_placement::{CATALOG_FORMAT, Catalog, min_format_of};
 
 /// Returns the format of the catalog; the oldest while there is none.
 pub(super) fn format(catalog: Option<&Catalog>) -> u64 {
     catalog.map_or(1, Catalog::format)
+}
+
+/// Returns whether a catalog of this format allows a command.
+pub(super) fn allows(format: u64, command: &Bytes) -> bool {
+    format >= CATALOG_FORMAT || format >= min_format(command)
+}
+
+fn min_format(command: &Bytes) -> u64 {
+    // Bytes that are no command are not a matter of formats.
+    Command::decode(command).map_or(1, |command| min_format_of(&command))
 }
 
 /// Returns the format of the catalog if it allows the command. The proposer may have learned of the
@@ -26,8 +36,7 @@ pub(super) async fn check(
     command: &Bytes,
     remaining: Duration,
 ) -> Result<u64, ProposeError> {
-    // Bytes that are no command are not a matter of formats.
-    let min_format = Command::decode(command).map_or(1, |command| min_format_of(&command));
+    let min_format = min_format(command);
     let allowed = catalog.wait_for(|catalog| format(catalog.as_deref()) >= min_format);
     match tokio::time::timeout(remaining.min(FORMAT_WAIT_MAX), allowed).await {
         Ok(Ok(catalog)) => Ok(format(catalog.as_deref())),

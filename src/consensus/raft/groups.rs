@@ -44,7 +44,7 @@ use crate::resharding::ReshardTasks;
 use crate::takeover::Takeovers;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
-use tetrarch_placement::{CATALOG_FORMAT, Catalog};
+use tetrarch_placement::Catalog;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::{Env, causes};
 use tetrarch_storage::log::{DiskProblem, Log};
@@ -314,7 +314,7 @@ impl Groups {
             Box::pin(self.write_holds.wait(&*self.config.env.clock, &command, deadline)).await?;
         }
         let mut format = format_gate::format(self.config.catalog.borrow().as_deref());
-        if format < CATALOG_FORMAT {
+        if !format_gate::allows(format, &command) {
             let remaining = deadline.since(self.config.env.clock.now());
             format = Box::pin(format_gate::check(self.catalog(), &command, remaining)).await?;
         }
@@ -331,7 +331,8 @@ impl Groups {
         deadline: Moment,
     ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
         let format = format_gate::format(self.config.catalog.borrow().as_deref());
-        let is_open = format >= CATALOG_FORMAT && !self.write_holds.is_any();
+        let is_open = !self.write_holds.is_any()
+            && commands.iter().all(|command| format_gate::allows(format, command));
         let group = self.group(group).filter(|_| is_open)?;
         let enqueue = |command: Bytes| {
             self.admit(&group, &command, format)?;

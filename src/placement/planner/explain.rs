@@ -116,6 +116,9 @@ impl Planner<'_> {
         } else if self.facts.silent_ms(node) > 0 {
             text.push_str("; it does not answer");
         }
+        if self.catalog.is_drained(node) {
+            text.push_str("; it is drained, so it leads only if no other node can");
+        }
         text
     }
 

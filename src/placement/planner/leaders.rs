@@ -85,11 +85,13 @@ impl Planner<'_> {
         while leaderships.moved().len() < LEADERS_MAX
             && (leaderships.balance(Goal::Load) || leaderships.balance(Goal::Number))
         {}
-        let leaders = leaderships.moved();
+        let mut leaders = leaderships.moved();
+        leaders.extend(leaderships.unbalanced_moves());
         (!leaders.is_empty()).then_some(Action::Prefer { leaders })
     }
 
-    /// Returns the nodes that may lead a group: those in the leader zone, if one has a replica.
+    /// Returns the nodes that may lead a group: those that are not drained, and of them those in the leader zone.
+    /// A condition that no replica meets is left out.
     pub(super) fn candidates(&self, group: GroupId, entry: &GroupEntry) -> Vec<NodeId> {
         let settings = self.catalog.placement.as_ref().map(|placement| &placement.settings);
         let wanted = match settings.and_then(|settings| settings.leader_zone.as_deref()) {
@@ -97,8 +99,10 @@ impl Planner<'_> {
             wanted => wanted,
         };
         let eligible = entry.replicas.iter().copied().filter(|node| self.eligible.contains(node));
-        let (near, far): (Vec<_>, Vec<_>) = eligible
-            .partition(|node| wanted.is_none_or(|zone| is_in_zone(self.catalog.zone(*node), zone)));
+        let (near, far): (Vec<_>, Vec<_>) =
+            self.catalog.undrained_or_all(eligible).into_iter().partition(|node| {
+                wanted.is_none_or(|zone| is_in_zone(self.catalog.zone(*node), zone))
+            });
         if near.is_empty() { far } else { near }
     }
 
@@ -158,20 +162,36 @@ impl<'a> Leaderships<'a> {
         }
     }
 
-    /// Gives groups whose leader leaves, or is outside the leader zone, to another node.
+    /// Gives groups whose leader leaves, is drained, or is outside the leader zone, to another node.
     fn correct(&mut self) {
         for (group, entry) in &self.planner.catalog.groups {
-            let candidates = self.planner.candidates(*group, entry);
-            let preferred = self.preferred.get(group);
-            if preferred.is_none_or(|node| candidates.contains(node)) {
-                continue;
-            }
-            let fit = candidates.into_iter().filter(|node| self.planner.targets.contains(node));
-            let goal = if self.load(*group) > 0 { Goal::Load } else { Goal::Number };
-            if let Some(to) = fit.min_by_key(|node| (self.led(*node).key(goal), *node)) {
+            if self.preferred.contains_key(group)
+                && let Some(to) = self.successor(*group, entry)
+            {
                 self.set(*group, to);
             }
         }
+    }
+
+    /// Returns the moves of the system group and of retired groups. They are no part of a node's share, and move
+    /// only off a drained node.
+    fn unbalanced_moves(&self) -> impl Iterator<Item = (GroupId, NodeId)> {
+        let catalog = self.planner.catalog;
+        let unbalanced = catalog.placed().filter(|(group, _)| !self.preferred.contains_key(group));
+        unbalanced
+            .filter(move |(_, entry)| catalog.is_drained(entry.preferred))
+            .filter_map(|(group, entry)| Some((group, self.successor(group, entry)?)))
+    }
+
+    /// Returns the node that should lead a group if its preferred leader may not.
+    fn successor(&self, group: GroupId, entry: &GroupEntry) -> Option<NodeId> {
+        let candidates = self.planner.candidates(group, entry);
+        if candidates.contains(&entry.preferred) {
+            return None;
+        }
+        let fit = candidates.into_iter().filter(|node| self.planner.targets.contains(node));
+        let goal = if self.load(group) > 0 { Goal::Load } else { Goal::Number };
+        fit.min_by_key(|node| (self.led(*node).key(goal), *node))
     }
 
     /// Moves leaderships along one path; returns whether there was one.

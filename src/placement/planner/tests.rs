@@ -1,6 +1,7 @@
 //! Tests of the plans: whatever joins, leaves, dies and returns, they come to rest with every rule
 //! kept.
 
+mod drain;
 mod load;
 mod optimum;
 mod random;

@@ -41,7 +41,7 @@ pub enum NextOperation {
 }
 
 impl Catalog {
-    /// Returns the nodes that may lead groups.
+    /// Returns the nodes that may lead groups. Drained nodes count, so that a drain causes no resharding.
     pub fn possible_leaders(&self) -> BTreeSet<NodeId> {
         let zone = self.placement.as_ref().and_then(|it| it.settings.leader_zone.as_deref());
         let (inside, outside): (BTreeSet<_>, _) = self
@@ -220,8 +220,9 @@ pub(super) fn assign(catalog: &Catalog, facts: &ClusterFacts) -> BTreeMap<GroupI
     let leaders = catalog.possible_leaders();
     for entry in entries.values_mut() {
         entry.replicas = spread(catalog, &order, entry.preferred, entry.replicas.len());
-        let inside = entry.replicas.iter().copied().find(|node| leaders.contains(node));
-        entry.preferred = inside.unwrap_or(entry.preferred);
+        let rank = |node: &NodeId| (catalog.is_drained(*node), !leaders.contains(node));
+        entry.preferred =
+            entry.replicas.iter().copied().min_by_key(rank).unwrap_or(entry.preferred);
     }
     entries
 }

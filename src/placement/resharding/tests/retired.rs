@@ -151,3 +151,16 @@ fn parent_is_lost_only_when_all_its_nodes_are_given_up() {
     cluster.silence(holders[0].0, NODE_GONE_MS - 1);
     assert!(!is_lost(&cluster), "the node may be restarting");
 }
+
+#[test]
+fn drained_node_is_preferred_for_no_child_and_no_parent() {
+    let (mut cluster, parent, _) = merged();
+    let node = cluster.catalog.placed_group(parent).unwrap().preferred;
+    cluster.order(PlacementCommand::SetDrained { node, is_drained: true });
+    change(&mut cluster.catalog, ReshardCommand::SetGroups(Some(9)));
+    cluster.settle();
+    let operation = begin(&mut cluster.catalog, &cluster.facts).unwrap();
+    assert!(operation.children.values().any(|child| child.replicas.contains(&node)));
+    assert!(commit(&mut cluster.catalog, &operation));
+    assert!(cluster.catalog.placed().all(|(_, entry)| entry.preferred != node));
+}
