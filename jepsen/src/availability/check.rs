@@ -173,8 +173,8 @@ impl Trial {
             add(
                 kind,
                 format!(
-                    "{count} requests to healthy nodes failed after the bound of {bound:.1} s, the last at \
-                 {at:.1} s, for {what} at node {node}: {error}"
+                    "{what} failed at the healthy node {node} after {at:.1} s: {error}; failures after \
+                     the bound of {bound:.1} s: {count}"
                 ),
             );
         }

@@ -69,24 +69,17 @@ fn named_by_variant(window: &Window) -> Window {
     Window { name: name.to_owned(), ..window.clone() }
 }
 
+/// Plots the shares of the requests that succeeded and failed. Their number would also fall between
+/// two faults, and whenever the harness is late.
 fn requests(figures: &Figures, series: &Series, windows: &[Window]) -> io::Result<Markup> {
-    let counts = &figures.per_second;
-    let most = counts.values().map(|(ok, failed)| ok + failed).max().unwrap_or(1);
-    // No requests are sent between two trials, and the seconds around such a gap are incomplete.
-    let mut pieces: Vec<Vec<(u64, (u32, u32))>> = Vec::new();
-    for (second, count) in counts {
-        match pieces.last_mut() {
-            Some(piece) if counts.contains_key(&(second - 1)) => piece.push((*second, *count)),
-            _ => pieces.push(vec![(*second, *count)]),
-        }
-    }
-    plots::plot(series, windows, 0.0..f64::from(most) * 1.05, plots::thousands, |chart| {
-        for piece in pieces.iter().filter_map(|piece| piece.get(1..piece.len() - 1)) {
-            let ok = piece.iter().map(|(second, it)| (*second as f64 + 0.5, f64::from(it.0)));
-            let failed = piece.iter().map(|(second, it)| (*second as f64 + 0.5, f64::from(it.1)));
-            chart.draw_series(LineSeries::new(ok, OK.color.stroke_width(2)))?;
-            chart.draw_series(LineSeries::new(failed, FAIL.color.stroke_width(2)))?;
-        }
+    let succeeded = figures.per_second.iter().map(|(second, (ok, failed))| {
+        (*second as f64 + 0.5, 100.0 * f64::from(*ok) / f64::from(ok + failed))
+    });
+    let percent = |share| format!("{share:.0} %");
+    plots::plot(series, windows, 0.0..105.0, percent, |chart| {
+        let failed = succeeded.clone().map(|(at, share)| (at, 100.0 - share));
+        chart.draw_series(LineSeries::new(succeeded, OK.color.stroke_width(2)))?;
+        chart.draw_series(LineSeries::new(failed, FAIL.color.stroke_width(2)))?;
         Ok(String::new())
     })
 }

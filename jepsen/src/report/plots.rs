@@ -274,7 +274,7 @@ fn latency_scale(took: impl Iterator<Item = u64> + Clone) -> Range<f64> {
     shortest * 0.7..longest.max(shortest * 10.0) * 1.4
 }
 
-pub(super) fn thousands(rate: f64) -> String {
+fn thousands(rate: f64) -> String {
     if rate >= 10_000.0 { format!("{:.0}k", rate / 1e3) } else { format!("{rate:.0}") }
 }
 

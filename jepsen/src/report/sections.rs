@@ -152,7 +152,7 @@ pub(super) fn anomalies(
                     span.soft { "found by " (checker) }
                 }
                 p { (linked(&anomaly.words, anomaly_number, anomaly)) }
-                @if anomaly_number < PICTURES_MAX { (timeline_figure(anomaly_number, anomaly, operations, windows)) }
+                @if anomaly_number < PICTURES_MAX && !anomaly.events.is_empty() { (timeline_figure(anomaly_number, anomaly, operations, windows)) }
             }
         }
         @if left_out > 0 { p.soft { (left_out) " more are in results.json." } }

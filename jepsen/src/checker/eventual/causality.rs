@@ -142,7 +142,7 @@ pub(super) fn keys<'a>(history: &'a History, lost_disks: &LostDisks) -> BTreeMap
 const ROUNDS: usize = 3;
 /// Faults that restart no node.
 const KEEPING: &[&str] =
-    &["partition", "packet", "pause", "clock", "slow", "heal", "link-delay", "silence"];
+    &["partition", "packet", "pause", "clock", "slow", "gray", "heal", "link-delay", "silence"];
 
 /// Returns whether nodes may have been restarted.
 fn starts_again(history: &History) -> bool {

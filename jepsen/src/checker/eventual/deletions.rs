@@ -23,8 +23,18 @@ use crate::history::{Event, History, Kind, Operation, Value};
 use crate::report::windows;
 
 /// Events of the nemesis during which no node need miss more writes than the logs keep.
-const WITHOUT_ABSENCE: &[&str] =
-    &["heal", "silence", "link-delay", "slow", "packet", "clock", "leave", "move", "upgrade"];
+const WITHOUT_ABSENCE: &[&str] = &[
+    "heal",
+    "silence",
+    "link-delay",
+    "slow",
+    "gray",
+    "packet",
+    "clock",
+    "leave",
+    "move",
+    "upgrade",
+];
 
 /// The checker of deletions.
 #[derive(Clone, Copy, Debug)]

@@ -128,3 +128,17 @@ fn verdicts_add_up_to_the_worst() {
     assert_eq!(summary.reason, "coverage: no fault bit");
     assert_eq!(RunSummary::default().judged(&[valid]).reason, "linear: fine");
 }
+
+#[test]
+fn availability_has_a_bar_for_each_term() {
+    let election = |at: u64, term: u64, node: u32| serde_json::json!({ "at": at, "group": 0, "term": term, "node": node });
+    let figures = serde_json::json!({
+        "faults": [], "request_timeout_s": 2.0, "per_second": { "0": [3, 1] },
+        "elections": [election(0, 1, 3), election(5_000_000, 2, 1)],
+    });
+    let verdicts = [Verdict::valid("availability", "").with_figures(figures)];
+    let page = page(&RunSummary::default(), &hostile(), &verdicts).unwrap();
+    assert!(page.contains("system group") && page.contains("Requests to the healthy nodes"));
+    assert!(page.contains("node 3 leads in term 1") && page.contains("node 1 leads in term 2"));
+    assert!(!hostile_page().contains("Requests to the healthy nodes"));
+}
