@@ -1,7 +1,8 @@
 //! The backup of every release from 0.2.0 on verifies and restores.
 //!
 //! `tests/released/backups/` has each backup, and beside it what the released cluster answered for each
-//! `NAMESPACE KEY`: status, SHA-256, media type and ETag, or status and value in an eventual namespace.
+//! `NAMESPACE KEY`: status, SHA-256, media type and ETag, or in an eventual namespace status, value and, with a TTL,
+//! the time until which that holds.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +12,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::released_data::{archives, unpack};
+use crate::released_data::{archives, is_over, unpack};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{tetrarch, tool};
 
@@ -45,6 +46,9 @@ async fn verify_and_restore(archive: &Path) {
     let (mut counts, mut sums) = (BTreeMap::<&str, u64>::new(), Vec::new());
     for (at, (name, was)) in expected.iter().enumerate() {
         let (namespace, key) = name.split_once(' ').unwrap();
+        if namespace.starts_with("e-") && is_over(&was[2]) {
+            continue;
+        }
         let key = utf8_percent_encode(key, NON_ALPHANUMERIC);
         let answer = cluster.api.get_path(&url, &format!("/v1/ns/{namespace}/keys/{key}")).await;
         let answer = answer.unwrap();
@@ -66,7 +70,7 @@ async fn verify_and_restore(archive: &Path) {
     let list = dir.path().join("sums");
     fs::write(&list, sums.concat()).unwrap();
     tool("sha256sum", &["--check", "--quiet", list.to_str().unwrap()]).unwrap();
-    assert_eq!(counts.len(), 3);
+    assert!(counts.len() >= 3, "each backup has three linearizable namespaces or more: {counts:?}");
     for (namespace, count) in counts {
         let counted = tetrarch(&["kv", "count", "--ns", namespace, "--endpoint", &url]).await;
         assert_eq!(counted.stdout.trim(), count.to_string(), "{namespace}");

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
@@ -40,6 +41,12 @@ pub(super) fn unpack(archive: &Path, into: &Path) {
     zstd::stream::copy_decode(fs::File::open(archive).unwrap(), tar.as_file()).unwrap();
     let (from, into) = (tar.path().to_str().unwrap(), into.to_str().unwrap());
     tool("tar", &["--no-same-owner", "-xf", from, "-C", into]).unwrap();
+}
+
+/// Returns whether a recorded response no longer holds, since a TTL or a history may have expired. `until_ms` is
+/// `null` for a response that always holds.
+pub(super) fn is_over(until_ms: &Value) -> bool {
+    until_ms.as_u64().is_some_and(|ms| UNIX_EPOCH + Duration::from_millis(ms) < SystemTime::now())
 }
 
 /// Returns where a JSON value lacks something that is expected. It may have more.
@@ -107,7 +114,9 @@ async fn released_data_directories_open_whole() {
         let dir = TempDir::with_prefix("tetrarch-released-").unwrap();
         unpack(&archive, dir.path());
         let expected = archive.with_extension("").with_extension("json");
-        let expected: Vec<Value> = serde_json::from_slice(&fs::read(expected).unwrap()).unwrap();
+        let mut expected: Vec<Value> =
+            serde_json::from_slice(&fs::read(expected).unwrap()).unwrap();
+        expected.retain(|response| !is_over(&response["until_ms"]));
         let data_dirs: BTreeMap<u64, PathBuf> =
             (1..=3).map(|node| (node, dir.path().join(format!("node-{node}")))).collect();
         let mut cluster =

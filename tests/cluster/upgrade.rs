@@ -31,6 +31,9 @@ const RELEASE_0_2_0: &str = "c439987";
 /// The commit of release 0.3.0.
 const RELEASE_0_3_0: &str = "393ef2cd";
 
+/// The commit of release 0.4.0.
+const RELEASE_0_4_0: &str = "f70c6de2";
+
 /// The rounds that every client completes between two restarts.
 const ROUNDS: u64 = 20;
 
@@ -97,11 +100,21 @@ async fn sum_of_accounts(cluster: &Cluster) -> i64 {
     .await
 }
 
-/// A mixed cluster can do everything that release 0.3.0 can.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "builds release 0.3.0; .ci/run runs it"]
+#[ignore = "builds release 0.4.0; .ci/run runs it"]
+async fn rolling_upgrade_from_0_4_0_fails_no_request() {
+    upgrade_beside_transactions_and_reshardings(RELEASE_0_4_0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: builds release 0.3.0"]
 async fn rolling_upgrade_from_0_3_0_fails_no_request() {
-    let Some(older) = older_binary(RELEASE_0_3_0) else { return };
+    upgrade_beside_transactions_and_reshardings(RELEASE_0_3_0).await;
+}
+
+/// A mixed cluster can do everything that the release of this commit can.
+async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
+    let Some(older) = older_binary(commit) else { return };
     let mut cluster = start(&older).await;
     wait_upgrade(&cluster, "the new cluster has its format", |upgrade| upgrade.is_none()).await;
     let clients = Clients::start(&cluster).await;

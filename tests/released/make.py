@@ -5,7 +5,8 @@
 
 The JSON file has the requests that a later release must answer as the released one did: what differs
 between two nodes, or before and after a restart, is left out. Nodes 1 and 2 are stopped cleanly, node
-3 is killed. Needs the program zstd, and release 0.3.0 or later.
+3 is killed. A response that the wall clock ends has `until_ms`, after which no test expects it. Needs
+the program zstd, and release 0.4.0 or later.
 """
 
 import base64
@@ -21,10 +22,13 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 NODES = (1, 2, 3)
 WAIT_S = 60
 HERE = pathlib.Path(__file__).parent
+# The history of `ledger` and the TTLs of `e-ttl` last longer than this.
+KEPT_MS = 89 * 86_400_000
 
 
 def send(base, method, path, body=None, headers=None):
@@ -42,6 +46,11 @@ def done(base, method, path, body=None, headers=None):
     status, head, answer = send(base, method, path, body, headers)
     assert status < 300, (method, path, status, answer)
     return head, answer
+
+
+def get(base, path):
+    """Returns the JSON of a successful GET."""
+    return json.loads(done(base, "GET", path)[1])
 
 
 def until(what, look):
@@ -81,12 +90,19 @@ class Cluster:
             command += ["--data-dir", str(self.folder / f"node-{node}"), "--log-level", "error"]
             if node == 1:
                 command += ["--etcd-listen", f"etcd=127.0.0.1:{self.etcd_port}"]
+                command += ["--etcd-max-request-bytes", "2000000"]
             self.running[node] = subprocess.Popen(command)
         until("all nodes are ready", lambda: all(self.is_ready(node) for node in NODES))
 
     def run(self, *arguments: str) -> None:
         """Runs a command of the released binary against node 1."""
         subprocess.run([self.binary, *arguments, "--endpoint", self.url(1)], check=True)
+
+    def reshard(self, groups: int) -> None:
+        """Splits or merges the groups, and waits for the end."""
+        self.run("cluster", "set", "--groups", str(groups))
+        wanted = {"groups": groups, "state": "done"}.items()
+        until(f"there are {groups} groups", lambda: wanted <= get(self.url(1), "/v1/cluster/resharding").items())
 
     def stop(self, how):
         for node, process in self.running.items():
@@ -169,9 +185,7 @@ def write_commands_2(cluster: Cluster) -> list[str]:
     """Uses the commands of catalog format 3, and incremental checkpoints; returns what can be read back."""
     one = cluster.url(1)
     cluster.run("cluster", "set", "--name", "released")
-    cluster.run("cluster", "set", "--groups", "5")
-    split = {"groups": 5, "state": "done"}.items()
-    until("a group is split", lambda: split <= json.loads(done(one, "GET", "/v1/cluster/resharding")[1]).items())
+    cluster.reshard(5)
     cluster.run("ns", "create", "etcd", "--layout", "etcd")
     accounts = [f"account/{n}" for n in range(8)]
     # The first rounds end up in checkpoints, the last one only in the log.
@@ -190,6 +204,68 @@ def write_commands_2(cluster: Cluster) -> list[str]:
         done(f"http://127.0.0.1:{cluster.etcd_port}", "POST", "/v3/kv/put", json.dumps(put).encode())
     paths = [key("default", name) for name in (*accounts, "keyed", "large/0")]
     return paths + ["/v1/namespaces/etcd", key("etcd", "greeting")]
+
+
+def write_ledger(one: str, step: int) -> None:
+    """Writes TTLs, a batch with an idempotency key, and contended transactions under a lock to `ledger`."""
+    operation = {"Content-Type": "application/kv-op+json"}
+    done(one, "PUT", key("ledger", f"session/{step}") + "?ttl=365d", b"first")
+    done(one, "PUT", key("ledger", f"session/{step}") + "?ttl=keep", b"second")
+    done(one, "PATCH", key("ledger", "calls") + "?ttl=keep,365d", b'{"add":1}', operation)
+    done(one, "PUT", key("ledger", "gone") + "?ttl=365d", b"%d" % step)
+    done(one, "DELETE", key("ledger", "gone"))
+    lines = "".join(json.dumps({"put": f"account/{n}", "value": str(step)}) + "\n" for n in range(8))
+    headers = {"Content-Type": "application/x-ndjson", "Idempotency-Key": f"batch-{step}"}
+    assert b'"failed":0' in done(one, "POST", "/v1/ns/ledger/batch", lines.encode(), headers)[1]
+    lock = json.loads(done(one, "POST", f"/v1/ns/ledger/locks/step-{step}", b'{"ttl":"365d"}')[1])
+    txn = {
+        "if": [{"lock": lock["name"], "lease": lock["lease"], "token": lock["token"]}],
+        "then": [{"patch": f"account/{n}", "add": n} for n in range(8)],
+    }
+    with ThreadPoolExecutor(8) as pool:
+        for _, answer in pool.map(lambda _: done(one, "POST", "/v1/ns/ledger/txn", json.dumps(txn).encode()), range(8)):
+            assert json.loads(answer)["succeeded"]
+
+
+def write_commands_3(cluster: Cluster) -> list[str]:
+    """Uses the commands of catalog format 4; returns what can be read back."""
+    one = cluster.url(1)
+    cluster.run("ns", "create", "ledger", "--history", "90d")
+    cluster.run("auth", "set-role", "clerk", "--rule", "ledger/account/:read,write")
+    cluster.run("auth", "set-user", "ada", "--role", "clerk", "--role", "monitor")
+    # The first step ends up in retired groups, the second in checkpoints, the last one only in the log.
+    write_ledger(one, 0)
+    cluster.reshard(2)
+    write_ledger(one, 1)
+    etcd = f"http://127.0.0.1:{cluster.etcd_port}"
+    large = {"key": base64.b64encode(b"large").decode()}
+    done(etcd, "POST", "/v3/kv/put", json.dumps({**large, "value": "AAAA" * 550_000}).encode())
+    done(etcd, "POST", "/v3/kv/deleterange", json.dumps(large).encode())
+    for n in range(48):
+        done(one, "PUT", key("default", f"large/{n}"), f"large {n} ".encode() * 8000)
+        done(one, "DELETE", key("default", f"large/{n}"))
+    write_ledger(one, 2)
+    # A restore writes blocks, and gives etcd's layout a short floor.
+    place = str(cluster.folder / "first-backup")
+    cluster.run("backup", "create", place)
+    cluster.run("backup", "restore", place, "--ns", "ledger=restored", "--ns", "etcd=etcd-restored")
+    cluster.run("ns", "create", "e-ttl", "--mode", "eventual", "--type", "mv", "--topology", "zones")
+    for name, ttl in (("expired", "1s"), ("expiring", "365d")):
+        done(one, "PUT", key("e-ttl", name) + f"?ttl={ttl}&ack=3", name.encode())
+    until("a key has expired", lambda: send(one, "GET", key("e-ttl", "expired"))[0] == 404)
+    names = ["calls", "gone", *(f"session/{n}" for n in range(3)), *(f"account/{n}" for n in range(8))]
+    paths = [key(ns, name) for ns in ("ledger", "restored") for name in names]
+    paths += [f"/v1/ns/ledger/history?key={name}" for name in ("gone", "account/7")]
+    paths += [f"/v1/ns/ledger/locks/step-{step}" for step in range(3)]
+    paths += [f"/v1/namespaces/{ns}" for ns in ("ledger", "restored", "etcd-restored", "e-ttl")]
+    paths += [key("e-ttl", "expired"), key("e-ttl", "expiring"), "/v1/ns/e-ttl/keys?prefix="]
+    return paths + [key("etcd-restored", "greeting"), key("etcd", "large"), "/v1/auth"]
+
+
+def end_of(path: str) -> list[int]:
+    """Returns the time until which the response for a path holds; nothing if it always does."""
+    ends = "/history?" in path or "/e-ttl" in path
+    return [int(time.time()) * 1000 + KEPT_MS] if ends else []
 
 
 def pack(folder: pathlib.Path, names: list[str], archive: pathlib.Path) -> None:
@@ -211,7 +287,7 @@ def back_up(cluster: Cluster, paths: list[str], name: str) -> None:
         if status != 200:
             record = [status]
         elif ns.startswith("e-"):
-            record = [status, body.decode()]
+            record = [status, body.decode(), *end_of(path)]
         else:
             record = [status, hashlib.sha256(body).hexdigest(), head.get("content-type"), head["etag"]]
         lines.append(f"{json.dumps(f'{ns} {urllib.parse.unquote(quoted)}')}: {json.dumps(record)}")
@@ -219,7 +295,7 @@ def back_up(cluster: Cluster, paths: list[str], name: str) -> None:
 
 
 def converged(cluster):
-    kinds = ("lww", "mv", "counter", "set", "map")
+    kinds = ("lww", "mv", "counter", "set", "map", "ttl")
     states = (send(cluster.url(1), "GET", f"/v1/ns/e-{kind}/convergence")[2] for kind in kinds)
     return all(json.loads(state)["state"] == "converged" for state in states)
 
@@ -247,6 +323,8 @@ def read(base, path):
         record["json"] = json.loads(body)
         # The history expires while the archive waits for its test.
         record["json"].pop("history_bytes", None)
+        # The view of a scan changes with each start of a node.
+        record["json"].pop("view", None)
         if status >= 400:
             # Texts for people may change.
             record["json"] = {"code": record["json"]["code"]}
@@ -262,6 +340,7 @@ def main():
             cluster.start()
             one, two = cluster.url(1), cluster.url(2)
             paths = write_linearizable(one, two) + write_eventual(one, two) + write_commands_2(cluster)
+            paths += write_commands_3(cluster)
             until("all nodes have the same", lambda: converged(cluster))
             back_up(cluster, paths, name)
             before = [read(one, path) for path in paths]
@@ -272,6 +351,7 @@ def main():
             expected = [common(*pair) for pair in zip(before, after)]
             for record, old in zip(expected, before):
                 assert record["status"] == old["status"] and ("value" in record) == ("value" in old), old
+                record.update(("until_ms", end) for end in end_of(record["path"]))
         finally:
             cluster.stop({3: signal.SIGKILL})
         lines = ",\n".join(json.dumps(record, sort_keys=True) for record in expected)
@@ -280,6 +360,7 @@ def main():
             lock.unlink()
         for pattern in ("manifest", "*.rows", "*.history"):
             assert any(folder.glob(f"*/checkpoints/*/{pattern}")), f"no checkpoint has {pattern}"
+        assert any(path.read_bytes()[0] == 2 for path in folder.glob("*/checkpoints/*/manifest")), "no manifest 2"
         pack(folder, [f"node-{node}" for node in NODES], HERE / f"{name}.tar.zst")
 
 
