@@ -2,6 +2,7 @@
 
 mod departures;
 mod disks;
+mod drain;
 mod health;
 mod last_backup;
 mod problems;
@@ -100,6 +101,26 @@ pub(super) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Moves leadership off a node, and keeps it off until `undrain`, also across restarts. The node keeps its
+    /// replicas and votes. Exit codes: 0 it leads no group; 5 it is drained, but some groups have not moved.
+    Drain {
+        #[command(flatten)]
+        cluster: super::namespaces::ClusterArgs,
+        /// The node to drain.
+        #[arg(value_name = "NODE")]
+        node: u64,
+        /// How long to wait for the leaders to move.
+        #[arg(long, value_name = "TIME", default_value = "60s", value_parser = super::duration)]
+        wait: Duration,
+    },
+    /// Undoes a drain: the node gets its share of the leaderships again.
+    Undrain {
+        #[command(flatten)]
+        cluster: super::namespaces::ClusterArgs,
+        /// The drained node.
+        #[arg(value_name = "NODE")]
+        node: u64,
+    },
     /// Moves one replica of a group to another node.
     Move {
         #[command(flatten)]
@@ -166,6 +187,12 @@ pub(super) async fn run(command: ClusterCommand, env: &Env) -> Result<(), Comman
         ClusterCommand::CancelRemoval { connection, node, json } => {
             let reply = connection.client(env)?.cancel_removal(node).await;
             accepted(reply, &format!("node {node} stays"), json!({"node": node}), json)
+        }
+        ClusterCommand::Drain { cluster, node, wait } => {
+            drain::drain(&cluster.connection.client(env)?, node, wait, cluster.json).await
+        }
+        ClusterCommand::Undrain { cluster, node } => {
+            drain::undrain(&cluster.connection.client(env)?, node, cluster.json).await
         }
         ClusterCommand::Move { connection, group, from, to, json } => {
             let reply =
@@ -307,8 +334,13 @@ async fn status_text(client: &Client, json: bool) -> Result<String, CommandError
     let overview = document.overview;
     let uses_tls = client.endpoints().iter().any(|url| url.starts_with("https://"));
     let scheme = if uses_tls { "https" } else { "http" };
-    let grid =
-        cluster_grid::draw(&overview.status, document.fault_tolerance.as_ref(), scheme, width());
+    let grid = cluster_grid::draw(
+        &overview.status,
+        document.fault_tolerance.as_ref(),
+        &document.drained,
+        scheme,
+        width(),
+    );
     let problems = problems::draw(&overview, width());
     let backup = backup.unwrap_or_default();
     Ok(format!("{name}{}\n{resharding}{tolerance}{backup}{disks}{problems}", grid.trim_end())

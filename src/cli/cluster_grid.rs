@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use anstyle::{AnsiColor, Style};
 
 use super::print::styled;
-use tetrarch_wire::{ClusterStatus, ClusterView, GroupView, NodeView, ToleranceView, UpgradeView};
+use tetrarch_wire::{
+    ClusterStatus, ClusterView, DrainView, GroupView, NodeView, ToleranceView, UpgradeView,
+};
 
 /// The most blocks of groups that fit on a screen; beyond it counts are clearer.
 const BLOCKS_MAX: usize = 4;
@@ -60,6 +62,7 @@ fn style(mark: char) -> Style {
 pub(super) fn draw(
     status: &ClusterStatus,
     tolerance: Option<&ToleranceView>,
+    drained: &[DrainView],
     scheme: &str,
     width: usize,
 ) -> String {
@@ -87,7 +90,8 @@ pub(super) fn draw(
         line(&mut out, styled(AnsiColor::Yellow.on_default(), format!("waiting: {reason}")));
     }
     for node in &view.nodes {
-        line(&mut out, node_line(node, status, scheme));
+        let is_drained = drained.iter().any(|drain| drain.node == node.id);
+        line(&mut out, node_line(node, status, is_drained, scheme));
     }
     let columns = width.saturating_sub(NAME_WIDTH).max(20);
     let wide = view.groups.len() <= columns / 3;
@@ -208,7 +212,7 @@ fn heading(block: &[GroupView], wide: bool) -> String {
     format!("{:<NAME_WIDTH$}{numbers}", "group")
 }
 
-fn node_line(node: &NodeView, status: &ClusterStatus, scheme: &str) -> String {
+fn node_line(node: &NodeView, status: &ClusterStatus, is_drained: bool, scheme: &str) -> String {
     let mut described = status.placement.iter().flat_map(|placement| &placement.nodes);
     let placement = described.find(|placement| placement.id == node.id);
     let state = match (&node.replaced_by, node.reachable) {
@@ -231,8 +235,9 @@ fn node_line(node: &NodeView, status: &ClusterStatus, scheme: &str) -> String {
         let held = groups().filter(|group| group.voters.contains(&node.id)).count();
         format!("{reader}leads {} of {held}", groups_led(&status.view, node.id))
     };
+    let drained = if is_drained { ", drained" } else { "" };
     let (id, address) = (node.id, &node.address);
-    format!("node {id:<4} {scheme}://{address:<21} {state}{uptime}{version}{zone}, {role}")
+    format!("node {id:<4} {scheme}://{address:<21} {state}{drained}{uptime}{version}{zone}, {role}")
 }
 
 pub(super) fn uptime(ms: u64) -> String {
@@ -314,7 +319,7 @@ mod tests {
 
     #[test]
     fn grid_shows_leaders_lag_and_unreachable_nodes() {
-        let text = plain(&draw(&view(5), None, "http", 80));
+        let text = plain(&draw(&view(5), None, &[], "http", 80));
         assert!(text.contains("group    0  1  2  3  4"), "{text}");
         assert!(text.contains("node 1   ●  ·  ●  ·  ·"), "{text}");
         assert!(text.contains("node 2   ▿  ●  ▿  ●  ▿"), "{text}");
@@ -330,13 +335,13 @@ mod tests {
         let mut view = view(3);
         view.view.nodes[1].reachable = false;
         view.view.groups[1].voters = vec![1];
-        let text = plain(&draw(&view, None, "http", 80));
+        let text = plain(&draw(&view, None, &[], "http", 80));
         assert!(text.contains("without a quorum: 0, 2;"), "{text}");
         assert!(text.contains("nodes respond: 2, 3"), "{text}");
 
         let mut tolerance = ToleranceView::default();
         tolerance.groups_without_majority = vec![2];
-        let text = plain(&draw(&view, Some(&tolerance), "http", 80));
+        let text = plain(&draw(&view, Some(&tolerance), &[], "http", 80));
         assert!(text.contains("without a quorum: 2;"), "the node knows the sets of voters: {text}");
     }
 
@@ -345,7 +350,7 @@ mod tests {
         let mut status = view(3);
         let mut shows = |upgrade: UpgradeView, part: &str| {
             status.upgrade = Some(upgrade);
-            let text = plain(&draw(&status, None, "http", 80));
+            let text = plain(&draw(&status, None, &[], "http", 80));
             assert!(text.contains("the upgrade is not finalized") && text.contains(part), "{text}");
         };
         let upgrade = UpgradeView { format: 1, next_format: 2, ..UpgradeView::default() };
@@ -354,23 +359,23 @@ mod tests {
         shows(UpgradeView { held_back_by: vec![1, 3], ..upgrade.clone() }, "of node 1, 3");
         shows(UpgradeView { seconds_left: Some(7_260), ..upgrade }, "automatically in 2 h 1 min");
         status.upgrade = None;
-        assert!(!plain(&draw(&status, None, "http", 80)).contains("finalized"));
+        assert!(!plain(&draw(&status, None, &[], "http", 80)).contains("finalized"));
     }
 
     #[test]
     fn waiting_change_is_shown_whatever_the_nodes_do() {
         let waits_for = Some("group 1 has no majority".to_owned());
         let placement = Some(tetrarch_wire::PlacementView { waits_for, ..Default::default() });
-        let text = plain(&draw(&ClusterStatus { placement, ..view(3) }, None, "http", 80));
+        let text = plain(&draw(&ClusterStatus { placement, ..view(3) }, None, &[], "http", 80));
         assert!(text.contains("waiting: group 1 has no majority"), "{text}");
     }
 
     #[test]
     fn grid_wraps_or_counts_many_groups() {
-        let text = plain(&draw(&view(200), None, "http", 80));
+        let text = plain(&draw(&view(200), None, &[], "http", 80));
         assert!(text.contains("groups   0 to 70") && text.contains("142 to 199"), "{text}");
         assert!(text.lines().all(|l| l.chars().count() <= 80), "{text}");
-        let text = plain(&draw(&view(1000), None, "http", 80));
+        let text = plain(&draw(&view(1000), None, &[], "http", 80));
         assert!(text.contains("node 1    leads 498"), "{text}");
     }
 }

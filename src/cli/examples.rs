@@ -168,6 +168,10 @@ tetrarch cluster replace 3 --with 4
 tetrarch cluster remove 4
 # Keep node 4 after all
 tetrarch cluster cancel-removal 4
+# Move leadership off node 2 before maintenance
+tetrarch cluster drain 2
+# Let node 2 lead again
+tetrarch cluster undrain 2
 # Move a replica of group 2 from node 1 to node 4
 tetrarch cluster move 2 --from 1 --to 4
 # Explain the placement of group 2

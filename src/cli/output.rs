@@ -100,6 +100,8 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("cluster replace", Purpose::Change),
     ("cluster remove", Purpose::Change),
     ("cluster cancel-removal", Purpose::Change),
+    ("cluster drain", Purpose::Change),
+    ("cluster undrain", Purpose::Change),
     ("cluster move", Purpose::Change),
     ("cluster explain", Purpose::Read),
     ("cluster set", Purpose::Change),

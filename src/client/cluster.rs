@@ -21,12 +21,13 @@ use super::encoding::{encode, segment};
 use super::{Client, ClientError};
 use tetrarch_wire::{
     CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, CancelRemovalRequest, ChangeReply, ClusterName,
-    ClusterOverview, ClusterStatus, ClusterView, CutView, FINALIZE_PATH, FinalizeRequest,
-    GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder, LimitsView,
-    MOVE_PATH, MoveRequest, NAME_PATH, NODES_PATH, NewNode, OVERVIEW_PATH, OverviewDocument,
-    REMOVE_PATH, REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder, RemoveRequest,
-    ReplaceOrder, ReplaceRequest, ReshardOrder, ReshardingView, RouteView, SETTINGS_PATH,
-    SettingsChange, SettingsView, VERIFY_PATH, VerifyPage, VerifyRequest,
+    ClusterOverview, ClusterStatus, ClusterView, CutView, DRAIN_PATH, DrainRequest, FINALIZE_PATH,
+    FinalizeRequest, GROUPS_PATH, GroupExplanation, JoinRequest, LAB_PATH, LIMITS_PATH, LabOrder,
+    LimitsView, MOVE_PATH, MoveRequest, NAME_PATH, NODES_PATH, NewNode, OVERVIEW_PATH,
+    OverviewDocument, REMOVE_PATH, REPLACE_PATH, RESHARDING_PATH, ROUTE_PATH, RemoveOrder,
+    RemoveRequest, ReplaceOrder, ReplaceRequest, ReshardOrder, ReshardingView, RouteView,
+    SETTINGS_PATH, SettingsChange, SettingsView, UNDRAIN_PATH, VERIFY_PATH, VerifyPage,
+    VerifyRequest,
 };
 
 impl Client {
@@ -204,6 +205,25 @@ impl Client {
     /// As [`Client::put`].
     pub async fn cancel_removal(&self, node: u64) -> Result<ChangeReply, ClientError> {
         self.change(CANCEL_REMOVAL_PATH, &CancelRemovalRequest { node }).await
+    }
+
+    /// Keeps leadership off a node until [`Client::undrain_node`]. It returns before the leaders have moved:
+    /// `drained` of [`Client::overview_document`] lists the groups that are left.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn drain_node(&self, node: u64) -> Result<ChangeReply, ClientError> {
+        self.change(DRAIN_PATH, &DrainRequest { node }).await
+    }
+
+    /// Lets a drained node lead again.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::put`].
+    pub async fn undrain_node(&self, node: u64) -> Result<ChangeReply, ClientError> {
+        self.change(UNDRAIN_PATH, &DrainRequest { node }).await
     }
 
     /// Moves one replica of a group to another node.

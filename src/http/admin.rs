@@ -33,6 +33,7 @@ pub(super) async fn cluster(
     refuse_query(request.uri().query())?;
     let view = state.service.cluster().await;
     let mut document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
+    document.drained = cluster_json::drained(&view);
     document.name = state.service.cluster_name();
     document.resharding =
         view.placement.as_ref().map(|info| super::resharding::view(&info.resharding));

@@ -3,7 +3,7 @@
 use tetrarch_consensus::Role;
 use tetrarch_model::NodeId;
 use tetrarch_placement::NodeState;
-use tetrarch_service::cluster::{GroupInfo, NodeInfo, ReplicaInfo};
+use tetrarch_service::cluster::{Drain, GroupInfo, NodeInfo, ReplicaInfo};
 use tetrarch_service::{ClusterView, PlacementInfo, UpgradeInfo};
 use tetrarch_wire as wire;
 
@@ -20,6 +20,21 @@ pub(super) fn cluster(view: &ClusterView) -> wire::ClusterStatus {
         groups: view.groups.iter().map(group).collect(),
     };
     wire::ClusterStatus { view, placement, upgrade }
+}
+
+/// Converts the drained nodes into their JSON type.
+pub(super) fn drained(view: &ClusterView) -> Vec<wire::DrainView> {
+    let convert = |drain: Drain| {
+        let mut view = wire::DrainView::default();
+        view.node = drain.node.0;
+        for (group, obstacle) in drain.groups_left {
+            let mut left = wire::GroupLeft::default();
+            (left.group, left.blocked_by) = (group.0, obstacle);
+            view.groups_left.push(left);
+        }
+        view
+    };
+    view.drains().map(convert).collect()
 }
 
 fn upgrade(info: &UpgradeInfo) -> wire::UpgradeView {

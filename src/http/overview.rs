@@ -123,6 +123,7 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
     let placement = overview.facts.view.placement.as_ref();
     whole.resharding = placement.map(|info| super::resharding::view(&info.resharding));
     whole.resharding_percent = placement.and_then(|info| info.resharding.percent);
+    whole.drained = cluster_json::drained(&overview.facts.view);
     whole.name = state.service.cluster_name();
     line(&mut text, &whole);
     overview.add_work(clock.now().since(began));

@@ -1,5 +1,5 @@
-//! Where replicas lie: removing a node, moving a replica, the settings, and why a group is where it is.
-//! Also the end of an upgrade, which enables all that.
+//! Where replicas lie: removing or draining a node, moving a replica, the settings, and why a group is where it
+//! is. Also the end of an upgrade, which enables all that.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use axum::response::Response;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_service::{ClusterSettings, SettingsChange as Change};
 use tetrarch_wire::{
-    CancelRemovalRequest, ChangeReply, ClusterName, FinalizeRequest, GroupExplanation, MoveRequest,
-    RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
+    CancelRemovalRequest, ChangeReply, ClusterName, DrainRequest, FinalizeRequest,
+    GroupExplanation, MoveRequest, RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
 };
 
 use super::admin::answer;
@@ -49,6 +49,37 @@ pub(super) async fn cancel_removal(
 ) -> Result<Response, HttpError> {
     let (CancelRemovalRequest { node }, context) = read_change(state, request_ctx, request).await?;
     let change = state.service.cancel_removal(NodeId(node), context).await?;
+    Ok(changed(state, request_ctx, &change))
+}
+
+/// Keeps leadership off a node until that is undone.
+///
+/// The node keeps its replicas and votes. The field `drained` of `GET /v1/cluster` lists the groups that it still
+/// leads.
+#[utoipa::path(post, path = "/v1/cluster/drain", operation_id = "drain_node", tag = "cluster",
+    request_body = DrainRequest,
+    responses((status = 200, description = "Accepted; leadership will move", body = ChangeReply)))]
+pub(super) async fn drain(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (DrainRequest { node }, context) = read_change(state, request_ctx, request).await?;
+    let change = state.service.set_drained(NodeId(node), true, context).await?;
+    Ok(changed(state, request_ctx, &change))
+}
+
+/// Undoes the drain of a node: it gets its share of the leaderships again.
+#[utoipa::path(post, path = "/v1/cluster/undrain", operation_id = "undrain_node", tag = "cluster",
+    request_body = DrainRequest,
+    responses((status = 200, description = "The node may lead", body = ChangeReply)))]
+pub(super) async fn undrain(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (DrainRequest { node }, context) = read_change(state, request_ctx, request).await?;
+    let change = state.service.set_drained(NodeId(node), false, context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 

@@ -330,6 +330,12 @@ table! {
     CANCEL_REMOVAL_PATH => Request {
         post placement::cancel_removal => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
     }
+    tetrarch_wire::DRAIN_PATH => Request {
+        post placement::drain => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
+    }
+    tetrarch_wire::UNDRAIN_PATH => Request {
+        post placement::undrain => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];
+    }
     FINALIZE_PATH => Request { post placement::finalize => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG]; }
     MOVE_PATH => Request {
         post placement::move_replica => Need::Cluster, [GROUP, BODY, IDEMPOTENCY, CATALOG; RefusedNotFound];

@@ -5,6 +5,7 @@
 //! unreachable, not left out. Relies on every node responding on the channel `STATUS` with a
 //! [`NodeReport`].
 
+mod drain;
 mod join;
 mod name;
 pub(crate) mod tolerance;
@@ -24,6 +25,7 @@ use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState, weakest
 use super::{PlacementInfo, Service, UpgradeInfo};
 use crate::rpc_channels::STATUS;
 
+pub use drain::Drain;
 pub use join::READER_WOULD_VOTE;
 
 /// The report of a node about itself.
@@ -88,6 +90,8 @@ pub struct NodeInfo {
     pub zone: String,
     /// Whether it holds learners only.
     pub is_reader: bool,
+    /// Whether an operator keeps leadership off it.
+    pub is_drained: bool,
     /// The id of its data directory.
     pub incarnation: Incarnation,
     /// The number of groups that it leads.
@@ -275,6 +279,7 @@ pub(super) fn merge(
             state: entry.state,
             zone: catalog.zone(*id).to_owned(),
             is_reader: catalog.is_reader(*id),
+            is_drained: catalog.is_drained(*id),
             incarnation: entry.incarnation,
             leads: count(&|group| group.leader == Some(*id)),
             replicas: catalog.groups_on(*id).map(|_| 1).sum(),

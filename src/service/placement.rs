@@ -101,6 +101,21 @@ impl Service {
         self.change_placement(PlacementCommand::PlanChange { group, change }, &context).await
     }
 
+    /// Keeps leadership off a node, or undoes that. Repeating it is harmless.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` when the cluster has no such node, or an upgrade is not finalized.
+    pub async fn set_drained(
+        &self,
+        node: NodeId,
+        is_drained: bool,
+        context: Context,
+    ) -> Result<CatalogChange, ServiceError> {
+        let command = CatalogCommand::Placement(PlacementCommand::SetDrained { node, is_drained });
+        self.change(&command, &context).await
+    }
+
     /// Changes the settings that decide about replicas and leaders.
     ///
     /// # Errors

@@ -17,6 +17,7 @@ mod batch;
 mod cluster;
 mod cluster_name;
 mod departures;
+mod drain;
 mod eventual;
 mod history;
 mod join;
@@ -58,6 +59,7 @@ pub use cluster::{
 };
 pub use cluster_name::{ClusterName, NAME_PATH};
 pub use departures::{CANCEL_REMOVAL_PATH, CancelRemovalRequest, RemoveOrder, ReplaceOrder};
+pub use drain::{DRAIN_PATH, DrainRequest, DrainView, GroupLeft, UNDRAIN_PATH};
 pub use eventual::{
     ConflictBookmark, ConflictDetails, ConflictDetailsPage, Convergence, ConvergenceLag,
     ConvergenceMember, Duplicate, DuplicatePage, EventualRow, ImportView, KV_CONTEXT, KV_PARTIAL,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::resharding::ReshardingView;
-use super::{ClusterOverview, ClusterStatus};
+use super::{ClusterOverview, ClusterStatus, DrainView};
 
 /// What the cluster can lose, in addition to the nodes that do not answer, so that every group keeps a
 /// majority.
@@ -43,12 +43,22 @@ pub struct StatusDocument {
     /// The name of the cluster; `null` if it has none.
     #[serde(default)]
     pub name: Option<String>,
+    /// The drained nodes.
+    #[serde(default)]
+    pub drained: Vec<DrainView>,
 }
 
 impl StatusDocument {
     /// Returns the document with these parts.
     pub const fn new(status: ClusterStatus, fault_tolerance: Option<ToleranceView>) -> Self {
-        Self { status, fault_tolerance, resharding: None, resharding_percent: None, name: None }
+        Self {
+            status,
+            fault_tolerance,
+            resharding: None,
+            resharding_percent: None,
+            name: None,
+            drained: Vec::new(),
+        }
     }
 }
 
@@ -78,6 +88,9 @@ pub struct OverviewDocument {
     /// What uses the disk of each node that reports it.
     #[serde(default)]
     pub disks: Vec<DiskView>,
+    /// The drained nodes.
+    #[serde(default)]
+    pub drained: Vec<DrainView>,
 }
 
 /// What uses the disk of a node.
@@ -127,6 +140,7 @@ impl OverviewDocument {
             name: None,
             transactions: Vec::new(),
             disks: Vec::new(),
+            drained: Vec::new(),
         }
     }
 }

@@ -39,6 +39,7 @@ mod cluster_secret;
 mod command_line;
 mod compare;
 mod conformance;
+mod drain;
 mod drill;
 mod etcd;
 mod eventual;

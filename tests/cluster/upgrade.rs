@@ -135,12 +135,15 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
                 accepted(&cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
             }
             if to.is_some() && node == 1 {
+                refused(&cluster, &["drain", "2"], "upgrade all nodes").await;
                 crate::resharding::reshard(&cluster, 4).await;
             }
         }
     }
+    refused(&cluster, &["drain", "2"], "is not finalized").await;
     accepted(&cluster, &["finalize"]).await;
     wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
+    accepted(&cluster, &["drain", "2"]).await;
     crate::resharding::reshard(&cluster, 3).await;
     additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;

@@ -2,6 +2,7 @@
 
 use super::browser::{Browser, Screen, css, role};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::command::tetrarch;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Chromium; .ci/run runs it"]
@@ -40,6 +41,12 @@ async fn page_shows_failover_and_a_dead_node() {
     browser.find(role("button", &leads)).await;
     browser.wait_none(dead).await;
     browser.wait_text(css("h1"), "All keys can be read and written.").await;
+
+    let drained = tetrarch(&["cluster", "drain", "2", "--endpoint", &cluster.url(1)]).await;
+    assert!(drained.success, "{}", drained.stderr);
+    browser.wait_text(css(".problem[data-key^=node_drained]"), "cluster undrain 2").await;
+    browser.wait_text(css("main"), "· drained\nleads 0 groups").await;
+    browser.screenshot("drained-node").await;
 
     // The node that serves the page dies itself.
     cluster.kill(1);

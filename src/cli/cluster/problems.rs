@@ -16,10 +16,12 @@ fn style(problem: &ProblemView) -> Style {
     colour.on_default().bold()
 }
 
-/// Renders the problems that need somebody, each with an empty line before it.
+/// Renders the problems that need somebody, each with an empty line before it. Of the notices that is only a drain,
+/// which lasts until somebody undoes it.
 pub(super) fn draw(overview: &ClusterOverview, width: usize) -> String {
-    let urgent = overview.problems.iter().filter(|problem| problem.severity != "notice");
-    urgent.map(|problem| of_one(problem, overview.wall_ms, width)).collect()
+    let shown =
+        overview.problems.iter().filter(|it| it.severity != "notice" || it.code == "node_drained");
+    shown.map(|problem| of_one(problem, overview.wall_ms, width)).collect()
 }
 
 fn of_one(problem: &ProblemView, now_ms: u64, width: usize) -> String {

@@ -3,8 +3,10 @@
 use super::retries::losses;
 use super::*;
 
-const CHANGES: [&str; 9] =
-    ["remove", "cancel", "settings", "groups", "name", "require", "token", "revoke", "open"];
+const CHANGES: [&str; 11] = [
+    "remove", "cancel", "drain", "undrain", "settings", "groups", "name", "require", "token",
+    "revoke", "open",
+];
 
 /// A response that each of the calls can read.
 const DONE: Step =
@@ -16,6 +18,8 @@ async fn change(client: &Client, name: &str) -> Result<(), Outcome> {
     let result = match name {
         "remove" => client.drop_node(2, None).await.map(drop),
         "cancel" => client.cancel_removal(2).await.map(drop),
+        "drain" => client.drain_node(2).await.map(drop),
+        "undrain" => client.undrain_node(2).await.map(drop),
         "settings" => client.change_cluster_settings(&settings).await.map(drop),
         "groups" => client.set_groups(Some(4)).await.map(drop),
         "name" => client.set_cluster_name(None).await.map(drop),

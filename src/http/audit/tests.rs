@@ -70,6 +70,7 @@ async fn an_administrative_record_names_its_object() {
         (("PUT", "/v1/auth/users/ann"), json!({"roles": ["reader"]})),
         (("PATCH", "/v1/cluster/settings"), json!({"replace_after_s": 600})),
         (("PUT", "/v1/cluster/resharding"), json!({"groups": 8})),
+        (("POST", "/v1/cluster/drain"), json!({"node": 2})),
     ] {
         let record = node.record("admin", request, &details.to_string()).await;
         assert_eq!(

@@ -165,6 +165,7 @@ sets! {
         "change_namespace", "delete_namespace", "begin_switch", "cancel_switch", "finish_restore",
         "abort_restore", "add_node", "replace_node", "remove_node", "cancel_removal", "move_replica",
         "finalize_upgrade", "change_settings", "set_name", "set_groups", "require_auth", "open_auth",
-        "put_user", "delete_user", "put_role", "delete_role", "create_token", "revoke_token"
+        "put_user", "delete_user", "put_role", "delete_role", "create_token", "revoke_token",
+        "drain_node", "undrain_node"
         => [headers::IDEMPOTENCY_KEY];
 }

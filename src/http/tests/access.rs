@@ -139,6 +139,8 @@ const DECISIONS: [(Who, &[&str]); 8] = [
             "replace_node",
             "remove_node",
             "cancel_removal",
+            "drain_node",
+            "undrain_node",
             "finalize_upgrade",
             "move_replica",
             "change_settings",

@@ -64,7 +64,8 @@ function groupsAndNodes(doc) {
 
 function nodeText(node, doc) {
   const zone = doc.placement?.nodes.find(({ id }) => id === node.id);
-  const about = [node.address, zone?.zone, zone?.reader && "read replica", node.state !== "active" && node.state].filter(Boolean).join(" · ");
+  const isDrained = doc.drained?.some(({ node: id }) => id === node.id);
+  const about = [node.address, zone?.zone, zone?.reader && "read replica", isDrained && "drained", node.state !== "active" && node.state].filter(Boolean).join(" · ");
   const how = node.reachable
     ? el("div.small", {}, `leads ${plural(dataGroups(doc.groups).filter(({ leader }) => leader === node.id).length, "group")}, up for ${duration(node.uptime_ms)}`)
     : el("div.small.gone", {}, "unreachable");

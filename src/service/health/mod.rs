@@ -13,6 +13,7 @@ mod backup_record;
 mod changes;
 mod clocks;
 mod divergence;
+mod drains;
 mod groups;
 mod last_backup;
 mod machines;
@@ -210,6 +211,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(groups::problems(facts, &groups));
     found.extend(nodes::problems(facts, &groups));
     found.extend(changes::problems(facts));
+    found.extend(drains::problems(facts));
     found.extend(zones::problems(facts));
     found.extend(machines::problems(facts));
     found.extend(backup_place::problem(facts));

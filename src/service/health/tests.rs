@@ -23,6 +23,7 @@ fn node(id: u64) -> NodeInfo {
         state: NodeState::Active,
         zone: String::new(),
         is_reader: false,
+        is_drained: false,
         incarnation: Incarnation(id),
         leads: 1,
         replicas: 3,

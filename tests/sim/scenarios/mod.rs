@@ -21,6 +21,7 @@
 mod cluster;
 mod disks;
 mod divergence;
+mod drain;
 mod etcd;
 mod failover;
 mod feeds;

@@ -76,7 +76,7 @@ fn drain_overrides_the_leader_zone_and_keeps_the_number_of_groups() {
 }
 
 #[test]
-fn replica_that_moves_to_a_drained_node_does_not_take_the_leadership_along() {
+fn leadership_does_not_follow_a_replica_to_a_drained_node() {
     let mut cluster = Cluster::new(3, 3, 3);
     cluster.join(4);
     cluster.apply(&drain(4, true));

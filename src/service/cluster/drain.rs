@@ -1,0 +1,53 @@
+//! How far leadership has left a drained node, and why it cannot leave.
+//!
+//! Promises: a group without a known leader counts as not moved, if the drained node votes in it.
+
+use tetrarch_model::{GroupId, NodeId};
+
+use super::{ClusterView, GroupInfo, NodeInfo};
+
+/// A drained node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Drain {
+    /// The node.
+    pub node: NodeId,
+    /// The groups that it leads, may lead or is preferred for, each with the reason if no other node can lead it.
+    pub groups_left: Vec<(GroupId, Option<String>)>,
+}
+
+impl ClusterView {
+    /// Returns the drained nodes.
+    pub fn drains(&self) -> impl Iterator<Item = Drain> {
+        self.nodes.iter().filter(|node| node.is_drained).map(|&NodeInfo { id: node, .. }| {
+            let is_left = |group: &&GroupInfo| {
+                group.preferred == node
+                    || group.leader.map_or(group.voters.contains(&node), |leader| leader == node)
+            };
+            let left = self.groups.iter().filter(is_left);
+            let groups_left = left.map(|group| (group.id, self.obstacle(group, node))).collect();
+            Drain { node, groups_left }
+        })
+    }
+
+    /// Returns why no other voter can lead a group.
+    fn obstacle(&self, group: &GroupInfo, drained: NodeId) -> Option<String> {
+        let others =
+            self.nodes.iter().filter(|node| node.id != drained && group.voters.contains(&node.id));
+        let reasons: Vec<String> = others.map(why_it_cannot_lead).collect::<Option<_>>()?;
+        if reasons.is_empty() {
+            return Some(format!("node {drained} is the only voter"));
+        }
+        Some(reasons.join(", "))
+    }
+}
+
+fn why_it_cannot_lead(node: &NodeInfo) -> Option<String> {
+    let reasons = [
+        (node.is_drained, "is drained"),
+        (node.state.is_leaving(), "is leaving"),
+        (node.is_reader, "is a read replica"),
+        (node.answered.is_none(), "does not respond"),
+    ];
+    let (_, reason) = reasons.into_iter().find(|(holds, _)| *holds)?;
+    Some(format!("node {} {reason}", node.id))
+}
