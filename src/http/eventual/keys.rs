@@ -94,7 +94,8 @@ pub(crate) fn reject_stale_context(state: &ApiState, headers: &HeaderMap) -> Res
         return Ok(());
     }
     Err(unsupported(
-        "KV-Context is from before the namespace became linearizable: read the key again, and send If-Match",
+        "a linearizable namespace cannot check a KV-Context, and this one may be from before a mode switch or a \
+         restore, from a deleted namespace or from another cluster: read the key again, and send If-Match instead",
     ))
 }
 

@@ -11,7 +11,8 @@ use crate::Service;
 use crate::mode_switch::seed_actor;
 
 impl Service {
-    /// Returns whether a context is certainly from an eventual namespace that this cluster still has.
+    /// Returns whether a context is certainly from an eventual namespace that this cluster still has. Only a version
+    /// that was written here shows that, and the context of a counter, set or map has no versions.
     pub fn is_current_context(&self, seen: &Context) -> bool {
         let Some(catalog) = self.catalog() else { return false };
         let is_written_here = |&Dot { actor, .. }: &Dot| {
@@ -22,6 +23,6 @@ impl Service {
             member == Some(actor.into()) || actor == seed_actor(catalog.cluster, seen.namespace)
         };
         catalog.namespaces.values().any(|it| it.id == seen.namespace && it.mode == Mode::Eventual)
-            && (seen.dots.is_empty() || seen.dots.iter().any(is_written_here))
+            && seen.dots.iter().any(is_written_here)
     }
 }

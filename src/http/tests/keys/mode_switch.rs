@@ -159,3 +159,22 @@ async fn context_of_another_cluster_with_the_same_id_overwrites_nothing() {
         assert_eq!(api.request("GET", &path, "").await.body, "1");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn context_without_versions_overwrites_nothing() {
+    let (api, path) = (TestApi::of_both(), "/v1/ns/default/keys/a");
+    let create = r#"{"name":"n","mode":"eventual","type":"counter"}"#;
+    assert_eq!(api.request("POST", "/v1/namespaces", create).await.status, 201);
+    let operation = [("content-type", "application/kv-op+json")];
+    assert!(api.with("PATCH", "/v1/ns/n/keys/a", &operation, r#"{"add":1}"#).await.status < 300);
+    assert_eq!(api.request("PUT", path, "1").await.status, 201);
+    // The scan of a counter has the same context in every cluster where a namespace has this id.
+    let page: Value =
+        serde_json::from_slice(&api.request("GET", "/v1/ns/n/keys", "").await.body).unwrap();
+    let context = page["items"][0]["context"].as_str().unwrap();
+    assert!(context.parse::<Context>().unwrap().dots.is_empty());
+    let refused = api.with("PUT", path, &[("kv-context", context)], "2").await.problem();
+    assert_eq!(refused.code, "mode_unsupported");
+    assert!(refused.detail.contains("another cluster"), "{}", refused.detail);
+    assert_eq!(api.request("GET", path, "").await.body, "1");
+}

@@ -47,6 +47,9 @@ pub const ETCD_LARGE: &str = "etcd_large";
 /// The feature with large sets and maps, which is rare.
 pub const LARGE_KEYS: &str = "large_keys";
 
+/// The counter of the linearizable writes that were refused for an eventual context, also after the faults.
+pub const REFUSED_CONTEXTS: &str = "refused_contexts_also_afterwards";
+
 type SetUp = fn(&User) -> LocalBoxFuture<'_, Verdict<Rc<dyn Feature>>>;
 
 macro_rules! features {

@@ -1,19 +1,18 @@
 //! Switches of the mode end, keep every acknowledged write, and let no repeated one count twice. No
 //! linearizable write accepts a context from before a switch.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::json;
-use tetrarch::model::NamespaceId;
-use tetrarch::model::eventual::Context;
 use tokio::time::sleep;
 
-use super::{Feature, Step};
+use super::{Feature, REFUSED_CONTEXTS, Step};
 use crate::simulation::call::Call;
 use crate::simulation::plan::pick;
+use crate::simulation::request::RequestOutcome;
 use crate::simulation::swarm::ledger::Ledger;
 use crate::simulation::swarm::user::{RETRY, User, Verdict, ensure};
 
@@ -22,24 +21,27 @@ const PATH: &str = "/v1/namespaces/switched";
 
 struct Switches {
     ledger: Rc<Ledger>,
-    /// The id that the namespace had when it was last eventual.
-    eventual_id: Cell<Option<NamespaceId>>,
+    /// The last context that a scan has returned. That of an `lww` key names a version, that of a counter none.
+    context: RefCell<Option<String>>,
 }
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     // The writes of these types are the same requests in both modes.
     let data_type = *pick(&mut user.rng(), &["lww", "counter"]);
     let ledger = Ledger::create(user, json!({"name": NAME}), data_type).await?;
-    Ok(Rc::new(Switches { ledger, eventual_id: Cell::default() }))
+    Ok(Rc::new(Switches { ledger, context: RefCell::default() }))
 }
 
 impl Switches {
     async fn switch(&self, user: &User) -> Verdict<Step> {
         sleep(Duration::from_millis(user.rng().u64(300..3_000))).await;
-        let view = user.decide(&Call::get(PATH)).await?.json();
-        let order = match view["mode"].as_str() {
+        let order = match user.decide(&Call::get(PATH)).await?.json()["mode"].as_str() {
             Some("eventual") => {
-                self.eventual_id.set(Some(NamespaceId(view["id"].as_u64().unwrap())));
+                let scan = Call::get(&format!("/v1/ns/{NAME}/keys?limit=1"));
+                let page = user.try_at(user.node(), &scan).await.map(|page| page.json());
+                if let Some(context) = page.unwrap_or_default()["items"][0]["context"].as_str() {
+                    self.context.replace(Some(context.to_owned()));
+                }
                 json!({"to": "linearizable"})
             }
             _ => json!({"to": "eventual", "type": self.ledger.data_type}),
@@ -64,12 +66,20 @@ impl Switches {
     async fn keep_sending_context(&self, user: &User) -> Verdict<Step> {
         loop {
             sleep(RETRY.mul_f64(user.rng().f64())).await;
-            let Some(namespace) = self.eventual_id.get() else { continue };
-            let context = Context { namespace, dots: Vec::new() }.to_string();
+            let Some(context) = self.context.borrow().clone() else { continue };
             let call =
                 Call::delete(&format!("/v1/ns/{NAME}/keys/absent")).header("kv-context", &context);
-            let position = user.try_at(user.node(), &call).await.ok().and_then(|it| it.position());
-            ensure!(position.is_none(), "a linearizable write ignores its context: {call}");
+            match user.send(user.node(), &call).await {
+                RequestOutcome::Applied(response) => {
+                    let is_eventual = response.position().is_none();
+                    ensure!(is_eventual, "a linearizable write ignores its context: {call}");
+                }
+                RequestOutcome::NotApplied(why) if why.contains("cannot check a KV-Context") => {
+                    let mut activity = user.world.activity.lock();
+                    *activity.counters.entry(REFUSED_CONTEXTS.to_owned()).or_default() += 1;
+                }
+                RequestOutcome::NotApplied(_) | RequestOutcome::Unknown(_) => {}
+            }
         }
     }
 
