@@ -246,6 +246,16 @@ pub const CASES: &[SelfTestCase] = &[
         .by("failover", "pause:leaders")
         .flags(LATE_TIMERS)
         .timing_sensitive(),
+    SelfTestCase::new("unreachable-leader-stays", "a leader that nobody can connect to stays")
+        .by("register", "gray:no-inbound")
+        .rate(50)
+        .seconds(20)
+        .timing_sensitive(),
+    SelfTestCase::new("leadership-returns-unchecked", "a node that cannot connect out leads again")
+        .by("register", "gray:no-outbound")
+        .rate(50)
+        .seconds(40)
+        .timing_sensitive(),
     SelfTestCase::new(
         "old-epoch-route",
         "groups accept requests that were routed by an old catalog",
