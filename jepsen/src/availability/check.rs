@@ -136,8 +136,8 @@ impl Trial {
             nodes: self.nodes.clone(),
             requests: requests.len(),
             failures: failed().count(),
-            last_failure_s: failed().map(|it| it.sent).max().map(after),
-            last_unready_s: unready.iter().map(|it| it.sent).max().map(after),
+            last_failure_s: failed().map(|it| it.answered).max().map(after),
+            last_unready_s: unready.iter().map(|it| it.answered).max().map(after),
             p50_ms: latency.map(|it| it.p50_ms),
             p99_ms: latency.map(|it| it.p99_ms),
             p99_to_dead: latency.zip(dead).map(|(own, dead)| own.p99_ms / dead.p99_ms),
@@ -166,7 +166,7 @@ impl Trial {
             let mut failed = self.since(deadline, samples);
             failed.retain(|sample| sample.error.is_some() && is_calm(sample));
             let Some(last) = failed.iter().max_by_key(|sample| sample.sent) else { continue };
-            let (count, node, at) = (failed.len(), last.node, seconds(last.sent - self.begin));
+            let (count, node, at) = (failed.len(), last.node, seconds(last.answered - self.begin));
             let what =
                 if kind == "unready" { "/readyz".into() } else { format!("group {}", last.group) };
             let error = last.error.as_deref().unwrap_or_default();

@@ -28,7 +28,7 @@ pub(super) struct FaultFigures {
     pub(super) nodes: Vec<u32>,
     pub(super) requests: usize,
     pub(super) failures: usize,
-    /// When the last request that failed was sent.
+    /// When a request last failed, which may be a request timeout after it was sent.
     pub(super) last_failure_s: Option<f64>,
     /// When a healthy node was last unready.
     pub(super) last_unready_s: Option<f64>,

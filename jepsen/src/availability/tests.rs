@@ -17,7 +17,7 @@ struct Case {
 
 fn sample(second: u64, error: Option<&str>) -> Sample {
     let (sent, error) = (BEGIN + second * SECOND, error.map(str::to_owned));
-    Sample { sent, answered: sent + SECOND / 100, node: 1, group: 1, is_write: true, error }
+    Sample { sent, answered: sent + SECOND / 10, node: 1, group: 1, is_write: true, error }
 }
 
 impl Case {
@@ -130,7 +130,7 @@ fn short_or_missing_fault_is_unknown() {
 fn table_has_the_measured_figures() {
     let verdict = Case::new(CPU, 60).elects(&[(9, 2)]).fails(7).stalls(40, 42).verdict();
     let figures = Figures::of(&verdict).unwrap();
-    let expected = "cpu [3]|1 of 61|7.0 s|never|10.0 ms|10.0 ms|-|9.0 s|1|5.0 s|2.0 s";
+    let expected = "cpu [3]|1 of 61|7.1 s|never|100.0 ms|100.0 ms|-|9.0 s|1|5.0 s|2.0 s";
     assert_eq!(figures.cells()[0].join("|"), expected);
     assert_eq!(figures.per_second[&17], (1, 1));
     assert_eq!(Figures::of(&Verdict::valid(NAME, "of an eventual workload")), None);
