@@ -3,7 +3,8 @@
 //! Promises: after the bound of a fault no request and no readiness check fails, and a slow node leads
 //! no group; no group changes its leader often; after the fault every node leads again. Each bound is
 //! longer by the slack and by the stalls that were measured within it, and what a later stall may have
-//! caused is no anomaly. A fault of which too little is left to judge makes the verdict `unknown`.
+//! caused is no anomaly. A fault of which too little is left to judge makes the verdict `unknown`,
+//! and so does an anomaly on a machine that was too busy for the harness to keep its rate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::figures::{FaultFigures, Figures};
-use super::observe::{Sample, Seen};
+use super::observe::{REQUEST_PAUSE, Sample, Seen};
 use super::{DEAD, DEAD_LOADED, NAME, comparison};
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::nemesis::gray::{BANDWIDTH, CPU, DISK};
@@ -32,6 +33,9 @@ const CHANGES_PER_STALL: usize = 2;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The link delays of the longest request: four round trips.
 const REQUEST_DELAYS: u32 = 8;
+/// The percentage of its requests that the harness must have sent for an anomaly to count. A harness
+/// that is late for more also delays the messages between the nodes, and the load of a fault.
+const SENT_PERCENT_MIN: u64 = 67;
 
 /// What lengthens the bounds.
 #[derive(Clone, Copy, Debug)]
@@ -116,6 +120,12 @@ impl Trial {
             times.iter().filter(|at| (*from..from + nanos(FLAPPING_WINDOW)).contains(at)).count()
         };
         times.iter().map(following).max().unwrap_or(0)
+    }
+
+    /// Returns the percentage of the due requests that the harness sent during the fault.
+    fn sent_percent(&self, seen: &Seen) -> u64 {
+        let sent = seen.requests.iter().filter(|it| (self.begin..=self.end).contains(&it.sent));
+        sent.count() as u64 * nanos(REQUEST_PAUSE) * 100 / (self.end - self.begin).max(1)
     }
 
     fn latency(&self, seen: &Seen) -> Option<Quantiles> {
@@ -222,7 +232,17 @@ pub(super) fn verdict(trials: &[Result<Trial, String>], seen: &Seen, limits: Lim
         faults.push(trial.figures(seen, dead));
         if ![DEAD, DEAD_LOADED].contains(&trial.fault) {
             judged.push(trial.fault);
-            let gap = trial.judge(seen, limits, &mut anomalies).err();
+            let (mut found, sent) = (Vec::new(), trial.sent_percent(seen));
+            let mut gap = trial.judge(seen, limits, &mut found).err();
+            match found.first() {
+                Some(Anomaly { kind, .. }) if sent < SENT_PERCENT_MIN => {
+                    gap = Some(format!(
+                        "its anomaly `{kind}` may come from a busy machine, on which the harness \
+                         sent only {sent} % of its requests"
+                    ));
+                }
+                _ => anomalies.extend(found),
+            }
             gaps.extend(gap.map(|why| format!("{} was not judged: {why}", trial.fault)));
         }
     }

@@ -22,8 +22,9 @@ use crate::api::{Api, Reply, Request};
 use crate::checker::recovery::RecoveryProbes;
 use crate::history::Recorder;
 
-/// The pause between the starts of two requests. Their time limit bounds how many are open.
-const REQUEST_PAUSE: Duration = Duration::from_millis(20);
+/// The pause between the starts of two requests. Their time limit bounds how many are open. A start
+/// for which the harness is too late is left out, which measures how busy the machine is.
+pub(super) const REQUEST_PAUSE: Duration = Duration::from_millis(20);
 /// One round of requests in so many reads; the others write.
 const READS_ONE_IN: usize = 3;
 /// The pause between two questions about the state of a node.

@@ -25,7 +25,7 @@ impl Case {
         let end = BEGIN + seconds * SECOND;
         let (nodes, groups, all_lead_at) = (vec![3], vec![1], Some(end + 5 * SECOND));
         let seen = Seen {
-            requests: (0..seconds).map(|second| sample(second, None)).collect(),
+            requests: (0..seconds * 50).map(|number| sample(number / 50, None)).collect(),
             elections: vec![Election { at: 0, group: 1, term: 1, node: 3 }],
             ..Seen::default()
         };
@@ -94,6 +94,14 @@ fn stall_excuses_only_what_it_may_have_caused() {
 }
 
 #[test]
+fn anomaly_on_a_busy_machine_is_unknown() {
+    let mut case = Case::new(NO_INBOUND, 60);
+    case.seen.requests = case.seen.requests.into_iter().step_by(2).collect();
+    assert_eq!(case.result(), "Valid");
+    assert_eq!(case.fails(30).result(), "Unknown");
+}
+
+#[test]
 fn slow_node_must_lose_its_groups_for_good() {
     for leaders in [&[][..], &[(20, 1)], &[(5, 1), (30, 3)], &[(5, 1), (30, 3), (35, 2)]] {
         assert_eq!(Case::new(BANDWIDTH, 60).elects(leaders).result(), "slow-leader", "{leaders:?}");
@@ -130,9 +138,9 @@ fn short_or_missing_fault_is_unknown() {
 fn table_has_the_measured_figures() {
     let verdict = Case::new(CPU, 60).elects(&[(9, 2)]).fails(7).stalls(40, 42).verdict();
     let figures = Figures::of(&verdict).unwrap();
-    let expected = "cpu [3]|1 of 61|7.1 s|never|100.0 ms|100.0 ms|-|9.0 s|1|5.0 s|2.0 s";
+    let expected = "cpu [3]|1 of 3001|7.1 s|never|100.0 ms|100.0 ms|-|9.0 s|1|5.0 s|2.0 s";
     assert_eq!(figures.cells()[0].join("|"), expected);
-    assert_eq!(figures.per_second[&17], (1, 1));
+    assert_eq!(figures.per_second[&17], (50, 1));
     assert_eq!(Figures::of(&Verdict::valid(NAME, "of an eventual workload")), None);
 }
 
