@@ -163,6 +163,12 @@ matrix() {
     --until-ok "$(size 200 400)" --interval "$(size 4s 5s)" --time-limit 15m "${@:2}"
 }
 
+# availability NAME ARGUMENT...: injects each gray failure alone. No other cluster may run meanwhile.
+availability() {
+  "$HARNESS" test --store "$state/$1" --seed "$seed" -w register -n gray --availability --steady --rate 50 \
+    --time-limit "$(size 25s 60s)" "${@:2}"
+}
+
 # run_with_bug BUG BUILD FILTER: runs tests with a bug, or as a control with none. Not every seed exposes a bug.
 run_with_bug() {
   # A failure with a planted bug is no regression to shrink or to record.
@@ -243,6 +249,7 @@ cluster_steps() {
   wants harness && once "availability during partitions" matrix partitions -w converge,loss -n partition --jobs 2
   wants harness && once "topology by zones" matrix zones -w converge,crdt,loss,resurrection --nodes 4 \
     --serve-flag=--zone=north,south -n partition,kill,pause --jobs "$jobs"
+  wants harness && once "availability during gray failures" availability gray --nodes 3
   wants sites && site_steps
   wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
     --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m
@@ -270,6 +277,7 @@ site_steps() {
   [ -z "$soak" ] || few=()
   once "three sites" matrix sites "${delay[@]}" "${many[@]}" --nodes 3 -n partition,power,slow -n kill,pause,packet
   once "four sites under each fault" matrix sites-covering "${delay[@]}" "${few[@]}" --nodes 4 --covering
+  once "five sites during gray failures" availability sites-gray --nodes 5 --link-delay 10ms
   once "three sites during upgrades" matrix sites-upgrade "${delay[@]}" -w register,append-spread --nodes 3 \
     -n upgrade,partition,kill -n all --older-binary "$(tests/older_binary.sh "${RELEASES[-1]#*:}")"
 }
