@@ -10,7 +10,10 @@
 //! fourth thread chooses a random node for each operation. A client that panics ends the run.
 //! Operations that a process starts directly after another one count towards the rate. The
 //! [`Pacing`] can pause all clients, or make half or all of the free threads start an operation at
-//! once; a third of all threads is reserved for that.
+//! once; a third of all threads is reserved for that. It can also direct two thirds of the operations, in
+//! bursts, at one node.
+
+mod final_reads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +22,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use crate::api::Api;
-use crate::checker::coverage::FinalReads;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::{Event, Kind, Process, Recorder, Value};
 use crate::pacing::{Pacing, Readers};
@@ -38,9 +40,8 @@ const LATE: Duration = Duration::from_secs(1);
 /// One thread in so many is reserved for bursts: the other threads may all be waiting for a lost
 /// node then.
 const RESERVED_ONE_IN: usize = 3;
-/// How often a final task is tried, and the pause between tries.
-const FINAL_TRIES: u32 = 8;
-const FINAL_PAUSE: Duration = Duration::from_millis(500);
+/// The operations of a burst at the busy node. A node batches writes once more than four are under way.
+const BUSY_BURST: u32 = 12;
 
 /// The error when a client panicked: no result of the run can be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -91,6 +92,8 @@ enum Turn {
     Usual,
     /// Part of a burst.
     Burst,
+    /// Part of a burst at this node.
+    BurstAt(u32),
     /// Part of a burst of reads of the newest writes.
     Read(Readers),
 }
@@ -189,10 +192,14 @@ impl Clients {
         let mut arrival = Instant::now();
         let mut changes = self.shared.pacing.subscribe();
         let mut bursts = self.shared.pacing.now().bursts;
+        let usual = u32::try_from(self.threads.len() - self.reserved).unwrap_or(u32::MAX);
+        let (size, mut is_burst_due) = (BUSY_BURST.min(usual), false);
         loop {
             let state = self.shared.pacing.now();
-            // Without a free thread, only the end of an operation can come next.
-            let is_full = self.free.len() <= self.reserved;
+            let burst_at = state.busy_node.filter(|_| is_burst_due);
+            // Without enough free threads, only the end of an operation can come next.
+            let is_full = self.free.len() <= self.reserved
+                || burst_at.is_some() && self.free.len() < size as usize;
             let next = if is_full || state.is_paused { until } else { arrival.min(until) };
             tokio::select! {
                 Some(done) = self.busy.join_next(), if !self.busy.is_empty() => {
@@ -216,7 +223,14 @@ impl Clients {
                         self.stop();
                         return Ok(());
                     }
-                    self.start_operation(Turn::Usual);
+                    match burst_at {
+                        Some(node) => {
+                            (0..size).for_each(|_| self.start_operation(Turn::BurstAt(node)));
+                            arrival += self.mean() * (size - 1);
+                        }
+                        None => self.start_operation(Turn::Usual),
+                    }
+                    is_burst_due = state.busy_node.is_some() && self.rng.u32(..=size / 2) == 0;
                     arrival = (arrival + self.gap()).max(now.checked_sub(LATE).unwrap_or(now));
                 }
             }
@@ -254,6 +268,7 @@ impl Clients {
         let task = match turn {
             Turn::Usual => workload.next(client, &mut self.rng),
             Turn::Burst => workload.next_in_burst(client, &mut self.rng),
+            Turn::BurstAt(_) => workload.next_at_busy_node(client, &mut self.rng),
             Turn::Read(readers) => workload.next_read(client, readers, &mut self.rng),
         };
         let Some(task) = task else {
@@ -261,7 +276,7 @@ impl Clients {
             return;
         };
         let node = match turn {
-            Turn::Read(Readers::At(node)) => node,
+            Turn::Read(Readers::At(node)) | Turn::BurstAt(node) => node,
             Turn::Read(Readers::Everywhere) => self.any_node(),
             Turn::Usual | Turn::Burst => self.node_of(thread),
         };
@@ -341,40 +356,6 @@ impl Clients {
         }
         Ok(())
     }
-
-    /// Runs the workload's final tasks, each thread at its own node, until each was `ok` once or
-    /// has used up its tries.
-    ///
-    /// # Errors
-    ///
-    /// When a client panicked.
-    pub async fn final_reads(&mut self) -> Result<FinalReads, Crashed> {
-        let mut queues: BTreeMap<u64, Vec<Task>> = BTreeMap::new();
-        for (thread, task) in self.shared.workload.final_tasks(self.options.concurrency) {
-            queues.entry(thread).or_default().push(task);
-        }
-        let nodes = self.shared.api.nodes();
-        let mut reads = FinalReads::default();
-        let mut threads = JoinSet::new();
-        for (thread, tasks) in queues {
-            reads.wanted += u64::try_from(tasks.len()).unwrap_or(u64::MAX);
-            let process = self.shared.new_process();
-            let node = nodes.get(home_node(thread, nodes.len())).copied().unwrap_or(1);
-            let shared = Arc::clone(&self.shared);
-            let mut client = ClientId { thread, process };
-            threads.spawn(async move {
-                let mut ok = 0;
-                for task in tasks {
-                    ok += u64::from(shared.until_ok(&mut client, node, &task).await);
-                }
-                ok
-            });
-        }
-        while let Some(done) = threads.join_next().await {
-            reads.ok += done.map_err(|error| Crashed(error.to_string()))?;
-        }
-        Ok(reads)
-    }
 }
 
 /// Returns the index of a thread's own node.
@@ -411,20 +392,6 @@ impl Shared {
             *open.lock() = Some(next.clone());
             (task, others) = (next, others + 1);
         }
-    }
-
-    async fn until_ok(&self, client: &mut ClientId, node: u32, task: &Task) -> bool {
-        for turn in 0..FINAL_TRIES {
-            if turn > 0 {
-                sleep(FINAL_PAUSE).await;
-            }
-            match self.perform(*client, node, task, true).await {
-                OperationOutcome::Ok => return true,
-                OperationOutcome::Fail(_) => {}
-                OperationOutcome::Info(_) => client.process = self.new_process(),
-            }
-        }
-        false
     }
 
     /// Executes one operation, and records its invocation and its completion.

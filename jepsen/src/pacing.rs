@@ -25,6 +25,8 @@ pub struct PacingState {
     pub bursts: u64,
     /// Where the clients of the last burst read; `None` if they did their usual operations.
     pub readers: Option<Readers>,
+    /// The node that gets most operations, in bursts.
+    pub busy_node: Option<u32>,
 }
 
 /// The shared pacing of the clients, which the nemesis controls.
@@ -33,7 +35,23 @@ pub struct Pacing {
     state: watch::Sender<PacingState>,
 }
 
+/// Directs bursts at a node until it is dropped.
+#[derive(Debug)]
+pub struct Aimed<'a>(&'a Pacing);
+
+impl Drop for Aimed<'_> {
+    fn drop(&mut self) {
+        self.0.state.send_modify(|state| state.busy_node = None);
+    }
+}
+
 impl Pacing {
+    /// Lets the clients send most of their operations to a node, in bursts.
+    pub fn aim(&self, node: Option<u32>) -> Aimed<'_> {
+        self.state.send_modify(|state| state.busy_node = node);
+        Aimed(self)
+    }
+
     /// Pauses all clients.
     pub fn hold(&self) {
         self.state.send_modify(|state| state.is_paused = true);
@@ -42,7 +60,7 @@ impl Pacing {
     /// Ends the pause with a burst of half of all clients.
     pub fn resume(&self) {
         self.state.send_modify(|state| {
-            *state = PacingState { is_paused: false, bursts: state.bursts + 1, readers: None };
+            (state.is_paused, state.bursts, state.readers) = (false, state.bursts + 1, None);
         });
     }
 
@@ -85,11 +103,15 @@ mod tests {
         pacing.burst();
         pacing.hold();
         pacing.burst();
-        assert_eq!(pacing.now(), PacingState { is_paused: true, bursts: 1, readers: None });
+        assert_eq!(
+            pacing.now(),
+            PacingState { is_paused: true, bursts: 1, ..PacingState::default() }
+        );
         pacing.resume();
         let readers = Readers::At(3);
         pacing.read(readers);
-        let expected = PacingState { is_paused: false, bursts: 3, readers: Some(readers) };
+        let expected =
+            PacingState { is_paused: false, bursts: 3, readers: Some(readers), busy_node: None };
         assert_eq!(pacing.now(), expected);
     }
 }

@@ -75,7 +75,7 @@ struct RunObservations {
     history: History,
     final_reads: FinalReads,
     moves: Moves,
-    /// The increases of the nodes' required counters.
+    /// The increases of the nodes' counters.
     counted: BTreeMap<String, u64>,
     variations: VariationsCount,
     /// The number of responses over HTTP/2, if the clients had to use it.
@@ -316,7 +316,7 @@ async fn perform(
 ) -> Result<RunObservations, RunError> {
     let mut rng = fastrand::Rng::with_seed(options.seed);
     workload.prepare(&api).await?;
-    let counters = Counters::required(&options.target, workload.as_ref(), cluster).await;
+    let counters = Counters::required(&options.target, &**workload, &plan.names(), cluster).await;
 
     progress.set_phase("testing");
     record_link_delay(&options.target, &recorder);

@@ -312,7 +312,7 @@ impl SelfTest {
             target: Target::Start {
                 binary: self.binary.clone(),
                 older_binary: None,
-                nodes: self.nodes,
+                nodes: self.nodes.max(case.nodes),
                 backend: self.backend,
                 link_delay: Duration::ZERO,
                 flags: case.flags.iter().map(|flag| (*flag).to_owned()).collect(),

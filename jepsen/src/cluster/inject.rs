@@ -340,6 +340,11 @@ impl Cluster {
         self.links.set_bandwidth(node, rate);
     }
 
+    /// Returns whether a directed link is not blocked.
+    pub fn is_open(&self, from: u32, to: u32) -> bool {
+        self.links.get(from, to).is_some_and(|link| link.settings().block == LinkBlock::Open)
+    }
+
     /// Opens all links.
     pub fn open_links(&self) {
         self.links.iter().for_each(|(_, link)| link.set_block(LinkBlock::Open));

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use tokio::time::sleep;
 
 use super::*;
 use crate::api::ApiError;
 use crate::checker::Checker;
+use crate::checker::coverage::FinalReads;
 use crate::clock::Clock;
 use crate::history::History;
 
@@ -204,4 +206,20 @@ async fn clients_pause_on_request_and_resume_at_once() {
     let until = Instant::now() + Duration::from_secs(20);
     let (worked, ()) = tokio::join!(clients.work(until), saying);
     worked.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_node_gets_whole_bursts_also_from_slow_clients() {
+    let (mut clients, recorder, pacing) = followed(Duration::from_secs(1));
+    let aimed = pacing.aim(Some(2));
+    clients.work(Instant::now() + Duration::from_secs(60)).await.unwrap();
+    let (bursts, writes) = (begun(&recorder, "burst"), begun(&recorder, "write"));
+    assert!(bursts > writes && bursts < writes * 4, "{bursts} beside {writes}");
+    assert_eq!(bursts % BUSY_BURST as usize, 0);
+    let mut events = recorder.snapshot().events;
+    events.retain(|event| event.kind == Kind::Ok && event.f == "burst");
+    assert_eq!(BTreeSet::from_iter(events.iter().map(|event| event.node)), [Some(2)].into());
+    drop(aimed);
+    clients.work(Instant::now() + Duration::from_secs(60)).await.unwrap();
+    assert_eq!(begun(&recorder, "burst"), bursts);
 }

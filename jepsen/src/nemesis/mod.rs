@@ -18,6 +18,7 @@ mod packet;
 mod partition;
 mod processes;
 mod registry;
+mod replies;
 mod reshard;
 mod schedule;
 mod slow;
@@ -37,6 +38,7 @@ use crate::history::{Event, Kind, Process, Value};
 pub use covering::covering_plans;
 pub use membership::MOVING;
 pub use registry::{FaultKind, FaultRequirements, faults, parse};
+pub use replies::{LATE_REPLIES, LOST_RELAYS, LOST_REPLIES};
 pub use reshard::{RESHARD, RESHARD_ISOLATED};
 pub use schedule::{Goal, Plan, SLOW, Timing};
 pub use upgrade::UPGRADE;
@@ -158,6 +160,11 @@ pub trait Fault: Send {
     /// Returns a paused node that will receive at the end of the fault the requests that were sent
     /// to it meanwhile.
     fn paused_node(&self) -> Option<u32> {
+        None
+    }
+
+    /// Returns a node to which the clients must send bursts while the fault lasts.
+    fn busy_node(&self) -> Option<u32> {
         None
     }
 

@@ -8,13 +8,26 @@ use std::time::Duration;
 use async_trait::async_trait;
 use fastrand::Rng;
 
+use super::replies::{LATE_REPLIES, LOST_RELAYS, LOST_REPLIES};
 use super::{Fault, FaultEffect, keyword, map, nodes, targets};
 use crate::cluster::{Cluster, LinkShape};
 use crate::history::Value;
 
-/// All variants. The last two need the backend that has packets.
-pub(super) const VARIANTS: &[&str] =
-    &["delay", "jitter", "loss", "bandwidth", "everything", "duplicate", "reorder"];
+/// All variants. The last three are those of `replies`, and a plan must name them.
+pub(super) const VARIANTS: &[&str] = &[
+    "delay",
+    "jitter",
+    "loss",
+    "bandwidth",
+    "everything",
+    "duplicate",
+    "reorder",
+    LOST_REPLIES,
+    LOST_RELAYS,
+    LATE_REPLIES,
+];
+/// So many of them are chosen at random. The last two of these need the backend that has packets.
+const RANDOM: usize = 7;
 
 /// How long to wait until a fault takes effect. Nodes send heartbeats far more often.
 const EFFECT_WITHIN: Duration = Duration::from_secs(4);
@@ -40,7 +53,7 @@ impl Fault for Packet {
     }
 
     async fn begin(&mut self, cluster: &Cluster, rng: &mut Rng) -> FaultEffect {
-        let count = if cluster.has_packets() { VARIANTS.len() } else { VARIANTS.len() - 2 };
+        let count = if cluster.has_packets() { RANDOM } else { RANDOM - 2 };
         let possible = VARIANTS.get(..count).unwrap_or(VARIANTS);
         let variant = targets::variant(self.fixed, possible, rng);
         let seed = rng.u64(..);
@@ -138,7 +151,7 @@ mod tests {
 
     #[test]
     fn every_variant_affects_packets() {
-        for variant in VARIANTS {
+        for variant in &VARIANTS[..RANDOM] {
             assert!(!shape(variant, 1, &mut Rng::with_seed(1)).is_plain(), "{variant}");
         }
     }

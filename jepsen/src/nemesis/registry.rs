@@ -7,6 +7,7 @@ use super::membership::{Join, Leave, Move, Replace};
 use super::packet::Packet;
 use super::partition::Partition;
 use super::processes::{Kill, Pause, Restarts, Transfer};
+use super::replies::Replies;
 use super::reshard::{self, RESHARD, Reshard};
 use super::schedule::{Plan, PlannedFault};
 use super::slow::Slow;
@@ -63,7 +64,7 @@ static FAULTS: &[FaultKind] = &[
         what: "delays, drops, duplicates and reorders packets, limits the bandwidth",
         requirements: NOTHING,
         variants: packet::VARIANTS,
-        make: |variant| Box::new(Packet::new(variant)),
+        make: |variant| Replies::named(variant).unwrap_or_else(|| Box::new(Packet::new(variant))),
     },
     FaultKind {
         name: "kill",

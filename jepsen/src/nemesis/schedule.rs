@@ -354,6 +354,8 @@ impl Period<'_> {
             self.resume_clients();
         }
         let pacing = self.pacing.filter(|_| !lasting.is_empty());
+        let busy_node = lasting.iter().find_map(|(fault, _)| fault.busy_node());
+        let _aimed = pacing.map(|pacing| pacing.aim(busy_node));
         if let Some(left) = ends.left() {
             let keeping = lasting.iter_mut().map(|(fault, own)| fault.keep(self.cluster, own));
             // A fault that has nothing more to do must not end the others.

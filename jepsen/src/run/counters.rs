@@ -1,80 +1,127 @@
 //! Follows the counters of the nodes that show whether a run has taken a certain path through the server.
 //!
-//! Why it exists: a client cannot tell who has committed its write. If a fast path were never taken, the fallback would
-//! pass every checker. Promises: only increases between two looks count, so neither the preparation of a run nor a
-//! counter that the server lacks can cover it.
+//! Why it exists: a client cannot tell who has committed its write. If a fast path were never taken, or never lost a
+//! reply, the run would pass every checker. Promises: only increases after the first look count, so neither the
+//! preparation of a run nor a counter that the server lacks can cover it. What a node has counted until the last look
+//! before its death is kept.
 
 use std::collections::BTreeMap;
 
 use super::Target;
 use crate::checker::voters::SYSTEM_GROUP;
 use crate::cluster::Cluster;
-use crate::workload::Workload;
+use crate::nemesis::{LATE_REPLIES, LOST_RELAYS, LOST_REPLIES};
+use crate::workload::{FastPath, Workload};
 
-/// The writes that a follower has answered without waiting for the leader's commit.
-const FOLLOWER_REPLIES: &str = "tetrarch_follower_replies_total";
-/// The transactions that were committed together with others. Without a delay they may never meet.
-const BATCHED: &str = "tetrarch_txn_batched_total";
-/// Followers answer in groups with this many voters.
+/// Followers answer and relay in groups with this many voters.
 const VOTERS: usize = 3;
+/// The series that tells the processes of a node apart.
+const STARTED: &str = "process_start_time_seconds";
 
-/// The counters that must increase during a run.
+/// What decides which paths a run can reach.
+#[derive(Clone, Copy, Debug)]
+struct Settings<'a> {
+    nodes: usize,
+    groups: usize,
+    has_three_voters: bool,
+    is_distant: bool,
+    faults: &'a [String],
+}
+
+impl Settings<'_> {
+    /// Returns whether the run must reach a path that its workload uses.
+    fn reaches(&self, path: FastPath) -> bool {
+        let has =
+            |variant| self.faults.iter().any(|it| it.strip_prefix("packet:") == Some(variant));
+        let (has_spare_node, has_groups) = (self.nodes > VOTERS, self.groups != 1);
+        match path {
+            FastPath::FollowerReply => self.is_distant && self.has_three_voters,
+            FastPath::FollowerCommitRead => has(LATE_REPLIES) && self.has_three_voters,
+            // Writes to distant nodes are not batched.
+            FastPath::ForwardBatchLost => has(LOST_REPLIES) && !self.is_distant,
+            FastPath::ForwardBatchLocked => has(LOST_REPLIES) && !self.is_distant && has_groups,
+            FastPath::RelayLost => has(LOST_RELAYS) && has_spare_node && self.has_three_voters,
+            // Without a delay, transactions may never meet.
+            FastPath::TxnBatch => self.is_distant && has_groups,
+            FastPath::TxnBatchLost => has(LOST_REPLIES) && has_groups,
+            // With fewer groups a batch waits for each lock at the leader.
+            FastPath::TxnBatchLocked => has(LOST_REPLIES) && self.groups > 3,
+            FastPath::FirstPagesLost => {
+                has(LOST_REPLIES) && has_spare_node && self.has_three_voters
+            }
+            FastPath::FirstPagesLocked => has(LATE_REPLIES) && has_groups,
+        }
+    }
+}
+
+/// The increases of the counters during a run.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
-    increases: BTreeMap<&'static str, u64>,
-    /// The last value of each counter at each node.
-    last: BTreeMap<(&'static str, u32), u64>,
+    required: Vec<FastPath>,
+    increases: BTreeMap<FastPath, u64>,
+    /// The last look at each node.
+    last: BTreeMap<u32, Look>,
+}
+
+#[derive(Debug)]
+struct Look {
+    started: Option<String>,
+    values: BTreeMap<FastPath, u64>,
 }
 
 impl Counters {
-    /// Returns those of a run on this healthy cluster.
+    /// Returns those of a run with these faults on this healthy cluster.
     pub(super) async fn required(
         target: &Target,
         workload: &dyn Workload,
+        faults: &[String],
         cluster: &Cluster,
     ) -> Self {
         // Beside an older release the upgrade is not finalized.
         let Target::Start { older_binary: None, nodes, .. } = target else {
             return Self::default();
         };
-        if !target.is_distant() || (*nodes as usize) < VOTERS {
-            return Self::default();
-        }
+        let nodes = *nodes as usize;
         let mut groups = cluster.groups().await;
         groups.remove(&SYSTEM_GROUP);
         // Groups and voters that are not known excuse nothing.
-        let has_three = groups.is_empty()
+        let has_three_voters = groups.is_empty()
             || groups.values().any(|group| matches!(group.voters.len(), 0 | VOTERS));
-        let all = [
-            (FOLLOWER_REPLIES, has_three && !workload.is_eventual()),
-            (BATCHED, groups.len() != 1 && workload.has_hot_key()),
-        ];
-        let required = all.into_iter().filter_map(|(name, applies)| applies.then_some((name, 0)));
-        Self { increases: required.collect(), ..Self::default() }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.increases.is_empty()
+        let (groups, is_distant) = (groups.len(), target.is_distant());
+        let settings = Settings { nodes, groups, has_three_voters, is_distant, faults };
+        let mut required = workload.fast_paths().to_vec();
+        required.extend((!workload.is_eventual()).then_some(FastPath::FollowerReply));
+        required.retain(|path| nodes >= VOTERS && settings.reaches(*path));
+        Self { required, ..Self::default() }
     }
 
     /// Compares the `/metrics` of a node with the last look.
     pub(super) fn observe(&mut self, node: u32, metrics: &str) {
-        for (name, increase) in &mut self.increases {
-            let value =
-                |line: &str| line.strip_prefix(*name)?.strip_prefix(' ')?.parse::<u64>().ok();
-            let Some(now) = metrics.lines().find_map(value) else { continue };
-            if let Some(before) = self.last.insert((name, node), now) {
-                // A counter falls when its node restarts.
-                *increase += now.checked_sub(before).unwrap_or(now);
+        let series: BTreeMap<_, _> = metrics.lines().filter_map(|it| it.rsplit_once(' ')).collect();
+        let value = |path: FastPath| Some((path, series.get(path.series())?.parse().ok()?));
+        let values: BTreeMap<_, u64> = FastPath::ALL.into_iter().filter_map(value).collect();
+        // A node that is starting has no counters yet.
+        if values.is_empty() {
+            return;
+        }
+        let now = Look { started: series.get(STARTED).map(|it| (*it).to_owned()), values };
+        if let Some(before) = self.last.get(&node) {
+            for (path, value) in &now.values {
+                // A new process counts from 0. One that starts within the same second shows by a lower value.
+                let earlier = before.values.get(path).filter(|_| before.started == now.started);
+                let increase = earlier.and_then(|earlier| value.checked_sub(*earlier));
+                *self.increases.entry(*path).or_default() += increase.unwrap_or(*value);
             }
         }
+        self.last.insert(node, now);
     }
 
-    /// Returns the increases as cases of the coverage.
+    /// Returns the increases that are required or above 0, as cases of the coverage.
     pub(super) fn cases(&self) -> BTreeMap<String, u64> {
-        self.increases
-            .iter()
-            .map(|(name, count)| (format!("an increase of {name}"), *count))
+        let increase = |path| (path, self.increases.get(&path).copied().unwrap_or(0));
+        let all = FastPath::ALL.into_iter().map(increase);
+        all.filter(|(path, count)| *count > 0 || self.required.contains(path))
+            .map(|(path, count)| (format!("an increase of {}", path.series()), count))
             .collect()
     }
 }
@@ -85,17 +132,38 @@ mod tests {
 
     #[test]
     fn only_increases_count_also_across_restarts() {
-        let mut counters = Counters { increases: [("a", 0)].into(), ..Counters::default() };
+        let path = FastPath::RelayLost;
+        let mut counters = Counters { required: vec![path], ..Counters::default() };
+        let at = |start: u64, value: u64| format!("{STARTED} {start}\n{} {value}", path.series());
         for (node, metrics, total) in [
-            (1, "a 7", 0),
-            (2, "a 9", 0),
-            (1, "a1 8", 0),
-            (1, "b 1\na 10", 3),
-            (1, "a 2", 5),
-            (2, "a 9", 5),
+            (1, at(1, 7), 0),
+            (2, at(1, 9), 0),
+            (1, at(1, 10), 3),
+            (1, "the node is starting".to_owned(), 3),
+            (1, at(1, 2), 5),
+            (1, at(2, 4), 9),
+            (2, at(1, 9), 9),
         ] {
-            counters.observe(node, metrics);
-            assert_eq!(counters.cases()["an increase of a"], total, "{metrics}");
+            counters.observe(node, &metrics);
+            assert_eq!(Vec::from_iter(counters.cases().into_values()), [total], "{metrics}");
         }
+    }
+
+    #[test]
+    fn only_paths_that_the_settings_reach_are_required() {
+        use FastPath::*;
+        let reached = |nodes, groups, is_distant, fault: &str| {
+            let faults = &[fault.to_owned()];
+            let settings = Settings { nodes, groups, has_three_voters: true, is_distant, faults };
+            Vec::from_iter(FastPath::ALL.into_iter().filter(|path| settings.reaches(*path)))
+        };
+        assert_eq!(reached(5, 10, false, "packet"), []);
+        assert_eq!(reached(3, 1, false, "packet:lost-replies"), [ForwardBatchLost]);
+        assert_eq!(reached(3, 6, false, "packet:lost-relays"), []);
+        assert_eq!(reached(4, 6, false, "packet:lost-relays"), [RelayLost]);
+        let late = [FollowerCommitRead, FirstPagesLocked];
+        assert_eq!(reached(3, 6, false, "packet:late-replies"), late);
+        let distant = [FollowerReply, TxnBatch, TxnBatchLost, TxnBatchLocked, FirstPagesLost];
+        assert_eq!(reached(4, 8, true, "packet:lost-replies"), distant);
     }
 }

@@ -39,13 +39,12 @@ pub(super) fn observe(cluster: Arc<Cluster>, counters: Counters) -> Result<Obser
     let access = access.transpose().map_err(failed)?;
     let (stop, mut stopped) = oneshot::channel();
     let moves = Arc::new(Mutex::new(Moves::default()));
-    let (has_counters, counters) = (!counters.is_empty(), Arc::new(Mutex::new(counters)));
+    let counters = Arc::new(Mutex::new(counters));
     let (shared, counted) = (Arc::clone(&moves), Arc::clone(&counters));
     let observing = tokio::spawn(async move {
         loop {
             cluster.follow_changes().await;
-            let metrics = async { if has_counters { cluster.metrics().await } else { Vec::new() } };
-            let (groups, metrics) = tokio::join!(cluster.groups(), metrics);
+            let (groups, metrics) = tokio::join!(cluster.groups(), cluster.metrics());
             metrics.iter().for_each(|(node, text)| counted.lock().observe(*node, text));
             shared.lock().observe(groups);
             let ended = tokio::time::timeout(EVERY, &mut stopped).await;
@@ -63,7 +62,7 @@ impl Observer {
         self.moves.lock()
     }
 
-    /// Returns how much each required counter has increased so far.
+    /// Returns how much the counters have increased so far.
     pub(super) fn cases(&self) -> BTreeMap<String, u64> {
         self.counters.lock().cases()
     }

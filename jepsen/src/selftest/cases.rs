@@ -19,6 +19,8 @@ pub struct SelfTestCase {
     pub nemesis: &'static str,
     /// Further flags of `serve`.
     pub flags: &'static [&'static str],
+    /// The least number of nodes.
+    pub nodes: u32,
     /// Operations per second.
     pub rate: u32,
     /// Seconds of one try.
@@ -39,6 +41,7 @@ impl SelfTestCase {
             workload: "register",
             nemesis: "none",
             flags: FEW_GROUPS,
+            nodes: 1,
             rate: 300,
             seconds: 12,
             interval: 4,
@@ -49,6 +52,11 @@ impl SelfTestCase {
 
     const fn by(self, workload: &'static str, nemesis: &'static str) -> Self {
         Self { workload, nemesis, ..self }
+    }
+
+    /// Sets more nodes than a group has replicas.
+    const fn with_spare_node(self) -> Self {
+        Self { nodes: 4, ..self }
     }
 
     const fn rate(self, rate: u32) -> Self {
@@ -204,6 +212,37 @@ pub const CASES: &[SelfTestCase] = &[
         .by("bank-spread", "none"),
     SelfTestCase::new("unit-ends-early", "a unit of a watch lacks a part of its transaction")
         .by("bank-watch", "none"),
+    SelfTestCase::new(
+        "lost-batch-resent",
+        "forwarded writes are sent again when their reply is lost",
+    )
+    .by("set", "packet:lost-replies"),
+    SelfTestCase::new("lost-relay-resent", "a relayed write is sent again when its reply is lost")
+        .by("set", "packet:lost-relays")
+        .with_spare_node()
+        .slowly(),
+    SelfTestCase::new(
+        "lost-decision-retried",
+        "a batch of transactions is executed again when its decision is lost",
+    )
+    .by("append-hot", "packet:lost-replies")
+    .slowly(),
+    SelfTestCase::new("lost-pages-empty", "a scan omits the groups whose first pages are lost")
+        .by("append-spread", "packet:lost-replies")
+        .with_spare_node()
+        .slowly(),
+    SelfTestCase::new(
+        "first-pages-ignore-intents",
+        "a scan does not wait for a committed transaction",
+    )
+    .by("append-spread", "packet:late-replies")
+    .slowly(),
+    SelfTestCase::new(
+        "notice-not-recorded",
+        "the read index lacks what only a follower has committed",
+    )
+    .by("register", "packet:late-replies")
+    .slowly(),
     SelfTestCase::new("once-lost-on-failover", "a new leader knows no earlier idempotency keys")
         .by("idempotency", "kill:leaders")
         .seconds(20),
@@ -331,6 +370,7 @@ pub const WEAK_READS: SelfTestCase = SelfTestCase {
     workload: "register-stale",
     nemesis: "partition:one",
     flags: FEW_GROUPS,
+    nodes: 1,
     rate: 300,
     seconds: 20,
     interval: 4,

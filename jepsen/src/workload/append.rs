@@ -10,13 +10,13 @@
 //! first, and then writes whole lists under the condition that no ETag has changed, as a client
 //! without patches does.
 //!
-//! In `append-spread` the keys have no tags, so that transactions span groups. A single operation is a plain
-//! GET or PATCH there, and some transactions of reads are scans with `snapshot=1`.
+//! In `append-spread` each key has a hash tag of its own, so that transactions span groups. A single operation is a plain
+//! GET or PATCH there, or a scan without a snapshot, and some transactions of reads are scans with `snapshot=1`.
 //! `append-hot` is the same with one key that every transaction uses, beside others that few share.
 
 mod etcd;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ use crate::checker::Checker;
 use crate::checker::cycles::Cycles;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
-use crate::workload::{ClientId, Task, Workload};
+use crate::workload::{ClientId, FastPath, Task, Workload};
 
 /// The number of tags in use; each tag determines a group.
 const TAGS: i64 = 32;
@@ -44,6 +44,9 @@ const HOT_KEYS: usize = 16;
 const APPENDS: i64 = 64;
 /// The maximum number of operations of a transaction.
 const OPS: usize = 4;
+/// The number of scans that follow a burst at one node, directly after each other. The transactions of that node stay
+/// open for long, and once a scan has shown a part of one, the next must show the rest.
+const SCANS: u32 = 36;
 
 /// A key in use.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +59,9 @@ struct Key {
 struct State {
     tags: BTreeMap<i64, Vec<Key>>,
     made: i64,
+    /// The threads whose last task is part of a burst at one node.
+    at_busy_node: BTreeSet<u64>,
+    scans_due: u32,
 }
 
 /// The workload.
@@ -105,7 +111,8 @@ impl Space {
     }
 
     fn key(&self, key: i64) -> String {
-        format!("{}k{key}", self.prefix(key))
+        let prefix = self.prefix(key);
+        if self.is_spread { format!("{prefix}{{k{key}}}") } else { format!("{prefix}k{key}") }
     }
 }
 
@@ -154,6 +161,33 @@ impl State {
         }
         ops
     }
+
+    /// Returns whether a client reads a single key by a scan: only around the bursts at one node.
+    fn must_scan(&self, client: ClientId) -> bool {
+        scans(client) && (self.scans_due > 0 || self.at_busy_node.contains(&client.thread))
+    }
+
+    /// Returns the read of the next key with the same tag, if scans are due and the client is at another node.
+    fn next_scan(&mut self, client: ClientId, after: i64) -> Option<Op> {
+        let may_scan = scans(client) && !self.at_busy_node.contains(&client.thread);
+        self.scans_due = self.scans_due.checked_sub(1).filter(|_| may_scan)?;
+        let keys = self.tags.get(&(after % TAGS))?;
+        let next = keys.iter().skip_while(|key| key.key != after).nth(1).or(keys.first())?;
+        Some(Op { key: next.key, append: None })
+    }
+}
+
+fn writes(ops: &[Op]) -> bool {
+    ops.iter().any(|op| op.append.is_some())
+}
+
+fn task(ops: &[Op]) -> Task {
+    Task { f: "txn".into(), value: Value::list(ops.iter().map(|op| op.value(Value::Nil))) }
+}
+
+/// Returns whether a client is one of those that may read single keys by scans.
+const fn scans(client: ClientId) -> bool {
+    client.thread % 2 == 1
 }
 
 #[async_trait]
@@ -176,8 +210,12 @@ impl Workload for Append {
         compaction_flags(self.etcd)
     }
 
-    fn has_hot_key(&self) -> bool {
-        self.is_hot
+    fn fast_paths(&self) -> &'static [FastPath] {
+        match (self.is_hot, self.is_spread) {
+            (true, _) => FastPath::OF_HOT_KEY,
+            (_, true) => &[FastPath::FirstPagesLost, FastPath::FirstPagesLocked],
+            _ => &[],
+        }
     }
 
     fn crosses_groups(&self) -> bool {
@@ -191,13 +229,35 @@ impl Workload for Append {
         }
     }
 
-    fn next(&self, _: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
+    fn next(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
         let tags = if self.is_spread { SPREAD_TAGS } else { TAGS };
-        let ops = self.state.lock().draw(tags, self.is_hot, rng);
-        Some(Task {
-            f: "txn".into(),
-            value: Value::list(ops.iter().map(|op| op.value(Value::Nil))),
-        })
+        let mut state = self.state.lock();
+        state.at_busy_node.remove(&client.thread);
+        Some(task(&state.draw(tags, self.is_hot, rng)))
+    }
+
+    fn next_at_busy_node(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
+        let mut state = self.state.lock();
+        if self.is_hot {
+            // Only a write shows whether its batch was executed twice.
+            let mut drawn = std::iter::repeat_with(|| state.draw(SPREAD_TAGS, true, rng));
+            return drawn.find(|ops| ops.len() > 1 && writes(ops)).map(|ops| task(&ops));
+        }
+        if !self.is_spread {
+            return Some(task(&state.draw(TAGS, false, rng)));
+        }
+        state.at_busy_node.insert(client.thread);
+        state.scans_due = SCANS;
+        let ops = state.draw(SPREAD_TAGS, false, rng);
+        match ops.first().filter(|_| scans(client)) {
+            Some(op) => Some(task(&[Op { append: None, ..*op }])),
+            None => Some(task(&ops)),
+        }
+    }
+
+    fn then(&self, client: ClientId, done: &Task, outcome: &OperationOutcome) -> Option<Task> {
+        let last = done.value.as_list()?.last().filter(|_| *outcome == OperationOutcome::Ok)?;
+        Some(task(&[self.state.lock().next_scan(client, Op::parse(last)?.key)?]))
     }
 
     fn repeat_policy(&self) -> RepeatPolicy {
@@ -211,12 +271,15 @@ impl Workload for Append {
         if let Some(layout) = self.etcd {
             return etcd::invoke(api, node, layout, &ops).await;
         }
-        let writes = ops.iter().any(|op| op.append.is_some());
+        let writes = writes(&ops);
         let first = ops.iter().find_map(|op| op.append).unwrap_or_default();
         let space = &Space { name: api.unique_name("append"), is_spread: self.is_spread };
+        let is_scan = !writes && self.state.lock().must_scan(client);
         match ops[..] {
-            [op] if self.is_spread => alone(api, node, space, op).await,
-            [op, _, _] if self.is_spread && !writes => scan(api, node, space, op.key, &ops).await,
+            [op] if self.is_spread && !is_scan => alone(api, node, space, op).await,
+            [op] | [op, _, _] if self.is_spread && !writes => {
+                scan(api, node, space, op.key, &ops).await
+            }
             _ if writes && first % 4 == 0 && client.thread.is_multiple_of(2) => {
                 step_by_step(api, node, space, &ops).await
             }
@@ -266,9 +329,15 @@ async fn alone(api: &Api, node: u32, space: &Space, op: Op) -> Completion {
     }
 }
 
-/// Reads lists by a scan of the keys with the tag of `key`.
+/// Reads lists by a scan of the keys with the tag of `key`. One list needs no snapshot.
 async fn scan(api: &Api, node: u32, space: &Space, key: i64, ops: &[Op]) -> Completion {
-    let (rows, reply) = match requests::snapshot(api, node, &space.name, &space.prefix(key)).await {
+    let found = match ops {
+        // A scan of one hash tag waits for no other group.
+        [_] if key / TAGS % 4 > 0 => requests::rows(api, node, &space.name, &space.key(key)).await,
+        [_] => requests::rows(api, node, &space.name, &space.prefix(key)).await,
+        _ => requests::snapshot(api, node, &space.name, &space.prefix(key)).await,
+    };
+    let (rows, reply) = match found {
         Ok(found) => found,
         Err(completion) => return *completion,
     };
@@ -384,8 +453,6 @@ fn strange(completion: Completion) -> Completion {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     #[test]

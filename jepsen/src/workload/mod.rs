@@ -8,6 +8,7 @@ pub mod bank;
 pub mod counter;
 mod etcd;
 pub mod eventual;
+mod fast_paths;
 pub mod idempotency;
 pub mod lease;
 pub mod lock;
@@ -30,6 +31,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 
 pub use etcd::EtcdLayout;
+pub use fast_paths::FastPath;
 
 use crate::api::{Api, ApiError, RepeatPolicy};
 use crate::checker::Checker;
@@ -78,9 +80,9 @@ pub trait Workload: Send + Sync {
         false
     }
 
-    /// Returns whether its transactions across groups all contend for one key.
-    fn has_hot_key(&self) -> bool {
-        false
+    /// Returns the fast paths that it must reach, if the settings and faults of the run allow that.
+    fn fast_paths(&self) -> &'static [FastPath] {
+        &[]
     }
 
     /// Returns whether a cluster refuses its requests until the upgrade from the last release is finalized.
@@ -113,6 +115,12 @@ pub trait Workload: Send + Sync {
     /// threads.
     fn next_in_burst(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
         self.next(client, rng)
+    }
+
+    /// Returns the task of a thread in a burst at one node: preferably a write that the node can forward together
+    /// with those of the other threads.
+    fn next_at_busy_node(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
+        self.next_in_burst(client, rng)
     }
 
     /// Returns the read of a thread in a burst of reads: preferably of a recently written key.

@@ -28,7 +28,7 @@ use crate::checker::linear::Linear;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::pacing::Readers;
-use crate::workload::{ClientId, Task, Workload};
+use crate::workload::{ClientId, FastPath, Task, Workload};
 use etcd::EtcdRegister;
 use race::{Races, Step};
 
@@ -149,6 +149,15 @@ impl Workload for Register {
 
     fn serve_flags(&self) -> Vec<String> {
         compaction_flags(self.etcd)
+    }
+
+    fn fast_paths(&self) -> &'static [FastPath] {
+        match self.etcd {
+            None => {
+                &[FastPath::FollowerCommitRead, FastPath::ForwardBatchLost, FastPath::RelayLost]
+            }
+            Some(_) => &[],
+        }
     }
 
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {

@@ -1,8 +1,10 @@
 //! `set`: elements are added, and at the end all are read at each node.
 //!
 //! Why it exists: it tests whether acknowledged writes still exist. A PATCH appends each element to
-//! one of sixteen texts in use, so that a write that was executed twice appears twice; the texts
-//! are in different groups and are replaced by new ones.
+//! one of fifteen texts in use, so that a write that was executed twice appears twice; the texts
+//! are in different groups and are replaced by new ones. Each sixteenth element, and each of a burst
+//! at one node, creates a key of its own instead, which fails if it is executed twice. A node never
+//! batches or relays an append, since its reply may be long.
 //!
 //! Promises: elements are unique. The final read is a scan of all texts at the node of its thread.
 //! The checker reports the same as Jepsen's for sets: lost, unexpected, duplicated and recovered
@@ -12,17 +14,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use reqwest::Method;
 use serde_json::json;
 
 use super::requests;
-use crate::api::{Api, ApiError, RepeatPolicy};
+use crate::api::{Api, ApiError, RepeatPolicy, Request};
 use crate::checker::verdict::{Anomaly, Verdict};
 use crate::checker::{Budget, Checker};
 use crate::completion::Completion;
 use crate::history::{Event, History, Kind, Value};
-use crate::workload::{ClientId, Task, Workload};
+use crate::workload::{ClientId, FastPath, Task, Workload};
 
-/// The number of texts in use at a time.
+/// The number of texts in use at a time; new keys take the place of the first.
 const ACTIVE: i64 = 16;
 /// The number of elements of a text.
 const TEXT: i64 = 200;
@@ -42,6 +45,10 @@ impl Workload for Set {
         "set"
     }
 
+    fn fast_paths(&self) -> &'static [FastPath] {
+        &[FastPath::ForwardBatchLost, FastPath::RelayLost]
+    }
+
     async fn prepare(&self, api: &Api) -> Result<(), ApiError> {
         requests::namespace(api, &api.unique_name("set"), json!({})).await
     }
@@ -49,6 +56,12 @@ impl Workload for Set {
     fn next(&self, _: ClientId, _: &mut fastrand::Rng) -> Option<Task> {
         let mut next = self.next.lock();
         *next += 1;
+        Some(Task { f: "add".into(), value: (*next).into() })
+    }
+
+    fn next_at_busy_node(&self, _: ClientId, _: &mut fastrand::Rng) -> Option<Task> {
+        let mut next = self.next.lock();
+        *next += ACTIVE - *next % ACTIVE;
         Some(Task { f: "add".into(), value: (*next).into() })
     }
 
@@ -65,10 +78,16 @@ impl Workload for Set {
         let Some(element) = task.value.as_int() else {
             return requests::all_numbers(api, node, &space, "s").await;
         };
-        let text = element / (TEXT * ACTIVE) * ACTIVE + element % ACTIVE;
-        let path = requests::key(&space, &format!("s{text}"));
-        let append = requests::operate(path, &json!({"append": format!("{element},")}));
-        Completion { value: element.into(), ..api.send(node, append).await.completion() }
+        let add = if element % ACTIVE == 0 {
+            // About a dozen of these in a row have one tag.
+            let path = requests::key(&space, &format!("s{{{}}}{element}", element / TEXT));
+            Request::new(Method::PUT, path).header("if-none-match", "*").body(format!("{element},"))
+        } else {
+            let text = element / (TEXT * ACTIVE) * ACTIVE + element % ACTIVE;
+            let path = requests::key(&space, &format!("s{text}"));
+            requests::operate(path, &json!({"append": format!("{element},")}))
+        };
+        Completion { value: element.into(), ..api.send(node, add).await.completion() }
     }
 
     fn final_tasks(&self, threads: u64) -> Vec<(u64, Task)> {

@@ -33,7 +33,7 @@ use crate::checker::Checker;
 use crate::completion::{Completion, OperationOutcome};
 use crate::history::Value;
 use crate::workload::bank::check::BankChecker;
-use crate::workload::{ClientId, Task, Workload};
+use crate::workload::{ClientId, FastPath, Task, Workload};
 
 /// The number of banks.
 const BANKS: i64 = 4;
@@ -103,6 +103,12 @@ impl Bank {
     }
 }
 
+/// Returns whether a client reads an account before it touches it. The read waits for the transaction that the write
+/// would meet.
+const fn reads_first(client: ClientId) -> bool {
+    client.thread.is_multiple_of(2)
+}
+
 fn word(name: &str) -> Value {
     Value::Keyword(name.into())
 }
@@ -118,8 +124,12 @@ impl Workload for Bank {
         }
     }
 
-    fn has_hot_key(&self) -> bool {
-        self.is_hot
+    fn fast_paths(&self) -> &'static [FastPath] {
+        match (self.is_hot, self.is_spread && self.mirrors.is_none()) {
+            (true, _) => FastPath::OF_HOT_KEY,
+            (false, true) => &[FastPath::ForwardBatchLocked],
+            (false, false) => &[],
+        }
     }
 
     fn needs_finalized_upgrade(&self) -> bool {
@@ -167,6 +177,15 @@ impl Workload for Bank {
         Some(Task { f: "transfer".into(), value: Value::keyed(bank, transfer) })
     }
 
+    fn next_at_busy_node(&self, client: ClientId, rng: &mut fastrand::Rng) -> Option<Task> {
+        if !self.is_spread || self.is_hot || reads_first(client) {
+            return self.next(client, rng);
+        }
+        // All on one account, so that the node forwards them together.
+        let account = *self.transfers.lock() / HOT_TRANSFERS % ACCOUNTS;
+        Some(Task { f: "touch".into(), value: Value::keyed(0, account) })
+    }
+
     fn repeat_policy(&self) -> RepeatPolicy {
         RepeatPolicy::Always
     }
@@ -182,7 +201,7 @@ impl Workload for Bank {
                 let done = send(api, node, keys, transfer).await;
                 Completion { value: argument.clone(), ..done }
             }
-            ("touch", ..) => touch(api, node, keys, argument).await,
+            ("touch", ..) => touch(api, node, client, keys, argument).await,
             ("audit", ..) => audit(api, node, keys).await,
             (f, _, Some(mirrors)) => mirrors.invoke(api, node, keys, client.thread, f).await,
             _ if self.is_spread && client.thread.is_multiple_of(4) => scan(api, node, keys).await,
@@ -285,16 +304,16 @@ async fn send(api: &Api, node: u32, keys: &Keys, transfer: Transfer) -> Completi
     completion
 }
 
-/// Reads an account, and rewrites it by a single write.
-async fn touch(api: &Api, node: u32, keys: &Keys, account: &Value) -> Completion {
+/// Rewrites an account by a single write, perhaps after a read.
+async fn touch(api: &Api, node: u32, client: ClientId, keys: &Keys, account: &Value) -> Completion {
     let path = requests::key(&keys.space, &keys.account(account.as_int().unwrap_or_default()));
-    let read = api.send(node, Request::new(Method::GET, path.clone())).await;
-    let completion = match read.outcome {
-        Outcome::Applied => {
-            api.send(node, requests::operate(path, &json!({"add": 0}))).await.completion()
+    if reads_first(client) {
+        let read = api.send(node, Request::new(Method::GET, path.clone())).await;
+        if read.outcome != Outcome::Applied {
+            return Completion { value: account.clone(), ..requests::harmless(read.completion()) };
         }
-        _ => requests::harmless(read.completion()),
-    };
+    }
+    let completion = api.send(node, requests::operate(path, &json!({"add": 0}))).await.completion();
     Completion { value: account.clone(), ..completion }
 }
 
