@@ -250,6 +250,9 @@ cluster_steps() {
   wants harness && once "topology by zones" matrix zones -w converge,crdt,loss,resurrection --nodes 4 \
     --serve-flag=--zone=north,south -n partition,kill,pause --jobs "$jobs"
   wants harness && once "availability during gray failures" availability gray --nodes 3
+  wants harness && once "fast paths" matrix fast-paths --nodes 4 --jobs "$jobs" \
+    -w register,set,append-spread,append-hot,bank-spread,bank-hot \
+    -n packet:lost-replies -n packet:lost-relays -n packet:late-replies -n packet:lost-replies,kill
   wants sites && site_steps
   wants planted && once "planted bugs in the harness" "$HARNESS" self-test --binary "$SERVER" \
     --store "$state/self-test" --resume --seed "$seed" --jobs "$jobs" --time-limit 10m
