@@ -144,7 +144,12 @@ impl<Q, R> CallChannel<Q, R> {
         timeout: Duration,
     ) -> Result<Encoded<R>, PeerError> {
         let bytes = transport.call(to, self.number, self.priority, request.bytes, timeout).await?;
-        Ok(Encoded { bytes, decode: self.reply.decode })
+        Ok(self.encoded_reply(bytes))
+    }
+
+    /// Returns the bytes of a reply that has come another way.
+    pub fn encoded_reply(&self, bytes: Bytes) -> Encoded<R> {
+        Encoded { bytes, decode: self.reply.decode }
     }
 
     /// Encodes a request.

@@ -1,8 +1,9 @@
 //! Observes the connections with all other nodes, and publishes which nodes are suspected.
 //!
 //! Promises: every byte from a node is a sign of life, on whichever connection it arrives, also in the
-//! middle of a frame. One timer serves all nodes. Relies on `link` and `pool` to report connections, on
-//! `suspicion` for the rules, and on the other node only to answer pings.
+//! middle of a frame. Only a byte on this node's own connection shows that calls get through. One timer serves all
+//! nodes. Relies on `link` and `pool` to report connections, on `suspicion` for the rules, and on the other node only
+//! to answer pings.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,6 +39,8 @@ struct ObservedNode {
     is_wanted: bool,
     connection: Weak<Connection>,
     reads: Counters,
+    /// The reads of this node's own connection.
+    replies: Counters,
     writes: Counters,
 }
 
@@ -121,6 +124,7 @@ impl FailureDetector {
     ) {
         self.change(connection.peer, |observed| {
             observed.connection = Arc::downgrade(connection);
+            observed.replies.add(Arc::clone(&reads));
             observed.reads.add(reads);
             observed.writes.add(Arc::clone(&connection.writes));
             observed.observations.connected(process);
@@ -165,6 +169,7 @@ impl FailureDetector {
             is_wanted: false,
             connection: Weak::new(),
             reads: Counters::default(),
+            replies: Counters::default(),
             writes: Counters::default(),
         });
         change(observed);
@@ -205,7 +210,8 @@ impl ObservedNode {
             *shortest = Some(lag.shortest(*shortest, range));
         }
         let (has_read, has_written) = (self.reads.have_grown(), self.writes.have_grown());
-        if self.observations.tick(Traffic { has_read, has_written })
+        let has_reply = self.replies.have_grown();
+        if self.observations.tick(Traffic { has_read, has_reply, has_written })
             && let Some(connection) = connection
         {
             connection.ping();

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::hello::{HandshakePolicy, HandshakeRejection, Hello, PROTOCOL};
@@ -90,6 +91,8 @@ struct Inner {
     members: BTreeMap<NodeId, MemoryNode>,
     connections: BTreeMap<(NodeId, NodeId), MemoryConnection>,
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// Since when the first node cannot connect to the second.
+    blocked: BTreeMap<(NodeId, NodeId), Instant>,
     delay: (Duration, Duration),
     slow: BTreeMap<(NodeId, NodeId), (Duration, Duration)>,
     lost_per_million: u64,
@@ -167,10 +170,23 @@ impl MemoryNetwork {
         self.update_suspects();
     }
 
-    /// Removes all cuts, slow links, limits of bandwidth and losses.
+    /// Breaks the connection that one node has made to another and refuses new ones, as a firewall does; or ends that.
+    /// The connection in the opposite direction goes on working.
+    pub fn set_blocked(&self, from: NodeId, to: NodeId, is_blocked: bool) {
+        if is_blocked {
+            self.inner.lock().blocked.entry((from, to)).or_insert_with(Instant::now);
+            self.break_all(|pair| pair == (from, to));
+        } else {
+            self.inner.lock().blocked.remove(&(from, to));
+        }
+        self.update_suspects();
+    }
+
+    /// Removes all cuts, blocks, slow links, limits of bandwidth and losses.
     pub fn heal_all(&self) {
         let mut inner = self.inner.lock();
         inner.cut.clear();
+        inner.blocked.clear();
         inner.slow.clear();
         inner.links.remove_limits();
         inner.lost_per_million = 0;
@@ -271,6 +287,9 @@ impl MemoryNetwork {
             }
             if inner.cut.contains(&(from, to)) || inner.cut.contains(&(to, from)) {
                 return Err(PeerError::not_sent("no connection: the link is cut"));
+            }
+            if inner.blocked.contains_key(&(from, to)) {
+                return Err(PeerError::not_sent("no connection: it is blocked"));
             }
             (ours, theirs)
         };

@@ -4,7 +4,7 @@
 //!
 //! Promises: time passes only by the ticks of the observer, so a process that was suspended does not
 //! mistake its own pause for the silence of others. A node is not dead while one of the two
-//! connections with it is up.
+//! connections with it is up, and is not reachable unless this node's own connection gets replies.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,6 +17,7 @@ use crate::limits::{
     SUSPICION_ROUND_TRIPS, SUSPICION_TICK,
 };
 use tetrarch_model::NodeId;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// Why a node seems unable to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,8 @@ pub enum Suspicion {
     Silent,
     /// It is gone, and had announced that it stops.
     Stopped,
+    /// Its own connection delivers, but this node's connection to it does not, as behind a firewall.
+    Unreachable,
 }
 
 impl Suspicion {
@@ -36,6 +39,7 @@ impl Suspicion {
             Self::Dead => "dead",
             Self::Silent => "silent",
             Self::Stopped => "stopped",
+            Self::Unreachable => "unreachable",
         }
     }
 }
@@ -69,10 +73,18 @@ pub(super) fn silence_limit(base: Duration, round_trip: Option<Duration>) -> Dur
     base + round_trip.unwrap_or_default().min(SUSPICION_ROUND_TRIP_MAX) * SUSPICION_ROUND_TRIPS
 }
 
+/// Returns how long this node's own connection may deliver nothing, given the longest silence. It is longer, since the
+/// other connection may fill the link.
+pub(super) fn reply_limit(base: Duration, silence_limit: Duration) -> Duration {
+    if planted::active(Bug::UnreachableLeaderStays) { base * 1_000 } else { base + silence_limit }
+}
+
 /// Whether bytes were transferred since the last tick.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Traffic {
     pub(super) has_read: bool,
+    /// Whether some of those read came on this node's own connection.
+    pub(super) has_reply: bool,
     pub(super) has_written: bool,
 }
 
@@ -93,7 +105,9 @@ pub(super) struct Observations {
     inbound: usize,
     has_announced_stop: bool,
     is_silent: bool,
+    is_unreachable: bool,
     since_read: Duration,
+    since_reply: Duration,
     since_write: Duration,
     since_ping: Duration,
     /// How much longer the limit is doubled.
@@ -110,7 +124,7 @@ impl Observations {
     pub(super) fn suspicion(&self) -> Option<Suspicion> {
         let is_gone = (self.is_refusing && self.inbound == 0) || !self.replaced_for.is_zero();
         match (is_gone || self.is_silent, self.has_announced_stop) {
-            (false, _) => None,
+            (false, _) => self.is_unreachable.then_some(Suspicion::Unreachable),
             (true, true) => Some(Suspicion::Stopped),
             (true, false) => Some(if is_gone { Suspicion::Dead } else { Suspicion::Silent }),
         }
@@ -124,21 +138,29 @@ impl Observations {
     ///
     /// A ping is due when either direction is idle. So one ping and its reply serve both nodes, and a
     /// node whose own pings wait behind its data still hears from the other one.
-    pub(super) fn tick(&mut self, Traffic { has_read, has_written }: Traffic) -> bool {
+    pub(super) fn tick(&mut self, Traffic { has_read, has_reply, has_written }: Traffic) -> bool {
         self.doubled_for = self.doubled_for.saturating_sub(SUSPICION_TICK);
         self.replaced_for = self.replaced_for.saturating_sub(SUSPICION_TICK);
         self.since_ping += SUSPICION_TICK;
         self.since_write =
             if has_written { Duration::ZERO } else { self.since_write + SUSPICION_TICK };
+        let factor = if self.doubled_for.is_zero() { 1 } else { 2 };
+        if has_reply {
+            self.replied();
+        } else {
+            self.since_reply += SUSPICION_TICK;
+            let limit = reply_limit(self.base_limit, self.limit() * factor);
+            self.is_unreachable |= self.was_connected && self.since_reply >= limit;
+        }
         if has_read {
             self.heard();
         } else {
             self.since_read += SUSPICION_TICK;
-            let factor = if self.doubled_for.is_zero() { 1 } else { 2 };
             self.is_silent |= self.was_connected && self.since_read >= self.limit() * factor;
         }
-        let is_due = self.since_read.max(self.since_write) >= SUSPICION_PING_AFTER
-            && self.since_ping >= SUSPICION_PING_EVERY;
+        let is_idle = self.since_read.max(self.since_write) >= SUSPICION_PING_AFTER
+            || self.since_reply >= self.base_limit;
+        let is_due = is_idle && self.since_ping >= SUSPICION_PING_EVERY;
         if is_due {
             self.since_ping = Duration::ZERO;
         }
@@ -154,6 +176,7 @@ impl Observations {
         self.process = process.or(self.process);
         self.is_refusing = false;
         self.has_announced_stop = false;
+        self.replied();
         self.heard();
         self.was_connected = true;
     }
@@ -179,6 +202,10 @@ impl Observations {
         if self.suspicion().is_some() {
             self.process = None;
         }
+        // The node has just started, and this one has yet to try it again.
+        if !self.was_connected || (self.is_refusing && self.inbound == 0) {
+            self.replied();
+        }
         self.inbound += 1;
         self.heard();
         self.was_connected = true;
@@ -191,6 +218,10 @@ impl Observations {
 
     fn limit(&self) -> Duration {
         silence_limit(self.base_limit, self.round_trip)
+    }
+
+    const fn replied(&mut self) {
+        (self.is_unreachable, self.since_reply) = (false, Duration::ZERO);
     }
 
     fn heard(&mut self) {
@@ -208,8 +239,8 @@ mod tests {
     use super::*;
     use crate::limits::SUSPICION_SILENCE;
 
-    const NOTHING: Traffic = Traffic { has_read: false, has_written: false };
-    const BOTH: Traffic = Traffic { has_read: true, has_written: true };
+    const NOTHING: Traffic = Traffic { has_read: false, has_reply: false, has_written: false };
+    const BOTH: Traffic = Traffic { has_read: true, has_reply: true, has_written: true };
 
     fn connected() -> Observations {
         let mut node = Observations::new(SUSPICION_SILENCE);
@@ -259,7 +290,29 @@ mod tests {
         assert_eq!(pass(&mut connected(), second, BOTH), 0);
         assert_eq!(pass(&mut connected(), second, NOTHING), 9);
         let mut node = connected();
-        assert_eq!(pass(&mut node, second, Traffic { has_read: true, has_written: false }), 9);
+        assert_eq!(pass(&mut node, second, Traffic { has_written: false, ..BOTH }), 9);
+        assert_eq!(node.suspicion(), None);
+    }
+
+    #[test]
+    fn bytes_on_the_other_connection_make_no_node_reachable() {
+        let (mut node, inbound) = (connected(), Traffic { has_reply: false, ..BOTH });
+        assert_eq!(pass(&mut node, SUSPICION_SILENCE - SUSPICION_TICK, inbound), 0);
+        assert_eq!((pass(&mut node, SUSPICION_SILENCE, inbound), node.suspicion()), (7, None));
+        node.tick(inbound);
+        assert_eq!(node.suspicion(), Some(Suspicion::Unreachable));
+        node.accepted();
+        assert_eq!(node.suspicion(), Some(Suspicion::Unreachable));
+        node.tick(BOTH);
+        assert_eq!(node.suspicion(), None);
+    }
+
+    #[test]
+    fn restarted_node_gets_time_until_the_next_attempt() {
+        let mut node = connected();
+        node.refused();
+        pass(&mut node, SUSPICION_SILENCE * 9, NOTHING);
+        node.accepted();
         assert_eq!(node.suspicion(), None);
     }
 

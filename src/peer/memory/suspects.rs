@@ -1,8 +1,8 @@
 //! The suspicions of the nodes on the simulated network.
 //!
 //! Promises: a node is suspected when the real transport would suspect it: at once if it has left the
-//! network, and after the limit of silence behind a cut link. No pings are simulated, so an idle network
-//! costs nothing, and the limit is never doubled.
+//! network, and after the limit of silence behind a cut link or a block. No pings are simulated, so an idle
+//! network costs nothing, and the limit is never doubled.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,14 +35,20 @@ impl Inner {
         mean((a, b)) + mean((b, a))
     }
 
-    /// Returns from when on the observer finds the node silent; `None` if no link between them is cut.
-    fn silent_from(&self, observer: NodeId, node: NodeId) -> Option<Instant> {
-        let since = |pair| self.suspicions.cut_since.get(&pair).copied();
+    /// Returns from when on the observer finds the node silent, and from when on unreachable.
+    fn suspected_from(&self, observer: NodeId, node: NodeId) -> [Option<Instant>; 2] {
+        let cut = |pair| self.suspicions.cut_since.get(&pair).copied();
+        let blocked = |pair| self.blocked.get(&pair).copied();
+        let (out, back) = ((observer, node), (node, observer));
         // A node that is not heard goes on sending until it closes its connections.
-        let closed = since((observer, node)).map(|since| since + PEER_SILENCE_MAX);
-        let last_byte = since((node, observer)).into_iter().chain(closed).min()?;
-        let round_trip = Some(self.round_trip(observer, node));
-        Some(last_byte + suspicion::silence_limit(SUSPICION_SILENCE, round_trip))
+        let closed = cut(out).map(|since| since + PEER_SILENCE_MAX);
+        let both_blocked = blocked(out).zip(blocked(back)).map(|(a, b)| a.max(b));
+        let last_byte = [cut(back), closed, both_blocked].into_iter().flatten().min();
+        let last_reply = cut(out).into_iter().chain(blocked(out)).min();
+        let limit =
+            suspicion::silence_limit(SUSPICION_SILENCE, Some(self.round_trip(observer, node)));
+        let reply_limit = suspicion::reply_limit(SUSPICION_SILENCE, limit);
+        [last_byte.map(|at| at + limit), last_reply.map(|at| at + reply_limit)]
     }
 }
 
@@ -87,14 +93,16 @@ impl MemoryNetwork {
         let mut next = None;
         for node in inner.suspicions.watches.keys().copied().filter(|node| *node != observer) {
             let is_gone = inner.suspicions.gone.contains(&node);
-            let suspicion = match inner.silent_from(observer, node) {
-                None => is_gone.then_some(Suspicion::Dead),
-                Some(from) if from <= now => Some(Suspicion::Silent),
-                Some(from) => {
-                    next = Some(next.map_or(from, |next: Instant| next.min(from)));
-                    // Nothing from behind the cut can end an earlier suspicion.
-                    watch.borrow().get(&node).copied()
-                }
+            let [silent, unreachable] = inner.suspected_from(observer, node);
+            let later = [silent, unreachable].into_iter().flatten().filter(|from| *from > now);
+            next = later.chain(next).min();
+            let suspicion = match (silent, unreachable) {
+                (Some(from), _) if from <= now => Some(Suspicion::Silent),
+                (None, _) if is_gone => Some(Suspicion::Dead),
+                (_, Some(from)) if from <= now => Some(Suspicion::Unreachable),
+                // Nothing from behind the cut can end an earlier suspicion.
+                (Some(_), _) => watch.borrow().get(&node).copied(),
+                (None, _) => None,
             };
             suspicion::publish(watch, node, suspicion);
         }

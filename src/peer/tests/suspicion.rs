@@ -161,6 +161,19 @@ async fn silent_node_is_suspected_until_its_next_byte() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_behind_a_firewall_is_unreachable_although_it_is_heard() {
+    let metrics = PeerMetrics::new(&Metrics::default());
+    let [of_a, of_b] = [(); 2].map(|()| FailureDetector::new(SUSPICION_SILENCE, metrics.clone()));
+    let (to_b, to_a) = (watch::Sender::new(true), watch::Sender::new(true));
+    SlowLink::connect((A, &of_a), (B, &of_b), &to_b);
+    SlowLink::connect((B, &of_b), (A, &of_a), &to_a);
+    sleep(ms(3_000)).await;
+    to_b.send_replace(false);
+    sleep(ms(2_400)).await;
+    assert_eq!((of_a.suspicion(B), of_b.suspicion(A)), (Some(Suspicion::Unreachable), None));
+}
+
+#[tokio::test(start_paused = true)]
 async fn paused_observer_suspects_nobody() {
     let link = SlowLink::new();
     let suspects = link.of_a.suspects().subscribe();
@@ -189,6 +202,11 @@ async fn simulated_network_suspects_like_the_real_one() {
     assert_eq!(b.suspicion(A), Some(Suspicion::Silent));
     network.heal(B, A);
     assert_eq!((a.suspicion(B), b.suspicion(A)), (None, None));
+    network.set_blocked(A, B, true);
+    sleep(2 * SUSPICION_SILENCE + ms(1)).await;
+    assert_eq!((a.suspicion(B), b.suspicion(A)), (Some(Suspicion::Unreachable), None));
+    assert_eq!((a.is_connected(B), b.is_connected(A)), (false, true));
+    network.set_blocked(A, B, false);
     network.detach(B);
     assert_eq!(a.suspicion(B), Some(Suspicion::Dead));
     attach(B);
