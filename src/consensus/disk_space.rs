@@ -32,7 +32,7 @@ pub(crate) struct FullDisks {
 pub(crate) async fn follow_others(groups: &Groups) {
     loop {
         tokio::time::sleep(LEADER_BALANCE_TICK).await;
-        let unfit = groups.fitness().unfit_nodes(groups.env().clock.now());
+        let unfit = groups.fitness().disks.troubled_nodes(groups.env().clock.now());
         let reports = node_report::ask_all(groups, unfit).await.into_iter();
         *groups.full_disks.others.write() = reports
             .filter_map(|(node, report)| Some((node, report.ok()?.later.pressure)))

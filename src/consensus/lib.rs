@@ -23,6 +23,7 @@
 mod disk_space;
 pub mod divergence;
 pub mod error;
+pub mod fitness;
 mod follower_commit;
 mod group_collector;
 pub mod limits;

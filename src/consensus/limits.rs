@@ -16,8 +16,7 @@ pub const APPLY_READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of a command that may wait in memory for the state machine, as 2,048 of a group may.
 pub const APPLY_AHEAD_COMMAND_BYTES_MAX: usize = 16 * 1024;
 
-/// Bytes of entries in one append request (at least one entry): a follower answers a heartbeat only
-/// after it has flushed the entries before it.
+/// Bytes of entries in one append request (at least one entry): a follower answers only when it has all of them.
 pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 
 /// Append requests in flight to one follower of one group. A larger number only makes smaller
@@ -198,16 +197,14 @@ pub const DISK_WELL_AFTER: Duration = Duration::from_secs(10);
 /// commit reports carry it, and several of them may be lost.
 pub const DISK_REPORT_MAX: Duration = Duration::from_secs(3);
 
-/// Leadership transfers in flight from a node whose disk is in trouble: each group that it still
-/// leads may be rejecting writes.
+/// Leadership transfers in flight from an unfit node: each group that it still leads may be rejecting writes.
 pub const RELIEF_TRANSFERS_MAX: usize = 32;
 
-/// How long a group whose leadership transfer failed waits for the next attempt while the disk is
-/// in trouble.
+/// How long a group whose leadership transfer failed waits for the next attempt while the node is unfit.
 pub const RELIEF_RETRY: Duration = Duration::from_secs(1);
 
-/// Heartbeat intervals without a leader during which a node whose disk is in trouble does not
-/// campaign. They are enough for the other nodes to wait for the end of a lease and for their
+/// Heartbeat intervals without a leader during which an unfit node does not campaign.
+/// They are enough for the other nodes to wait for the end of a lease and for their
 /// election timeouts, and to try a second time.
 pub const UNFIT_ELECTION_BEATS: u32 = 20;
 

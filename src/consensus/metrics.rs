@@ -12,6 +12,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use crate::ProposeError;
+use crate::fitness::Assessment;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
 /// The outcome of a proposal.
@@ -19,6 +20,13 @@ use tetrarch_runtime::metrics::{AddMetric, Metrics};
 pub struct ProposalLabels {
     /// `applied`, `not_applied` or `unknown`.
     pub outcome: &'static str,
+}
+
+/// A sick node.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct SickLabels {
+    node: u64,
+    symptom: &'static str,
 }
 
 /// Metrics of the consensus module.
@@ -36,7 +44,7 @@ pub struct ConsensusMetrics {
     pub barrier_reads: Counter,
     /// Changes of the leader seen by this node, in all groups.
     pub leader_changes: Counter,
-    /// Leaderships transferred to the preferred node.
+    /// Leaderships transferred to the preferred node, or away from an unfit one.
     pub hand_overs: Counter,
     /// Elections that this node began because a quorum had lost the leader.
     pub takeovers: Counter,
@@ -46,6 +54,8 @@ pub struct ConsensusMetrics {
     pub follower_commit_reads: Counter,
     /// 1 while this node leads no group because its disk is in trouble.
     pub disk_in_trouble: Gauge,
+    /// 1 for each node that this one holds sick.
+    sick_nodes: Family<SickLabels, Gauge>,
     /// Checkpoints sent to followers.
     pub checkpoints_sent: Counter,
     /// Leases of the groups led here.
@@ -114,6 +124,11 @@ impl ConsensusMetrics {
                 "disk_in_trouble",
                 "1 while other nodes lead this node's groups because its disk hangs or is full",
             ),
+            sick_nodes: r.add(
+                "node_sick",
+                "1 for each node that is `unreachable` or `cpu_starved`, or has a `slow_link` or a `slow_disk`",
+                Family::default(),
+            ),
             checkpoints_sent: counter(
                 r,
                 "checkpoints_sent",
@@ -153,6 +168,14 @@ impl ConsensusMetrics {
                 "Replicas of this node unquiesced for another reason than a request",
             ),
         })
+    }
+
+    /// Sets which nodes are sick.
+    pub(crate) fn set_sick_nodes(&self, assessment: &Assessment) {
+        self.sick_nodes.clear();
+        for (node, symptom) in assessment.symptoms() {
+            self.sick_nodes.get_or_create(&SickLabels { node: node.0, symptom }).set(1);
+        }
     }
 
     /// Counts the outcome of a proposal.

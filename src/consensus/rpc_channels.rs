@@ -25,7 +25,7 @@ use crate::raft::types::{
 };
 use crate::raft::wire::{self, AppendReply, Candidacy, Wire};
 use crate::raft::write_hold::HoldRequest;
-use crate::reads::commit_reports::CommitReport;
+use crate::reads::commit_reports::{ReportsReply, ReportsRequest};
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
 use tetrarch_model::codec::{CodecError, open};
@@ -49,10 +49,9 @@ pub(crate) const RAFT_TRANSFER: RaftCall<TransferRequest, TransferResponse> =
 /// A checkpoint for a follower.
 pub(crate) const SNAPSHOT: BulkChannel<SnapshotHeader, Flushed<SnapshotResponse>> =
     BulkChannel::new(3, Encoding::POSTCARD, Flushed::ENCODING);
-/// The commit reports of the groups that a node leads. The request says whether the disk of the sender
-/// is in trouble.
-pub(crate) const COMMIT_REPORTS: CallChannel<bool, Vec<CommitReport>> =
-    CallChannel::new(4, Control, APPENDED_FLAG, Encoding::POSTCARD);
+/// The commit reports of the groups that a node leads. Request and reply say how fit their sender is.
+pub(crate) const COMMIT_REPORTS: CallChannel<ReportsRequest, ReportsReply> =
+    CallChannel::new(4, Control, ReportsRequest::ENCODING, ReportsReply::ENCODING);
 /// The bootstrap record for a founding member.
 pub(crate) const BOOTSTRAP: CallChannel<BootstrapRecord, ()> =
     CallChannel::new(5, Control, Encoding::POSTCARD, Encoding::EMPTY);
@@ -128,12 +127,6 @@ pub(crate) const DIGEST_END: CallChannel<u64, Duration> =
 /// The result of a comparison of a group's replicas.
 pub(crate) const DIGEST_VERDICT: CallChannel<(GroupId, Verdict), ()> =
     CallChannel::new(31, Data, Encoding::tagged::<3>(), Encoding::POSTCARD);
-
-/// A version byte, and the byte 1 only if the flag is set.
-const APPENDED_FLAG: Encoding<bool> = Encoding::new(
-    |&is_set| Bytes::from_static(if is_set { &[codec::VERSION, 1] } else { &[codec::VERSION] }),
-    |bytes| Ok(bytes.get(1) == Some(&1)),
-);
 
 /// A reply with the flushed LSN of the node that sends it, from which other nodes detect that its data
 /// directory was restored from an old copy.
@@ -235,8 +228,11 @@ mod tests {
             AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let expected = to_7(1, &codec::encode_append(&append));
         assert_eq!(request(&RAFT_APPEND, &(group, append)), expected);
-        assert_eq!(request(&COMMIT_REPORTS, &false), (4, vec![1]));
-        assert_eq!(request(&COMMIT_REPORTS, &true), (4, vec![1, 1]));
+        for refuses_leadership in [false, true] {
+            let asked = ReportsRequest { refuses_leadership, fitness: Some(Default::default()) };
+            let (channel, bytes) = request(&COMMIT_REPORTS, &asked);
+            assert_eq!((channel, &bytes[..2]), (4, &[1, u8::from(refuses_leadership)][..]));
+        }
         assert_eq!(request(&PURGED_NAMESPACES, &()), (7, vec![1]));
         let command = (group, Bytes::from_static(b"c"));
         assert_eq!(request(&RESHARD_PROPOSE, &command), (28, vec![1, 0, 7, 1, b'c']));

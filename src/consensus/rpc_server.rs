@@ -226,11 +226,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             RAFT_TRANSFER((id, request)) =>
                 self.flushed(self.voter(id)?.raft().handle_transfer_leader(request).await)?,
             CHECK_LEADER(claims) => check_leader(groups()?, claims),
-            COMMIT_REPORTS(is_in_trouble) => {
-                let groups = groups()?;
-                groups.fitness().record_request(groups.env().clock.now(), from, is_in_trouble);
-                commit_reports::local_commit_reports(groups).await
-            },
+            COMMIT_REPORTS(request) => commit_reports::answer(groups()?, from, request).await,
             BOOTSTRAP(record) => self.bootstrap.receive(record)?,
             FOUNDING_FORMAT(cluster) => self.bootstrap.founding_format().answer(cluster)?,
             REPLICA_MOVE((group, from, to)) =>

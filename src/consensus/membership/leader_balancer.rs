@@ -6,10 +6,9 @@
 //! time. Each leader decides for its own groups, because only a leader knows how far its followers
 //! are.
 //!
-//! A node whose disk is in trouble leads nothing: `relief` transfers its groups away, and `fitness`
-//! reports it to the other nodes, which transfer none back before the disk recovers.
+//! A node that is unfit (see `fitness`) or drained leads nothing: `relief` transfers its groups away, and no node
+//! transfers one back before it has worked for a while.
 
-pub mod fitness;
 pub mod known;
 mod relief;
 
@@ -27,12 +26,14 @@ use crate::raft::groups::Groups;
 use tetrarch_model::GroupId;
 use tetrarch_placement::{MisplacedLeader, NodeState, TransferLimits, transfers};
 use tetrarch_runtime::Moment;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// Transfers groups to their preferred leaders, for ever.
 pub async fn run(groups: Arc<Groups>) {
     tokio::join!(
         transfer_to_preferred(Arc::clone(&groups)),
         relief::run(Arc::clone(&groups)),
+        crate::fitness::run(&groups),
         crate::disk_space::follow_others(&groups)
     );
 }
@@ -96,9 +97,13 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
     away.filter_map(|group| {
         let preferred = catalog.hosted_group(group.id())?.preferred;
         let state = catalog.nodes.get(&preferred)?.state;
-        if !groups.fitness().is_fit(now, preferred)
-            || groups.transport().suspicion(preferred).is_some()
-        {
+        if preferred == node {
+            return None;
+        }
+        let is_checked = !planted::active(Bug::LeadershipReturnsUnchecked);
+        let broken_links = |node| relief::broken_links(groups, &group, node).0;
+        let is_worse = !groups.may_lead(preferred) || broken_links(preferred) > broken_links(node);
+        if is_worse && is_checked {
             return None;
         }
         // The replica there is being removed, and the planned change decides who leads next.
@@ -109,13 +114,14 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
         // A node that is being replaced, or is removed, leads nothing more.
         let leaves =
             matches!(state, NodeState::Replaced { .. } | NodeState::Removed | NodeState::Leaving);
-        if preferred == node || leaves {
+        if leaves {
             return None;
         }
         let since = groups.transport().connected_since(preferred);
         let fit_since =
             since.max(failed.get(&group.id()).copied()).max(led_since.get(&group.id()).copied());
-        let fit_since = fit_since.max(groups.takeovers.stable_from(preferred));
+        let fit_since =
+            fit_since.max(groups.fitness().stable_from(preferred).filter(|_| is_checked));
         let stable = fit_since.map_or(0, |since| now.since(since).as_millis());
         Some(MisplacedLeader {
             group: group.id(),

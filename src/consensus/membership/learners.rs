@@ -46,7 +46,9 @@ async fn correct(groups: &Groups, catalog: &Catalog, group: &Group) -> bool {
     }
     let wanted = catalog.learners(id);
     let missing = wanted.iter().find(|node| {
-        !status.learners.contains(node) && !status.voters.contains(node) && groups.may_lead(**node)
+        !status.learners.contains(node)
+            && !status.voters.contains(node)
+            && groups.is_available(**node)
     });
     let others = status.learners.iter().copied().filter(|node| !wanted.contains(node)).collect();
     if missing.is_none() && status.learners.iter().all(|node| wanted.contains(node)) {

@@ -155,7 +155,7 @@ pub fn here(groups: &Groups) -> NodeReport {
     NodeReport {
         attributes: about.attributes.clone(),
         free_bytes: groups.state().disk_budget().free_for_replicas(FREE_SPACE_PART),
-        is_disk_in_trouble: !groups.fitness().is_own_fit(now),
+        is_disk_in_trouble: !groups.fitness().disks.is_own_well(now),
         has_handed_over: leaves && (about.has_handed_over)(),
         replicas: groups.all().into_iter().map(report).collect(),
         format: CATALOG_FORMAT,

@@ -114,13 +114,9 @@ async fn give_up_leadership(
     staying: &BTreeSet<NodeId>,
 ) -> MoveReply {
     let voters = Members::of(group).voters;
-    let fit = |node: &&NodeId| {
-        voters.contains(node) && group.is_nearly_caught_up(**node) && groups.may_lead(**node)
-    };
+    let is_ready = |node: &NodeId| voters.contains(node) && group.is_nearly_caught_up(*node);
     // Without one, the new voter must get its vote first; the leader then leaves with the next step.
-    let catalog = groups.catalog().borrow().clone();
-    let is_drained = |node: &NodeId| catalog.as_ref().is_some_and(|it| it.is_drained(*node));
-    let Some(next) = staying.iter().filter(fit).copied().min_by_key(is_drained) else {
+    let Some(next) = groups.best_successor(staying.iter().copied().filter(is_ready)) else {
         return lead_into_change(groups, group, staying).await;
     };
     group.transfer_leader(next).await;

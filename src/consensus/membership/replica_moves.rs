@@ -69,13 +69,11 @@ pub(crate) async fn step(groups: &Groups, asked: &ReplicaMove) -> MoveReply {
         return pending("the last membership change is not committed yet".to_owned());
     }
     if asked.from == groups.node() {
-        let fit = |v: &&NodeId| {
-            **v != asked.from && group.is_nearly_caught_up(**v) && groups.may_lead(**v)
-        };
-        let next = facts.voters.iter().find(fit);
+        let is_ready = |voter: &NodeId| *voter != asked.from && group.is_nearly_caught_up(*voter);
+        let next = groups.best_successor(facts.voters.iter().copied().filter(is_ready));
         let Some(next) = next else { return pending("no other voter has caught up".to_owned()) };
-        group.transfer_leader(*next).await;
-        return MoveReply::NotLeader { leader: Some(*next) };
+        group.transfer_leader(next).await;
+        return MoveReply::NotLeader { leader: Some(next) };
     }
     match move_step(&catalog, asked, &facts) {
         MoveStep::Done => pending("this node's catalog is behind".to_owned()),

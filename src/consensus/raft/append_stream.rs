@@ -62,6 +62,8 @@ pub(super) struct AppendStream<'s, S> {
     /// A request with nothing but a commit index, and until when it waits for entries.
     held: Option<(AppendRequest, Instant)>,
     hold: CommitHold,
+    /// Whether the follower has had all committed entries during this stream. Until then it is catching up.
+    was_current: bool,
     /// For a planted bug: whether the follower has accepted a request, and how many of those in
     /// flight were already reported as accepted.
     fits: bool,
@@ -72,6 +74,12 @@ impl<S> fmt::Debug for AppendStream<'_, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let in_flight = self.in_flight.len();
         f.debug_struct("AppendStream").field("in_flight", &in_flight).finish_non_exhaustive()
+    }
+}
+
+impl<S> Drop for AppendStream<'_, S> {
+    fn drop(&mut self) {
+        self.network.progress.record_appends(None, 0);
     }
 }
 
@@ -92,6 +100,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
             returned: None,
             held: None,
             hold: CommitHold::default(),
+            was_current: false,
             fits: false,
             reported: 0,
         }
@@ -208,6 +217,9 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
             prev,
             is_current,
         });
+        if self.in_flight.len() == 1 {
+            self.record_appends(0);
+        }
         if self.stream.send.send(bytes).await.is_err() {
             return Some(Err(network("append stream closed")));
         }
@@ -241,8 +253,15 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
         self.fits |= goes_on;
         if let Some(sent) = sent.filter(|sent| goes_on && sent.is_current) {
             self.network.progress.record_current(sent.sent_at);
+            self.was_current = true;
         }
+        self.record_appends(sent.map_or(0, |sent| sent.bytes));
         (result, goes_on.then_some(self))
+    }
+
+    fn record_appends(&self, answered_bytes: usize) {
+        let oldest = self.in_flight.front().filter(|_| self.was_current);
+        self.network.progress.record_appends(oldest.map(|it| it.sent_at), answered_bytes);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides whether this replica may campaign: its disk must be well, and it must count.
+//! Decides whether this replica may campaign: its node must be fit to lead, and it must count.
 //!
 //! A replica that was deleted here and is being made again does not count before it has the entry that
 //! has added it again; see `placement::Catalog::counts_from`. The gate also stops the election timer of a
@@ -14,7 +14,7 @@ use super::types::Raft;
 #[derive(Debug)]
 pub struct CampaignGate {
     counts: AtomicBool,
-    is_disk_well: AtomicBool,
+    is_fit: AtomicBool,
     /// Locked while the switch is set, so that the last change decides.
     is_ticking: Mutex<bool>,
 }
@@ -23,7 +23,7 @@ impl Default for CampaignGate {
     fn default() -> Self {
         Self {
             counts: AtomicBool::new(true),
-            is_disk_well: AtomicBool::new(true),
+            is_fit: AtomicBool::new(true),
             is_ticking: Mutex::new(true),
         }
     }
@@ -41,9 +41,9 @@ impl CampaignGate {
         self.apply(raft);
     }
 
-    /// Sets whether the disk is well enough to lead.
-    pub(crate) fn set_disk_well(&self, raft: &Raft, is_well: bool) {
-        self.is_disk_well.store(is_well, Ordering::Release);
+    /// Sets whether the node is fit to lead.
+    pub(crate) fn set_fit(&self, raft: &Raft, is_fit: bool) {
+        self.is_fit.store(is_fit, Ordering::Release);
         self.apply(raft);
     }
 
@@ -55,7 +55,7 @@ impl CampaignGate {
 
     /// Returns whether both conditions are met.
     pub(crate) fn may_campaign(&self) -> bool {
-        self.counts() && self.is_disk_well.load(Ordering::Acquire)
+        self.counts() && self.is_fit.load(Ordering::Acquire)
     }
 
     fn apply(&self, raft: &Raft) {

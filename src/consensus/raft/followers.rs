@@ -46,12 +46,24 @@ struct ProgressState {
     current_at: Option<Instant>,
     /// The checkpoints that it has installed since.
     checkpoints: u32,
+    /// When the oldest append without an answer was sent, unless the follower is catching up.
+    waits_since: Option<Instant>,
+    /// The bytes of the appends that it has answered since they were last asked for.
+    answered_bytes: u64,
 }
 
 impl Progress {
     /// Records that the follower has all entries that were committed at this time.
     pub(super) fn record_current(&self, at: Instant) {
-        *self.0.lock() = ProgressState { current_at: Some(at), checkpoints: 0 };
+        let mut state = self.0.lock();
+        (state.current_at, state.checkpoints) = (Some(at), 0);
+    }
+
+    /// Records the oldest append that waits for its answer, and the bytes of one that has got it.
+    pub(super) fn record_appends(&self, waits_since: Option<Instant>, answered_bytes: usize) {
+        let mut state = self.0.lock();
+        state.waits_since = waits_since;
+        state.answered_bytes += answered_bytes as u64;
     }
 
     pub(super) fn record_checkpoint(&self) {
@@ -82,6 +94,16 @@ impl Followers {
 
     pub(super) fn progress(&self, follower: NodeId) -> Arc<Progress> {
         Arc::clone(self.0.progress.lock().entry(follower).or_default())
+    }
+
+    /// Returns for each follower the age of its oldest append, and the bytes that it has answered since the last call.
+    pub(crate) fn take_replication(&self) -> Vec<(NodeId, Duration, u64)> {
+        let take = |(node, progress): (&NodeId, &Arc<Progress>)| {
+            let mut state = progress.0.lock();
+            let waited = state.waits_since.map_or(Duration::ZERO, |since| since.elapsed());
+            (*node, waited, std::mem::take(&mut state.answered_bytes))
+        };
+        self.0.progress.lock().iter().map(take).collect()
     }
 
     /// Returns the bytes of the commands that were appended to the log since the replica started.

@@ -55,8 +55,7 @@ use tetrarch_storage::state::State;
 /// Timing of a group, all derived from the heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct RaftTiming {
-    /// Interval between two heartbeats. It must exceed the slowest usual fsync, because a
-    /// follower's reply waits for the fsync.
+    /// Interval between two heartbeats. It must exceed the longest round trip, which is the time limit of one.
     pub heartbeat: Duration,
     /// Entries kept behind a checkpoint, so that a follower that was briefly away needs no snapshot.
     pub keep_entries: u64,
@@ -81,8 +80,7 @@ impl RaftTiming {
             election_timeout_max: heartbeat * 5,
             // A node that comes back must not disturb a leader that the other nodes follow.
             enable_pre_vote: Some(true),
-            // The committed log id is not synced, so the state of a restarted leader may be older
-            // than what it acknowledged; it must be elected again before it may answer.
+            // A restarted leader would begin an election at once, and depose the node that has taken over.
             enable_leader_restore: Some(false),
             // `membership::replica_moves` transfers leadership itself, to a target that it has
             // checked.
@@ -259,6 +257,11 @@ impl Group {
     /// Tracks followers that lag behind.
     pub(crate) fn behind(&self) -> &Behind {
         &self.behind
+    }
+
+    /// The distance and the progress of the followers.
+    pub(crate) fn followers(&self) -> &Followers {
+        &self.followers
     }
 
     /// Returns whether a commit of this leader needs a distant follower.

@@ -28,9 +28,9 @@ use crate::disk_space::FullDisks;
 use crate::divergence::Findings;
 use crate::divergence::digests::OpenDigests;
 use crate::error::{ProposeError, ReadError};
+use crate::fitness::Fitness;
 use crate::limits::LEADER_CONFIRMED_LATELY;
 use crate::maintenance::lease_table::LeaseTable;
-use crate::membership::leader_balancer::fitness::Fitness;
 use crate::membership::node_report::SelfDescription;
 use crate::membership::peer_verifier::PeerVerifier;
 use crate::membership::placement_view::PlacementView;
@@ -197,7 +197,7 @@ impl Groups {
         &self.config.metrics
     }
 
-    /// Tracks which nodes' disks are fit for leaders.
+    /// Tracks which nodes are fit to lead.
     pub(crate) fn fitness(&self) -> &Fitness {
         &self.fitness
     }
@@ -224,13 +224,6 @@ impl Groups {
 
     pub(crate) fn set_reconciled_epoch(&self, epoch: u64) {
         self.reconciled_epoch.fetch_max(epoch, Ordering::AcqRel);
-    }
-
-    /// Returns whether another node is connected, not suspected, and not known to have disk trouble.
-    pub fn may_lead(&self, node: NodeId) -> bool {
-        let (now, transport) = (self.config.env.clock.now(), &self.config.transport);
-        let answers = transport.is_connected(node) && transport.suspicion(node).is_none();
-        answers && self.fitness.is_fit(now, node)
     }
 
     /// The quiesce service; `None` if groups never quiesce.
@@ -423,7 +416,7 @@ impl Groups {
 
     /// Returns since when this node's disk has been in trouble.
     pub fn disk_in_trouble_since(&self) -> Option<Moment> {
-        self.fitness.own_trouble_since(self.config.env.clock.now())
+        self.fitness.disks.own_trouble_since(self.config.env.clock.now())
     }
 
     /// Watches the catalog.

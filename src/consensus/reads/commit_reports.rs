@@ -2,7 +2,8 @@
 //! reads.
 //!
 //! Twice a second, each node requests from each other node the commit reports of all groups that
-//! the other node leads: one small call per pair of nodes, whatever the number of groups.
+//! the other node leads: one small call per pair of nodes, whatever the number of groups. Request and reply also
+//! carry the reports of `fitness`, so that these arrive as long as one of the two nodes can connect to the other.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,13 +14,15 @@ use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 
 use super::confirmations;
+use crate::fitness::{FitnessReport, ms};
 use crate::limits::{COMMIT_REPORTS_INTERVAL, CONFIRMATION_WAIT_MAX, RAFT_CALL_TIMEOUT_MIN};
 use crate::raft::check_quorum::has_lost_quorum;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::reads::newest_commits::ConfirmedCommit;
 use crate::rpc_channels::COMMIT_REPORTS;
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::{GroupId, NodeId, codec};
+use tetrarch_peer::{Encoding, PeerError};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -33,6 +36,65 @@ pub struct CommitReport {
     /// Microseconds from the last confirmation of this leader to the arrival of the request; 0 if the
     /// confirmation came later.
     pub age_us: u64,
+}
+
+const WHAT: &str = "commit reports";
+
+/// A request for commit reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReportsRequest {
+    /// Whether the sender wants no leadership. Released nodes send it for their disk, and read nothing else.
+    pub(crate) refuses_leadership: bool,
+    pub(crate) fitness: Option<FitnessReport>,
+}
+
+impl ReportsRequest {
+    /// A released node ends its request after the version byte, or after the flag.
+    pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
+        |request| codec::seal(&(request.refuses_leadership, &request.fitness), &[]),
+        |bytes| {
+            let (refuses_leadership, fitness) = match bytes.len() {
+                0..=2 => (bytes.get(1) == Some(&1), None),
+                _ => codec::open(WHAT, bytes)?.0,
+            };
+            Ok(Self { refuses_leadership, fitness })
+        },
+    );
+}
+
+/// The reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReportsReply {
+    reports: Vec<CommitReport>,
+    /// For how many milliseconds the sender has waited for confirmations, and its fitness. It is appended only if the
+    /// request had a report.
+    fitness: Option<(u32, FitnessReport)>,
+}
+
+impl ReportsReply {
+    pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
+        |reply| match &reply.fitness {
+            Some(fitness) => codec::seal(&reply.reports, &[&codec::seal(fitness, &[])]),
+            None => codec::seal(&reply.reports, &[]),
+        },
+        |bytes| {
+            let (reports, rest) = codec::open(WHAT, bytes)?;
+            let fitness = if rest.is_empty() { None } else { Some(codec::open(WHAT, &rest)?.0) };
+            Ok(Self { reports, fitness })
+        },
+    );
+}
+
+/// Answers the request of another node.
+pub(crate) async fn answer(groups: &Groups, from: NodeId, request: ReportsRequest) -> ReportsReply {
+    let (asked, has_fitness) = (groups.env().clock.now(), request.fitness.is_some());
+    let is_in_trouble =
+        request.fitness.as_ref().map_or(request.refuses_leadership, |it| it.is_disk_in_trouble);
+    groups.fitness().disks.record_request(asked, from, is_in_trouble);
+    groups.fitness().record_report(asked, from, request.fitness);
+    let reports = local_commit_reports(groups).await;
+    let waited = ms(groups.env().clock.now().since(asked));
+    ReportsReply { reports, fitness: has_fitness.then(|| (waited, groups.fitness_report())) }
 }
 
 /// Returns the reports of all groups that this node leads. Their ages count up to the call.
@@ -72,11 +134,22 @@ async fn fetch(groups: &Groups, peer: NodeId) {
     }
     // Watches need the reports on every link that is fast enough for the heartbeats.
     let timeout = (RAFT_CALL_TIMEOUT_MIN * 4).max(groups.heartbeat()) + CONFIRMATION_WAIT_MAX;
-    let (transport, is_in_trouble) =
-        (groups.transport().as_ref(), groups.fitness().reports_trouble());
-    if let Ok(reports) = COMMIT_REPORTS.call(transport, peer, &is_in_trouble, timeout).await {
-        record(groups, &reports, requested_at);
+    let (fitness, own) = (groups.fitness(), groups.fitness_report());
+    let refuses_leadership = own.is_disk_in_trouble || own.is_unfit;
+    let request = ReportsRequest { refuses_leadership, fitness: Some(own) };
+    fitness.meter.lock().call_began(requested_at, peer);
+    let result = COMMIT_REPORTS.call(groups.transport().as_ref(), peer, &request, timeout).await;
+    let now = groups.env().clock.now();
+    let is_timeout =
+        matches!(result, Err(PeerError::Unknown { .. })) && now.since(requested_at) >= timeout;
+    if let Ok(reply) = result {
+        record(groups, &reply.reports, requested_at);
+        if let Some((waited, report)) = reply.fitness {
+            fitness.meter.lock().call_answered(now, peer, Duration::from_millis(waited.into()));
+            return fitness.record_report(now, peer, Some(report));
+        }
     }
+    fitness.meter.lock().call_ended(now, peer, is_timeout);
 }
 
 fn record(groups: &Groups, reports: &[CommitReport], requested_at: Moment) {

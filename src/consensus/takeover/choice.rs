@@ -61,7 +61,7 @@ pub(super) fn choose(
     };
     let all: BTreeSet<NodeId> = voters.iter().flatten().copied().map(NodeId).collect();
     let mut eligible: Vec<_> = all.iter().filter_map(|id| Some((*id, supporter(*id)?))).collect();
-    eligible.retain(|(_, voter)| voter.eligibility >= Eligibility::Campaign);
+    eligible.retain(|(_, voter)| voter.eligibility > Eligibility::Vote);
     let Some((chosen, candidate)) = best(group, eligible) else { return Choice::Wait };
     let is_newer = |other: &ReplicaState| other.vote > candidate.vote && !has_lost(other, answers);
     let grants = |voter: ReplicaState| {

@@ -1,6 +1,6 @@
 //! The task that turns suspicions into polls, and polls into elections.
 //!
-//! Promises: while no node is suspected and no connection is new, it sends nothing and looks at no
+//! Promises: while no node is suspected or unfit and no connection is new, it sends nothing and looks at no
 //! group. Relies on: `doubts` for the time of each poll, `choice` for every decision.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,33 +13,36 @@ use super::campaign;
 use super::choice::{Choice, choose};
 use super::doubts::{Doubt, Doubts};
 use super::limits::{DOUBT_BEATS, TAKEOVER_TICK};
-use super::messages::Request;
+use super::messages::{Activity, Request};
 use super::poll::{self, LocalReplica, PollResult, Poller};
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{Suspects, Suspicion};
+use tetrarch_peer::Suspects;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// Takes over the groups of lost nodes, for ever.
 pub async fn run(groups: Arc<Groups>) {
-    let mut suspects = groups.transport().suspects();
+    let (mut suspects, mut assessment) = (groups.transport().suspects(), groups.assessment());
     let mut driver = Driver {
         groups: Arc::clone(&groups),
         doubts: Doubts::default(),
         poller: Poller::default(),
         suspects: Suspects::new(),
+        unfit: BTreeSet::new(),
         connections: BTreeMap::new(),
     };
     loop {
         let current = suspects.borrow_and_update().clone();
-        driver.observe(current);
+        let unfit = assessment.borrow_and_update().overdue.clone();
+        driver.observe(current, unfit);
         driver.poll_due().await;
         let now = groups.env().clock.now();
         let pause = driver.doubts.next_due().map_or(TAKEOVER_TICK, |due| due.since(now));
         tokio::select! {
             biased;
             Ok(()) = suspects.changed() => {}
+            Ok(()) = assessment.changed() => {}
             () = groups.takeovers.has_prompts.notified() => {}
             () = tokio::time::sleep(pause.min(TAKEOVER_TICK)) => {}
         }
@@ -51,23 +54,23 @@ struct Driver {
     doubts: Doubts,
     poller: Poller,
     suspects: Suspects,
+    /// The unfit nodes whose groups are to be taken over.
+    unfit: BTreeSet<NodeId>,
     /// When the last connection to each member was made.
     connections: BTreeMap<NodeId, Moment>,
 }
 
 impl Driver {
-    /// Raises the doubts that follow from suspicions, new connections and prompts.
-    fn observe(&mut self, suspects: Suspects) {
+    /// Raises the doubts that follow from suspicions, unfit nodes, new connections and prompts.
+    fn observe(&mut self, suspects: Suspects, unfit: BTreeSet<NodeId>) {
         let groups = Arc::clone(&self.groups);
         let now = groups.env().clock.now();
-        let silent = suspects.iter().filter(|(_, suspicion)| **suspicion == Suspicion::Silent);
-        groups.takeovers.silences.lock().record(now, &silent.map(|(node, _)| *node).collect());
         let mut doubted = self.reconnected();
-        if suspects != self.suspects || !doubted.is_empty() {
+        if suspects != self.suspects || unfit != self.unfit || !doubted.is_empty() {
             self.doubts.restart();
         }
-        doubted.extend(suspects.keys());
-        self.suspects = suspects;
+        doubted.extend(suspects.keys().chain(unfit.iter().filter(|node| **node != groups.node())));
+        (self.suspects, self.unfit) = (suspects, unfit);
         let prompted = std::mem::take(&mut *groups.takeovers.prompted.lock());
         if doubted.is_empty() && prompted.is_empty() {
             return;
@@ -142,6 +145,11 @@ impl Driver {
             let Some(replica) = self.unsettled(id, &doubt) else { continue };
             let (own, mut answers) =
                 (replica.state(&self.groups), answers.remove(&id).unwrap_or_default());
+            // That an unfit node still leads is the reason for the poll.
+            answers.retain(|from, state| {
+                !(self.unfit.contains(from)
+                    && state.is_some_and(|it| it.activity == Activity::Leads))
+            });
             answers.insert(node, Some(own));
             let choice = if planted::active(Bug::TakeoverWithoutPoll) && own.suspects {
                 Choice::Candidate(node)

@@ -32,13 +32,3 @@ pub(super) const CAMPAIGNS_MAX: usize = 64;
 
 /// How long a replica that was chosen waits for its turn before it needs a new poll.
 pub(super) const CAMPAIGN_WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// How much longer a node waits for its leaderships after its second silence. The time doubles with
-/// each further one.
-pub(super) const SILENCE_DELAY_FIRST: Duration = Duration::from_secs(4);
-
-/// The longest such wait.
-pub(super) const SILENCE_DELAY_MAX: Duration = Duration::from_secs(16);
-
-/// The time without a silence after which the earlier ones of a node do not count.
-pub(super) const SILENCES_KEPT_MAX: Duration = Duration::from_secs(60);

@@ -29,17 +29,20 @@ pub(super) enum Activity {
     Leads,
 }
 
-/// What a replica may do in an election. Each value includes those before it.
+/// What a replica may do in an election. Each value includes the lower ones. The numbers order the
+/// values; a message has their position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Eligibility {
     /// It answers no vote request.
-    Nothing,
+    Nothing = 0,
     /// It may vote.
-    Vote,
+    Vote = 1,
     /// It may campaign.
-    Campaign,
+    Campaign = 3,
     /// It is the preferred leader.
-    Preferred,
+    Preferred = 4,
+    /// It may campaign, but its node is drained. Needs catalog format 5.
+    Drained = 2,
 }
 
 /// The state of a replica.
@@ -48,7 +51,7 @@ pub(crate) struct ReplicaState {
     /// The leader or candidate of its newest vote.
     #[serde(with = "wire")]
     pub(super) vote: LeaderId,
-    /// Whether its node suspects the node of that vote.
+    /// Whether its node suspects the node of that vote, or holds it unfit.
     pub(super) suspects: bool,
     /// The last entry of its log.
     #[serde(with = "wire")]

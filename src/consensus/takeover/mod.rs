@@ -4,16 +4,17 @@
 //! eight to ten heartbeats, although the transport has long seen that the leader's node is gone.
 //!
 //! ```text
-//!   the transport suspects a node   -> `doubts`: the groups whose replicas here voted for it
+//!   a node is suspected, or unfit   -> `doubts`: the groups whose replicas here voted for it
 //!   `poll`: one message per node    -> the vote and the log of each voter, and whether it suspects too
 //!   `choice`                        -> a quorum has lost the leader: the longest log campaigns
 //!   `campaign`                      -> an election whose vote requests override leases
 //! ```
 //!
 //! Promises: **safety does not depend on anything here.** Terms, votes and the comparison of logs stay
-//! openraft's, and no read relies on a lease. A leader that a quorum hears is not deposed. Quiesced
+//! openraft's, and no read relies on a lease. A leader that a quorum hears and holds fit is not deposed.
+//! Quiesced
 //! groups are treated as busy ones. Where no takeover is possible, openraft's timers elect a leader.
-//! Relies on: the suspicions of `peer`, and on the behaviour of openraft that `tests` pins.
+//! Relies on: the suspicions of `peer`, the assessment of `fitness`, and on the behaviour of openraft that `tests` pins.
 
 mod campaign;
 mod choice;
@@ -23,7 +24,6 @@ pub(crate) mod first_quorum;
 mod limits;
 mod messages;
 mod poll;
-mod silences;
 #[cfg(test)]
 mod tests;
 
@@ -37,11 +37,9 @@ pub(crate) use messages::{ReplicaState, Request};
 pub(crate) use poll::answer;
 
 use campaign::Campaigns;
-use silences::Silences;
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_model::GroupId;
 
-/// The state that the task, the request handler and the leader balancer of a node share.
+/// The state that the task and the request handler of a node share.
 #[derive(Debug, Default)]
 pub(crate) struct Takeovers {
     campaigns: Campaigns,
@@ -49,12 +47,4 @@ pub(crate) struct Takeovers {
     prompted: Mutex<BTreeSet<GroupId>>,
     /// Notified when a group is added to `prompted`.
     has_prompts: Notify,
-    silences: Mutex<Silences>,
-}
-
-impl Takeovers {
-    /// Returns from when on a node that has been silent counts as stable, which may be in the future.
-    pub(crate) fn stable_from(&self, node: NodeId) -> Option<Moment> {
-        self.silences.lock().stable_from(node)
-    }
 }

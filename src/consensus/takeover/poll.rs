@@ -91,11 +91,20 @@ impl LocalReplica {
         };
         ReplicaState {
             vote,
-            suspects: groups.transport().suspicion(NodeId(vote.node_id)).is_some(),
+            suspects: self.distrusts(groups, NodeId(vote.node_id)),
             last_log: self.group.raft().data_metrics().borrow_watched().last_log,
             activity,
             eligibility: self.eligibility(groups),
         }
+    }
+
+    /// Returns whether this replica wants another leader than this one. An unfit replica that could win does not judge
+    /// the fitness of others: unfit nodes would depose each other for ever.
+    fn distrusts(&self, groups: &Groups, leader: NodeId) -> bool {
+        let (node, is_suspected) = (groups.node(), groups.transport().suspicion(leader).is_some());
+        let assessment = groups.fitness().assessment();
+        let is_no_better = assessment.is_unfit(node) && self.group.campaign_gate().may_campaign();
+        is_suspected || (leader != node && assessment.overdue.contains(&leader) && !is_no_better)
     }
 
     fn eligibility(&self, groups: &Groups) -> Eligibility {
@@ -108,6 +117,9 @@ impl LocalReplica {
         if has_led || !gate.may_campaign() || !self.is_voter(node) {
             return Eligibility::Vote;
         }
+        if groups.is_drained(node) {
+            return Eligibility::Drained;
+        }
         let catalog = groups.catalog().borrow().clone();
         let preferred = catalog.and_then(|all| Some(all.hosted_group(self.group.id())?.preferred));
         if preferred == Some(node) { Eligibility::Preferred } else { Eligibility::Campaign }
@@ -119,7 +131,7 @@ impl LocalReplica {
 pub(super) struct PollResult {
     /// The answers of the other nodes, by group.
     pub(super) answers: BTreeMap<GroupId, Answers>,
-    /// The time that is added to pauses for the slowest link to the polled nodes.
+    /// The time that is added to pauses for the slowest link to the polled nodes that are fit.
     pub(super) round_trips: Duration,
 }
 
@@ -143,10 +155,11 @@ impl Poller {
             }
         }
         requests.retain(|node, _| !self.older.contains_key(node) && may_answer(groups, *node));
-        let slowest = requests.keys().filter_map(|node| transport.round_trip(*node)).max();
-        let round_trips = slowest.unwrap_or_default() * TAKEOVER_ROUND_TRIPS;
+        let time = |node| transport.round_trip(node).unwrap_or_default() * TAKEOVER_ROUND_TRIPS;
+        let fit = requests.keys().filter(|node| !groups.fitness().assessment().is_unfit(**node));
+        let round_trips = fit.map(|node| time(*node)).max().unwrap_or_default();
         let ask = |(node, ids): (NodeId, Vec<GroupId>)| async move {
-            let reply = call(groups, node, &Request::Poll(ids.clone()), round_trips).await;
+            let reply = call(groups, node, &Request::Poll(ids.clone()), time(node)).await;
             (node, ids, reply)
         };
         let mut calls: FuturesUnordered<_> = requests.into_iter().map(ask).collect();
@@ -197,7 +210,7 @@ fn may_answer(groups: &Groups, node: NodeId) -> bool {
     node != groups.node()
         && match groups.transport().suspicion(node) {
             None => true,
-            Some(Suspicion::Silent) => false,
+            Some(Suspicion::Silent | Suspicion::Unreachable) => false,
             Some(_) => groups.transport().is_connected(node),
         }
 }

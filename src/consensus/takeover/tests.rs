@@ -163,12 +163,12 @@ async fn election_timer_needs_the_ticker_and_an_open_gate() {
         cluster.replica(node).quiesce_state().set_ticker(false);
     }
     for is_ticking in [false, true] {
-        replica.campaign_gate().set_disk_well(replica.raft(), !is_ticking);
+        replica.campaign_gate().set_fit(replica.raft(), !is_ticking);
         replica.quiesce_state().set_ticker(is_ticking);
         sleep(HEARTBEAT * 20).await;
         assert_eq!(cluster.vote(2), old);
     }
-    replica.campaign_gate().set_disk_well(replica.raft(), true);
+    replica.campaign_gate().set_fit(replica.raft(), true);
     assert!(cluster.time_until_replaced().await < SOON);
 }
 
@@ -188,7 +188,7 @@ async fn replica_with_a_closed_gate_only_votes() {
     for (unfit, fit) in [(2, 3), (3, 2)] {
         let cluster = Cluster::of(3).await;
         let replica = cluster.replica(unfit);
-        replica.campaign_gate().set_disk_well(replica.raft(), false);
+        replica.campaign_gate().set_fit(replica.raft(), false);
         cluster.kill(1);
         assert!(cluster.time_until_replaced().await < SOON);
         assert_eq!(cluster.successor(ID), Some(fit));

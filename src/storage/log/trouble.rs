@@ -5,6 +5,8 @@
 //!
 //! Promises: the check never waits for the disk.
 
+use std::time::Duration;
+
 use super::Log;
 use crate::budget::DiskPressure;
 use crate::limits::LOG_STALL_MAX;
@@ -24,6 +26,13 @@ pub enum DiskProblem {
 }
 
 impl Log {
+    /// Returns the time of the longest write since the last call, or of the running one; `None` if there was none.
+    pub fn take_write_time(&self) -> Option<Duration> {
+        let mut queue = self.shared.queue.lock();
+        let running = queue.waits_since.map(|since| self.shared.clock.now().since(since));
+        queue.longest_write.take().max(running)
+    }
+
     /// Returns the current problem of a disk with this pressure, if there is one.
     pub fn disk_problem(&self, pressure: DiskPressure) -> Option<DiskProblem> {
         let waits_since = self.shared.queue.lock().waits_since;

@@ -100,6 +100,8 @@ pub(super) struct WriteQueue {
     pub(super) full: bool,
     /// Since when requests have been waiting without any becoming durable.
     pub(super) waits_since: Option<Moment>,
+    /// The longest such wait that has ended since it was last asked for.
+    pub(super) longest_write: Option<std::time::Duration>,
     pub(super) is_writer_waiting: bool,
     /// When the waiting writer wakes by itself.
     pub(super) writer_wakes_at: Option<Moment>,

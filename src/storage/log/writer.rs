@@ -128,7 +128,10 @@ impl Writer {
         {
             let mut queue = self.shared.queue.lock();
             queue.written(&requests, result.is_ok(), self.shared.options.cache_bytes);
-            queue.waits_since = queue.has_work().then(|| self.shared.clock.now());
+            let now = self.shared.clock.now();
+            queue.longest_write =
+                queue.longest_write.max(queue.waits_since.map(|it| now.since(it)));
+            queue.waits_since = queue.has_work().then_some(now);
             self.shared.metrics.queue_bytes.set(i64::try_from(queue.queue_bytes).unwrap_or(0));
         }
         for request in requests {

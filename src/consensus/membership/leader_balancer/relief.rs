@@ -1,14 +1,13 @@
-//! Transfers all groups away from a node whose disk is in trouble, and keeps the node from
-//! campaigning.
+//! Transfers all groups away from a node that is unfit or drained, and keeps an unfit node from campaigning. It also
+//! transfers a group whose leader has long been unable to reach one of its replicas.
 //!
-//! Why it exists: openraft's leader goes on while its disk hangs or is full, because heartbeats
-//! need no disk. But its node must reject writes sooner or later, although other nodes could accept
-//! them.
+//! Why it exists: openraft's leader goes on while its disk hangs or is full, or while it is far slower than its
+//! followers, because its heartbeats still arrive. Its requests then fail or are slow, although other nodes could
+//! serve them. A replica behind a broken link gets no entries, so its watches and its catalog stand still.
 //!
-//! Promises: a group is transferred only to a voter that has all entries, is connected, and has not
-//! reported that its own disk is in trouble; where all disks are in trouble, leadership stays. The
-//! transfer writes nothing on this node. A group that no other node can lead, because only this
-//! node has its newest entries, is still led here.
+//! Promises: a group is transferred only to a voter that has all entries and may lead; where there is none, leadership
+//! stays. The transfer writes nothing on this node. A group that no other node can lead, because only this node has
+//! its newest entries, is still led here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::Moment;
 
-/// Checks this node's disk, for ever.
+/// Checks this node's disk and acts on its fitness, for ever.
 pub(super) async fn run(groups: Arc<Groups>) {
     let mut relief = Relief { groups, failed: BTreeMap::new(), not_campaigning: BTreeSet::new() };
     let mut tick = tokio::time::interval(LEADER_BALANCE_TICK);
@@ -37,7 +36,7 @@ pub(super) async fn run(groups: Arc<Groups>) {
         // by the next check.
         let is_in_trouble = trouble.is_some() && was_suspect;
         was_suspect = trouble.is_some();
-        let since = relief.groups.fitness().record_check(now, is_in_trouble);
+        let since = relief.groups.fitness().disks.record_check(now, is_in_trouble);
         if was_healthy != since.is_none() {
             was_healthy = since.is_none();
             relief.groups.metrics().disk_in_trouble.set(i64::from(!was_healthy));
@@ -51,11 +50,27 @@ pub(super) async fn run(groups: Arc<Groups>) {
                 None => tracing::info!("the disk has recovered: this node may lead again"),
             }
         }
+        let (node, assessment) =
+            (relief.groups.node(), relief.groups.fitness().assessment().clone());
+        let sick = assessment.nodes.get(&node).filter(|it| it.symptom.is_unfit());
+        let since = since.or(sick.map(|it| it.since));
         relief.update_campaigning(now, since);
-        if since.is_some() {
-            relief.transfer_all(now).await;
+        let gives_all = since.is_some() || relief.groups.is_drained(node);
+        if gives_all || assessment.has_broken_links() {
+            relief.transfer(now, gives_all).await;
         }
     }
+}
+
+/// Returns to how many replicas of a group a node's link is broken or was lately, and how many of these have been
+/// broken for long.
+pub(super) fn broken_links(groups: &Groups, group: &Group, node: NodeId) -> (usize, usize) {
+    if !groups.fitness().assessment().has_broken_links() {
+        return (0, 0);
+    }
+    let status = group.status();
+    let members = status.voters.into_iter().chain(status.learners).collect();
+    groups.fitness().assessment().broken_links(node, &members)
 }
 
 struct Relief {
@@ -67,7 +82,7 @@ struct Relief {
 }
 
 impl Relief {
-    /// Allows this node to campaign in its groups, or forbids it while its disk is in trouble.
+    /// Allows this node to campaign in its groups, or forbids it while it is unfit.
     fn update_campaigning(&mut self, now: Moment, unfit_since: Option<Moment>) {
         if unfit_since.is_none() && self.not_campaigning.is_empty() {
             return;
@@ -81,7 +96,7 @@ impl Relief {
                 self.not_campaigning.insert(group.id())
             };
             if is_new {
-                group.campaign_gate().set_disk_well(group.raft(), may_campaign);
+                group.campaign_gate().set_fit(group.raft(), may_campaign);
             }
         }
         if unfit_since.is_none() {
@@ -104,13 +119,14 @@ impl Relief {
         voters.into_iter().collect()
     }
 
-    /// Transfers all groups that this node leads and another node can take now.
-    async fn transfer_all(&mut self, now: Moment) {
+    /// Transfers the groups that this node leads and another node can take now: all, or only those of which that node
+    /// reaches more replicas.
+    async fn transfer(&mut self, now: Moment, gives_all: bool) {
         self.failed.retain(|_, at| now.since(*at) < RELIEF_RETRY);
         let led = self.groups.all().into_iter().filter(|group| group.is_leader());
         let waiting = led.filter(|group| !self.failed.contains_key(&group.id()));
         let moves: Vec<(Arc<Group>, NodeId)> = waiting
-            .filter_map(|group| Some((Arc::clone(&group), self.successor(&group)?)))
+            .filter_map(|group| Some((Arc::clone(&group), self.successor(&group, gives_all)?)))
             .collect();
         let transfers = moves.into_iter().map(|(group, to)| async move {
             let is_taken = group.transfer_leader(to).await;
@@ -134,8 +150,16 @@ impl Relief {
 
     /// Returns the node that should lead a group instead: one of the fit voters with the most
     /// entries, if nearly caught up. Groups spread over voters with equally many entries.
-    fn successor(&self, group: &Group) -> Option<NodeId> {
-        let mut fit = self.candidates(group);
+    fn successor(&self, group: &Group, gives_all: bool) -> Option<NodeId> {
+        let (groups, mut fit) = (&*self.groups, self.candidates(group));
+        if !gives_all {
+            let (_, lasting) = broken_links(groups, group, groups.node());
+            // A released node would transfer the group back.
+            let is_better = |voter: NodeId| {
+                broken_links(groups, group, voter).0 < lasting && groups.fitness().has_report(voter)
+            };
+            fit.retain(|voter| is_better(*voter));
+        }
         let max = fit.iter().filter_map(|voter| group.match_index(*voter)).max();
         fit.retain(|voter| group.is_nearly_caught_up(*voter) && group.match_index(*voter) == max);
         let turn = group.id().0.checked_rem(fit.len() as u64)?;

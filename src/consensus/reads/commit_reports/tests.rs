@@ -114,3 +114,15 @@ async fn confirmation_before_start_gives_no_bound() {
     record(&groups, &report(1_000_000), Moment(1_000_000_000));
     assert!(groups.staleness(ID).is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn released_node_gets_the_reply_that_it_knows() {
+    let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
+    let groups = Groups::new(config).unwrap();
+    for (bytes, is_well) in [(vec![1, 1], false), (vec![1], true)] {
+        let request = COMMIT_REPORTS.decode_request(&bytes.into()).unwrap();
+        let reply = answer(&groups, NodeId(2), request).await;
+        assert_eq!(COMMIT_REPORTS.encode_reply(&reply), [1, 0][..]);
+        assert_eq!(groups.fitness().is_fit(groups.env().clock.now(), NodeId(2)), is_well);
+    }
+}

@@ -61,6 +61,13 @@ fn equal_logs_spread_the_groups_unless_one_is_preferred() {
 }
 
 #[test]
+fn drained_replica_campaigns_only_if_no_other_can_win() {
+    let drained = |index| ReplicaState { eligibility: Eligibility::Drained, ..lost(index) };
+    assert_eq!(choice(THREE, &[(2, drained(7)), (3, lost(7))]), candidate(3));
+    assert_eq!(choice(THREE, &[(2, drained(8)), (3, lost(7))]), candidate(2));
+}
+
+#[test]
 fn minority_deposes_no_leader() {
     assert_eq!(choice(THREE, &[(2, lost(7))]), Choice::Wait);
     assert_eq!(choice(THREE, &[(2, lost(7)), (3, content(7))]), Choice::Wait);

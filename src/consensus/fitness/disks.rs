@@ -1,8 +1,8 @@
-//! Tracks which nodes are fit to lead, by the state of their disks.
+//! Tracks on which nodes the disk hangs or is full.
 //!
 //! A node checks only its own disk. Its requests for commit reports, which go to all other nodes
 //! anyway, say whether the disk is in trouble. A node that reports nothing about its disk, such as
-//! one of an older version, counts as fit.
+//! one of an older version, counts as well.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +14,17 @@ use tetrarch_runtime::Moment;
 
 /// The state of this node's disk, and of the other nodes' disks.
 #[derive(Debug, Default)]
-pub struct Fitness {
+pub(crate) struct DiskTrouble {
     /// When trouble began here, and when it was last seen; `None` while the disk is healthy.
     own: Mutex<Option<(Moment, Moment)>>,
     /// When each other node last reported that its disk is in trouble.
     others: Mutex<BTreeMap<NodeId, Moment>>,
 }
 
-impl Fitness {
+impl DiskTrouble {
     /// Records a check of this node's disk. Returns since when the disk has been in trouble, if it
     /// is. A disk has recovered once it has been without trouble for [`DISK_WELL_AFTER`].
-    pub fn record_check(&self, now: Moment, is_in_trouble: bool) -> Option<Moment> {
+    pub(crate) fn record_check(&self, now: Moment, is_in_trouble: bool) -> Option<Moment> {
         let mut own = self.own.lock();
         *own = match *own {
             Some((began, _)) if is_in_trouble => Some((began, now)),
@@ -35,36 +35,36 @@ impl Fitness {
     }
 
     /// Returns whether this node's own disk is well.
-    pub fn is_own_fit(&self, now: Moment) -> bool {
+    pub(crate) fn is_own_well(&self, now: Moment) -> bool {
         self.own.lock().is_none_or(|(_, last)| now.since(last) >= DISK_WELL_AFTER)
     }
 
     /// Returns since when this node's own disk has been in trouble.
-    pub fn own_trouble_since(&self, now: Moment) -> Option<Moment> {
+    pub(crate) fn own_trouble_since(&self, now: Moment) -> Option<Moment> {
         let own = *self.own.lock();
         own.filter(|(_, last)| now.since(*last) < DISK_WELL_AFTER).map(|(began, _)| began)
     }
 
-    /// Returns whether another node may be given leadership.
-    pub fn is_fit(&self, now: Moment, node: NodeId) -> bool {
+    /// Returns whether another node's disk is well.
+    pub(crate) fn is_well(&self, now: Moment, node: NodeId) -> bool {
         let reported_at = self.others.lock().get(&node).copied();
         reported_at.is_none_or(|reported_at| now.since(reported_at) >= DISK_REPORT_MAX)
     }
 
     /// Returns the other nodes whose disk is in trouble.
-    pub fn unfit_nodes(&self, now: Moment) -> Vec<NodeId> {
+    pub(crate) fn troubled_nodes(&self, now: Moment) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.others.lock().keys().copied().collect();
-        nodes.retain(|node| !self.is_fit(now, *node));
+        nodes.retain(|node| !self.is_well(now, *node));
         nodes
     }
 
     /// Returns whether this node's requests for commit reports say that its disk is in trouble.
-    pub fn reports_trouble(&self) -> bool {
+    pub(crate) fn reports_trouble(&self) -> bool {
         self.own.lock().is_some()
     }
 
     /// Records the state of another node's disk from its request.
-    pub fn record_request(&self, now: Moment, from: NodeId, is_in_trouble: bool) {
+    pub(crate) fn record_request(&self, now: Moment, from: NodeId, is_in_trouble: bool) {
         let mut others = self.others.lock();
         if is_in_trouble {
             if others.insert(from, now).is_none() {
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn disk_recovers_after_time_without_trouble() {
-        let fitness = Fitness::default();
+        let fitness = DiskTrouble::default();
         assert_eq!(fitness.record_check(at(5), false), None);
         assert_eq!(fitness.record_check(at(6), true), Some(at(6)));
         assert_eq!(fitness.record_check(at(9), true), Some(at(6)));
@@ -107,17 +107,17 @@ mod tests {
 
     #[test]
     fn node_is_unfit_while_it_reports_disk_trouble() {
-        let (reporter, receiver) = (Fitness::default(), Fitness::default());
+        let (reporter, receiver) = (DiskTrouble::default(), DiskTrouble::default());
         let report = |now| receiver.record_request(now, NodeId(1), reporter.reports_trouble());
         report(at(1));
-        assert!(receiver.is_fit(at(1), NodeId(1)) && receiver.is_fit(at(1), OTHER));
+        assert!(receiver.is_well(at(1), NodeId(1)) && receiver.is_well(at(1), OTHER));
         reporter.record_check(at(2), true);
         report(at(2));
-        assert!(!receiver.is_fit(at(2), NodeId(1)) && receiver.is_fit(at(2), OTHER));
-        assert!(receiver.is_fit(at(2) + DISK_REPORT_MAX, NodeId(1)), "its last report is too old");
+        assert!(!receiver.is_well(at(2), NodeId(1)) && receiver.is_well(at(2), OTHER));
+        assert!(receiver.is_well(at(2) + DISK_REPORT_MAX, NodeId(1)), "its last report is too old");
         report(at(6));
         reporter.record_check(at(2) + DISK_WELL_AFTER, false);
         report(at(7));
-        assert!(receiver.is_fit(at(7), NodeId(1)));
+        assert!(receiver.is_well(at(7), NodeId(1)));
     }
 }
