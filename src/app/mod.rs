@@ -267,6 +267,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
         .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
+    tasks.spawn("readiness", tetrarch_service::wait_until_ready(node.service.clone()));
     tasks.spawn("activation", node.service.clone().activate(limits::ACTIVATION_CHECK_EVERY));
     if let Some(token) = &node.admin_token {
         let keep = administrator::keep(node.service.clone(), node.router.clone(), token.clone());
@@ -287,7 +288,11 @@ async fn transfer_all_leaders(node: &Node) {
     let led = node.groups.all().into_iter().filter(|group| group.is_leader());
     let groups = &node.groups;
     let given = futures_util::future::join_all(led.map(|group| async move {
-        group.transfer_leader_to_any(|voter| groups.may_lead(voter)).await;
+        // A slow or drained node is better than an election.
+        if !group.transfer_leader_to_any(|voter| groups.may_lead(voter)).await {
+            let is_last_resort = |voter| groups.is_available(voter) && !groups.may_lead(voter);
+            group.transfer_leader_to_any(is_last_resort).await;
+        }
     }));
     // A transfer takes up to two round trips for each of its three steps.
     let limit = groups.time_limit(STOP_LEADER_TRANSFER_MAX, 6);

@@ -117,6 +117,19 @@ groups:
             in at least three zones.
           runbook: docs/guides/troubleshooting.md#tetrarchzoneholdsmajority
 
+      - alert: TetrarchNodeSick
+        # Each node reports its view of all nodes.
+        expr: max by (job, node, symptom) (tetrarch_node_sick) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Node {{ $labels.node }} of {{ $labels.job }} is sick: {{ $labels.symptom }}"
+          description: >-
+            It runs, but only half works, so the cluster tolerates one failure fewer. Check its firewall, its link, its
+            CPU or its disk, as the symptom says.
+          runbook: docs/guides/troubleshooting.md#tetrarchnodesick
+
       - alert: TetrarchNodesDisconnected
         # A node that no other one reaches is down, which is another alert.
         expr: tetrarch_peer_connected == 0 and on (job, peer) max by (job, peer) (tetrarch_peer_connected) == 1

@@ -100,7 +100,7 @@ pub use locks::list::{LeasePage, ListedLease, LockPage};
 pub use metrics::ServiceMetrics;
 pub use mode_switch::{BlockedKey, Precheck, SwitchView};
 pub use placement::{ClusterSettings, PlacementInfo, SettingsChange};
-pub use readiness::Readiness;
+pub use readiness::{Readiness, wait_until_ready};
 pub use replica_read::{LocalReader, RowFields};
 pub use request::{
     BatchOp, Comparison, Condition, Context, EntityTag, IdempotencyKey, KeyRequest, KeyStep,
@@ -227,6 +227,8 @@ struct Coordinator {
     etcd: etcd::EtcdState,
     watches: SharedPlaces,
     reported_limits: health::ReportedLimits,
+    /// Whether the node has served everything at some time since its start.
+    was_ready: std::sync::atomic::AtomicBool,
     /// Held from the check of a user's share of the namespaces until its namespace is in the catalog.
     namespace_creation: tokio::sync::Mutex<()>,
 }
@@ -296,6 +298,7 @@ impl Service {
             etcd: etcd::EtcdState::default(),
             watches: query_context.hub.places.clone(),
             reported_limits: health::ReportedLimits::default(),
+            was_ready: false.into(),
             namespace_creation: tokio::sync::Mutex::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }

@@ -120,6 +120,9 @@ pub const WAIT_NAMESPACES_MAX: usize = 8;
 /// (`/readyz`).
 pub const READY_AGE_MAX: Duration = Duration::from_secs(10);
 
+/// How often a starting node checks whether it is ready.
+pub const READY_CHECK_EVERY: Duration = Duration::from_millis(500);
+
 /// The most comparisons and operations of a transaction together: they block their group while they
 /// are applied.
 pub const TXN_OPS_MAX: usize = 128;

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use tetrarch_consensus::divergence::{Finding, Pass};
+use tetrarch_consensus::fitness::Assessment;
 use tetrarch_consensus::membership::{finalization, placement_view};
 use tetrarch_consensus::raft::write_hold::HoldRequest;
 use tetrarch_consensus::resharding::{self, ReshardProgress};
@@ -117,6 +118,9 @@ pub trait LocalGroups: LocalReader {
 
     /// Returns the catalog, as far as this node knows it.
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>>;
+
+    /// Returns a receiver of which nodes are sick, and which links are broken.
+    fn assessment(&self) -> watch::Receiver<Assessment>;
 
     /// Returns the status of the local replica.
     fn status(&self, group: GroupId) -> Option<GroupStatus>;
@@ -249,6 +253,10 @@ impl LocalGroups for Groups {
 
     fn catalog(&self) -> watch::Receiver<Option<Arc<Catalog>>> {
         Self::catalog(self)
+    }
+
+    fn assessment(&self) -> watch::Receiver<Assessment> {
+        Self::assessment(self)
     }
 
     fn status(&self, group: GroupId) -> Option<GroupStatus> {

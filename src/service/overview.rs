@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use tetrarch_consensus::fitness::Diagnosis;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{CallChannel, Encoded};
 use tetrarch_placement::{Catalog, Mode, NodeState};
@@ -23,7 +24,8 @@ use tetrarch_runtime::Moment;
 
 use crate::cluster::{NodeReport, merge};
 use crate::health::{
-    BackupReport, EventualHealth, Facts, HealthReport, NamespaceFacts, Problem, Severity, problems,
+    BackupReport, EventualHealth, Facts, HealthReport, NamespaceFacts, Problem, Severity, Sickness,
+    problems,
 };
 use crate::limits::{OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT, USAGE_FIRST_MAX};
 use crate::request_counts::NamespaceRequests;
@@ -157,6 +159,7 @@ impl Service {
                     .and_then(|c| c.placement.as_ref()?.settings.leader_zone.clone()),
                 reports,
                 clock_leads,
+                sick: sick_nodes(&service.coordinator),
                 namespaces: catalog.as_ref().map_or_else(Vec::new, |c| service.sizes(c)),
                 progress: service.coordinator.env.tasks.progress().text(),
                 last_backup: service.last_backup(),
@@ -269,6 +272,16 @@ impl Service {
         });
         facts.collect()
     }
+}
+
+/// Returns the nodes that this one holds sick.
+fn sick_nodes(node: &crate::Coordinator) -> BTreeMap<NodeId, Sickness> {
+    let (now, assessment) = (node.env.clock.now(), node.groups.assessment());
+    let sickness = |(id, found): (&NodeId, &Diagnosis)| {
+        let age_ms = crate::health::report::ms(now.since(found.since));
+        (*id, Sickness { symptom: found.symptom, age_ms, time_ms: found.time_ms })
+    };
+    assessment.borrow().nodes.iter().map(sickness).collect()
 }
 
 /// The replies of a node.

@@ -1,25 +1,28 @@
 //! The readiness of a node: what it can serve at this moment, and what prevents the rest.
 //!
-//! Promises: sends no requests, and never waits. A node that holds no replica of a group serves it
-//! through the nodes that do, so it is ready only as long as it reaches most of them. Relies on the
-//! consensus module for leaders and the age of their confirmation, and on the transport for the
-//! connected nodes.
+//! A load balancer asks whether clients would be better served at another node. A group that no node can serve is no
+//! such case: if it made all nodes unready, the keys that work would be down too. A rolling restart asks whether the
+//! node serves everything again, so a node that has not been ready yet needs all groups.
+//!
+//! Promises: sends no requests, and never waits. Relies on the consensus module for leaders, the age of their
+//! confirmation and the fitness of this node, and on the transport for the connected nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
-use crate::limits::READY_AGE_MAX;
+use crate::limits::{READY_AGE_MAX, READY_CHECK_EVERY};
 use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::weakest_voters;
 
 use super::routing::route::RoutingTable;
-use super::{Coordinator, Service};
+use super::{Coordinator, Service, health};
 
 /// The kinds of requests that a node can serve.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// All keys, except those of eventual namespaces that delayed or broken links have not brought yet.
-    /// That may last without end, and must not take the node out of service.
+    /// Whether clients should use this node. Keys of eventual namespaces that delayed or broken links have not brought
+    /// yet do not count: that may last without end.
     pub overall: bool,
     /// Linearizable reads and writes of all keys.
     pub linearizable: bool,
@@ -53,7 +56,7 @@ impl Service {
             obstacles.push("the cluster does not require tokens yet (admin-token-file)".to_owned());
             is_healthy = false;
         }
-        let groups = coordinator.reachable(&routes);
+        let (is_running, groups) = (obstacles.is_empty(), coordinator.reachable(&routes));
         let named = |groups: &[GroupId]| {
             let names: Vec<String> = groups.iter().map(ToString::to_string).collect();
             names.join(", ")
@@ -77,8 +80,23 @@ impl Service {
         let eventual = is_healthy && of_shards.is_none();
         obstacles.extend(of_shards);
         let stale = is_healthy && !groups.any_unreadable;
-        let overall = linearizable && (eventual || coordinator.shards.waits_for_links());
+        let has_shards = eventual || coordinator.shards.waits_for_links();
+        let is_whole = linearizable && has_shards;
+        let was_ready = coordinator.was_ready.fetch_or(is_whole, Ordering::Relaxed) || is_whole;
+        let own = coordinator.groups.assessment().borrow().nodes.get(&coordinator.node).copied();
+        let sickness = own.map(|it| it.symptom).filter(|symptom| symptom.is_unfit());
+        obstacles.extend(sickness.map(|it| format!("this node {}", health::sick::predicate(it))));
+        let is_worse = sickness.is_some() || groups.is_own_fault(routes.catalog.groups.len());
+        let overall = was_ready && is_running && has_shards && !is_worse;
         Readiness { overall, linearizable, stale, eventual, obstacles }
+    }
+}
+
+/// Returns when the node has been ready for the first time, so that this is known also if no client has asked.
+pub async fn wait_until_ready(service: Service) {
+    while !service.coordinator.was_ready.load(Ordering::Relaxed) {
+        tokio::time::sleep(READY_CHECK_EVERY).await;
+        service.readiness();
     }
 }
 
@@ -92,10 +110,23 @@ struct Unserved {
     /// Groups with a replica on this node and a majority, but no leader that a quorum has
     /// confirmed.
     leaderless: Vec<GroupId>,
+    /// How many of those have a confirmed leader, behind which the replica here has fallen.
+    behind: usize,
+    /// The number of groups with a replica on this node.
+    held: usize,
     /// Groups without a replica on this node that have too few reachable nodes.
     unreachable: Vec<GroupId>,
     /// Whether a group has no readable replica, here or on a reachable node.
     any_unreadable: bool,
+}
+
+impl Unserved {
+    /// Returns whether the node serves none of so many groups, or lags in most of its own. A majority of a group
+    /// keeps up with its leader, so the latter cannot hold for all nodes.
+    const fn is_own_fault(&self, groups: usize) -> bool {
+        self.without_majority.len() + self.leaderless.len() + self.unreachable.len() >= groups
+            || self.behind * 2 > self.held
+    }
 }
 
 impl Coordinator {
@@ -121,6 +152,7 @@ impl Coordinator {
             let reached = here.len();
             unserved.any_unreadable |= reached == 0 && !hosted.contains(group);
             if entry.replicas.contains(&self.node) && !is_quarantined(*group) {
+                unserved.held += 1;
                 // A reachable leader may reach nodes that this node does not.
                 let leader = led.get(group);
                 let is_led_elsewhere =
@@ -138,6 +170,11 @@ impl Coordinator {
                         unserved.silent.extend(voters.iter().filter(|node| !runs(**node)));
                     } else {
                         unserved.leaderless.push(*group);
+                        let age = self.groups.confirmation_age(*group);
+                        let is_confirmed = age.is_some_and(|age| age <= READY_AGE_MAX / 2);
+                        let is_stale =
+                            self.groups.staleness(*group).is_none_or(|it| it > READY_AGE_MAX);
+                        unserved.behind += usize::from(is_confirmed && is_stale);
                     }
                 }
             } else if reached * 2 <= entry.replicas.len() {

@@ -41,7 +41,7 @@ impl EtcdNamespace {
             .map(|(_, group)| &group.replicas)
             .collect();
         // A status must not wait for a dead node.
-        let is_asked = |node: &NodeId| *node == self.service.node() || !leaders.is_suspected(*node);
+        let is_asked = |node: &NodeId| *node == self.service.node() || !leaders.is_avoided(*node);
         let nodes = groups.iter().copied().flatten().copied().filter(is_asked).collect();
         let machines = self.machines(nodes).await;
         let is_full = |node: &NodeId| machines.get(node).map(MachineReport::is_disk_full);

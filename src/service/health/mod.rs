@@ -21,6 +21,7 @@ mod namespaces;
 mod nodes;
 pub(crate) mod report;
 mod shared_limits;
+pub(crate) mod sick;
 #[cfg(test)]
 mod tests;
 pub(crate) mod text;
@@ -42,6 +43,7 @@ pub(crate) use namespaces::{eventual, listed_links};
 pub use report::{BackupReport, DescribeMachine, EventualHealth, HealthReport, MachineReport};
 pub use shared_limits::LimitUsage;
 pub(crate) use shared_limits::ReportedLimits;
+pub use sick::Sickness;
 
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,6 +145,8 @@ pub struct Facts {
     pub reports: BTreeMap<NodeId, HealthReport>,
     /// By how many milliseconds each clock is at least ahead of that of the node that responds.
     pub clock_leads: BTreeMap<NodeId, i64>,
+    /// The nodes that the one that responds holds sick.
+    pub sick: BTreeMap<NodeId, Sickness>,
     /// The namespaces.
     pub namespaces: Vec<NamespaceFacts>,
     /// What the node that responds still does before it takes part in the cluster.
@@ -210,6 +214,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     let mut found = divergence::problems(facts);
     found.extend(groups::problems(facts, &groups));
     found.extend(nodes::problems(facts, &groups));
+    found.extend(sick::problems(facts));
     found.extend(changes::problems(facts));
     found.extend(drains::problems(facts));
     found.extend(zones::problems(facts));

@@ -8,7 +8,7 @@ use tetrarch_placement::waits::Wait;
 
 use super::groups::{Assessment, Availability};
 use super::text::{capitalized, count, count_groups, names, nodes, unserved_keys};
-use super::{Facts, Problem, Severity, Subject};
+use super::{Facts, Problem, Severity, Subject, sick};
 use crate::cluster::NodeInfo;
 use crate::limits::HEALTH_RECONNECT_MAX;
 
@@ -17,7 +17,8 @@ const VOTERS_FOR_A_FAILURE: usize = 3;
 
 pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
     let mut found = Vec::from_iter(starting(facts));
-    for node in facts.present_nodes().filter(|node| !facts.runs(node.id)) {
+    let is_down = |node: &&NodeInfo| !facts.runs(node.id) && !sick::explains(facts, node.id);
+    for node in facts.present_nodes().filter(is_down) {
         found.push(unreachable(facts, groups, node));
     }
     found.extend(disconnected(facts));
@@ -153,7 +154,8 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
         let known = facts.view.nodes.iter().find(|node| node.id == *from);
         let uptime = known.and_then(|node| node.answered.as_ref()).map_or(0, |answered| answered.0);
         for (to, age) in &report.lost_nodes {
-            if facts.runs(*to) && age.unwrap_or(uptime) > max {
+            let is_explained = sick::explains(facts, *from) || sick::explains(facts, *to);
+            if facts.runs(*to) && !is_explained && age.unwrap_or(uptime) > max {
                 let pair = (*from.min(to), *from.max(to));
                 let longest = pairs.entry(pair).or_default();
                 *longest = (*longest).max(*age);
@@ -187,6 +189,10 @@ fn is_slow(facts: &Facts, node: NodeId) -> bool {
 /// Returns the nodes that are connected, but have not answered in time.
 fn silent(facts: &Facts) -> Vec<Problem> {
     let silent = facts.present_nodes().filter(|node| is_slow(facts, node.id));
+    // A sick node gets late answers from all others.
+    let is_explained =
+        |node| [node, facts.view.answered_by].iter().any(|it| sick::explains(facts, *it));
+    let silent = silent.filter(|node| !is_explained(node.id));
     let problem = |node: &NodeInfo| {
         Problem {
         code: "node_slow",

@@ -236,6 +236,6 @@ impl Coordinator {
     }
 }
 
-pub(super) fn ms(time: std::time::Duration) -> u64 {
+pub(crate) fn ms(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -95,6 +95,7 @@ pub(super) fn healthy() -> Facts {
         leader_zone: None,
         reports: (1..=3).map(report).collect(),
         clock_leads: (1..=3).map(|id| (NodeId(id), 0)).collect(),
+        sick: BTreeMap::new(),
         namespaces: vec![NamespaceFacts {
             history_bytes: 0,
             restored_from: None,

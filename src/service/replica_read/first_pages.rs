@@ -97,7 +97,7 @@ impl Coordinator {
             *known.entry(node).or_insert_with(|| {
                 let is_reachable = node != self.node
                     && self.transport.is_connected(node)
-                    && !self.leaders.is_suspected(node);
+                    && !self.leaders.is_avoided(node);
                 let is_in_other_zone = catalog.zone(node) != catalog.zone(self.node);
                 is_reachable.then(|| (self.transport.distance(node).is_some(), is_in_other_zone))
             })

@@ -51,7 +51,8 @@ impl RoutedReplicaReader {
         let Some(entry) = catalog.hosted_group(group) else { return Vec::new() };
         let mut order: Vec<NodeId> = Vec::new();
         let is_local = self.local_groups.hosts(group);
-        let is_behind = is_local && self.is_far_behind(group, query);
+        let is_behind = is_local
+            && (self.leaders.is_cut_off(self.node, group) || self.is_far_behind(group, query));
         if matches!(query, ReplicaQuery::ReadIndex) {
             order.extend(hint.into_iter().chain(self.leaders.known(group)));
             order.push(entry.preferred);
@@ -70,7 +71,7 @@ impl RoutedReplicaReader {
             seen.push(*node);
             new
         });
-        order.sort_by_key(|node| self.leaders.is_suspected(*node));
+        order.sort_by_key(|node| *node != self.node && self.leaders.is_avoided(*node));
         order
     }
 

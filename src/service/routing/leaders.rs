@@ -1,28 +1,31 @@
-//! Knows who leads each group, and ends calls to nodes that will not answer.
+//! Knows who leads each group and which way leads to it, and ends calls to nodes that will not answer.
 //!
 //! A node with a replica learns the leader from that replica. A node without one remembers the node
 //! that last did what only a leader can do.
 //!
 //! Promises: a wrong leader or a false suspicion costs time, never a wrong answer: a call that is ended
 //! here has an unknown outcome. A write that cannot be repeated is ended only when another leader is
-//! known. Relies on the transport for suspicions.
+//! known. Relies on the transport for suspicions, and on `consensus::fitness` for unfit nodes and relays.
 
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use tetrarch_consensus::fitness::Assessment;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{CallChannel, Encoded, PeerError, Suspicion, Transport};
+use tetrarch_peer::{CallChannel, Channel, Encoded, PeerError, Priority, Suspicion, Transport};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
+use super::detour::Detour;
 use super::forward::Forwarded;
 use super::retry::wait_until;
 use crate::limits::{
@@ -30,7 +33,7 @@ use crate::limits::{
     LEADER_SEARCH_EVERY, READ_INDEX_WAIT_MAX,
 };
 use crate::local_groups::LocalGroups;
-use crate::rpc_channels::FORWARD;
+use crate::rpc_channels::{DETOUR, FORWARD};
 
 /// One call to another node on behalf of a group.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +53,7 @@ pub(crate) struct Leaders {
     env: Env,
     groups: Arc<dyn LocalGroups>,
     transport: Arc<dyn Transport>,
+    assessment: watch::Receiver<Assessment>,
     /// The groups without a replica here.
     remembered: RwLock<BTreeMap<GroupId, Remembered>>,
 }
@@ -68,7 +72,8 @@ impl Leaders {
         transport: &Arc<dyn Transport>,
     ) -> Arc<Self> {
         let (groups, transport) = (Arc::clone(groups), Arc::clone(transport));
-        Arc::new(Self { env: env.clone(), groups, transport, remembered: RwLock::default() })
+        let (assessment, remembered) = (groups.assessment(), RwLock::default());
+        Arc::new(Self { env: env.clone(), groups, transport, assessment, remembered })
     }
 
     /// Returns the leader of a group, as far as this node knows.
@@ -77,8 +82,31 @@ impl Leaders {
         self.groups.leader(group).or_else(remembered)
     }
 
+    /// Returns whether a node seems to have failed: neither this node nor a relay reaches it.
     pub(crate) fn is_suspected(&self, node: NodeId) -> bool {
-        self.transport.suspicion(node).is_some()
+        self.transport.suspicion(node).is_some() && self.relay_to(node).is_none()
+    }
+
+    /// Returns whether a node should get only the requests that no other can serve: it is unfit, or not reached
+    /// directly.
+    pub(crate) fn is_avoided(&self, node: NodeId) -> bool {
+        self.transport.suspicion(node).is_some() || self.assessment.borrow().is_unfit(node)
+    }
+
+    /// Returns whether the replica on this node falls behind, because a broken link separates it from its leader.
+    pub(crate) fn is_cut_off(&self, here: NodeId, group: GroupId) -> bool {
+        let leader = self.groups.leader(group).filter(|leader| *leader != here);
+        leader.is_some_and(|leader| self.assessment.borrow().is_cut_off(here, leader))
+    }
+
+    /// Returns whether a node is tried after all others, for a group with this leader.
+    pub(super) fn is_last_resort(&self, node: NodeId, leader: Option<NodeId>) -> bool {
+        if leader == Some(node) { self.is_suspected(node) } else { self.is_avoided(node) }
+    }
+
+    fn relay_to(&self, node: NodeId) -> Option<NodeId> {
+        let relay = self.assessment.borrow().relays.get(&node).copied();
+        relay.filter(|relay| self.transport.suspicion(*relay).is_none())
     }
 
     /// Records that a node has done what only the leader can do.
@@ -105,15 +133,17 @@ impl Leaders {
         if is_searching { usual.min(LEADER_SEARCH_EVERY) } else { usual }
     }
 
-    /// Waits until the known leader is not `seen`, or the suspected nodes change. Cancel-safe.
+    /// Waits until the known leader is not `seen`, or the suspected nodes or the relays change. Cancel-safe.
     pub(crate) async fn changed(&self, group: GroupId, seen: Option<NodeId>) {
         let hosts = self.groups.hosts(group);
         let is_new = |leader: &Option<NodeId>| *leader != seen && (hosts || leader.is_some());
-        let mut suspects = self.transport.suspects();
+        let (mut suspects, mut assessment) = (self.transport.suspects(), self.assessment.clone());
+        assessment.mark_unchanged();
         tokio::select! {
             biased;
             () = wait_until(self.watch(group), is_new) => {}
             Ok(()) = suspects.changed() => {}
+            Ok(()) = assessment.changed() => {}
         }
     }
 
@@ -123,38 +153,79 @@ impl Leaders {
         attempt.timeout.saturating_sub(margin.min(attempt.timeout / 4))
     }
 
-    /// Calls another node, and waits as long as its answer can be expected. Cancel-safe.
+    /// Calls another node, through a relay if the link to it is broken, and waits as long as its answer can be
+    /// expected. Cancel-safe.
     pub(crate) async fn call<Q, R>(
         &self,
         attempt: RemoteAttempt,
         call: &CallChannel<Q, R>,
         request: Encoded<Q>,
     ) -> Result<Encoded<R>, PeerError> {
-        // A write to this node would only become uncertain. Its first byte ends the suspicion.
-        if self.transport.suspicion(attempt.node) == Some(Suspicion::Silent) {
+        let (node, channel, body) = (attempt.node, call.number(), request.into_bytes());
+        let reply = match self.transport.suspicion(node).and_then(|_| self.relay_to(node)) {
+            // Boxed, because every request would be larger by this future.
+            Some(relay) => Box::pin(self.call_through(relay, attempt, channel, body)).await,
+            None => self.call_directly(attempt, channel, body).await,
+        };
+        Ok(call.encoded_reply(reply?))
+    }
+
+    async fn call_through(
+        &self,
+        relay: NodeId,
+        attempt: RemoteAttempt,
+        channel: Channel,
+        body: Bytes,
+    ) -> Result<Bytes, PeerError> {
+        let request = (Detour::of(attempt, channel), body);
+        let call = DETOUR.call(&*self.transport, relay, &request, attempt.timeout);
+        let reply = self.until_released(attempt, relay, call).await?;
+        reply.map_err(|reason| PeerError::Unknown { reason })
+    }
+
+    /// Calls another node without a relay. Cancel-safe.
+    pub(super) async fn call_directly(
+        &self,
+        attempt: RemoteAttempt,
+        channel: Channel,
+        body: Bytes,
+    ) -> Result<Bytes, PeerError> {
+        let RemoteAttempt { node, timeout, .. } = attempt;
+        // A write to this node would only become uncertain. Its first reply ends the suspicion.
+        if let Some(Suspicion::Silent | Suspicion::Unreachable) = self.transport.suspicion(node) {
             return Err(PeerError::not_sent("the node does not answer"));
         }
+        let call = self.transport.call(node, channel, Priority::Data, body, timeout);
+        self.until_released(attempt, node, call).await
+    }
+
+    /// Waits for the result of a call to `next`, which is the node of the attempt or a relay.
+    async fn until_released<T>(
+        &self,
+        attempt: RemoteAttempt,
+        next: NodeId,
+        call: impl Future<Output = Result<T, PeerError>>,
+    ) -> Result<T, PeerError> {
         let released = async {
             sleep(FORWARD_WATCH_AFTER).await;
             // Boxed, because every request would be larger by this future, and few get here.
-            self.released(attempt).boxed().await
+            self.released(attempt, next).boxed().await
         };
-        let RemoteAttempt { node, timeout, .. } = attempt;
         tokio::select! {
             biased;
-            result = call.call_encoded(&*self.transport, node, request, timeout) => result,
+            result = call => result,
             reason = released => Err(PeerError::Unknown { reason: reason.to_owned() }),
         }
     }
 
     /// Waits until the attempt is to be ended; returns the reason.
-    async fn released(&self, attempt: RemoteAttempt) -> &'static str {
+    async fn released(&self, attempt: RemoteAttempt, next: NodeId) -> &'static str {
         if planted::active(Bug::ForwardNeverReleased) {
             return pending().await;
         }
         tokio::select! {
             biased;
-            () = self.failed(attempt) => "the node has stopped answering",
+            () = self.failed(RemoteAttempt { node: next, ..attempt }) => "the node has stopped answering",
             () = self.deposed(attempt) => "the node has not answered, and another one leads the group",
         }
     }

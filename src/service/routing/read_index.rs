@@ -99,7 +99,11 @@ pub(crate) async fn catch_up_as_follower(
     min_index: u64,
     deadline: Moment,
 ) -> Option<Moment> {
-    coordinator.groups.leader(group).filter(|leader| *leader != coordinator.node)?;
+    let (here, leaders) = (coordinator.node, &coordinator.leaders);
+    coordinator
+        .groups
+        .leader(group)
+        .filter(|it| *it != here && !leaders.is_cut_off(here, group))?;
     let index = request_index(coordinator, group, deadline).await?;
     let until = deadline.min(coordinator.env.clock.now() + FOLLOWER_LAG_WAIT_MAX);
     if !planted::active(Bug::FollowerReadUnapplied) {
@@ -122,7 +126,7 @@ impl Coordinator {
         let is_near = |node: &NodeId| {
             catalog.zone(*node) == zone
                 && self.transport.is_connected(*node)
-                && !self.leaders.is_suspected(*node)
+                && !self.leaders.is_avoided(*node)
         };
         let replicas = catalog.groups.get(&group).filter(|_| is_read && !zone.is_empty())?;
         replicas.replicas.iter().copied().find(is_near)

@@ -248,8 +248,8 @@ impl<'a> RetryLoop<'a> {
         let leaders = &self.coordinator.leaders;
         let leader = if self.rotation.is_fresh() { self.leader_seen } else { leaders.known(group) };
         let likely = self.likely_node(routes, routed, group, leader);
-        let is_suspected = |node| node != self.coordinator.node && leaders.is_suspected(node);
-        let Some(node) = self.rotation.next(likely, entry, is_suspected) else {
+        let is_last = |node| node != self.coordinator.node && leaders.is_last_resort(node, leader);
+        let Some(node) = self.rotation.next(likely, entry, is_last) else {
             self.end_round(routed, group)?;
             self.check_full_disk_wait(group)?;
             self.wait(Some(group)).await?;
@@ -322,7 +322,9 @@ impl<'a> RetryLoop<'a> {
             entry.is_some_and(|entry| entry.replicas.contains(&here))
                 || (routes.catalog.is_reader(here) && is_read())
         };
-        if routed.request.is_local() && self.rotation.is_fresh() && replica() {
+        let waits_in_vain = matches!(routed.request, GroupRequest::LockWait(_))
+            && self.coordinator.leaders.is_cut_off(here, group);
+        if routed.request.is_local() && self.rotation.is_fresh() && replica() && !waits_in_vain {
             return Some(here);
         }
         let near = || self.coordinator.near_reader(&routes.catalog, &routed.request, group);

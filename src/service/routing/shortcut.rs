@@ -125,7 +125,7 @@ impl Coordinator {
         let limit = self.transport.distance(attempt.node)? / RELAY_DISTANCE_DIVISOR;
         voters.iter().copied().find(|voter| {
             self.transport.shortest_round_trip(*voter).is_some_and(|time| time <= limit)
-                && !self.leaders.is_suspected(*voter)
+                && !self.leaders.is_avoided(*voter)
         })
     }
 }

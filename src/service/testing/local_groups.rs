@@ -184,6 +184,10 @@ impl LocalGroups for FakeLocalGroups {
         self.world.state.lock().pending_upgrade.clone()
     }
 
+    fn assessment(&self) -> watch::Receiver<tetrarch_consensus::fitness::Assessment> {
+        watch::Sender::default().subscribe()
+    }
+
     fn status(&self, group: GroupId) -> Option<GroupStatus> {
         let leader = *self.world.leader.borrow();
         let role = if leader == Some(self.node) { Role::Leader } else { Role::Follower };

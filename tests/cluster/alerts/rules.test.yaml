@@ -154,6 +154,18 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="TetrarchNodesDisconnected", instance="n1", peer="2"}', value: 1}]
 
+  - name: two nodes hold a third one sick, and another was so for a moment
+    interval: 1m
+    input_series:
+      - *monitored
+      - {series: 'tetrarch_node_sick{job="tetrarch-a", instance="n1", node="3", symptom="slow_link"}', values: "_ 1x20"}
+      - {series: 'tetrarch_node_sick{job="tetrarch-a", instance="n2", node="3", symptom="slow_link"}', values: "_ 1x20"}
+      - {series: 'tetrarch_node_sick{job="tetrarch-a", instance="n1", node="2", symptom="cpu_starved"}', values: "_x9 1 stale"}
+    promql_expr_test:
+      - expr: count by (alertname, node, symptom) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{labels: '{alertname="TetrarchNodeSick", node="3", symptom="slow_link"}', value: 1}]
+
   - name: a rolling upgrade changes each leader a few times, a bad network changes them for hours
     interval: 1m
     input_series:
