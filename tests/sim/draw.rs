@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::availability::Sickness;
 use super::plan::{CrashKind, Fault, FaultKind, Plan, Target, pick};
 
 /// The number of kinds of faults.
@@ -80,6 +81,16 @@ fn target(plan: &Plan, rng: &mut fastrand::Rng) -> Target {
 
 fn crash_kind(rng: &mut fastrand::Rng) -> CrashKind {
     if rng.bool() { CrashKind::Power } else { CrashKind::MidWrite(rng.u64(1..40)) }
+}
+
+/// Adds a gray failure to a third of the seeds. It lasts for most of the run, since slowness takes seconds to be found.
+pub fn draw_gray_failure(plan: &mut Plan, rng: &mut fastrand::Rng) {
+    if rng.u8(0..3) == 0 {
+        let at = Duration::from_millis(rng.u64(600..2_000));
+        let kind = FaultKind::Gray(*pick(rng, &Sickness::ALL), target(plan, rng));
+        plan.faults.push(Fault { number: plan.faults.len(), at, lasts: plan.lasts - at, kind });
+        plan.faults.sort_by_key(|fault| (fault.at, fault.number));
+    }
 }
 
 /// The number of kinds of membership faults.

@@ -108,6 +108,12 @@ async fn inject(world: &Arc<World>, fault: &Fault) -> Option<()> {
             sleep(lasts).await;
             world.reset_delay(from.0, to.0);
         }
+        FaultKind::Gray(sickness, target) => {
+            let id = world.resolve(*target)?;
+            sickness.set(world, id, true);
+            sleep(lasts).await;
+            sickness.set(world, id, false);
+        }
         FaultKind::Loss(per_million) => {
             world.network.set_loss(*per_million);
             sleep(lasts).await;

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use super::draw::{draw_faults, draw_membership_faults};
+use super::availability::Sickness;
+use super::draw::{draw_faults, draw_gray_failure, draw_membership_faults};
 use super::sites::Sites;
 
 /// The kind of a run.
@@ -163,6 +164,8 @@ pub enum FaultKind {
     Mute(Target),
     /// Messages from the first node to the second take this long.
     Slow(u64, u64, Duration),
+    /// The node half works.
+    Gray(Sickness, Target),
     /// So many of a million messages are lost.
     Loss(u64),
     /// The node is stopped, and starts again at the end.
@@ -273,6 +276,7 @@ impl Plan {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5113);
         plan.quiesce = pick(&mut rng, &[Some(1), Some(20), Some(100), Some(400), None]).map(ms);
         draw_membership_faults(&mut plan, &mut fastrand::Rng::with_seed(seed ^ 0x301e));
+        draw_gray_failure(&mut plan, &mut fastrand::Rng::with_seed(seed ^ 0x64a1_0000_0000));
         plan
     }
 

@@ -47,6 +47,16 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "has caused an election",
     },
     Detection {
+        bug: "unreachable-leader-stays",
+        scenario: "gray_failures::unreachable_node_loses_its_groups",
+        message: "availability: ",
+    },
+    Detection {
+        bug: "leadership-returns-unchecked",
+        scenario: "gray_failures::node_that_cannot_connect_gets_no_group_back",
+        message: "availability: ",
+    },
+    Detection {
         bug: "shorter-log-campaigns",
         scenario: "failover::longer_log_takes_over",
         message: "a client has waited",

@@ -19,18 +19,22 @@ use tetrarch::placement::{self, ClusterFacts};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
+use super::availability;
 use super::clients::{Client, Oracle};
 use super::counters::{self, Counters};
 use super::dead_nodes::{self, Rest, data};
 use super::faults;
 use super::members::Changes;
 use super::observer::{self, Observer};
-use super::plan::{Mix, Plan};
+use super::plan::{FaultKind, Mix, Plan};
 use super::rest::work_left;
 use super::swarm::coverage::Pair;
 use super::swarm::{self, Swarm};
 use super::trace::Trace;
 use super::world::World;
+
+/// The time after the end of a run within which the measurements of the nodes no longer show its faults.
+const READY_AGAIN: Duration = Duration::from_secs(10);
 
 /// The virtual time within which a cluster without faults is bootstrapped, has leaders again, or
 /// answers.
@@ -192,9 +196,22 @@ async fn phases(world: &Arc<World>, oracle: &Arc<Mutex<Oracle>>) -> Option<Strin
     }
     let mut reader = client(0);
     match timeout(LIVENESS_MAX, read_all(world, oracle, &mut reader)).await {
-        Ok(()) => None,
+        Ok(()) => repeat_gray_failure(world).await?.err(),
         Err(_elapsed) => Some("keys cannot be read at every node".to_owned()),
     }
+}
+
+/// Checks the availability under the gray failure of a plan, now alone, if the cluster can do without a node.
+async fn repeat_gray_failure(world: &Arc<World>) -> Option<Result<String, String>> {
+    let sickness = world.plan.faults.iter().find_map(|fault| match fault.kind {
+        FaultKind::Gray(sickness, _) if world.plan.mix == Mix::Faults => Some(sickness),
+        _ => None,
+    })?;
+    let catalog =
+        world.catalog().filter(|it| it.groups.values().all(|it| it.replicas.len() >= 3))?;
+    let sick = world.leader(catalog.groups.keys().next_back()?.0)?;
+    sleep(READY_AGAIN).await;
+    Some(availability::check(world, sickness, &[sick], async {}).await)
 }
 
 /// Injects the faults of the plan, and follows the nodes' counters meanwhile.

@@ -17,6 +17,7 @@
 //! in memory instead of sled. Relies on: tokio's paused clock, `peer::MemoryNetwork`,
 //! `storage::SimDisk`.
 
+pub mod availability;
 pub mod bank_mirror;
 pub mod call;
 pub mod child;

@@ -75,11 +75,16 @@ impl World {
         }
     }
 
+    /// Returns the range of delays that the plan gives a link.
+    pub fn delay(&self, from: u64, to: u64) -> (Duration, Duration) {
+        let extra = self.plan.sites.delays.get(&(from % SITES, to % SITES));
+        let extra = extra.copied().unwrap_or_default();
+        (self.plan.delay.0 + extra, self.plan.delay.1 + extra)
+    }
+
     /// Gives a link the delay of the plan.
     pub fn reset_delay(&self, from: u64, to: u64) {
-        let (shortest, longest) = self.plan.delay;
-        let extra = self.plan.sites.delays.get(&(from % SITES, to % SITES));
-        let delay = extra.map(|extra| (shortest + *extra, longest + *extra));
+        let delay = Some(self.delay(from, to)).filter(|delay| *delay != self.plan.delay);
         self.network.set_slow(NodeId(from), NodeId(to), delay);
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::call::{Call, key_path};
+use crate::simulation::availability::have_preferred_leaders;
 use crate::simulation::node_run::NodeRun;
 use crate::simulation::plan::CrashKind;
 use crate::simulation::request::{Response, exchange};
@@ -227,13 +228,7 @@ impl Cluster {
     /// Waits until every group is led by its preferred leader.
     pub async fn wait_for_preferred_leaders(&self) {
         let world = &self.world;
-        let are_preferred = || {
-            let Some(catalog) = world.catalog().filter(|_| have_leaders(world)) else {
-                return false;
-            };
-            let mut groups = catalog.groups.iter();
-            groups.all(|(group, entry)| world.leader(group.0) == Some(entry.preferred.0))
-        };
+        let are_preferred = || have_leaders(world) && have_preferred_leaders(world);
         self.wait_until("the preferred leaders lead", are_preferred).await;
     }
 

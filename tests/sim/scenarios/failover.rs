@@ -49,7 +49,7 @@ async fn gap(cluster: &Cluster, node: u64) -> Duration {
 }
 
 /// Returns the highest term of each group.
-fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
+pub(super) fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
     let runs = cluster.world.node_runs();
     let highest = |id: &GroupId| {
         runs.iter().filter_map(|run| Some(run.up()?.groups().group(*id)?.status().term)).max()

@@ -28,6 +28,7 @@ mod feeds;
 mod fencing;
 mod follower_commit;
 mod full_disks;
+mod gray_failures;
 mod increments;
 mod leases;
 mod locks;

@@ -57,6 +57,9 @@ impl Activity {
 }
 
 fn name(fault: &FaultKind) -> String {
+    if let FaultKind::Gray(sickness, _) = fault {
+        return format!("{sickness:?}");
+    }
     format!("{fault:?}").chars().take_while(char::is_ascii_alphabetic).collect()
 }
 

@@ -1,0 +1,237 @@
+//! A node that half works costs the clients of the others no more than a dead one, and a healthy node keeps its groups.
+
+use std::time::Duration;
+
+use serde_json::json;
+use tetrarch::model::NodeId;
+use tokio::time::sleep;
+
+use super::call::{Call, Read, key_path};
+use super::cluster::{Cluster, Failure};
+use super::failover::terms;
+use super::{plan, run_with};
+use crate::simulation::availability::{Sickness, check, have_preferred_leaders};
+use crate::simulation::plan::Plan;
+use crate::simulation::request::{ETCD_NAMESPACE, exchange, get};
+use crate::simulation::sites::Sites;
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// Returns a cluster with the default times.
+fn near() -> Plan {
+    Plan { heartbeat: Duration::from_millis(300), quiesce: Some(seconds(2)), ..plan() }
+}
+
+fn five() -> Plan {
+    Plan { nodes: 5, groups: 5, ..near() }
+}
+
+fn distant() -> Plan {
+    near().at(Sites::apart(|| Duration::from_millis(40)))
+}
+
+/// Returns the titles of the problems that a node reports, without those of backups.
+async fn problems(cluster: &Cluster, node: u64) -> Vec<String> {
+    let call = Call::get("/v1/cluster/overview").timeout(seconds(5));
+    let overview = cluster.decide_at(node, &call).await.json();
+    let problems = overview["problems"].as_array().unwrap().iter();
+    let others = problems.filter(|problem| problem["code"] != "no_backups");
+    others.map(|problem| problem["title"].as_str().unwrap().to_owned()).collect()
+}
+
+async fn is_ready(cluster: &Cluster, node: u64, query: &str) -> bool {
+    let response = exchange(&cluster.world, node, get(&format!("/readyz{query}"))).await;
+    response.is_ok_and(|it| it.status == 200)
+}
+
+/// Makes the leader of the system group sick, and checks the availability and what an operator sees.
+async fn sicken(cluster: &Cluster, sickness: Sickness) {
+    let sick = cluster.world.leader(0).unwrap();
+    let other = cluster.next_node(sick);
+    let (title, symptom) = match sickness {
+        Sickness::Unreachable => ("is unreachable", "unreachable"),
+        Sickness::CannotConnect => ("cannot connect", "unreachable"),
+        Sickness::SlowLink | Sickness::Starved => ("has a slow link", "slow_link"),
+        Sickness::BrokenLink => ("do not reach each other", ""),
+    };
+    let operator = async {
+        let found = problems(cluster, other).await;
+        assert!(found.iter().any(|it| it.contains(title)), "{found:?}");
+        if sickness != Sickness::BrokenLink {
+            let name = format!("tetrarch_node_sick{{node=\"{sick}\",symptom=\"{symptom}\"}}");
+            assert_eq!(cluster.metric(other, &name).await, Some(1));
+            assert!(!is_ready(cluster, sick, "").await, "the sick node is ready");
+        }
+    };
+    let checked = check(&cluster.world, sickness, &[sick], operator).await;
+    println!("{}", checked.unwrap_or_else(|wrong| panic!("{wrong}")));
+}
+
+#[test]
+fn unreachable_node_loses_its_groups() {
+    run_with(near(), async |cluster| sicken(cluster, Sickness::Unreachable).await);
+}
+
+#[test]
+fn node_that_cannot_connect_gets_no_group_back() {
+    run_with(near(), async |cluster| sicken(cluster, Sickness::CannotConnect).await);
+}
+
+#[test]
+fn broken_link_fails_no_write_at_either_end() {
+    run_with(near(), async |cluster| sicken(cluster, Sickness::BrokenLink).await);
+}
+
+#[test]
+fn node_behind_a_saturated_link_loses_its_groups() {
+    run_with(near(), async |cluster| sicken(cluster, Sickness::SlowLink).await);
+}
+
+#[test]
+fn starved_node_loses_its_groups() {
+    run_with(near(), async |cluster| sicken(cluster, Sickness::Starved).await);
+}
+
+async fn sicken_in_each_way(cluster: &Cluster) {
+    for sickness in Sickness::ALL {
+        sicken(cluster, sickness).await;
+    }
+}
+
+#[test]
+#[ignore = "long: each gray failure at one of five nodes"]
+fn each_sickness_among_five_nodes() {
+    run_with(five(), sicken_in_each_way);
+}
+
+#[test]
+#[ignore = "long: each gray failure at one of three distant sites"]
+fn each_sickness_among_distant_sites() {
+    run_with(distant(), sicken_in_each_way);
+}
+
+#[test]
+fn every_kind_of_request_goes_around_a_broken_link() {
+    run_with(near(), async |cluster| {
+        let etcd = json!({ "name": ETCD_NAMESPACE, "layout": "etcd" });
+        cluster.expect(201, &Call::post("/v1/namespaces", &etcd)).await;
+        let (mut calls, put) = (Vec::new(), json!({ "key": "aw==", "value": "dg==" }));
+        calls.extend(["put", "range"].map(|it| Call::post(&format!("/v3/kv/{it}"), &put)));
+        for group in 1..=3 {
+            let key = cluster.key_in(group, "k").await;
+            let lease = json!({ "ttl": "60s", "near": { "ns": "default", "key": key } });
+            let lease = cluster.expect(201, &Call::post("/v1/leases", &lease)).await.json();
+            let renew = format!("/v1/leases/{}/renew", lease["id"].as_str().unwrap());
+            calls.push(Call::new(axum::http::Method::POST, &renew, ""));
+            calls.push(Call::put(&key_path(&key), &"v".repeat(100_000)));
+            calls.extend(Read::ALL.map(|read| read.call("default", &key)));
+        }
+        // Each link in turn, so that one of them is before the leader of etcd's keys.
+        for node in cluster.nodes() {
+            let (before, ends) = (terms(cluster), [node, cluster.next_node(node)]);
+            let (network, [a, b]) = (&cluster.world.network, ends.map(NodeId));
+            network.cut(a, b);
+            network.cut(b, a);
+            sleep(seconds(3)).await;
+            for (call, node) in calls.iter().flat_map(|call| ends.map(|node| (call, node))) {
+                let status = cluster.send(node, call).await.map(|response| response.status);
+                assert!(status.is_some_and(|it| it < 300), "node {node}: {call}: {status:?}");
+            }
+            assert_eq!(terms(cluster), before, "the link is broken only for a moment");
+            let relay = cluster.next_node(b.0);
+            assert!(cluster.metric(relay, "tetrarch_detours_total").await > Some(0));
+            network.heal_all();
+            sleep(seconds(2)).await;
+        }
+    });
+}
+
+#[test]
+fn lock_passes_to_a_waiter_behind_a_broken_link() {
+    run_with(near(), async |cluster| {
+        let (key, network) = (cluster.key_in(1, "k").await, &cluster.world.network);
+        let leader = cluster.world.leader(1).unwrap();
+        let (waiter, path) = (cluster.next_node(leader), format!("/v1/ns/default/locks/{key}"));
+        network.set_blocked(NodeId(leader), NodeId(waiter), true);
+        sleep(seconds(3)).await;
+        let first = cluster.decide_at(leader, &Call::post(&path, &json!({ "ttl": "2s" }))).await;
+        assert!(first.status < 300, "{first:?}");
+        let second = Call::post(&path, &json!({ "ttl": "2s", "wait": "4s" })).wait(seconds(4));
+        let second = cluster.send(waiter, &second).await;
+        assert_eq!(second.map(|it| it.status), Some(first.status));
+        assert_eq!(cluster.world.leader(1), Some(leader), "the link is broken only for a moment");
+    });
+}
+
+#[test]
+fn nobody_is_sick_if_all_are_slow_or_one_was_always_far() {
+    let mut delays = [0, 75, 0, 75, 75, 75].into_iter().map(Duration::from_millis);
+    let sites = Sites::apart(|| delays.next().unwrap());
+    // The heartbeat must exceed the longest round trip.
+    run_with(Plan { heartbeat: seconds(1), ..near().at(sites) }, async |cluster| {
+        let before = terms(cluster);
+        sleep(seconds(15)).await;
+        assert_eq!(problems(cluster, 1).await, ["Node 2 is far from the other nodes"]);
+        for (from, to) in cluster.nodes().flat_map(|a| cluster.nodes().map(move |b| (a, b))) {
+            let (shortest, longest) = cluster.world.delay(from, to);
+            let delay = (shortest + seconds(1) / 10, longest + seconds(1) / 5);
+            cluster.world.network.set_slow(NodeId(from), NodeId(to), Some(delay));
+        }
+        sleep(seconds(12)).await;
+        cluster.world.reset_links();
+        sleep(seconds(12)).await;
+        assert_eq!(terms(cluster), before);
+    });
+}
+
+#[test]
+fn slow_disk_is_reported_and_moves_no_leader() {
+    run_with(near(), async |cluster| {
+        let before = terms(cluster);
+        cluster.world.set_slow(3, Some(Duration::from_millis(900)));
+        for number in 0..150 {
+            cluster.decide_at(1, &Call::put(&key_path(&format!("k{number}")), "v")).await;
+            sleep(seconds(1) / 10).await;
+        }
+        assert_eq!(problems(cluster, 1).await, ["Node 3 has a slow disk"]);
+        assert_eq!(terms(cluster), before);
+        assert!(is_ready(cluster, 3, "").await);
+    });
+}
+
+#[test]
+fn node_that_is_slow_again_waits_longer_for_its_groups() {
+    run_with(near(), async |cluster| {
+        let (world, mut waits) = (&cluster.world, Vec::new());
+        for _ in 0..2 {
+            Sickness::Starved.set(world, 3, true);
+            cluster.wait_until("node 3 is relieved", || !have_preferred_leaders(world)).await;
+            Sickness::Starved.set(world, 3, false);
+            let healed = tokio::time::Instant::now();
+            cluster.wait_for_preferred_leaders().await;
+            waits.push(healed.elapsed().as_secs());
+        }
+        assert!(matches!(waits[..], [24..40, 48..60]), "{waits:?}");
+    });
+}
+
+#[test]
+fn group_without_a_quorum_makes_only_a_starting_node_unready() {
+    run_with(five(), async |cluster| {
+        sleep(seconds(2)).await;
+        let catalog = cluster.world.catalog().unwrap();
+        let replicas = &catalog.groups.values().next_back().unwrap().replicas;
+        let dead = [replicas[0].0, replicas[1].0];
+        let _outages = dead.map(|node| cluster.fail(node, Failure::Crash));
+        sleep(seconds(12)).await;
+        for node in cluster.nodes().filter(|node| !dead.contains(node)) {
+            assert!(is_ready(cluster, node, "").await, "node {node}");
+            assert!(!is_ready(cluster, node, "?serves=linearizable").await, "node {node}");
+        }
+        cluster.end(cluster.fail(replicas[2].0, Failure::Crash));
+        sleep(seconds(12)).await;
+        assert!(!is_ready(cluster, replicas[2].0, "").await, "a rolling restart would go on");
+    });
+}
