@@ -103,7 +103,7 @@ impl<'a> WriteHold<'a> {
     async fn send(&self, request: HoldRequest, except: &[NodeId]) -> Vec<NodeId> {
         let coordinator = &self.service.coordinator;
         let ask = |node: NodeId| async move {
-            let is_asked = !except.contains(&node) && !coordinator.leaders.is_avoided(node);
+            let is_asked = !except.contains(&node) && coordinator.leaders.is_worth_a_hold(node);
             let is_done = is_asked && coordinator.groups.hold_writes(node, request).await;
             (!is_done).then_some(node)
         };

@@ -12,7 +12,9 @@ use std::sync::atomic::Ordering;
 
 use crate::limits::{READY_AGE_MAX, READY_CHECK_EVERY};
 use tetrarch_consensus::divergence::Finding;
+use tetrarch_consensus::fitness::Symptom;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::Suspicion;
 use tetrarch_placement::weakest_voters;
 
 use super::routing::route::RoutingTable;
@@ -83,8 +85,7 @@ impl Service {
         let has_shards = eventual || coordinator.shards.waits_for_links();
         let is_whole = linearizable && has_shards;
         let was_ready = coordinator.was_ready.fetch_or(is_whole, Ordering::Relaxed) || is_whole;
-        let own = coordinator.groups.assessment().borrow().nodes.get(&coordinator.node).copied();
-        let sickness = own.map(|it| it.symptom).filter(|symptom| symptom.is_unfit());
+        let sickness = coordinator.own_sickness();
         obstacles.extend(sickness.map(|it| format!("this node {}", health::sick::predicate(it))));
         let is_worse = sickness.is_some() || groups.is_own_fault(routes.catalog.groups.len());
         let overall = was_ready && is_running && has_shards && !is_worse;
@@ -121,8 +122,7 @@ struct Unserved {
 }
 
 impl Unserved {
-    /// Returns whether the node serves none of so many groups, or lags in most of its own. A majority of a group
-    /// keeps up with its leader, so the latter cannot hold for all nodes.
+    /// Returns whether the node serves none of so many groups, or lags in most of its own.
     const fn is_own_fault(&self, groups: usize) -> bool {
         self.without_majority.len() + self.leaderless.len() + self.unreachable.len() >= groups
             || self.behind * 2 > self.held
@@ -130,6 +130,16 @@ impl Unserved {
 }
 
 impl Coordinator {
+    /// Returns why the clients of this node would be better served at another one.
+    fn own_sickness(&self) -> Option<Symptom> {
+        let own = self.groups.assessment().borrow().nodes.get(&self.node).copied();
+        // If all missing nodes refuse connections, no majority is left elsewhere either.
+        let is_down = |why: &Suspicion| matches!(why, Suspicion::Dead | Suspicion::Stopped);
+        let are_others_down = self.transport.suspects().borrow().values().all(is_down);
+        let counts = |it: &Symptom| it.is_unfit() && !(*it == Symptom::Absent && are_others_down);
+        own.map(|it| it.symptom).filter(counts)
+    }
+
     fn reachable(&self, routes: &RoutingTable) -> Unserved {
         let findings = self.groups.findings();
         let is_quarantined = |group| findings.get(&group).is_some_and(Finding::is_quarantine);

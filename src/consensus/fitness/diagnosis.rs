@@ -9,7 +9,9 @@
 
 use std::collections::BTreeMap;
 
-use super::limits::{DISTANT_MIN_MS, SLOW_DELAY_MIN_MS, SLOW_FACTOR, SLOW_WRITE_MIN_MS};
+use super::limits::{
+    COPYING_DELAY_MIN_MS, DISTANT_MIN_MS, SLOW_DELAY_MIN_MS, SLOW_FACTOR, SLOW_WRITE_MIN_MS,
+};
 use super::report::{Delay, FitnessReport, Link};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Moment;
@@ -92,14 +94,20 @@ impl Reports<'_> {
         let usual = self.median(|node| score(node, high).max(self.stall(node).high_ms));
         let distance = |node| self.valid.get(&node).map_or(NEVER, |report| report.distance_ms);
         let usual_distance = self.median(distance);
+        // The nodes without a report may be as slow.
+        let has_comparison = self.median(|node| u32::from(!self.valid.contains_key(&node))) == 0;
         let diagnose = |node: NodeId| {
             let (own, report) = (score(node, |delay| delay.low_ms), self.valid.get(&node));
-            let ease = if was_slow(node) { 2 } else { 1 };
-            let limit = SLOW_DELAY_MIN_MS.max(usual.saturating_mul(SLOW_FACTOR)) / ease;
+            let is_starved = self.stall(node).high_ms >= own / 4;
+            let (floor, ease) = match (was_slow(node), self.copies(node) && !is_starved) {
+                (true, _) => (SLOW_DELAY_MIN_MS, 2),
+                (false, true) => (COPYING_DELAY_MIN_MS, 1),
+                (false, false) => (SLOW_DELAY_MIN_MS, 1),
+            };
+            let limit = floor.max(usual.saturating_mul(SLOW_FACTOR)) / ease;
             if own == NEVER {
                 return (usual < NEVER).then(|| (self.outage(node), 0));
-            } else if own >= limit && usual < NEVER {
-                let is_starved = self.stall(node).high_ms >= own / 4;
+            } else if own >= limit && usual < NEVER && has_comparison {
                 let symptom = if is_starved { Symptom::CpuStarved } else { Symptom::SlowLink };
                 return Some((symptom, own));
             }
@@ -144,6 +152,13 @@ impl Reports<'_> {
         let mut values: Vec<u32> = self.voters().map(value).collect();
         values.sort_unstable();
         values.get(values.len() / 2).copied().unwrap_or(NEVER)
+    }
+
+    /// Returns whether a node sends or receives the entries or the checkpoint of a replica that catches up.
+    fn copies(&self, node: NodeId) -> bool {
+        self.valid.iter().any(|(from, report)| {
+            report.catching_up.contains(&node) || (*from == node && !report.catching_up.is_empty())
+        })
     }
 
     fn stall(&self, node: NodeId) -> Delay {
@@ -209,6 +224,26 @@ mod tests {
         assert_eq!(of_three(&[(1, 3, late(900)), (2, 3, late(900)), (1, 2, loaded)]), []);
         let beside_dead = of_three(&[(1, 3, Link::Down), (2, 3, Link::Down), (1, 2, late(900))]);
         assert_eq!(beside_dead, [(3, Symptom::Unreachable)]);
+    }
+
+    #[test]
+    fn catching_up_explains_a_short_queue_at_both_ends() {
+        for (from, to, delay, is_sick) in
+            [(1, 3, 500, false), (3, 1, 500, false), (1, 3, 1_200, true)]
+        {
+            let mut all = reports(3, &[(1, 3, late(delay)), (2, 3, late(delay))]);
+            all[from - 1].catching_up.insert(NodeId(to));
+            assert_eq!(symptoms(&all, false).len(), usize::from(is_sick), "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn only_node_that_reports_is_not_slow() {
+        let stall = Delay { high_ms: 300, low_ms: 300 };
+        let own = FitnessReport { stall, ..FitnessReport::default() };
+        let members = (1..=3).map(|node| (NodeId(node), true)).collect();
+        let reports = Reports { members: &members, valid: [(NodeId(1), &own)].into() };
+        assert_eq!(reports.diagnose(|_| false), BTreeMap::new());
     }
 
     #[test]

@@ -20,6 +20,9 @@ pub(super) const DELAY_REPORTED_MIN_MS: u32 = 10;
 /// Milliseconds of delay from which a node can count as slow. It stays so down to half of that.
 pub(super) const SLOW_DELAY_MIN_MS: u32 = 100;
 
+/// The same for a node at either end of a replica that catches up, which fills their links.
+pub(super) const COPYING_DELAY_MIN_MS: u32 = 1_000;
+
 /// How many times the delay of most nodes a slow node has at least. It stays slow down to half of that.
 pub(super) const SLOW_FACTOR: u32 = 6;
 

@@ -26,6 +26,8 @@ pub(super) struct Replication {
     pub(super) waited: Duration,
     /// The bytes of those that were answered.
     pub(super) bytes: u64,
+    /// Whether a replica there is catching up.
+    pub(super) is_catching_up: bool,
 }
 
 /// The measurements of a node.
@@ -52,6 +54,7 @@ struct Peer {
     calls: Window<u32>,
     appends: Window<u32>,
     bytes: Window<u64>,
+    catching_up: Window<bool>,
 }
 
 /// The latest samples.
@@ -160,6 +163,7 @@ impl Meter {
             peer.calls.push(ms(peer.baseline.excess(call)));
             peer.appends.push(ms(peer.baseline.excess(replication.waited) / APPEND_DELAY_DIVISOR));
             peer.bytes.push(replication.bytes);
+            peer.catching_up.push(replication.is_catching_up);
         }
         let carried = |peer: &Peer| peer.bytes.0.iter().sum::<u64>();
         let most = self.peers.values().map(carried).max().unwrap_or(0);
@@ -172,6 +176,11 @@ impl Meter {
             (high_ms > 0).then_some((*node, Link::Late(Delay { high_ms, low_ms })))
         };
         self.measured.links = self.peers.iter().filter_map(link).collect();
+        let catches_up = |(node, peer): &(&NodeId, &Peer)| {
+            let samples = peer.catching_up.0.iter().filter(|it| **it).count();
+            samples > WINDOW_SAMPLES / 4 && !self.suspected_since.contains_key(node)
+        };
+        self.measured.catching_up = self.peers.iter().filter(catches_up).map(|it| *it.0).collect();
     }
 
     /// Returns the report, given the present suspicions.
@@ -214,6 +223,7 @@ mod tests {
             let both = both.map(|(waited, bytes)| Replication {
                 waited: Duration::from_millis(waited),
                 bytes,
+                is_catching_up: false,
             });
             let mut now = Moment::default();
             for _ in 0..samples {

@@ -44,6 +44,7 @@ use disks::DiskTrouble;
 use limits::{SAMPLE_PAUSE_MAX, SAMPLE_PAUSE_MIN};
 use meter::{Meter, Replication};
 use tetrarch_model::NodeId;
+use tetrarch_placement::NodeState;
 use tetrarch_runtime::Moment;
 
 /// What a node knows of the fitness of all nodes.
@@ -170,6 +171,9 @@ fn sample(groups: &Groups, stall: Duration) {
             let on_disk = fitness.assessor.lock().report(follower).map(FitnessReport::append_time);
             all.waited = all.waited.max(waited.saturating_sub(on_disk.unwrap_or(Duration::MAX)));
             all.bytes += bytes;
+            all.is_catching_up |= waited.is_zero()
+                && !group.followers().keeps_up(follower)
+                && group.lacks_entries(follower);
         }
     }
     let catalog = groups.catalog().borrow().clone();
@@ -185,11 +189,15 @@ fn assess(groups: &Groups) {
     let Some(catalog) = groups.catalog().borrow().clone() else { return };
     let (fitness, own) = (groups.fitness(), groups.fitness_report());
     let suspected_since = fitness.meter.lock().suspected_since();
+    // A dead node that is being replaced would count against every majority.
+    let votes = |id, state| {
+        !catalog.is_reader(id) && (state == NodeState::Active || !suspected_since.contains_key(&id))
+    };
     let view = assessment::View {
         now: groups.env().clock.now(),
         node: groups.node(),
         own,
-        members: catalog.present_nodes().map(|(id, _)| (id, !catalog.is_reader(id))).collect(),
+        members: catalog.present_nodes().map(|(id, it)| (id, votes(id, it.state))).collect(),
         suspected_since,
     };
     let distance = |node| groups.transport().distance(node);

@@ -3,7 +3,7 @@
 //! Promises: a healthy node's report has a few bytes, whatever the number of nodes. Times are durations, so clocks may
 //! differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,8 @@ pub(crate) struct FitnessReport {
     pub(super) distance_ms: u32,
     /// Its connections to other nodes, except those that work as usual.
     pub(super) links: BTreeMap<NodeId, Link>,
+    /// The nodes whose replicas have lately been catching up with the groups that it leads.
+    pub(super) catching_up: BTreeSet<NodeId>,
 }
 
 /// The state of the connection from one node to another.

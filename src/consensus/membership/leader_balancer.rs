@@ -23,8 +23,8 @@ use crate::limits::{
     LEADER_BALANCE_TICK,
 };
 use crate::raft::groups::Groups;
-use tetrarch_model::GroupId;
-use tetrarch_placement::{MisplacedLeader, NodeState, TransferLimits, transfers};
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::{Catalog, MisplacedLeader, NodeState, TransferLimits, transfers};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -86,6 +86,14 @@ async fn transfer_to_preferred(groups: Arc<Groups>) {
     }
 }
 
+/// Returns whether a node leads a group no more: it is being replaced or removed, or its replica is. The planned
+/// change then decides who leads next.
+fn leaves(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
+    let state = catalog.nodes.get(&node).map(|entry| entry.state);
+    !matches!(state, Some(NodeState::Active | NodeState::Joining))
+        || catalog.change_of(group).is_some_and(|it| it.remove == Some(node) && !it.is_cancelled)
+}
+
 type LeadingSince = BTreeMap<GroupId, Moment>;
 
 fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<MisplacedLeader> {
@@ -96,25 +104,13 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
         groups.all().into_iter().filter(|group| group.is_leader() && !group.is_transferring());
     away.filter_map(|group| {
         let preferred = catalog.hosted_group(group.id())?.preferred;
-        let state = catalog.nodes.get(&preferred)?.state;
-        if preferred == node {
+        if preferred == node || leaves(&catalog, group.id(), preferred) {
             return None;
         }
         let is_checked = !planted::active(Bug::LeadershipReturnsUnchecked);
         let broken_links = |node| relief::broken_links(groups, &group, node).0;
         let is_worse = !groups.may_lead(preferred) || broken_links(preferred) > broken_links(node);
         if is_worse && is_checked {
-            return None;
-        }
-        // The replica there is being removed, and the planned change decides who leads next.
-        let change = catalog.change_of(group.id());
-        if change.is_some_and(|change| change.remove == Some(preferred) && !change.is_cancelled) {
-            return None;
-        }
-        // A node that is being replaced, or is removed, leads nothing more.
-        let leaves =
-            matches!(state, NodeState::Replaced { .. } | NodeState::Removed | NodeState::Leaving);
-        if leaves {
             return None;
         }
         let since = groups.transport().connected_since(preferred);

@@ -32,7 +32,11 @@ pub(crate) const fn predicate(symptom: Symptom) -> &'static str {
 
 /// Returns whether a problem of this module explains why a node does not answer, or not in time.
 pub(super) fn explains(facts: &Facts, node: NodeId) -> bool {
-    facts.sick.get(&node).is_some_and(|it| it.symptom.is_unfit() && it.symptom != Symptom::Absent)
+    let symptom = |node| facts.sick.get(&node).map(|it| it.symptom);
+    match symptom(node).filter(|symptom| symptom.is_unfit()) {
+        Some(own) => own != Symptom::Absent,
+        None => symptom(facts.view.answered_by) == Some(Symptom::CannotConnect),
+    }
 }
 
 pub(super) fn problems(facts: &Facts) -> impl Iterator<Item = Problem> {

@@ -30,7 +30,9 @@ fn majority(facts: &Facts) -> Option<Problem> {
         count_groups(groups.iter().map(|id| **id))
     );
     if groups.contains(&GroupId::SYSTEM) {
-        effect.push_str(" Without group 0, no node is ready and no replica can be repaired.");
+        effect.push_str(
+            " Without group 0, no node that starts becomes ready, and no replica can be repaired.",
+        );
     }
     let placement = facts.view.placement.as_ref();
     let is_moving = placement.is_some_and(|p| p.left.changes > 0 && p.waits_for.is_none());

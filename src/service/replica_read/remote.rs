@@ -59,7 +59,7 @@ impl RoutedReplicaReader {
         } else if is_local && !is_behind {
             order.push(self.node);
         }
-        let connected = |node: &&NodeId| self.transport.is_connected(**node);
+        let connected = |node: &&NodeId| **node != self.node && self.transport.is_connected(**node);
         // The preferred leader is least likely to lag.
         order.extend(Some(&entry.preferred).filter(connected));
         order.extend(entry.replicas.iter().filter(connected));
@@ -71,7 +71,8 @@ impl RoutedReplicaReader {
             seen.push(*node);
             new
         });
-        order.sort_by_key(|node| *node != self.node && self.leaders.is_avoided(*node));
+        let needed = self.leaders.known(group).filter(|_| matches!(query, ReplicaQuery::ReadIndex));
+        order.sort_by_key(|node| *node != self.node && self.leaders.is_last_resort(*node, needed));
         order
     }
 

@@ -4,8 +4,8 @@
 //!   node 3 --x--> node 1, which leads          node 3 ---> node 2 ---> node 1
 //! ```
 //!
-//! The relay passes the bytes on unread, so this serves every request of clients: writes, reads, renewals, scans and
-//! etcd's API. `shortcut` instead relays a write in order to answer it from the relay's own replica.
+//! The relay passes the bytes on unread, so this serves writes, reads, renewals, scans and etcd's API alike.
+//! `shortcut` instead relays a write in order to answer it from the relay's own replica.
 //!
 //! Promises: the result means the same as that of a direct call: it is `NotSent` or `Refused` only if the target did
 //! nothing. A relay makes one direct call, to the node that the sender has named. Relies on `consensus::fitness` to

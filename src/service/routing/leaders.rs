@@ -93,6 +93,17 @@ impl Leaders {
         self.transport.suspicion(node).is_some() || self.assessment.borrow().is_unfit(node)
     }
 
+    /// Returns whether to ask a node to hold its writes: it is reached directly, and is fit or may still lead a group.
+    pub(crate) fn is_worth_a_hold(&self, node: NodeId) -> bool {
+        let may_lead = || {
+            let catalog = self.groups.catalog().borrow().clone();
+            let mut held = catalog.iter().flat_map(|catalog| catalog.groups_on(node));
+            held.any(|group| self.known(group).is_none_or(|leader| leader == node))
+        };
+        let is_unfit = self.assessment.borrow().is_unfit(node);
+        self.transport.suspicion(node).is_none() && (!is_unfit || may_lead())
+    }
+
     /// Returns whether the replica on this node falls behind, because a broken link separates it from its leader.
     pub(crate) fn is_cut_off(&self, here: NodeId, group: GroupId) -> bool {
         let leader = self.groups.leader(group).filter(|leader| *leader != here);
@@ -100,7 +111,7 @@ impl Leaders {
     }
 
     /// Returns whether a node is tried after all others, for a group with this leader.
-    pub(super) fn is_last_resort(&self, node: NodeId, leader: Option<NodeId>) -> bool {
+    pub(crate) fn is_last_resort(&self, node: NodeId, leader: Option<NodeId>) -> bool {
         if leader == Some(node) { self.is_suspected(node) } else { self.is_avoided(node) }
     }
 
@@ -272,7 +283,7 @@ impl Leaders {
             let pause = sleep(LEADER_SEARCH_EVERY);
             if !self.groups.hosts(group) && self.begins_question(group) {
                 let mut replicas = self.replicas(group);
-                replicas.retain(|node| !self.is_suspected(*node));
+                replicas.retain(|node| self.transport.suspicion(*node).is_none());
                 join_all(replicas.into_iter().map(|node| self.ask(group, node))).await;
             }
             pause.await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use tetrarch::model::NodeId;
+use tetrarch::model::{GroupId, NodeId};
 use tokio::time::sleep;
 
 use super::call::{Call, Read, key_path};
@@ -182,6 +182,33 @@ fn nobody_is_sick_if_all_are_slow_or_one_was_always_far() {
         sleep(seconds(12)).await;
         cluster.world.reset_links();
         sleep(seconds(12)).await;
+        assert_eq!(terms(cluster), before);
+    });
+}
+
+#[test]
+fn node_that_catches_up_over_a_slow_link_makes_nobody_sick() {
+    run_with(Plan { groups: 1, has_fixed_groups: true, ..near() }, async |cluster| {
+        let world = &cluster.world;
+        let leader = world.leader(1).unwrap();
+        let late = cluster.nodes().find(|it| ![Some(leader), world.leader(0)].contains(&Some(*it)));
+        let outage = cluster.fail(late.unwrap(), Failure::Crash);
+        for number in 0..12 {
+            let call = Call::put(&key_path(&format!("k{number}")), &"v".repeat(100_000));
+            cluster.decide_at(leader, &call).await;
+        }
+        let before = terms(cluster);
+        // The leader's link is full for about twenty seconds, and has a queue.
+        Sickness::SlowLink.set(world, leader, true);
+        for other in cluster.nodes().filter(|other| *other != leader) {
+            let queue = Duration::from_millis(150);
+            world.network.set_slow(NodeId(leader), NodeId(other), Some((queue, queue)));
+        }
+        cluster.end(outage);
+        sleep(seconds(12)).await;
+        let replica = world.node_run(late.unwrap()).unwrap().up().unwrap();
+        let applied = replica.groups().group(GroupId(1)).unwrap().status().applied;
+        assert!(applied < Some(12), "it has caught up too soon to prove anything");
         assert_eq!(terms(cluster), before);
     });
 }

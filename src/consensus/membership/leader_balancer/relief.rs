@@ -15,7 +15,8 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 
 use crate::limits::{
-    LEADER_BALANCE_TICK, RELIEF_RETRY, RELIEF_TRANSFERS_MAX, UNFIT_ELECTION_BEATS,
+    LEADER_BALANCE_STABLE_MIN, LEADER_BALANCE_TICK, RELIEF_RETRY, RELIEF_TRANSFERS_MAX,
+    UNFIT_ELECTION_BEATS,
 };
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
@@ -24,7 +25,8 @@ use tetrarch_runtime::Moment;
 
 /// Checks this node's disk and acts on its fitness, for ever.
 pub(super) async fn run(groups: Arc<Groups>) {
-    let mut relief = Relief { groups, failed: BTreeMap::new(), not_campaigning: BTreeSet::new() };
+    let mut relief =
+        Relief { groups, postponed: BTreeMap::new(), not_campaigning: BTreeSet::new() };
     let mut tick = tokio::time::interval(LEADER_BALANCE_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut was_healthy, mut was_suspect) = (true, false);
@@ -75,8 +77,8 @@ pub(super) fn broken_links(groups: &Groups, group: &Group, node: NodeId) -> (usi
 
 struct Relief {
     groups: Arc<Groups>,
-    /// When a transfer of each group last failed.
-    failed: BTreeMap<GroupId, Moment>,
+    /// Until when each group is not transferred.
+    postponed: BTreeMap<GroupId, Moment>,
     /// Groups in whose elections this node does not campaign.
     not_campaigning: BTreeSet<GroupId>,
 }
@@ -122,9 +124,15 @@ impl Relief {
     /// Transfers the groups that this node leads and another node can take now: all, or only those of which that node
     /// reaches more replicas.
     async fn transfer(&mut self, now: Moment, gives_all: bool) {
-        self.failed.retain(|_, at| now.since(*at) < RELIEF_RETRY);
-        let led = self.groups.all().into_iter().filter(|group| group.is_leader());
-        let waiting = led.filter(|group| !self.failed.contains_key(&group.id()));
+        self.postponed.retain(|_, until| now < *until);
+        let (led, others): (Vec<_>, Vec<_>) =
+            self.groups.all().into_iter().partition(|group| group.is_leader());
+        // A node that stops or leaves gives its groups to this one as a last resort, and is still connected then.
+        if self.groups.disk_in_trouble_since().is_none() {
+            self.postponed
+                .extend(others.iter().map(|it| (it.id(), now + LEADER_BALANCE_STABLE_MIN)));
+        }
+        let waiting = led.into_iter().filter(|group| !self.postponed.contains_key(&group.id()));
         let moves: Vec<(Arc<Group>, NodeId)> = waiting
             .filter_map(|group| Some((Arc::clone(&group), self.successor(&group, gives_all)?)))
             .collect();
@@ -140,7 +148,7 @@ impl Relief {
                     %to,
                     "leadership transfer failed, retrying later"
                 );
-                self.failed.insert(group.id(), now);
+                self.postponed.insert(group.id(), now + RELIEF_RETRY);
                 continue;
             }
             tracing::info!(group = %group.id(), %to, is_taken, "leadership transferred");
@@ -152,6 +160,15 @@ impl Relief {
     /// entries, if nearly caught up. Groups spread over voters with equally many entries.
     fn successor(&self, group: &Group, gives_all: bool) -> Option<NodeId> {
         let (groups, mut fit) = (&*self.groups, self.candidates(group));
+        // A disk in trouble fails requests, so any node is better. Otherwise the rules of the balancer hold.
+        if groups.disk_in_trouble_since().is_none() {
+            let (now, catalog) = (groups.env().clock.now(), groups.catalog().borrow().clone()?);
+            let is_unfit = groups.fitness().assessment().is_unfit(groups.node());
+            fit.retain(|voter| {
+                let is_stable = groups.fitness().stable_from(*voter).is_none_or(|from| from <= now);
+                (is_stable || is_unfit) && !super::leaves(&catalog, group.id(), *voter)
+            });
+        }
         if !gives_all {
             let (_, lasting) = broken_links(groups, group, groups.node());
             // A released node would transfer the group back.

@@ -32,6 +32,14 @@ impl Group {
         matched.is_some() && matched.map(|id| id.index) == metrics.last_log_index
     }
 
+    /// Returns whether `target` is a follower that lacks entries of this leader.
+    pub(crate) fn lacks_entries(&self, target: NodeId) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(&target.0));
+        matched.is_some_and(|id| id.map(|id| id.index) != metrics.last_log_index)
+    }
+
     /// Returns whether a transfer to `target` is worth an attempt.
     pub(crate) fn is_nearly_caught_up(&self, target: NodeId) -> bool {
         self.is_within(target, LEADER_TRANSFER_LAG_MAX)
