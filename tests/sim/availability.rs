@@ -99,6 +99,7 @@ impl Sickness {
 /// A write.
 #[derive(Clone, Copy, Debug)]
 struct Write {
+    node: u64,
     sent: Instant,
     took: Duration,
     is_ok: bool,
@@ -117,15 +118,16 @@ pub async fn check(
 ) -> Result<String, String> {
     let mut healthy = world.members();
     healthy.retain(|id| sickness == Sickness::BrokenLink || !sick.contains(id));
-    let usual = write_for(world, &healthy, WARM_UP).await.iter().map(|it| it.took).max();
+    let usual = write_for(world, WARM_UP).await.iter().map(|it| it.took).max();
     world.trace.log(&format!("{sickness:?} at the nodes {sick:?}"));
     sick.iter().for_each(|id| sickness.set(world, *id, true));
     let (began, leaders) = (Instant::now(), RefCell::default());
-    let writes = tokio::select! {
+    let mut writes = tokio::select! {
         biased;
-        writes = write_for(world, &healthy, sickness.bound() + OBSERVED) => writes,
+        writes = write_for(world, sickness.bound() + OBSERVED) => writes,
         unready = observe(world, &healthy, &leaders) => return Err(unready),
     };
+    writes.retain(|it| healthy.contains(&it.node));
     let failed = writes.iter().filter(|it| !it.is_ok).map(|it| it.sent - began).max();
     if failed.is_some_and(|time| time >= sickness.bound()) {
         return Err(format!("availability: a write has failed {failed:?} after {sickness:?}"));
@@ -192,8 +194,9 @@ async fn observe(
     }
 }
 
-/// Writes to all groups at all of these nodes in turn, without waiting for the responses.
-async fn write_for(world: &Arc<World>, nodes: &[u64], time: Duration) -> Vec<Write> {
+/// Writes to all groups at all nodes in turn, without waiting for the responses.
+async fn write_for(world: &Arc<World>, time: Duration) -> Vec<Write> {
+    let nodes = &world.members();
     let catalog = world.catalog().expect("the cluster is founded");
     let namespace = &catalog.namespaces["default"];
     let group_of =
@@ -215,7 +218,7 @@ async fn write_for(world: &Arc<World>, nodes: &[u64], time: Duration) -> Vec<Wri
                 .trace
                 .log(&format!("node {node}: PUT {key} after {:?}: {response:?}", sent.elapsed()));
         }
-        Write { sent, took: sent.elapsed(), is_ok }
+        Write { node, sent, took: sent.elapsed(), is_ok }
     };
     join_all((0..count).zip(targets.cycle()).map(write)).await
 }

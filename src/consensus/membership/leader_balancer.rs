@@ -109,7 +109,11 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
         }
         let is_checked = !planted::active(Bug::LeadershipReturnsUnchecked);
         let broken_links = |node| relief::broken_links(groups, &group, node).0;
-        let is_worse = !groups.may_lead(preferred) || broken_links(preferred) > broken_links(node);
+        // The planner prefers a drained node where all voters are drained.
+        let is_worse = !groups.is_available(preferred)
+            || !groups.fitness().is_fit(now, preferred)
+            || (catalog.is_drained(preferred) && !catalog.is_drained(node))
+            || broken_links(preferred) > broken_links(node);
         if is_worse && is_checked {
             return None;
         }
