@@ -227,8 +227,8 @@ struct Coordinator {
     etcd: etcd::EtcdState,
     watches: SharedPlaces,
     reported_limits: health::ReportedLimits,
-    /// Whether the node has served everything at some time since its start.
-    was_ready: std::sync::atomic::AtomicBool,
+    /// When the node has first served everything since its start.
+    first_ready: std::sync::OnceLock<Moment>,
     /// Held from the check of a user's share of the namespaces until its namespace is in the catalog.
     namespace_creation: tokio::sync::Mutex<()>,
 }
@@ -298,7 +298,7 @@ impl Service {
             etcd: etcd::EtcdState::default(),
             watches: query_context.hub.places.clone(),
             reported_limits: health::ReportedLimits::default(),
-            was_ready: false.into(),
+            first_ready: std::sync::OnceLock::new(),
             namespace_creation: tokio::sync::Mutex::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }

@@ -123,6 +123,9 @@ pub const READY_AGE_MAX: Duration = Duration::from_secs(10);
 /// How often a starting node checks whether it is ready.
 pub const READY_CHECK_EVERY: Duration = Duration::from_millis(500);
 
+/// How long a slow node stays ready after its start, so that a rolling restart goes on.
+pub const READY_SLOW_GRACE: Duration = Duration::from_secs(15);
+
 /// The most comparisons and operations of a transaction together: they block their group while they
 /// are applied.
 pub const TXN_OPS_MAX: usize = 128;

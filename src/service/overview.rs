@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use tetrarch_consensus::fitness::Diagnosis;
+use tetrarch_consensus::fitness::{Diagnosis, Symptom};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::Suspicion;
 use tetrarch_peer::{CallChannel, Encoded};
 use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::Moment;
@@ -281,7 +282,26 @@ fn sick_nodes(node: &crate::Coordinator) -> BTreeMap<NodeId, Sickness> {
         let age_ms = crate::health::report::ms(now.since(found.since));
         (*id, Sickness { symptom: found.symptom, age_ms, time_ms: found.time_ms })
     };
-    assessment.borrow().nodes.iter().map(sickness).collect()
+    let (suspects, assessment) = (node.transport.suspects().borrow().clone(), assessment.borrow());
+    let mut sick: BTreeMap<_, _> = assessment.nodes.iter().map(sickness).collect();
+    // Beside a dead node there is no healthy majority to compare with, but nobody must take this one for dead too.
+    if !assessment.is_unfit(node.node) {
+        let is_blocked = |id: &NodeId| !assessment.relays.contains_key(id);
+        for (id, _) in
+            suspects.iter().filter(|(id, why)| **why == Suspicion::Unreachable && is_blocked(id))
+        {
+            let age_ms = node
+                .transport
+                .lost_since(*id)
+                .map_or(0, |at| crate::health::report::ms(now.since(at)));
+            sick.entry(*id).or_insert(Sickness {
+                symptom: Symptom::Unreachable,
+                age_ms,
+                time_ms: 0,
+            });
+        }
+    }
+    sick
 }
 
 /// The replies of a node.

@@ -8,14 +8,14 @@
 //! confirmation and the fitness of this node, and on the transport for the connected nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
-use crate::limits::{READY_AGE_MAX, READY_CHECK_EVERY};
+use crate::limits::{READY_AGE_MAX, READY_CHECK_EVERY, READY_SLOW_GRACE};
 use tetrarch_consensus::divergence::Finding;
 use tetrarch_consensus::fitness::Symptom;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspicion;
 use tetrarch_placement::weakest_voters;
+use tetrarch_runtime::Moment;
 
 use super::routing::route::RoutingTable;
 use super::{Coordinator, Service, health};
@@ -84,7 +84,10 @@ impl Service {
         let stale = is_healthy && !groups.any_unreadable;
         let has_shards = eventual || coordinator.shards.waits_for_links();
         let is_whole = linearizable && has_shards;
-        let was_ready = coordinator.was_ready.fetch_or(is_whole, Ordering::Relaxed) || is_whole;
+        if is_whole {
+            coordinator.first_ready.get_or_init(|| coordinator.env.clock.now());
+        }
+        let was_ready = coordinator.first_ready.get().is_some();
         let sickness = coordinator.own_sickness();
         obstacles.extend(sickness.map(|it| format!("this node {}", health::sick::predicate(it))));
         let is_worse = sickness.is_some() || groups.is_own_fault(routes.catalog.groups.len());
@@ -95,7 +98,7 @@ impl Service {
 
 /// Returns when the node has been ready for the first time, so that this is known also if no client has asked.
 pub async fn wait_until_ready(service: Service) {
-    while !service.coordinator.was_ready.load(Ordering::Relaxed) {
+    while service.coordinator.first_ready.get().is_none() {
         tokio::time::sleep(READY_CHECK_EVERY).await;
         service.readiness();
     }
@@ -136,7 +139,14 @@ impl Coordinator {
         // If all missing nodes refuse connections, no majority is left elsewhere either.
         let is_down = |why: &Suspicion| matches!(why, Suspicion::Dead | Suspicion::Stopped);
         let are_others_down = self.transport.suspects().borrow().values().all(is_down);
-        let counts = |it: &Symptom| it.is_unfit() && !(*it == Symptom::Absent && are_others_down);
+        let has_settled = |at: &Moment| self.env.clock.now().since(*at) >= READY_SLOW_GRACE;
+        let counts = |symptom: &Symptom| match symptom {
+            Symptom::Absent => !are_others_down,
+            Symptom::SlowLink | Symptom::CpuStarved => {
+                self.first_ready.get().is_some_and(has_settled)
+            }
+            _ => symptom.is_unfit(),
+        };
         own.map(|it| it.symptom).filter(counts)
     }
 

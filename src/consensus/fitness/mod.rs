@@ -161,7 +161,7 @@ pub async fn run(groups: &Groups) {
 /// Takes one sample of everything that is measured. `stall` is how late this node's timer was.
 fn sample(groups: &Groups, stall: Duration) {
     let (fitness, transport) = (groups.fitness(), groups.transport());
-    let members = groups.peer_verifier().other_members();
+    let (members, now) = (groups.peer_verifier().other_members(), groups.env().clock.now());
     let mut peers: BTreeMap<NodeId, Replication> =
         members.iter().map(|node| (*node, Replication::default())).collect();
     for group in groups.all().iter().filter(|group| group.is_leader()) {
@@ -171,9 +171,10 @@ fn sample(groups: &Groups, stall: Duration) {
             let on_disk = fitness.assessor.lock().report(follower).map(FitnessReport::append_time);
             all.waited = all.waited.max(waited.saturating_sub(on_disk.unwrap_or(Duration::MAX)));
             all.bytes += bytes;
-            all.is_catching_up |= waited.is_zero()
-                && !group.followers().keeps_up(follower)
-                && group.lacks_entries(follower);
+            // A follower that was current on this connection does not catch up: it falls behind.
+            let connected = transport.connected_since(follower).map(|since| now.since(since));
+            all.is_catching_up |= group.lacks_entries(follower)
+                && connected.is_some_and(|time| !group.followers().was_current(follower, time));
         }
     }
     let catalog = groups.catalog().borrow().clone();
@@ -182,7 +183,7 @@ fn sample(groups: &Groups, stall: Duration) {
     let (distances, write_time) = (distances.collect(), groups.log().take_write_time());
     let mut meter = fitness.meter.lock();
     meter.sample_machine(stall, write_time, distances);
-    meter.sample_peers(groups.env().clock.now(), &peers);
+    meter.sample_peers(now, &peers);
 }
 
 fn assess(groups: &Groups) {

@@ -177,7 +177,12 @@ impl Followers {
     /// Returns whether a follower of a busy group is no further behind than its distance explains.
     pub(crate) fn keeps_up(&self, follower: NodeId) -> bool {
         let limit = self.0.transport.time_limit(&[follower], FOLLOWER_DELAY_MAX, 3);
-        self.progress(follower).0.lock().current_at.is_some_and(|at| at.elapsed() <= limit)
+        self.was_current(follower, limit)
+    }
+
+    /// Returns whether a follower has all entries that were committed at some moment within this time.
+    pub(crate) fn was_current(&self, follower: NodeId, within: Duration) -> bool {
+        self.progress(follower).0.lock().current_at.is_some_and(|at| at.elapsed() <= within)
     }
 
     /// Returns why a follower does not catch up, if the log is purged faster than it receives it.

@@ -15,7 +15,7 @@ use crate::raft::types::{TransferRequest, Vote};
 use crate::rpc_channels::TAKEOVER;
 use crate::testing::{Cluster, WAIT_MAX, poll_until};
 use crate::{ProposeError, Proposed};
-use tetrarch_model::Command;
+use tetrarch_model::{Command, NodeId};
 
 const ID: GroupId = GroupId(1);
 const HEARTBEAT: Duration = Duration::from_millis(300);

@@ -44,10 +44,11 @@ pub(super) fn problems(facts: &Facts) -> impl Iterator<Item = Problem> {
 }
 
 fn problem(facts: &Facts, node: &NodeInfo, sickness: Sickness) -> Option<Problem> {
-    const MOVED: &str = "Other nodes lead its groups if they can, and its /readyz fails.";
+    const MOVED: &str = "Other nodes lead its groups if they can.";
     const RETURNS: &str = "It leads again when it has worked for a while.";
     let (Sickness { symptom, age_ms, time_ms }, id) = (sickness, node.id);
-    let late = format!("Work through it took {time_ms} ms longer than usual. {MOVED}");
+    let late =
+        format!("When this began, work through it took {time_ms} ms longer than usual. {MOVED}");
     let (code, effect, remedy) = match symptom {
         Symptom::Absent => return None,
         Symptom::Distant => return distant(facts, node, time_ms),

@@ -214,6 +214,29 @@ fn node_that_catches_up_over_a_slow_link_makes_nobody_sick() {
 }
 
 #[test]
+fn unreachable_node_beside_a_dead_one_is_not_taken_for_dead() {
+    run_with(near(), async |cluster| {
+        Sickness::Unreachable.set(&cluster.world, 3, true);
+        let _outage = cluster.fail(2, Failure::Crash);
+        sleep(seconds(4)).await;
+        let found = problems(cluster, 1).await;
+        assert!(found.iter().any(|it| it.starts_with("Node 3 is unreachable")), "{found:?}");
+    });
+}
+
+#[test]
+fn slow_node_that_restarts_is_ready_for_a_while() {
+    run_with(near(), async |cluster| {
+        Sickness::Starved.set(&cluster.world, 3, true);
+        sleep(seconds(17)).await;
+        assert!(!is_ready(cluster, 3, "").await);
+        cluster.end(cluster.fail(3, Failure::Crash));
+        sleep(seconds(10)).await;
+        assert!(is_ready(cluster, 3, "").await, "a rolling restart would hang");
+    });
+}
+
+#[test]
 fn slow_disk_is_reported_and_moves_no_leader() {
     run_with(near(), async |cluster| {
         let before = terms(cluster);
