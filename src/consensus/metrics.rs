@@ -12,7 +12,8 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use crate::ProposeError;
-use crate::fitness::Assessment;
+use crate::fitness::{Assessment, Symptom};
+use tetrarch_model::NodeId;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 
 /// The outcome of a proposal.
@@ -170,9 +171,12 @@ impl ConsensusMetrics {
         })
     }
 
-    /// Sets which nodes are sick.
-    pub(crate) fn set_sick_nodes(&self, assessment: &Assessment) {
+    /// Sets which nodes are sick. This node has a sample for each symptom, so that the metric is never absent.
+    pub(crate) fn set_sick_nodes(&self, own: NodeId, assessment: &Assessment) {
         self.sick_nodes.clear();
+        for symptom in Symptom::SICK.iter().filter_map(|symptom| symptom.name()) {
+            self.sick_nodes.get_or_create(&SickLabels { node: own.0, symptom }).set(0);
+        }
         for (node, symptom) in assessment.symptoms() {
             self.sick_nodes.get_or_create(&SickLabels { node: node.0, symptom }).set(1);
         }

@@ -177,7 +177,10 @@ async fn observe(
     leaders: &RefCell<BTreeMap<GroupId, Vec<(u64, u64)>>>,
 ) -> String {
     loop {
-        for group in world.catalog().iter().flat_map(|catalog| catalog.groups.keys()) {
+        let catalog = world.catalog().expect("the cluster is founded");
+        // A resharding may replace groups.
+        leaders.borrow_mut().retain(|group, _| catalog.groups.contains_key(group));
+        for group in catalog.groups.keys() {
             let Some(leader) = world.leader(group.0) else { continue };
             let term = || world.node_run(leader)?.up()?.groups().group(*group)?.leader_term();
             let (mut leaders, newest) = (leaders.borrow_mut(), (term().unwrap_or(0), leader));

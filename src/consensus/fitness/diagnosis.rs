@@ -39,6 +39,10 @@ pub enum Symptom {
 }
 
 impl Symptom {
+    /// One symptom of each name.
+    pub(crate) const SICK: [Self; 4] =
+        [Self::Unreachable, Self::SlowLink, Self::CpuStarved, Self::SlowDisk];
+
     /// Returns the name in logs and metrics; `None` if the node is not sick.
     pub const fn name(self) -> Option<&'static str> {
         match self {

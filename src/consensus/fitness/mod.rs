@@ -143,6 +143,7 @@ pub async fn run(groups: &Groups) {
         let spread = u64::from(ms(SAMPLE_PAUSE_MAX - SAMPLE_PAUSE_MIN));
         Instant::now() + SAMPLE_PAUSE_MIN + Duration::from_millis(groups.env().rng.below(spread))
     };
+    groups.metrics().set_sick_nodes(groups.node(), &Assessment::default());
     let mut due = next();
     loop {
         tokio::select! {
@@ -206,7 +207,7 @@ fn assess(groups: &Groups) {
     let assessment = fitness.assessor.lock().assess(&view, &before, distance);
     if assessment != before {
         assessment.log_changes(&before);
-        groups.metrics().set_sick_nodes(&assessment);
+        groups.metrics().set_sick_nodes(groups.node(), &assessment);
         fitness.assessment.send_replace(assessment);
     }
 }

@@ -165,6 +165,7 @@ impl Driver {
     }
 
     async fn begin(&self, catalog: &Catalog, plan: ReshardPlan) -> Result<(), String> {
+        self.check_copiers(plan.parents.values())?;
         let hosts = plan.children.iter().flat_map(|child| &child.replicas).copied().collect();
         messages::check_started(&self.groups, hosts).await?;
         let deadline = self.now() + CALL_MAX;
@@ -175,6 +176,14 @@ impl Driver {
         tracing::info!(parents = ?plan.parents.keys(), children = plan.children.len(), "resharding begins");
         self.change(ReshardCommand::Begin { epoch: catalog.epoch, base, plan }).await;
         Ok(())
+    }
+
+    /// Fails if a copier is on an unfit node, for which all requests would wait after the seal.
+    fn check_copiers<'a>(&self, mut nodes: impl Iterator<Item = &'a NodeId>) -> Result<(), String> {
+        let assessment = self.groups.fitness().assessment();
+        nodes.find(|node| assessment.is_unfit(**node)).map_or(Ok(()), |node| {
+            Err(format!("node {node} is slow or unreachable; `tetrarch cluster health` says why"))
+        })
     }
 
     /// Asks the copiers how far they are, and replaces the parents once all have caught up.
@@ -238,6 +247,7 @@ impl Driver {
         catalog: &Catalog,
         operation: &Operation,
     ) -> Result<(), String> {
+        self.check_copiers(operation.parents.values())?;
         self.may_be_sealed = true;
         let copying: Vec<NodeId> = operation.parents.values().copied().collect();
         let (began, copies) = tokio::select! {

@@ -34,6 +34,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
             "http_",
             "namespace_request",
             "fast_path_",
+            "detours",
             "forwards",
             "follower_",
             "waits",
