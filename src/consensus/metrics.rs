@@ -71,12 +71,37 @@ pub struct ConsensusMetrics {
     pub quiet_groups: Gauge,
     /// Replicas on this node that were unquiesced.
     pub quiet_wakes: Counter,
-    /// Rows read for comparisons of replicas.
-    pub verify_rows: Counter,
+    /// Comparisons of replicas.
+    pub verify: VerifyMetrics,
+}
+
+/// Metrics of the comparisons of replicas.
+#[derive(Clone, Debug)]
+pub struct VerifyMetrics {
+    /// Rows read for comparisons.
+    pub rows: Counter,
     /// Background comparisons of all replicas of a group.
-    pub verify_passes: Counter,
+    pub passes: Counter,
     /// Background comparisons that left out a replica.
-    pub verify_incomplete_passes: Counter,
+    pub incomplete_passes: Counter,
+}
+
+impl VerifyMetrics {
+    fn register(r: &mut Registry) -> Self {
+        Self {
+            rows: counter(r, "verify_rows", "Rows that this node read to compare replicas"),
+            passes: counter(
+                r,
+                "verify_passes",
+                "Background comparisons of all replicas of a group by this node",
+            ),
+            incomplete_passes: counter(
+                r,
+                "verify_incomplete_passes",
+                "Background comparisons that left out a replica, since it lagged or did not answer",
+            ),
+        }
+    }
 }
 
 impl Default for ConsensusMetrics {
@@ -152,17 +177,7 @@ impl ConsensusMetrics {
                 "quiet_groups",
                 "Replicas of this node that are quiesced because their group is idle",
             ),
-            verify_rows: counter(r, "verify_rows", "Rows that this node read to compare replicas"),
-            verify_passes: counter(
-                r,
-                "verify_passes",
-                "Background comparisons of all replicas of a group by this node",
-            ),
-            verify_incomplete_passes: counter(
-                r,
-                "verify_incomplete_passes",
-                "Background comparisons that left out a replica, since it lagged or did not answer",
-            ),
+            verify: VerifyMetrics::register(r),
             quiet_wakes: counter(
                 r,
                 "quiet_wakes",

@@ -130,25 +130,35 @@ async fn upgrade_beside_transactions_and_reshardings(commit: &str) {
             Bank::resume(&cluster).goes_on().await;
             additions.add_and_repeat(&cluster).await;
             println!("  node {node} is {direction}");
-            if to.is_none() && node < 3 {
-                refused(&cluster, &["finalize"], "an older release").await;
-                accepted(&cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
-            }
-            if to.is_some() && node == 1 {
-                refused(&cluster, &["drain", "2"], "upgrade all nodes").await;
-                crate::resharding::reshard(&cluster, 4).await;
-            }
+            run_commands_in_mixed_cluster(&cluster, node, to.is_none()).await;
         }
     }
-    refused(&cluster, &["drain", "2"], "is not finalized").await;
-    accepted(&cluster, &["finalize"]).await;
-    wait_upgrade(&cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
-    accepted(&cluster, &["drain", "2"]).await;
+    finalize_and_drain(&cluster).await;
     crate::resharding::reshard(&cluster, 3).await;
     additions.add_and_repeat(&cluster).await;
     clients.progress(ROUNDS).await;
     assert_eq!(sum_of_accounts(&cluster).await, total, "a transfer is incomplete");
     clients.stop_and_check(&cluster).await;
+}
+
+/// Checks the commands of an operator after `node` was upgraded or downgraded.
+async fn run_commands_in_mixed_cluster(cluster: &Cluster, node: u64, is_upgraded: bool) {
+    if is_upgraded && node < 3 {
+        refused(cluster, &["finalize"], "an older release").await;
+        accepted(cluster, &["set", "--replace-after", &format!("2{node}m")]).await;
+    }
+    if !is_upgraded && node == 1 {
+        refused(cluster, &["drain", "2"], "upgrade all nodes").await;
+        crate::resharding::reshard(cluster, 4).await;
+    }
+}
+
+/// Finalizes the upgrade, which a drain needs.
+async fn finalize_and_drain(cluster: &Cluster) {
+    refused(cluster, &["drain", "2"], "is not finalized").await;
+    accepted(cluster, &["finalize"]).await;
+    wait_upgrade(cluster, "no upgrade is pending", |upgrade| upgrade.is_none()).await;
+    accepted(cluster, &["drain", "2"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

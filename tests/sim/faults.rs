@@ -85,16 +85,7 @@ async fn inject_and_note(world: Arc<World>, fault: Fault) {
 async fn inject(world: &Arc<World>, fault: &Fault) -> Option<()> {
     let lasts = fault.lasts;
     match &fault.kind {
-        FaultKind::Partition(side) => {
-            let ids = world.plan.ids().into_iter();
-            let other: Vec<u64> = ids.filter(|id| !side.contains(id)).collect();
-            let across = |from: &[u64], to: &[u64]| -> Vec<(u64, u64)> {
-                from.iter().flat_map(|a| to.iter().map(move |b| (*a, *b))).collect()
-            };
-            let mut pairs = across(side, &other);
-            pairs.extend(across(&other, side));
-            cut(world, &pairs, sleep(lasts)).await;
-        }
+        FaultKind::Partition(side) => cut(world, &links_across(world, side), sleep(lasts)).await,
         FaultKind::Isolate(target) => isolate(world, world.resolve(*target)?, sleep(lasts)).await,
         FaultKind::OneWay(from, to) => cut(world, &[(*from, *to)], sleep(lasts)).await,
         FaultKind::Mute(target) => {
@@ -154,6 +145,16 @@ async fn inject(world: &Arc<World>, fault: &Fault) -> Option<()> {
         }
     }
     Some(())
+}
+
+/// Returns the links between `side` and the other nodes, in both directions.
+fn links_across(world: &World, side: &[u64]) -> Vec<(u64, u64)> {
+    let ids = world.plan.ids().into_iter();
+    let other: Vec<u64> = ids.filter(|id| !side.contains(id)).collect();
+    let across = |from: &[u64], to: &[u64]| -> Vec<(u64, u64)> {
+        from.iter().flat_map(|a| to.iter().map(move |b| (*a, *b))).collect()
+    };
+    [across(side, &other), across(&other, side)].concat()
 }
 
 async fn crash(world: &Arc<World>, fault: &Fault) -> Option<()> {

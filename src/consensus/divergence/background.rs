@@ -106,6 +106,6 @@ async fn run_pass(groups: &Groups, mut pass: Pass) -> bool {
         tokio::time::sleep(pause).await;
     }
     let (metrics, is_complete) = (groups.metrics(), pass.left_out.is_empty());
-    if is_complete { &metrics.verify_passes } else { &metrics.verify_incomplete_passes }.inc();
+    if is_complete { &metrics.verify.passes } else { &metrics.verify.incomplete_passes }.inc();
     is_complete
 }

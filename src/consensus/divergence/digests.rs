@@ -119,7 +119,7 @@ pub(crate) async fn begin(groups: &Groups, request: Begin) -> Result<Begun, NoDi
     }
     let digest = digest.map_err(|error| groups.read_failed(&error)).ok().flatten();
     let digest = digest.ok_or(NoDigest::NotReady)?;
-    groups.metrics().verify_rows.inc_by(digest.keys as u64);
+    groups.metrics().verify.rows.inc_by(digest.keys as u64);
     let begun = Begun { to: digest.to.clone(), values: values_from(&digest, 0) };
     groups.digests.open.lock().insert(id, OpenDigest { digest, began, is_background, requests: 1 });
     Ok(begun)
