@@ -109,7 +109,7 @@ struct ClientThread {
 struct Done {
     thread: u64,
     outcome: OperationOutcome,
-    /// How many further operations the process had started directly before it.
+    /// How many further operations the process had started directly before it, if they count for the rate.
     others: u32,
 }
 
@@ -284,7 +284,12 @@ impl Clients {
         let open = open.unwrap_or_default();
         *open.lock() = Some(task.clone());
         let shared = Arc::clone(&self.shared);
-        self.busy.spawn(async move { shared.in_turn(client, node, task, &open).await });
+        // The bursts of faults come on top of the rate. They could use up a low one, and leave no usual operation.
+        let counts = matches!(turn, Turn::Usual | Turn::BurstAt(_));
+        self.busy.spawn(async move {
+            let done = shared.in_turn(client, node, task, &open).await;
+            if counts { done } else { Done { others: 0, ..done } }
+        });
     }
 
     fn node_of(&mut self, thread: u64) -> u32 {

@@ -105,7 +105,7 @@ async fn same_seed_gives_the_same_operations() {
     assert_ne!(asked(&first), asked(&other));
 }
 
-/// A workload that reads directly after each write, and reads in bursts.
+/// A workload that reads directly after each write, and after each operation of a burst.
 struct Followed {
     /// The duration of an operation.
     takes: Duration,
@@ -130,7 +130,7 @@ impl Workload for Followed {
     }
 
     fn then(&self, _: ClientId, task: &Task, _: &OperationOutcome) -> Option<Task> {
-        (task.f == "write").then(|| Task { f: "read".into(), value: 1.into() })
+        (task.f != "read").then(|| Task { f: "read".into(), value: 1.into() })
     }
 
     async fn invoke(&self, _: &Api, node: u32, _: ClientId, _: &Task) -> Completion {
@@ -206,6 +206,19 @@ async fn clients_pause_on_request_and_resume_at_once() {
     let until = Instant::now() + Duration::from_secs(20);
     let (worked, ()) = tokio::join!(clients.work(until), saying);
     worked.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn bursts_of_faults_leave_the_rate_to_usual_operations() {
+    let (mut clients, recorder, pacing) = followed(Duration::from_millis(1));
+    let bursting = async {
+        for _ in 0..100 {
+            sleep(Duration::from_millis(100)).await;
+            pacing.burst();
+        }
+    };
+    tokio::join!(clients.work(Instant::now() + Duration::from_secs(10)), bursting).0.unwrap();
+    assert!((400..=600).contains(&begun(&recorder, "write")));
 }
 
 #[tokio::test(start_paused = true)]

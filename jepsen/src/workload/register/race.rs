@@ -3,7 +3,8 @@
 //! Why it exists: a follower may for a moment return a newer value than its leader has applied.
 //! Only a client that reads at the follower, and directly after that at the leader, detects this,
 //! while others write. So four of ten threads read, at a follower and at the leader in turn, and
-//! six write. Promises: a race has a fixed number of operations, which count towards the rate.
+//! six write. Promises: a race has a fixed number of operations, which count towards the rate
+//! unless a fault has begun it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
