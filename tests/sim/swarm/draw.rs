@@ -25,6 +25,7 @@ const DRAWN_LAST: &[&str] = &[
     features::EVENTUAL_TTLS,
     features::feeds::NAME,
     features::siblings::NAME,
+    features::DRAINS,
     SITES,
     HOT_KEYS,
     ETCD_LARGE,
@@ -134,6 +135,7 @@ fn add_eventual_ttls(plan: &mut Plan) {
 /// Adds the features that a plan has whenever it has a certain other one.
 fn add_companions(plan: &mut Plan) {
     for (feature, companion) in [
+        ("verify", features::DRAINS),
         ("scans", features::HISTORY),
         ("watches", features::feeds::NAME),
         ("eventual", features::siblings::NAME),

@@ -3,6 +3,7 @@
 pub mod access;
 mod backups;
 mod batches;
+mod drains;
 mod etcd;
 mod etcd_large;
 mod eventual;
@@ -40,6 +41,9 @@ pub const HOT_KEYS: &str = "hot_keys";
 pub const EVENTUAL_TTLS: &str = "eventual_ttls";
 /// The feature with versions and rollbacks.
 pub const HISTORY: &str = "history";
+/// The feature that drains nodes.
+pub const DRAINS: &str = "drains";
+
 /// The feature with retried batches.
 pub const BATCHES: &str = "batches";
 /// The feature with the most data, which is rare and excludes some others.
@@ -82,7 +86,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     eventual_ttls,
     feeds,
     large_keys,
-    siblings
+    siblings,
+    drains
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.
