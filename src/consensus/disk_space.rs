@@ -15,7 +15,7 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::types::AppendRequest;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::Rejected;
+use tetrarch_peer::{Rejected, Transport};
 use tetrarch_runtime::Moment;
 use tetrarch_storage::budget::{DiskPressure, DiskUsage};
 
@@ -89,8 +89,7 @@ impl Groups {
         }
         let of_majority = |voters: &BTreeSet<u64>| {
             let nodes = voters.iter().copied().map(NodeId);
-            let reached =
-                nodes.filter(|it| *it == self.node() || self.transport().is_connected(*it));
+            let reached = nodes.filter(|it| *it == self.node() || self.detours().is_connected(*it));
             let mut all: Vec<_> =
                 reached.map(|it| others.get(&it).copied().unwrap_or_default()).collect();
             all.sort_unstable();

@@ -13,13 +13,15 @@
 //! replicas between nodes. `maintenance` is the background work of a leader: it ends leases,
 //! deletes old idempotency records, purges deleted namespaces and truncates the log. `quiesce`
 //! stops the heartbeats of idle groups. `takeover` replaces the leaders of a lost node. `resharding` splits and
-//! merges groups. `divergence` finds replicas that differ.
+//! merges groups. `divergence` finds replicas that differ. `fitness` finds sick nodes, and `detour` goes around a
+//! broken link.
 //!
 //! Promises: no acknowledged write is lost while a majority of each group keeps its disks; a failed
 //! flush stops the node. Relies on: `storage` for durable logs and state, `peer` for the transport,
 //! `model` and `placement` for deterministic commands. It does not know HTTP, the names of
 //! namespaces or the eventual module.
 
+mod detour;
 mod disk_space;
 pub mod divergence;
 pub mod error;
@@ -43,6 +45,7 @@ pub mod takeover;
 mod testing;
 pub mod wanted_commit;
 
+pub use detour::Detours;
 pub use error::{ProposeError, ReadError};
 pub use follower_commit::Ticket;
 pub use follower_commit::replies::LocalReply;

@@ -47,6 +47,8 @@ pub struct ConsensusMetrics {
     pub leader_changes: Counter,
     /// Leaderships transferred to the preferred node, or away from an unfit one.
     pub hand_overs: Counter,
+    /// Messages that this node relayed around a broken link.
+    pub detours: Counter,
     /// Elections that this node began because a quorum had lost the leader.
     pub takeovers: Counter,
     /// Forwarded writes that the local replica answered before the leader.
@@ -134,6 +136,7 @@ impl ConsensusMetrics {
             ),
             leader_changes: counter(r, "leader_changes", "Changes of leader seen by this node"),
             hand_overs: counter(r, "hand_overs", "Leaderships transferred to the preferred node"),
+            detours: counter(r, "detours", "Calls that this node relayed around a broken link"),
             follower_replies: counter(r, "follower_replies", "Forwarded writes answered locally"),
             follower_commit_reads: counter(
                 r,

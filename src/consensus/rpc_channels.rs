@@ -31,7 +31,7 @@ use crate::takeover;
 use tetrarch_model::codec::{CodecError, open};
 use tetrarch_model::{ClusterId, GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_peer::Priority::{Control, Data};
-use tetrarch_peer::{BulkChannel, CallChannel, Encoding, StreamChannel};
+use tetrarch_peer::{BulkChannel, CallChannel, Channel, Encoding, StreamChannel};
 use tetrarch_placement::ReplicaChange;
 
 /// A stream of append requests for one group, and of their results as [`Flushed`].
@@ -115,6 +115,8 @@ pub(crate) const RESHARD_PROGRESS: CallChannel<(), Option<ReshardProgress>> =
 /// The flush notices of one leader to a follower. At its end the follower sends the last index that it has committed.
 pub(crate) const FLUSH_NOTICES: StreamChannel<NoticeHeader> =
     StreamChannel::new(29, Encoding::POSTCARD);
+/// A call, a stream or a bulk transfer for a node that the sender does not reach; `detour` has the messages.
+pub(crate) const DETOUR: Channel = Channel(30);
 /// The first request for a digest of a range of rows.
 pub(crate) const DIGEST_BEGIN: CallChannel<Begin, Result<Begun, NoDigest>> =
     CallChannel::new(31, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);
@@ -229,7 +231,11 @@ mod tests {
         let expected = to_7(1, &codec::encode_append(&append));
         assert_eq!(request(&RAFT_APPEND, &(group, append)), expected);
         for refuses_leadership in [false, true] {
-            let asked = ReportsRequest { refuses_leadership, fitness: Some(Default::default()) };
+            let asked = ReportsRequest {
+                refuses_leadership,
+                fitness: Some(Default::default()),
+                is_relayed: false,
+            };
             let (channel, bytes) = request(&COMMIT_REPORTS, &asked);
             assert_eq!((channel, &bytes[..2]), (4, &[1, u8::from(refuses_leadership)][..]));
         }

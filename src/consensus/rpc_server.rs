@@ -26,14 +26,14 @@ use super::raft::rebuild;
 use super::raft::types::{AppendRequest, LeaderId, Snapshot, SnapshotMeta};
 use super::reads::commit_reports;
 use super::rpc_channels::{
-    BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES,
+    BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES,
     DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, MEMBER_LIST, NAMESPACE_USAGE,
     NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE,
     RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST, REMOTE_LEASES,
     REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE,
     SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
-use super::{disk_space, follower_commit, quiesce, resharding, takeover};
+use super::{detour, disk_space, follower_commit, quiesce, resharding, takeover};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
 use tetrarch_placement::ReplicaMove;
@@ -139,7 +139,9 @@ impl ConsensusRpcServer {
     ) -> Result<Bytes, Rejected> {
         let header = SNAPSHOT.decode_header(header)?;
         let group = self.group(header.group)?;
-        log_check::check_sender(self.groups()?, header.group, from)?;
+        // Not `from`, which may be a relay.
+        let leader = NodeId(header.vote.leader_id.node_id);
+        log_check::check_sender(self.groups()?, header.group, leader)?;
         let checkpoint = self.receive(from, header.group, body).await?;
         log_check::check_snapshot(self.groups()?, &group, &header, &checkpoint)?;
         let meta =
@@ -204,6 +206,9 @@ fn failed(error: impl Error) -> Rejected {
 impl PeerRequestHandler for ConsensusRpcServer {
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         let groups = || self.groups();
+        if channel == DETOUR {
+            return detour::relay_call(groups()?, &body).await;
+        }
         serve_calls!(from, channel, &body, {
             RAFT_APPEND((id, request)) => {
                 let group = self.group(id)?;
@@ -261,6 +266,12 @@ impl PeerRequestHandler for ConsensusRpcServer {
             let groups = self.groups.get().map(Arc::as_ref);
             return follower_commit::receive::serve(groups, header, stream).await;
         }
+        if channel == DETOUR
+            && let Some(groups) = self.groups.get()
+        {
+            detour::relay_stream(groups, &header, stream).await;
+            return;
+        }
         if channel != RAFT_STREAM.number() {
             tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
             return;
@@ -281,6 +292,8 @@ impl PeerRequestHandler for ConsensusRpcServer {
             self.snapshot(from, &header, body).await
         } else if channel == REBUILD_CHECKPOINT.number() {
             self.rebuild_checkpoint(from, &header, body).await
+        } else if channel == DETOUR {
+            return detour::relay_bulk(self.groups()?, &header, body).await;
         } else {
             return Err(Rejected::unknown_channel(from, channel));
         };

@@ -12,14 +12,17 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
+use super::fitness::Fitness;
 use super::membership::bootstrap::Bootstrap;
 use super::membership::identity::Identity;
 use super::membership::node_report::SelfDescription;
 use super::membership::peer_verifier::{PeerVerifier, VerifierInputs};
 use super::membership::rollback_detector::RollbackDetector;
 use super::metrics::ConsensusMetrics;
+use super::raft::copy_pace::CopyPace;
 use super::raft::group::{Group, RaftTiming};
 use super::raft::groups::{Groups, GroupsConfig};
+use super::raft::network::NetworkFactory;
 use super::rpc_server::ConsensusRpcServer;
 use tetrarch_model::{GroupId, Incarnation, NodeId};
 use tetrarch_peer::memory::AcceptAllPeers;
@@ -278,4 +281,11 @@ impl Clock for SuspendedClock {
     fn wall_ms(&self) -> u64 {
         self.awake.wall_ms()
     }
+}
+
+/// Returns the network of a group, without relays.
+pub(crate) fn network(group: GroupId, node: &GroupsConfig) -> NetworkFactory {
+    let pace = CopyPace::new(node.env.clone(), node.catalog.subscribe());
+    let detours = crate::Detours::new(Arc::clone(&node.transport), Fitness::default().watch());
+    NetworkFactory::new(group, node, pace, detours)
 }

@@ -119,7 +119,6 @@ pub struct ServiceMetrics {
     waits: Counter,
     overviews: Counter,
     pub(crate) fast_paths: FastPathMetrics,
-    pub(crate) detours: Counter,
     pub(crate) memory: MemoryMetrics,
     pub(crate) transactions: TransactionMetrics,
 }
@@ -146,13 +145,6 @@ impl ServiceMetrics {
             waits,
             overviews,
             fast_paths: FastPathMetrics::new(metrics),
-            detours: metrics.register(|r| {
-                r.add(
-                    "detours",
-                    "Calls that this node relayed around a broken link",
-                    Counter::default(),
-                )
-            }),
             memory: metrics.register(MemoryMetrics::new),
             transactions: TransactionMetrics::new(metrics),
         }

@@ -24,11 +24,12 @@ use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::Moment;
 
 use crate::cluster::{NodeReport, merge};
+use crate::health::report::ms;
 use crate::health::{
     BackupReport, EventualHealth, Facts, HealthReport, NamespaceFacts, Problem, Severity, Sickness,
     problems,
 };
-use crate::limits::{OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT, USAGE_FIRST_MAX};
+use crate::limits::{HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT, USAGE_FIRST_MAX};
 use crate::request_counts::NamespaceRequests;
 use crate::rpc_channels::{HEALTH_REPORT, STATUS};
 use crate::{ClusterView, Service};
@@ -151,6 +152,7 @@ impl Service {
         let compute = move || {
             let began = clock.now();
             let (view, reports, clock_leads) = service.merged(catalog.as_deref(), &replies);
+            let sick = sick_nodes(&service.coordinator, &view, &reports);
             let mut facts = Facts {
                 now_ms: clock.wall_ms(),
                 view: ClusterView { placement, upgrade, ..view },
@@ -158,9 +160,9 @@ impl Service {
                 leader_zone: catalog
                     .as_ref()
                     .and_then(|c| c.placement.as_ref()?.settings.leader_zone.clone()),
+                sick,
                 reports,
                 clock_leads,
-                sick: sick_nodes(&service.coordinator),
                 namespaces: catalog.as_ref().map_or_else(Vec::new, |c| service.sizes(c)),
                 progress: service.coordinator.env.tasks.progress().text(),
                 last_backup: service.last_backup(),
@@ -276,25 +278,35 @@ impl Service {
 }
 
 /// Returns the nodes that this one holds sick.
-fn sick_nodes(node: &crate::Coordinator) -> BTreeMap<NodeId, Sickness> {
+fn sick_nodes(
+    node: &crate::Coordinator,
+    view: &ClusterView,
+    reports: &BTreeMap<NodeId, HealthReport>,
+) -> BTreeMap<NodeId, Sickness> {
     let (now, assessment) = (node.env.clock.now(), node.groups.assessment());
     let sickness = |(id, found): (&NodeId, &Diagnosis)| {
-        let age_ms = crate::health::report::ms(now.since(found.since));
+        let age_ms = ms(now.since(found.since));
         (*id, Sickness { symptom: found.symptom, age_ms, time_ms: found.time_ms })
     };
     let (suspects, assessment) = (node.transport.suspects().borrow().clone(), assessment.borrow());
     let mut sick: BTreeMap<_, _> = assessment.nodes.iter().map(sickness).collect();
     // Beside a dead node there is no healthy majority to compare with, but nobody must take this one for dead too.
     if !assessment.is_unfit(node.node) {
-        let is_blocked = |id: &NodeId| !assessment.relays.contains_key(id);
-        for (id, _) in
-            suspects.iter().filter(|(id, why)| **why == Suspicion::Unreachable && is_blocked(id))
-        {
-            let age_ms = node
-                .transport
-                .lost_since(*id)
-                .map_or(0, |at| crate::health::report::ms(now.since(at)));
-            sick.entry(*id).or_insert(Sickness {
+        let is_blocked = |(id, why): &(&NodeId, &Suspicion)| {
+            **why == Suspicion::Unreachable && !assessment.relays.contains_key(id)
+        };
+        let age = |id| node.transport.lost_since(id).map_or(0, |at| ms(now.since(at)));
+        let blocked = suspects.iter().filter(is_blocked).map(|(id, _)| (*id, age(*id)));
+        // The same holds for this node, if all that answer it have lost their connections to it.
+        let others = reports.iter().filter(|(id, _)| **id != node.node);
+        let lost = others.map(|(from, report)| {
+            let uptime = || Some(view.nodes.iter().find(|it| it.id == *from)?.answered.as_ref()?.0);
+            report.lost_nodes.iter().find(|(id, _)| *id == node.node)?.1.or_else(uptime)
+        });
+        let has_run = now.since(node.started) > HEALTH_RECONNECT_MAX;
+        let own = lost.min().flatten().filter(|age| has_run && *age > ms(HEALTH_RECONNECT_MAX));
+        for (id, age_ms) in blocked.chain(own.map(|age| (node.node, age))) {
+            sick.entry(id).or_insert(Sickness {
                 symptom: Symptom::Unreachable,
                 age_ms,
                 time_ms: 0,

@@ -10,7 +10,6 @@ use crate::health::HealthReport;
 use crate::mode_switch::{FreezeReply, FreezeRequest, Progress, RecordPage};
 use crate::replica_read::first_pages::{FirstPages, FirstPagesRequest, decode_pages, encode_pages};
 use crate::replica_read::messages::{ReplicaRequest, ReplicaResponse};
-use crate::routing::detour::{self, Detour, DetourReply};
 use crate::routing::forward::{
     ForwardError, Forwarded, GroupResponse, decode_response, encode_response,
 };
@@ -81,9 +80,6 @@ pub(crate) const FIRST_PAGES: CallChannel<FirstPagesRequest, FirstPages> = CallC
     Encoding::POSTCARD,
     Encoding::new(|pages| encode_pages(pages), decode_pages),
 );
-/// A call for another node, which the sender does not reach.
-pub(crate) const DETOUR: CallChannel<(Detour, Bytes), DetourReply> =
-    CallChannel::new(42, Data, detour::REQUEST, detour::REPLY);
 /// Short writes, forwarded together to the leader of their group. Needs catalog format 4.
 pub(crate) const FORWARD_BATCH: CallChannel<WriteBatch, Vec<Answer>> =
     CallChannel::new(45, Data, forward_batch::BATCH, forward_batch::ANSWERS);

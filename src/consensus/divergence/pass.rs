@@ -260,12 +260,12 @@ impl Step<'_> {
         request: &Q,
         here: impl Future<Output = R>,
     ) -> Result<R, NoDigest> {
-        let (transport, timeout) = (self.groups.transport(), self.half().since(self.now()));
+        let (transport, timeout) = (self.groups.detours(), self.half().since(self.now()));
         if node == self.groups.node() {
             let answer = tokio::time::timeout(timeout, here).await;
             return answer.map_err(|_elapsed| NoDigest::Unreachable);
         }
-        channel.call(&**transport, node, request, timeout).await.map_err(|error| {
+        channel.call(transport, node, request, timeout).await.map_err(|error| {
             if is_from_older_release(&error) {
                 NoDigest::OlderRelease
             } else {

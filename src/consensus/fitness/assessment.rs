@@ -1,4 +1,4 @@
-//! Turns the reports of all nodes into what this node acts on: sick nodes, relays, and broken links. Pure.
+//! Turns the reports of all nodes into what this node acts on: sick nodes, and relays. Pure.
 //!
 //! Promises: an assessment changes only when an action should, so that a task can wait for it. A relay is a node that
 //! has reported a working link to the target *after* this node lost its own, so a dead target has none.
@@ -9,16 +9,12 @@ use std::time::Duration;
 use super::backoff::Episodes;
 use super::diagnosis::{Diagnosis, Reports, Symptom};
 use super::limits::{
-    LINK_BROKEN_LASTING, LINK_REPAIRED_AFTER, OUTAGE_BACKOFF, REPORT_AGE_MAX, SLOWNESS_BACKOFF,
-    SUSPICION_SKEW_MAX, TRANSFER_GRACE,
+    OUTAGE_BACKOFF, REPORT_AGE_MAX, SLOWNESS_BACKOFF, SUSPICION_SKEW_MAX, TRANSFER_GRACE,
 };
 use super::report::FitnessReport;
 use tetrarch_model::NodeId;
 use tetrarch_peer::Suspicion;
 use tetrarch_runtime::Moment;
-
-/// Two nodes, the lower id first.
-type Pair = (NodeId, NodeId);
 
 /// What a node concludes about the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,16 +25,6 @@ pub struct Assessment {
     pub relays: BTreeMap<NodeId, NodeId>,
     /// The unfit nodes whose groups are taken over.
     pub(crate) overdue: BTreeSet<NodeId>,
-    /// The links between working nodes that are broken, or were lately.
-    broken_links: BTreeMap<Pair, Break>,
-}
-
-/// The state of such a link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Break {
-    Recent,
-    Lasting,
-    Repaired,
 }
 
 impl Assessment {
@@ -47,23 +33,10 @@ impl Assessment {
         self.nodes.get(&node).is_some_and(|diagnosis| diagnosis.symptom.is_unfit())
     }
 
-    /// Returns whether this node gets no entries from a leader that can take its requests.
+    /// Returns whether this node gets a leader's entries late or never, although the leader can take its requests.
     pub fn is_cut_off(&self, node: NodeId, leader: NodeId) -> bool {
         self.relays.contains_key(&leader)
-            || self.broken_links.get(&pair(node, leader)).is_some_and(|it| *it != Break::Repaired)
             || self.nodes.get(&node).is_some_and(|it| it.symptom == Symptom::Unreachable)
-    }
-
-    /// Returns whether a link is broken, or was lately.
-    pub(crate) fn has_broken_links(&self) -> bool {
-        !self.broken_links.is_empty()
-    }
-
-    /// Returns to how many of the members a node's link is broken or was lately, and how many of these have been
-    /// broken for long.
-    pub(crate) fn broken_links(&self, node: NodeId, members: &BTreeSet<NodeId>) -> (usize, usize) {
-        let links = members.iter().filter_map(|other| self.broken_links.get(&pair(node, *other)));
-        (links.clone().count(), links.filter(|it| **it == Break::Lasting).count())
     }
 
     /// Returns the sick nodes with the names of their symptoms.
@@ -82,13 +55,9 @@ impl Assessment {
         }
         for (node, via) in self.relays.iter().filter(|(node, _)| !before.relays.contains_key(node))
         {
-            tracing::warn!(%node, %via, "the link to a node is broken: relaying requests");
+            tracing::warn!(%node, %via, "the link to a node is broken: relaying messages");
         }
     }
-}
-
-fn pair(a: NodeId, b: NodeId) -> Pair {
-    (a.min(b), a.max(b))
 }
 
 /// What a node knows by itself.
@@ -119,8 +88,6 @@ pub(super) struct Assessor {
     reports: BTreeMap<NodeId, (Moment, FitnessReport)>,
     outages: Episodes,
     slowness: Episodes,
-    /// When each link was first and last seen to be broken.
-    broken_links: BTreeMap<Pair, (Moment, Moment)>,
 }
 
 impl Assessor {
@@ -177,8 +144,6 @@ impl Assessor {
             let nearest = relays.min_by_key(|relay| distance(*relay));
             next.relays.extend(nearest.map(|relay| (*node, relay)));
         }
-        let broken = broken_links(&reports);
-        next.broken_links = self.remember_links(now, &broken);
         self.record_episodes(view, &next);
         next
     }
@@ -196,22 +161,6 @@ impl Assessor {
                 && report.broken_links().all(|(other, _)| other != to)
         };
         self.reports.iter().filter(reaches).map(|(node, _)| *node)
-    }
-
-    fn remember_links(&mut self, now: Moment, broken: &BTreeSet<Pair>) -> BTreeMap<Pair, Break> {
-        for link in broken {
-            self.broken_links.entry(*link).or_insert((now, now)).1 = now;
-        }
-        let is_long = |(first, last): (Moment, Moment)| last.since(first) >= LINK_BROKEN_LASTING;
-        self.broken_links.retain(|link, seen| {
-            broken.contains(link) || (is_long(*seen) && now.since(seen.1) < LINK_REPAIRED_AFTER)
-        });
-        let state = |link, seen| match (broken.contains(link), is_long(seen)) {
-            (false, _) => Break::Repaired,
-            (true, false) => Break::Recent,
-            (true, true) => Break::Lasting,
-        };
-        self.broken_links.iter().map(|(link, seen)| (*link, state(link, *seen))).collect()
     }
 
     fn record_episodes(&mut self, view: &View, assessment: &Assessment) {
@@ -252,16 +201,6 @@ fn diagnoses(
         (node, Diagnosis { symptom, ..*before.nodes.get(&node).filter(goes_on).unwrap_or(&first) })
     };
     reports.diagnose(was_slow).into_iter().map(diagnosis).collect()
-}
-
-/// Returns the links that are down although both of their ends reach a majority.
-fn broken_links(reports: &Reports<'_>) -> BTreeSet<Pair> {
-    let mut works = BTreeMap::new();
-    let mut works = |node| *works.entry(node).or_insert_with(|| reports.reaches_majority(node));
-    let down = reports.valid.iter().flat_map(|(from, report)| {
-        report.broken_links().filter(|(_, is_down)| *is_down).map(|(to, _)| (*from, to))
-    });
-    down.filter(|(from, to)| works(*to) && works(*from)).map(|(from, to)| pair(from, to)).collect()
 }
 
 #[cfg(test)]
@@ -315,18 +254,7 @@ mod tests {
             assessor.record(at(0), NODES[1], Some(without(Some(NODES[2]))));
             let found = assess(&mut assessor, 0, Some(why));
             assert_eq!(found.nodes[&NODES[2]].symptom, symptom);
-            assert!(!found.has_broken_links());
             assert_eq!(assessor.stable_from(NODES[2]).is_some(), waits);
         }
-    }
-
-    #[test]
-    fn link_that_was_broken_for_long_is_remembered() {
-        let (mut assessor, silent) = (Assessor::default(), Some(Suspicion::Silent));
-        let mut links =
-            |ms, why| assess(&mut assessor, ms, why).broken_links(NODES[0], &NODES.into());
-        assert_eq!([links(0, silent), links(1_000, None)], [(1, 0), (0, 0)]);
-        assert_eq!([links(2_000, silent), links(10_000, silent)], [(1, 0), (1, 1)]);
-        assert_eq!([links(39_000, None), links(40_000, None)], [(1, 0), (0, 0)]);
     }
 }

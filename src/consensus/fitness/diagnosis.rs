@@ -126,11 +126,6 @@ impl Reports<'_> {
         self.members.keys().filter_map(|node| Some((*node, diagnose(*node)?))).collect()
     }
 
-    /// Returns whether a node has working links to a majority.
-    pub(super) fn reaches_majority(&self, node: NodeId) -> bool {
-        self.score(node, |_| 0) < NEVER
-    }
-
     /// Returns which direction fails of a node that reaches no majority.
     fn outage(&self, node: NodeId) -> Symptom {
         let is_down = |from, to| self.link(from, to) == Some(Link::Down);

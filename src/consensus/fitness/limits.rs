@@ -60,12 +60,6 @@ pub(super) const SUSPICION_SKEW_MAX: Duration = Duration::from_millis(400);
 /// The time that a slow node has to transfer its groups, which fails no request, before they are taken over.
 pub(super) const TRANSFER_GRACE: Duration = Duration::from_secs(2);
 
-/// How long a link must be broken before leadership moves to a node that reaches both of its ends.
-pub(super) const LINK_BROKEN_LASTING: Duration = Duration::from_secs(8);
-
-/// How long such a link must work again before leadership returns.
-pub(super) const LINK_REPAIRED_AFTER: Duration = Duration::from_secs(30);
-
 /// How a node's wait for its leaderships grows with each episode.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BackoffSteps {

@@ -28,7 +28,7 @@ pub(crate) fn local_purged(groups: &Groups) -> PurgedNamespaces {
 }
 
 async fn ask(groups: &Groups, node: NodeId) -> PurgedNamespaces {
-    let call = PURGED_NAMESPACES.call(groups.transport().as_ref(), node, &(), USAGE_CALL_MAX);
+    let call = PURGED_NAMESPACES.call(groups.detours(), node, &(), USAGE_CALL_MAX);
     call.await.unwrap_or_default()
 }
 

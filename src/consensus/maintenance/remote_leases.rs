@@ -73,7 +73,7 @@ impl RemoteLeaseOwners {
         if node == self.groups.node() {
             return expired_locally(&self.groups, owner, ids).await;
         }
-        let transport = self.groups.transport().as_ref();
+        let transport = self.groups.detours();
         REMOTE_LEASES.call(transport, node, &(owner, ids.to_vec()), LEASE_CHECK_MAX).await.ok()?
     }
 }

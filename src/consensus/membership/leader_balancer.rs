@@ -108,12 +108,10 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
             return None;
         }
         let is_checked = !planted::active(Bug::LeadershipReturnsUnchecked);
-        let broken_links = |node| relief::broken_links(groups, &group, node).0;
         // The planner prefers a drained node where all voters are drained.
         let is_worse = !groups.is_available(preferred)
             || !groups.fitness().is_fit(now, preferred)
-            || (catalog.is_drained(preferred) && !catalog.is_drained(node))
-            || broken_links(preferred) > broken_links(node);
+            || (catalog.is_drained(preferred) && !catalog.is_drained(node));
         if is_worse && is_checked {
             return None;
         }

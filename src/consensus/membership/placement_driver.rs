@@ -356,7 +356,7 @@ async fn request_step(
             |_elapsed| MoveReply::Pending { what: "the group did not answer in time".to_owned() };
         return tokio::time::timeout(MOVE_STEP_MAX, step).await.unwrap_or_else(stuck);
     }
-    let transport = groups.transport().as_ref();
+    let transport = groups.detours();
     match REPLICA_CHANGE.call(transport, leader, &(group, change), MOVE_STEP_MAX).await {
         Ok(reply) => reply,
         Err(error) => {

@@ -80,5 +80,5 @@ pub async fn ask(groups: &Groups) -> Option<PlacementReport> {
     if leader == groups.node() {
         return answer(groups).ok();
     }
-    PLACEMENT_VIEW.call(groups.transport().as_ref(), leader, &(), NODE_REPORT_MAX).await.ok()
+    PLACEMENT_VIEW.call(groups.detours(), leader, &(), NODE_REPORT_MAX).await.ok()
 }

@@ -21,6 +21,7 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::rpc_channels::REPLICA_MOVE;
 use tetrarch_model::{Command, GroupId, NodeId, Reply};
+use tetrarch_peer::Transport;
 use tetrarch_placement::{
     Catalog, CatalogCommand, CatalogReply, MoveFacts, MoveStep, NodeState, ReplicaMove, move_step,
     next_move,
@@ -124,7 +125,7 @@ async fn ask_leader(groups: &Arc<Groups>, next: &ReplicaMove, leader: NodeId) ->
         return tokio::time::timeout(MOVE_STEP_MAX, step(groups, next)).await.unwrap_or_else(stuck);
     }
     let request = (next.group, next.from, next.to);
-    match REPLICA_MOVE.call(groups.transport().as_ref(), leader, &request, MOVE_STEP_MAX).await {
+    match REPLICA_MOVE.call(groups.detours(), leader, &request, MOVE_STEP_MAX).await {
         Ok(reply) => reply,
         Err(error) => {
             tracing::info!(
@@ -253,8 +254,7 @@ pub(super) fn likely_leader(
     // The first candidate varies: a replica may answer and yet know no leader.
     let turn = usize::try_from(groups.env().rng.below(64)).unwrap_or(0);
     let in_turn = holders.iter().copied().cycle().skip(turn).take(holders.len());
-    let reachable =
-        |node: &NodeId| *node == groups.node() || groups.transport().is_connected(*node);
+    let reachable = |node: &NodeId| *node == groups.node() || groups.detours().is_connected(*node);
     // A replica here that no leader reaches yet names the last one that it had heard of, for ever.
     let own = groups.leader(group).filter(|_| turn % 4 > 0);
     hint.into_iter().chain(own).chain(in_turn).find(reachable)

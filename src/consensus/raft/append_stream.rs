@@ -26,6 +26,7 @@ use crate::limits::{
     APPEND_WINDOW_REQUESTS, COMMIT_HOLD_MAX, COMMIT_HOLD_SKIPS_MAX, STREAM_ANSWER_MAX,
 };
 use crate::maintenance::log_gc::behind::Behind;
+use tetrarch_model::NodeId;
 use tetrarch_peer::PeerStream;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -48,6 +49,8 @@ struct InFlight {
 pub(super) struct AppendStream<'s, S> {
     network: &'s mut Network,
     stream: PeerStream,
+    /// The node through which the stream goes, if the link to the follower is broken.
+    relay: Option<NodeId>,
     input: S,
     input_ended: bool,
     in_flight: VecDeque<InFlight>,
@@ -88,6 +91,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
     pub(super) fn new(network: &'s mut Network, stream: PeerStream, input: S) -> Self {
         let wanted = network.factory.wanted_commit.watch();
         Self {
+            relay: network.relay(),
             network,
             stream,
             input,
@@ -246,6 +250,9 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
         };
         let result = match result {
             Ok(Ok(matched)) if needs_checkpoint(&matched) => Err(network(NEEDS_CHECKPOINT)),
+            Ok(Ok(_)) if self.relay.is_some() && self.network.relay().is_none() => {
+                Err(network("the link works again"))
+            }
             result => result,
         };
         // An error of the network or of Raft ends the stream; openraft opens another one.

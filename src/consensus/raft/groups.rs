@@ -24,6 +24,7 @@ use super::state_machine::CatalogSender;
 use super::status::GroupStatus;
 use super::types::CommandBytes;
 use super::write_hold::WriteHolds;
+use crate::detour::Detours;
 use crate::disk_space::FullDisks;
 use crate::divergence::Findings;
 use crate::divergence::digests::OpenDigests;
@@ -100,6 +101,7 @@ pub struct Groups {
     pub(crate) findings: Findings,
     pub(crate) digests: OpenDigests,
     fitness: Fitness,
+    detours: Detours,
     pub(crate) full_disks: FullDisks,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
@@ -121,7 +123,9 @@ impl Groups {
         let quiesce =
             config.timing.quiesce.map(|times| Arc::new(QuiesceService::new(node, run, times)));
         let findings = Findings::open(Arc::clone(&config.disk), config.env.clone());
+        let fitness = Fitness::default();
         let groups = Self {
+            detours: Detours::new(Arc::clone(&config.transport), fitness.watch()),
             findings: findings.map_err(OpenError::Findings)?,
             digests: OpenDigests::default(),
             started: config.env.clock.now(),
@@ -138,7 +142,7 @@ impl Groups {
             takeovers: Takeovers::default(),
             write_holds: WriteHolds::default(),
             reshard_tasks: ReshardTasks::default(),
-            fitness: Fitness::default(),
+            fitness,
             full_disks: FullDisks::default(),
             reconciled_epoch: AtomicU64::new(0),
             placement_view: PlacementView::default(),
@@ -176,6 +180,11 @@ impl Groups {
     /// The peer transport.
     pub fn transport(&self) -> &Arc<dyn Transport> {
         &self.config.transport
+    }
+
+    /// The peer transport, with a way around broken links.
+    pub fn detours(&self) -> &Detours {
+        &self.detours
     }
 
     /// Verifies the peers that connect.

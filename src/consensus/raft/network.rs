@@ -4,7 +4,8 @@
 //! follower's disk busy, small enough that entries gather into batches. Heartbeats, votes and
 //! transfers are single calls with control priority. Checkpoints are sent as bulk transfers.
 //!
-//! Relies on: `peer::Transport`, `append_stream` for the streams, and `catch_up` for followers that are behind.
+//! Relies on: `append_stream` for the streams, `catch_up` for followers that are behind, and `detour`, which takes all
+//! but votes and transfers around a broken link.
 
 use std::future::Future;
 use std::io;
@@ -30,6 +31,7 @@ use super::types::{
 };
 use super::wire::{self, AppendReply};
 use super::{catch_up, codec};
+use crate::detour::Detours;
 use crate::follower_commit::leader::FlushNotices;
 use crate::limits::{RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_CHUNK_BYTES};
 use crate::maintenance::log_gc::behind::Behind;
@@ -67,7 +69,7 @@ pub struct NetworkFactory {
     /// The group.
     pub group: GroupId,
     /// The peer transport.
-    pub transport: Arc<dyn Transport>,
+    pub transport: Detours,
     /// Followers that lag behind.
     pub behind: Behind,
     /// Records how far other nodes' logs are flushed.
@@ -88,13 +90,13 @@ pub struct NetworkFactory {
 
 impl NetworkFactory {
     /// Creates the clients' factory for a group of the node that `node` describes.
-    pub fn new(group: GroupId, node: &GroupsConfig, pace: CopyPace) -> Self {
+    pub fn new(group: GroupId, node: &GroupsConfig, pace: CopyPace, transport: Detours) -> Self {
         let followers = Followers::new(node.node, Arc::clone(&node.transport));
         let sent_commit = SentCommit::default();
         Self {
             flush_notices: FlushNotices::start(group, node, followers.clone(), sent_commit.clone()),
             group,
-            transport: Arc::clone(&node.transport),
+            transport,
             behind: Behind::counting(node.metrics.checkpoints_sent.clone()),
             rollback_detector: Arc::clone(&node.rollback_detector),
             tasks: node.env.tasks.clone(),
@@ -146,6 +148,10 @@ impl Network {
         self.factory.transport.distance(self.target).is_some()
     }
 
+    pub(super) fn relay(&self) -> Option<NodeId> {
+        self.factory.transport.relay_to(self.target)
+    }
+
     /// Sends an append request as a single call, before all queued data.
     pub(super) async fn append_once(
         &self,
@@ -153,7 +159,7 @@ impl Network {
         timeout: Duration,
     ) -> Result<AppendResponse, RpcError> {
         self.factory.sent_commit.note(request.leader_commit);
-        match self.call(&RAFT_APPEND, request.clone(), timeout).await? {
+        match self.call(&self.factory.transport, &RAFT_APPEND, request.clone(), timeout).await? {
             AppendReply::Conflict if planted::active(Bug::AckBeforeCommit) => {
                 Err(network("a planted bug hides a conflict"))
             }
@@ -165,11 +171,12 @@ impl Network {
 
     async fn call<Q, R>(
         &self,
+        transport: &dyn Transport,
         call: &RaftCall<Q, R>,
         request: Q,
         timeout: Duration,
     ) -> Result<R, RpcError> {
-        let (transport, timeout) = (&*self.factory.transport, timeout.max(RAFT_CALL_TIMEOUT_MIN));
+        let timeout = timeout.max(RAFT_CALL_TIMEOUT_MIN);
         let call = call.call(transport, self.target, &(self.factory.group, request), timeout);
         Ok(self.record_flushed(call.await.map_err(rpc_error)?))
     }
@@ -232,7 +239,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let input = stream::iter(known.is_none().then_some(first)).chain(input);
             let input = catch_up::paced_entries(&self.factory, self.target, input);
             let opened =
-                RAFT_STREAM.open(&*self.factory.transport, self.target, &self.factory.group);
+                RAFT_STREAM.open(&self.factory.transport, self.target, &self.factory.group);
             let stream = opened.await.map_err(rpc_error)?;
             let flow = AppendStream::new(self, stream, input);
             let results = stream::unfold(Some(flow), AppendStream::next);
@@ -245,7 +252,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(&RAFT_VOTE, rpc.into(), option.hard_ttl()).await
+        self.call(self.factory.transport.direct(), &RAFT_VOTE, rpc.into(), option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -253,7 +260,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(&RAFT_PRE_VOTE, rpc.into(), option.hard_ttl()).await
+        self.call(self.factory.transport.direct(), &RAFT_PRE_VOTE, rpc.into(), option.hard_ttl())
+            .await
     }
 
     async fn full_snapshot(
@@ -284,7 +292,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let _sending = self.factory.behind.sending(last);
         let body = chunks(&snapshot.snapshot, &self.factory.tasks);
         let body = catch_up::paced_chunks(&self.factory, self.target, body);
-        let sent = SNAPSHOT.send(&*self.factory.transport, self.target, &header, body);
+        let sent = SNAPSHOT.send(&self.factory.transport, self.target, &header, body);
         let answer = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answer = sent => answer,
@@ -303,7 +311,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         req: TransferRequest,
         option: RPCOption,
     ) -> Result<TransferResponse, RpcError> {
-        self.call(&RAFT_TRANSFER, req, option.hard_ttl()).await
+        self.call(self.factory.transport.direct(), &RAFT_TRANSFER, req, option.hard_ttl()).await
     }
 }
 

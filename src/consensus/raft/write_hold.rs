@@ -28,7 +28,7 @@ use crate::limits::{
 };
 use crate::rpc_channels::WRITE_HOLD;
 use tetrarch_model::{Action, CodecError, Command, LeaseOp, NamespaceId, NodeId, codec};
-use tetrarch_peer::{Encoding, PeerError};
+use tetrarch_peer::{Encoding, PeerError, Transport};
 use tetrarch_runtime::{Clock, Moment};
 
 /// The commands that a cut holds back.
@@ -189,7 +189,7 @@ impl Groups {
         let nodes =
             catalog.iter().flat_map(|catalog| catalog.present_nodes()).map(|(node, _)| node);
         let others: Vec<NodeId> = nodes.filter(|node| *node != self.node()).collect();
-        self.transport().time_limit(&others, base, round_trips)
+        self.detours().time_limit(&others, base, round_trips)
     }
 
     /// Asks a node to hold back its proposals for a moment from now on, or to release them.
@@ -202,8 +202,8 @@ impl Groups {
             self.hold_own_writes(request);
             return Ok(());
         }
-        let limit = self.transport().time_limit(&[node], WRITE_HOLD_CALL_MAX, 2);
-        WRITE_HOLD.call(self.transport().as_ref(), node, &request, limit).await
+        let limit = self.detours().time_limit(&[node], WRITE_HOLD_CALL_MAX, 2);
+        WRITE_HOLD.call(self.detours(), node, &request, limit).await
     }
 
     /// Holds back the proposals of this node, or releases them.

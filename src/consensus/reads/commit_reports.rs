@@ -22,7 +22,7 @@ use crate::raft::groups::Groups;
 use crate::reads::newest_commits::ConfirmedCommit;
 use crate::rpc_channels::COMMIT_REPORTS;
 use tetrarch_model::{GroupId, NodeId, codec};
-use tetrarch_peer::{Encoding, PeerError};
+use tetrarch_peer::{Encoding, PeerError, Transport};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -46,18 +46,22 @@ pub(crate) struct ReportsRequest {
     /// Whether the sender wants no leadership. Released nodes send it for their disk, and read nothing else.
     pub(crate) refuses_leadership: bool,
     pub(crate) fitness: Option<FitnessReport>,
+    /// Whether it comes through a relay, about which it says nothing.
+    pub(crate) is_relayed: bool,
 }
 
 impl ReportsRequest {
     /// A released node ends its request after the version byte, or after the flag.
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
-        |request| codec::seal(&(request.refuses_leadership, &request.fitness), &[]),
+        |request| {
+            codec::seal(&(request.refuses_leadership, &request.fitness, request.is_relayed), &[])
+        },
         |bytes| {
-            let (refuses_leadership, fitness) = match bytes.len() {
-                0..=2 => (bytes.get(1) == Some(&1), None),
+            let (refuses_leadership, fitness, is_relayed) = match bytes.len() {
+                0..=2 => (bytes.get(1) == Some(&1), None, false),
                 _ => codec::open(WHAT, bytes)?.0,
             };
-            Ok(Self { refuses_leadership, fitness })
+            Ok(Self { refuses_leadership, fitness, is_relayed })
         },
     );
 }
@@ -90,8 +94,10 @@ pub(crate) async fn answer(groups: &Groups, from: NodeId, request: ReportsReques
     let (asked, has_fitness) = (groups.env().clock.now(), request.fitness.is_some());
     let is_in_trouble =
         request.fitness.as_ref().map_or(request.refuses_leadership, |it| it.is_disk_in_trouble);
-    groups.fitness().disks.record_request(asked, from, is_in_trouble);
-    groups.fitness().record_report(asked, from, request.fitness);
+    if !request.is_relayed {
+        groups.fitness().disks.record_request(asked, from, is_in_trouble);
+        groups.fitness().record_report(asked, from, request.fitness);
+    }
     let reports = local_commit_reports(groups).await;
     let waited = ms(groups.env().clock.now().since(asked));
     ReportsReply { reports, fitness: has_fitness.then(|| (waited, groups.fitness_report())) }
@@ -134,9 +140,16 @@ async fn fetch(groups: &Groups, peer: NodeId) {
     }
     // Watches need the reports on every link that is fast enough for the heartbeats.
     let timeout = (RAFT_CALL_TIMEOUT_MIN * 4).max(groups.heartbeat()) + CONFIRMATION_WAIT_MAX;
+    if groups.detours().relay_to(peer).is_some() {
+        let request = ReportsRequest { refuses_leadership: false, fitness: None, is_relayed: true };
+        if let Ok(reply) = COMMIT_REPORTS.call(groups.detours(), peer, &request, timeout).await {
+            record(groups, &reply.reports, requested_at);
+        }
+        return;
+    }
     let (fitness, own) = (groups.fitness(), groups.fitness_report());
     let refuses_leadership = own.is_disk_in_trouble || own.is_unfit;
-    let request = ReportsRequest { refuses_leadership, fitness: Some(own) };
+    let request = ReportsRequest { refuses_leadership, fitness: Some(own), is_relayed: false };
     fitness.meter.lock().call_began(requested_at, peer);
     let result = COMMIT_REPORTS.call(groups.transport().as_ref(), peer, &request, timeout).await;
     let now = groups.env().clock.now();
@@ -180,7 +193,7 @@ pub async fn run(groups: Arc<Groups>) {
             }
             _ = tick.tick() => {
                 let peers = groups.peer_verifier().other_members().into_iter();
-                let connected = peers.filter(|peer| groups.transport().is_connected(*peer));
+                let connected = peers.filter(|peer| groups.detours().is_connected(*peer));
                 for node in connected.chain([groups.node()]).filter(|node| unanswered.insert(*node)) {
                     fetches.push(async move {
                         fetch(groups, node).await;

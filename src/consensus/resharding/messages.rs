@@ -18,7 +18,7 @@ use crate::raft::groups::Groups;
 use crate::rpc_channels::{REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE};
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{Command, GroupId, NodeId, Reply};
-use tetrarch_peer::CallChannel;
+use tetrarch_peer::{CallChannel, Transport};
 use tetrarch_runtime::{Backoff, Moment};
 
 /// What the driver does.
@@ -51,19 +51,22 @@ pub(crate) type ProposalResult = Result<(u64, Bytes), (Option<NodeId>, String)>;
 
 /// Waits until one of some nodes is suspected, and returns that as the reason of a failure.
 pub(super) async fn suspicion(groups: &Groups, nodes: &[NodeId]) -> String {
-    let mut suspects = groups.transport().suspects();
+    let (mut suspects, mut relays) = (groups.detours().suspects(), groups.assessment());
     loop {
         if let Some(node) = nodes.iter().find(|node| is_suspected(groups, **node)) {
             return format!("node {node} does not answer");
         }
-        if suspects.changed().await.is_err() {
-            return pending().await;
+        tokio::select! {
+            biased;
+            Ok(()) = suspects.changed() => {}
+            Ok(()) = relays.changed() => {}
+            else => return pending().await,
         }
     }
 }
 
 fn is_suspected(groups: &Groups, node: NodeId) -> bool {
-    groups.transport().suspicion(node).is_some()
+    groups.detours().suspicion(node).is_some()
 }
 
 /// Calls another node.
@@ -73,7 +76,7 @@ async fn ask<Q, R>(
     call: &CallChannel<Q, R>,
     request: &Q,
 ) -> Result<R, String> {
-    let transport = groups.transport().as_ref();
+    let transport = groups.detours();
     let timeout = transport.time_limit(&[node], CALL_MAX * 2, 4);
     tokio::select! {
         biased;
@@ -155,7 +158,7 @@ fn replica_in_turn(groups: &Groups, group: GroupId, turn: usize) -> Option<NodeI
     let nodes = std::iter::once(&entry.preferred).chain(&entry.replicas).copied();
     let is_reachable = |node: &NodeId| {
         *node == groups.node()
-            || (groups.transport().is_connected(*node) && !is_suspected(groups, *node))
+            || (groups.detours().is_connected(*node) && !is_suspected(groups, *node))
     };
     let nodes: Vec<NodeId> = nodes.filter(is_reachable).collect();
     nodes.get(turn.checked_rem(nodes.len())?).copied()

@@ -257,7 +257,7 @@ impl Service {
         let remaining = context.deadline.since(self.env().clock.now());
         let request = RelayRequest { timeout_ms: ceil_ms(remaining), read };
         let opened = async {
-            let transport = &*self.coordinator.transport;
+            let transport = &self.coordinator.leaders.detours;
             let stream = BACKUP_READ.open(transport, node, &request).await;
             let mut stream = stream.map_err(|error| silent(node, &error.to_string()))?;
             match receive(node, &mut stream).await? {

@@ -119,7 +119,7 @@ pub(super) async fn call_node(
     request: &FreezeRequest,
 ) -> FreezeReply {
     let timeout = SWITCH_CALL_MAX;
-    let call = SWITCH_FREEZE.call(&*coordinator.transport, node, request, timeout);
+    let call = SWITCH_FREEZE.call(&coordinator.leaders.detours, node, request, timeout);
     match tokio::time::timeout(timeout, call).await {
         Ok(Ok(reply)) => reply,
         Ok(Err(error)) => FreezeReply::Failed(error.to_string()),

@@ -200,7 +200,8 @@ impl Service {
         if leader == coordinator.node {
             return Some(coordinator.switch_progress.progress(job));
         }
-        let call = SWITCH_PROGRESS.call(&*coordinator.transport, leader, &job, SWITCH_CALL_MAX);
+        let call =
+            SWITCH_PROGRESS.call(&coordinator.leaders.detours, leader, &job, SWITCH_CALL_MAX);
         tokio::time::timeout(SWITCH_CALL_MAX, call).await.ok()?.ok()
     }
 }

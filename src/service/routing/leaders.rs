@@ -12,20 +12,19 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use tetrarch_consensus::Detours;
 use tetrarch_consensus::fitness::Assessment;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_peer::{CallChannel, Channel, Encoded, PeerError, Priority, Suspicion, Transport};
+use tetrarch_peer::{CallChannel, Encoded, PeerError, Suspicion, Transport};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
-use super::detour::Detour;
 use super::forward::Forwarded;
 use super::retry::wait_until;
 use crate::limits::{
@@ -33,7 +32,7 @@ use crate::limits::{
     LEADER_SEARCH_EVERY, READ_INDEX_WAIT_MAX,
 };
 use crate::local_groups::LocalGroups;
-use crate::rpc_channels::{DETOUR, FORWARD};
+use crate::rpc_channels::FORWARD;
 
 /// One call to another node on behalf of a group.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +52,7 @@ pub(crate) struct Leaders {
     env: Env,
     groups: Arc<dyn LocalGroups>,
     transport: Arc<dyn Transport>,
+    pub(crate) detours: Detours,
     assessment: watch::Receiver<Assessment>,
     /// The groups without a replica here.
     remembered: RwLock<BTreeMap<GroupId, Remembered>>,
@@ -73,7 +73,8 @@ impl Leaders {
     ) -> Arc<Self> {
         let (groups, transport) = (Arc::clone(groups), Arc::clone(transport));
         let (assessment, remembered) = (groups.assessment(), RwLock::default());
-        Arc::new(Self { env: env.clone(), groups, transport, assessment, remembered })
+        let detours = Detours::new(Arc::clone(&transport), assessment.clone());
+        Arc::new(Self { env: env.clone(), groups, transport, detours, assessment, remembered })
     }
 
     /// Returns the leader of a group, as far as this node knows.
@@ -84,7 +85,7 @@ impl Leaders {
 
     /// Returns whether a node seems to have failed: neither this node nor a relay reaches it.
     pub(crate) fn is_suspected(&self, node: NodeId) -> bool {
-        self.transport.suspicion(node).is_some() && self.relay_to(node).is_none()
+        self.detours.suspicion(node).is_some()
     }
 
     /// Returns whether a node should get only the requests that no other can serve: it is unfit, or not reached
@@ -93,7 +94,7 @@ impl Leaders {
         self.transport.suspicion(node).is_some() || self.assessment.borrow().is_unfit(node)
     }
 
-    /// Returns whether to ask a node to hold its writes: it is reached directly, and is fit or may still lead a group.
+    /// Returns whether to ask a node to hold its writes: it is reached, and is fit or may still lead a group.
     pub(crate) fn is_worth_a_hold(&self, node: NodeId) -> bool {
         let may_lead = || {
             let catalog = self.groups.catalog().borrow().clone();
@@ -101,10 +102,10 @@ impl Leaders {
             held.any(|group| self.known(group).is_none_or(|leader| leader == node))
         };
         let is_unfit = self.assessment.borrow().is_unfit(node);
-        self.transport.suspicion(node).is_none() && (!is_unfit || may_lead())
+        !self.is_suspected(node) && (!is_unfit || may_lead())
     }
 
-    /// Returns whether the replica on this node falls behind, because a broken link separates it from its leader.
+    /// Returns whether the replica on this node may lag, because a broken link separates it from its leader.
     pub(crate) fn is_cut_off(&self, here: NodeId, group: GroupId) -> bool {
         let leader = self.groups.leader(group).filter(|leader| *leader != here);
         leader.is_some_and(|leader| self.assessment.borrow().is_cut_off(here, leader))
@@ -113,11 +114,6 @@ impl Leaders {
     /// Returns whether a node is tried after all others, for a group with this leader.
     pub(crate) fn is_last_resort(&self, node: NodeId, leader: Option<NodeId>) -> bool {
         if leader == Some(node) { self.is_suspected(node) } else { self.is_avoided(node) }
-    }
-
-    fn relay_to(&self, node: NodeId) -> Option<NodeId> {
-        let relay = self.assessment.borrow().relays.get(&node).copied();
-        relay.filter(|relay| self.transport.suspicion(*relay).is_none())
     }
 
     /// Records that a node has done what only the leader can do.
@@ -160,7 +156,7 @@ impl Leaders {
 
     /// Returns the time that the other node gets for an attempt, so that its answer arrives in time.
     pub(super) fn time_at_receiver(&self, attempt: &RemoteAttempt) -> Duration {
-        let margin = self.transport.time_limit(&[attempt.node], FORWARD_MARGIN, 1);
+        let margin = self.detours.time_limit(&[attempt.node], FORWARD_MARGIN, 1);
         attempt.timeout.saturating_sub(margin.min(attempt.timeout / 4))
     }
 
@@ -172,64 +168,30 @@ impl Leaders {
         call: &CallChannel<Q, R>,
         request: Encoded<Q>,
     ) -> Result<Encoded<R>, PeerError> {
-        let (node, channel, body) = (attempt.node, call.number(), request.into_bytes());
-        let reply = match self.transport.suspicion(node).and_then(|_| self.relay_to(node)) {
-            // Boxed, because every request would be larger by this future.
-            Some(relay) => Box::pin(self.call_through(relay, attempt, channel, body)).await,
-            None => self.call_directly(attempt, channel, body).await,
-        };
-        Ok(call.encoded_reply(reply?))
-    }
-
-    async fn call_through(
-        &self,
-        relay: NodeId,
-        attempt: RemoteAttempt,
-        channel: Channel,
-        body: Bytes,
-    ) -> Result<Bytes, PeerError> {
-        let request = (Detour::of(attempt, channel), body);
-        let call = DETOUR.call(&*self.transport, relay, &request, attempt.timeout);
-        let reply = self.until_released(attempt, relay, call).await?;
-        reply.map_err(|reason| PeerError::Unknown { reason })
-    }
-
-    /// Calls another node without a relay. Cancel-safe.
-    pub(super) async fn call_directly(
-        &self,
-        attempt: RemoteAttempt,
-        channel: Channel,
-        body: Bytes,
-    ) -> Result<Bytes, PeerError> {
         let RemoteAttempt { node, timeout, .. } = attempt;
-        // A write to this node would only become uncertain. Its first reply ends the suspicion.
-        if let Some(Suspicion::Silent | Suspicion::Unreachable) = self.transport.suspicion(node) {
-            return Err(PeerError::not_sent("the node does not answer"));
-        }
-        let call = self.transport.call(node, channel, Priority::Data, body, timeout);
-        self.until_released(attempt, node, call).await
-    }
-
-    /// Waits for the result of a call to `next`, which is the node of the attempt or a relay.
-    async fn until_released<T>(
-        &self,
-        attempt: RemoteAttempt,
-        next: NodeId,
-        call: impl Future<Output = Result<T, PeerError>>,
-    ) -> Result<T, PeerError> {
+        let suspicion = self.transport.suspicion(node);
+        let relay = suspicion.and_then(|_| self.detours.relay_to(node));
+        let transport: &dyn Transport = match (relay, suspicion) {
+            (Some(_), _) => &self.detours,
+            // A write to this node would only become uncertain. Its first reply ends the suspicion.
+            (None, Some(Suspicion::Silent | Suspicion::Unreachable)) => {
+                return Err(PeerError::not_sent("the node does not answer"));
+            }
+            (None, _) => &*self.transport,
+        };
         let released = async {
             sleep(FORWARD_WATCH_AFTER).await;
             // Boxed, because every request would be larger by this future, and few get here.
-            self.released(attempt, next).boxed().await
+            self.released(attempt, relay.unwrap_or(node)).boxed().await
         };
         tokio::select! {
             biased;
-            result = call => result,
+            result = call.call_encoded(transport, node, request, timeout) => result,
             reason = released => Err(PeerError::Unknown { reason: reason.to_owned() }),
         }
     }
 
-    /// Waits until the attempt is to be ended; returns the reason.
+    /// Waits until the attempt is to be ended; returns the reason. `next` is its node or a relay.
     async fn released(&self, attempt: RemoteAttempt, next: NodeId) -> &'static str {
         if planted::active(Bug::ForwardNeverReleased) {
             return pending().await;
@@ -283,7 +245,7 @@ impl Leaders {
             let pause = sleep(LEADER_SEARCH_EVERY);
             if !self.groups.hosts(group) && self.begins_question(group) {
                 let mut replicas = self.replicas(group);
-                replicas.retain(|node| self.transport.suspicion(*node).is_none());
+                replicas.retain(|node| !self.is_suspected(*node));
                 join_all(replicas.into_iter().map(|node| self.ask(group, node))).await;
             }
             pause.await;
@@ -292,8 +254,7 @@ impl Leaders {
 
     async fn ask(&self, group: GroupId, node: NodeId) {
         let request = Forwarded::read_index(group);
-        if let Ok(Ok(_)) = FORWARD.call(&*self.transport, node, &request, READ_INDEX_WAIT_MAX).await
-        {
+        if let Ok(Ok(_)) = FORWARD.call(&self.detours, node, &request, READ_INDEX_WAIT_MAX).await {
             self.remember(group, node);
         }
     }

@@ -3,7 +3,6 @@
 mod attempt;
 pub(crate) mod catalog_refresh;
 pub(crate) mod current_table;
-pub(crate) mod detour;
 pub(crate) mod epoch_fence;
 pub(crate) mod forward;
 pub(crate) mod forward_batch;

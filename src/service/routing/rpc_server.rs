@@ -1,7 +1,7 @@
 //! Serves the requests of other nodes: forwarded requests, replica reads, mode switches and status.
 //!
 //! Promises: executes a request on this node or rejects it; forwards it only as a relay
-//! (`shortcut`, `detour`), so a request makes four hops at most, whatever each node knows of the others.
+//! (`shortcut`), so a request is forwarded twice at most, whatever each node knows of the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaRes
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
 use crate::rpc_channels::{
-    self, BACKUP_READ, DETOUR, FIRST_PAGES, FORWARD, FORWARD_BATCH, HEALTH_REPORT, PLAIN_STATUS,
+    self, BACKUP_READ, FIRST_PAGES, FORWARD, FORWARD_BATCH, HEALTH_REPORT, PLAIN_STATUS,
     REPLICA_READ, STATUS, SWITCH_FREEZE, SWITCH_PROGRESS, SWITCH_RECORDS, TIMELINE,
 };
 use crate::{Context, Service};
@@ -76,10 +76,6 @@ impl ServiceRpcServer {
             return Ok(self.replica_read(REPLICA_READ.decode_request(&body)?).await);
         }
         let coordinator = &self.service.coordinator;
-        if DETOUR.accepts(channel, &body) {
-            let (detour, body) = DETOUR.decode_request(&body)?;
-            return Box::pin(detour.serve(coordinator, body)).await;
-        }
         serve_calls!(from, channel, &body, {
             FORWARD_BATCH(batch) => coordinator.execute_batch(from, batch).await,
             STATUS(()) => self.service.report(),

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::call::{Call, Read, key_path};
 use super::cluster::{Cluster, Failure};
 use super::failover::terms;
+use super::resharding::{order, wait_for_groups};
 use super::{plan, run_with};
 use crate::simulation::availability::{Sickness, check, have_preferred_leaders};
 use crate::simulation::plan::Plan;
@@ -139,12 +140,80 @@ fn every_kind_of_request_goes_around_a_broken_link() {
                 let status = cluster.send(node, call).await.map(|response| response.status);
                 assert!(status.is_some_and(|it| it < 300), "node {node}: {call}: {status:?}");
             }
-            assert_eq!(terms(cluster), before, "the link is broken only for a moment");
+            assert_eq!(terms(cluster), before);
             let relay = cluster.next_node(b.0);
             assert!(cluster.metric(relay, "tetrarch_detours_total").await > Some(0));
             network.heal_all();
             sleep(seconds(2)).await;
         }
+    });
+}
+
+/// Returns whether all replicas of each group have applied the same entries.
+fn are_replicas_current(cluster: &Cluster) -> bool {
+    let world = &cluster.world;
+    let applied = |node, group| world.node_run(node)?.up()?.groups().group(group)?.status().applied;
+    let is_current = |group| cluster.nodes().all(|node| applied(node, group) == applied(1, group));
+    world.catalog().unwrap().groups.keys().copied().all(is_current)
+}
+
+#[test]
+fn link_that_stays_broken_moves_no_leader_and_stops_no_replica() {
+    run_with(near(), async |cluster| {
+        let (world, before) = (&cluster.world, terms(cluster));
+        let leader = world.leader(0).unwrap();
+        let (far, relay) = (cluster.next_node(leader), cluster.next_node(leader + 1));
+        world.network.cut(NodeId(leader), NodeId(far));
+        world.network.cut(NodeId(far), NodeId(leader));
+        sleep(seconds(20)).await;
+        cluster.decide_at(leader, &Call::post("/v1/namespaces", &json!({ "name": "new" }))).await;
+        let put = |number| Call::put(&format!("/v1/ns/new/keys/k{}", number % 16), "v");
+        let writer = async {
+            for number in 0..200_u32 {
+                assert!(cluster.send(far, &put(number)).await.is_some_and(|it| it.status < 300));
+            }
+        };
+        let reader = async {
+            for node in [leader, far, leader, far] {
+                let page = cluster.send(node, &Read::Snapshot.call("new", "k")).await;
+                assert_eq!(page.map(|it| it.status), Some(200));
+            }
+        };
+        tokio::join!(writer, reader);
+        cluster.wait_until("all replicas are current", || are_replicas_current(cluster)).await;
+        for node in cluster.nodes() {
+            assert!(is_ready(cluster, node, "?serves=linearizable").await, "node {node}");
+        }
+        assert_eq!(terms(cluster), before);
+        order(cluster, 4).await;
+        wait_for_groups(cluster, 4).await;
+        world.network.heal_all();
+        sleep(seconds(3)).await;
+        let detours = async || cluster.metric(relay, "tetrarch_detours_total").await;
+        let relayed = detours().await;
+        cluster.decide_at(far, &put(0)).await;
+        sleep(seconds(3)).await;
+        assert!(relayed > Some(0) && detours().await == relayed);
+    });
+}
+
+#[test]
+fn checkpoint_goes_around_a_broken_link() {
+    let plan = Plan { groups: 1, has_fixed_groups: true, segment_bytes: 128 << 10, ..near() };
+    run_with(Plan { checkpoint_after_bytes: 64 << 10, ..plan }, async |cluster| {
+        let leader = cluster.world.leader(1).unwrap();
+        let far = cluster.next_node(leader);
+        let _outage = cluster.fail(far, Failure::Partition);
+        for _ in 0..150 {
+            cluster.decide_at(leader, &Call::put(&key_path("k"), &"v".repeat(20_000))).await;
+            sleep(seconds(1) / 10).await;
+        }
+        let sent = async || cluster.metric(leader, "tetrarch_checkpoints_sent_total").await;
+        let [far, relay] = [far, cluster.next_node(far)].map(NodeId);
+        cluster.world.network.heal(far, relay);
+        cluster.world.network.heal(relay, far);
+        cluster.wait_until("all replicas are current", || are_replicas_current(cluster)).await;
+        assert!(sent().await > Some(0) && cluster.world.leader(1) == Some(leader));
     });
 }
 
@@ -161,7 +230,7 @@ fn lock_passes_to_a_waiter_behind_a_broken_link() {
         let second = Call::post(&path, &json!({ "ttl": "2s", "wait": "4s" })).wait(seconds(4));
         let second = cluster.send(waiter, &second).await;
         assert_eq!(second.map(|it| it.status), Some(first.status));
-        assert_eq!(cluster.world.leader(1), Some(leader), "the link is broken only for a moment");
+        assert_eq!(cluster.world.leader(1), Some(leader));
     });
 }
 
@@ -220,6 +289,8 @@ fn unreachable_node_beside_a_dead_one_is_not_taken_for_dead() {
         let _outage = cluster.fail(2, Failure::Crash);
         sleep(seconds(4)).await;
         let found = problems(cluster, 1).await;
+        assert!(found.iter().any(|it| it.starts_with("Node 3 is unreachable")), "{found:?}");
+        let found = problems(cluster, 3).await;
         assert!(found.iter().any(|it| it.starts_with("Node 3 is unreachable")), "{found:?}");
     });
 }

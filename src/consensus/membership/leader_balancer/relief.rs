@@ -1,9 +1,8 @@
-//! Transfers all groups away from a node that is unfit or drained, and keeps an unfit node from campaigning. It also
-//! transfers a group whose leader has long been unable to reach one of its replicas.
+//! Transfers all groups away from a node that is unfit or drained, and keeps an unfit node from campaigning.
 //!
 //! Why it exists: openraft's leader goes on while its disk hangs or is full, or while it is far slower than its
 //! followers, because its heartbeats still arrive. Its requests then fail or are slow, although other nodes could
-//! serve them. A replica behind a broken link gets no entries, so its watches and its catalog stand still.
+//! serve them.
 //!
 //! Promises: a group is transferred only to a voter that has all entries and may lead; where there is none, leadership
 //! stays. The transfer writes nothing on this node. A group that no other node can lead, because only this node has
@@ -57,22 +56,10 @@ pub(super) async fn run(groups: Arc<Groups>) {
         let sick = assessment.nodes.get(&node).filter(|it| it.symptom.is_unfit());
         let since = since.or(sick.map(|it| it.since));
         relief.update_campaigning(now, since);
-        let gives_all = since.is_some() || relief.groups.is_drained(node);
-        if gives_all || assessment.has_broken_links() {
-            relief.transfer(now, gives_all).await;
+        if since.is_some() || relief.groups.is_drained(node) {
+            relief.transfer(now).await;
         }
     }
-}
-
-/// Returns to how many replicas of a group a node's link is broken or was lately, and how many of these have been
-/// broken for long.
-pub(super) fn broken_links(groups: &Groups, group: &Group, node: NodeId) -> (usize, usize) {
-    if !groups.fitness().assessment().has_broken_links() {
-        return (0, 0);
-    }
-    let status = group.status();
-    let members = status.voters.into_iter().chain(status.learners).collect();
-    groups.fitness().assessment().broken_links(node, &members)
 }
 
 struct Relief {
@@ -121,9 +108,8 @@ impl Relief {
         voters.into_iter().collect()
     }
 
-    /// Transfers the groups that this node leads and another node can take now: all, or only those of which that node
-    /// reaches more replicas.
-    async fn transfer(&mut self, now: Moment, gives_all: bool) {
+    /// Transfers the groups that this node leads and another node can take now.
+    async fn transfer(&mut self, now: Moment) {
         self.postponed.retain(|_, until| now < *until);
         let (led, others): (Vec<_>, Vec<_>) =
             self.groups.all().into_iter().partition(|group| group.is_leader());
@@ -134,7 +120,7 @@ impl Relief {
         }
         let waiting = led.into_iter().filter(|group| !self.postponed.contains_key(&group.id()));
         let moves: Vec<(Arc<Group>, NodeId)> = waiting
-            .filter_map(|group| Some((Arc::clone(&group), self.successor(&group, gives_all)?)))
+            .filter_map(|group| Some((Arc::clone(&group), self.successor(&group)?)))
             .collect();
         let transfers = moves.into_iter().map(|(group, to)| async move {
             let is_taken = group.transfer_leader(to).await;
@@ -158,7 +144,7 @@ impl Relief {
 
     /// Returns the node that should lead a group instead: one of the fit voters with the most
     /// entries, if nearly caught up. Groups spread over voters with equally many entries.
-    fn successor(&self, group: &Group, gives_all: bool) -> Option<NodeId> {
+    fn successor(&self, group: &Group) -> Option<NodeId> {
         let (groups, mut fit) = (&*self.groups, self.candidates(group));
         // A disk in trouble fails requests, so any node is better. Otherwise the rules of the balancer hold.
         if groups.disk_in_trouble_since().is_none() {
@@ -168,14 +154,6 @@ impl Relief {
                 let is_stable = groups.fitness().stable_from(*voter).is_none_or(|from| from <= now);
                 (is_stable || is_unfit) && !super::leaves(&catalog, group.id(), *voter)
             });
-        }
-        if !gives_all {
-            let (_, lasting) = broken_links(groups, group, groups.node());
-            // A released node would transfer the group back.
-            let is_better = |voter: NodeId| {
-                broken_links(groups, group, voter).0 < lasting && groups.fitness().has_report(voter)
-            };
-            fit.retain(|voter| is_better(*voter));
         }
         let max = fit.iter().filter_map(|voter| group.match_index(*voter)).max();
         fit.retain(|voter| group.is_nearly_caught_up(*voter) && group.match_index(*voter) == max);

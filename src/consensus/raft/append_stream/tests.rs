@@ -8,7 +8,6 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::super::codec;
-use super::super::copy_pace::CopyPace;
 use super::super::network::NetworkFactory;
 use super::super::types::{Entry, EntryPayload, LeaderId, Vote};
 use super::*;
@@ -39,11 +38,7 @@ struct Open {
 
 fn factory() -> NetworkFactory {
     let (base, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), Env::tokio());
-    NetworkFactory::new(
-        GroupId(4),
-        &base,
-        CopyPace::new(base.env.clone(), base.catalog.subscribe()),
-    )
+    crate::testing::network(GroupId(4), &base)
 }
 
 impl Open {

@@ -9,7 +9,6 @@ use super::*;
 use crate::ReadError;
 use crate::error::ProposeError;
 use crate::maintenance::lease_table::LeaseTable;
-use crate::raft::copy_pace::CopyPace;
 use crate::raft::deletion::delete_replica;
 use crate::raft::groups::{Groups, GroupsConfig};
 use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
@@ -63,11 +62,7 @@ impl Pair {
             node: config.node,
             log: LogStore::new(config.log.clone(), ID),
             machine,
-            network: NetworkFactory::new(
-                ID,
-                &config,
-                CopyPace::new(config.env.clone(), config.catalog.subscribe()),
-            ),
+            network: crate::testing::network(ID, &config),
             config: TIMING.config().unwrap(),
             state: config.state.clone(),
             leadership_checker: Arc::new(leadership_checker),

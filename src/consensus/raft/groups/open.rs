@@ -87,7 +87,7 @@ impl Groups {
         let leadership_checker = self.leadership_checker.get_or_init(|| {
             Arc::new(LeadershipChecker::start(
                 config.node,
-                Arc::clone(&config.transport),
+                Arc::new(self.detours.clone()),
                 Arc::clone(&config.rollback_detector),
                 &config.env.tasks,
                 config.metrics.clone(),
@@ -100,7 +100,7 @@ impl Groups {
             leadership_checker: Arc::clone(leadership_checker),
             log: LogStore::new(config.log.clone(), id),
             machine,
-            network: NetworkFactory::new(id, config, self.pace.clone()),
+            network: NetworkFactory::new(id, config, self.pace.clone(), self.detours.clone()),
             config: Arc::clone(&self.timing.read().1),
             metrics: config.metrics.clone(),
         };

@@ -9,11 +9,9 @@ use proptest::prelude::*;
 use super::*;
 use crate::error::ReadError;
 use crate::maintenance::lease_table::LeaseTable;
-use crate::raft::copy_pace::CopyPace;
 use crate::raft::group::{Group, GroupParts};
 use crate::raft::groups::{Groups, GroupsConfig};
 use crate::raft::log_store::LogStore;
-use crate::raft::network::NetworkFactory;
 use crate::raft::state_machine::StateMachine;
 use crate::raft::types::{LogId, Membership, Vote, VoteRequest};
 use crate::rpc_server::check_leader;
@@ -199,11 +197,7 @@ async fn alone(config: &GroupsConfig, leadership_checker: LeadershipChecker) -> 
         log: LogStore::new(config.log.clone(), ID),
         machine: StateMachine::open(ID, state, tasks, None, Arc::new(LeaseTable::default()))
             .unwrap(),
-        network: NetworkFactory::new(
-            ID,
-            config,
-            CopyPace::new(config.env.clone(), config.catalog.subscribe()),
-        ),
+        network: crate::testing::network(ID, config),
         config: TIMING.config().unwrap(),
         state: config.state.clone(),
         leadership_checker: Arc::new(leadership_checker),

@@ -128,7 +128,7 @@ impl CopyJob<'_> {
         if node == coordinator.node {
             return RecordPage::read(coordinator, namespace, after).await;
         }
-        let transport = &*coordinator.transport;
+        let transport = &coordinator.leaders.detours;
         let call = SWITCH_RECORDS.call(transport, node, &(namespace, after), SWITCH_CALL_MAX);
         match tokio::time::timeout(SWITCH_CALL_MAX, call).await {
             Ok(Ok(page)) => page,
