@@ -8,6 +8,10 @@
 //! checkpoints, and the calls of background work, so no leader needs to move. The target takes the relay for the
 //! sender. Votes, and messages that measure a link or depend on their sender, therefore use the direct transport.
 //!
+//! No handshake crosses a broken link, but the target may restart, even from an old copy of its disk. So the sender
+//! checks the claim that the target has made to the relay, and names that process in each message. The relay passes it
+//! on to no other.
+//!
 //! Promises: a result means the same as that of a direct call: it is `NotSent` or `Refused` only if the target did
 //! nothing. A relay sends directly, and keeps the order of a stream. Relies on `fitness` to name the relay, which is
 //! never a node of a release without these channels.
@@ -21,11 +25,13 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 
 use crate::fitness::Assessment;
+use crate::limits::RELAYED_SHORT_BYTES;
+use crate::membership::rollback_detector::RollbackDetector;
 use crate::raft::groups::Groups;
-use crate::rpc_channels::DETOUR;
+use crate::rpc_channels::{ACCEPTED_CLAIM, DETOUR};
 use tetrarch_model::{NodeId, codec};
 use tetrarch_peer::{
     Channel, PeerError, PeerStream, Priority, Rejected, Suspects, Suspicion, Transport,
@@ -33,26 +39,64 @@ use tetrarch_peer::{
 use tetrarch_runtime::Moment;
 
 const WHAT: &str = "relayed message";
+const NO_MEMORY: &str = "the relay holds too many messages";
 
 /// What precedes the request of a relayed call, or the header of a relayed stream or bulk transfer.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Envelope {
     to: NodeId,
+    /// The process of that node which the sender has verified, if it relies on its log.
+    process: Option<u64>,
     channel: u8,
     priority: Priority,
     /// Zero unless this is a call.
     timeout: Duration,
 }
 
-fn seal(to: NodeId, channel: Channel, priority: Priority, timeout: Duration, body: &[u8]) -> Bytes {
-    codec::seal(&Envelope { to, channel: channel.0, priority, timeout }, &[body])
+impl Envelope {
+    /// Returns whether this node is connected to the process that the sender means.
+    fn is_right_process(&self, groups: &Groups) -> bool {
+        self.process.is_none() || self.process == process_of(groups.rollback_detector(), self.to)
+    }
+}
+
+fn process_of(detector: &RollbackDetector, node: NodeId) -> Option<u64> {
+    detector.accepted_claim(node).map(|(claim, _)| claim.run)
+}
+
+/// A message that counts for the memory of the relay until it is dropped.
+struct Held {
+    message: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Held {
+    fn as_ref(&self) -> &[u8] {
+        &self.message
+    }
+}
+
+fn hold(groups: &Groups, message: Bytes) -> Option<Bytes> {
+    if message.len() <= RELAYED_SHORT_BYTES {
+        return Some(message);
+    }
+    let permit =
+        Arc::clone(&groups.relayed_bytes).try_acquire_many_owned(message.len().try_into().ok()?);
+    Some(Bytes::from_owner(Held { message, _permit: permit.ok()? }))
 }
 
 /// Returns the relay's reply: the reason why the outcome is unknown, or else the target's reply.
-fn seal_result(relay: NodeId, result: Result<Bytes, PeerError>) -> Result<Bytes, Rejected> {
+fn seal_result(
+    groups: &Groups,
+    envelope: Envelope,
+    result: Result<Bytes, PeerError>,
+) -> Result<Bytes, Rejected> {
+    let (relay, unknown) = (groups.node(), |reason: &str| codec::seal(&Some(reason), &[]));
     match result {
-        Ok(reply) => Ok(codec::seal(&None::<String>, &[&reply])),
-        Err(PeerError::Unknown { reason }) => Ok(codec::seal(&Some(reason), &[])),
+        Ok(_) if !envelope.is_right_process(groups) => Ok(unknown("the target has restarted")),
+        Ok(reply) => Ok(hold(groups, codec::seal(&None::<&str>, &[&reply]))
+            .unwrap_or_else(|| unknown(NO_MEMORY))),
+        Err(PeerError::Unknown { reason }) => Ok(unknown(&reason)),
         // Callers recognize an older release or a corrupt checkpoint by this text.
         Err(PeerError::Refused { reason }) => Err(Rejected { reason }),
         Err(error) => Err(Rejected::new(format!("node {relay} as a relay: {error}"))),
@@ -72,12 +116,45 @@ fn open_result(reply: &Bytes) -> Result<Bytes, PeerError> {
 pub struct Detours {
     direct: Arc<dyn Transport>,
     assessment: watch::Receiver<Assessment>,
+    detector: Option<Arc<RollbackDetector>>,
 }
 
 impl Detours {
     /// Creates the transport, with the relays that an assessment names.
     pub fn new(direct: Arc<dyn Transport>, assessment: watch::Receiver<Assessment>) -> Self {
-        Self { direct, assessment }
+        Self { direct, assessment, detector: None }
+    }
+
+    /// Returns the transport that reaches only the processes which a detector has accepted.
+    pub(crate) fn verified_by(self, detector: &Arc<RollbackDetector>) -> Self {
+        Self { detector: Some(Arc::clone(detector)), ..self }
+    }
+
+    /// Checks the log of a node behind a relay, as a handshake would.
+    pub(crate) async fn verify(&self, node: NodeId, timeout: Duration) -> Option<()> {
+        let (relay, detector) = (self.relay_to(node)?, self.detector.as_ref()?);
+        let (claim, is_proven) =
+            ACCEPTED_CLAIM.call(self.direct(), relay, &node, timeout).await.ok()??;
+        match is_proven {
+            // A handshake of this node's own may be newer.
+            _ if self.direct.is_connected(node) => Some(()),
+            true => detector.verify_claim(node, claim).ok(),
+            false => detector.verify_unproven_claim(node, claim).ok(),
+        }
+    }
+
+    fn seal(
+        &self,
+        to: NodeId,
+        channel: Channel,
+        priority: Priority,
+        timeout: Duration,
+        body: &[u8],
+    ) -> Result<Bytes, PeerError> {
+        let verified =
+            |it| process_of(it, to).ok_or_else(|| PeerError::not_sent("the node is not verified"));
+        let process = self.detector.as_deref().map(verified).transpose()?;
+        Ok(codec::seal(&Envelope { to, process, channel: channel.0, priority, timeout }, &[body]))
     }
 
     /// Returns the node through which messages to another one go now.
@@ -106,7 +183,7 @@ impl Transport for Detours {
         let Some(relay) = self.relay_to(to) else {
             return self.direct.call(to, channel, priority, body, timeout).await;
         };
-        let body = seal(to, channel, priority, timeout, &body);
+        let body = self.seal(to, channel, priority, timeout, &body)?;
         open_result(&self.direct.call(relay, DETOUR, priority, body, timeout).await?)
     }
 
@@ -120,7 +197,7 @@ impl Transport for Detours {
         let Some(relay) = self.relay_to(to) else {
             return self.direct.open_stream(to, channel, priority, header).await;
         };
-        let header = seal(to, channel, priority, Duration::ZERO, &header);
+        let header = self.seal(to, channel, priority, Duration::ZERO, &header)?;
         self.direct.open_stream(relay, DETOUR, priority, header).await
     }
 
@@ -134,7 +211,7 @@ impl Transport for Detours {
         let Some(relay) = self.relay_to(to) else {
             return self.direct.send_bulk(to, channel, header, body).await;
         };
-        let header = seal(to, channel, Priority::Data, Duration::ZERO, &header);
+        let header = self.seal(to, channel, Priority::Data, Duration::ZERO, &header)?;
         open_result(&self.direct.send_bulk(relay, DETOUR, header, body).await?)
     }
 
@@ -176,16 +253,19 @@ fn accept(groups: &Groups, message: &Bytes) -> Result<(Envelope, Bytes), Rejecte
         return Err(refused("a message is relayed only once"));
     } else if groups.transport().suspicion(envelope.to).is_some() {
         return Err(refused("the target does not answer"));
+    } else if !envelope.is_right_process(groups) {
+        return Err(refused("the target has restarted, and its log is not verified"));
     }
     groups.metrics().detours.inc();
-    Ok((envelope, body))
+    Ok((envelope, hold(groups, body).ok_or_else(|| refused(NO_MEMORY))?))
 }
 
 /// Makes a call for another node. Cancel-safe.
 pub(crate) async fn relay_call(groups: &Groups, request: &Bytes) -> Result<Bytes, Rejected> {
-    let (Envelope { to, channel, priority, timeout }, body) = accept(groups, request)?;
+    let (envelope @ Envelope { to, channel, priority, timeout, .. }, body) =
+        accept(groups, request)?;
     let result = groups.transport().call(to, Channel(channel), priority, body, timeout).await;
-    seal_result(groups.node(), result)
+    seal_result(groups, envelope, result)
 }
 
 /// Connects the stream of another node with one to its target, until the target ends it or the sender is gone.
@@ -195,8 +275,10 @@ pub(crate) async fn relay_stream(groups: &Groups, header: &Bytes, near: PeerStre
             && to.send(message).await.is_ok()
         {}
     }
-    let (Envelope { to, channel, priority, .. }, header) = accept(groups, header).ok()?;
+    let (envelope @ Envelope { to, channel, priority, .. }, header) =
+        accept(groups, header).ok()?;
     let far = groups.transport().open_stream(to, Channel(channel), priority, header).await.ok()?;
+    let far = envelope.is_right_process(groups).then_some(far)?;
     let replies = near.send.clone();
     let requests = async {
         copy(near.recv, far.send).await;
@@ -215,12 +297,12 @@ pub(crate) async fn relay_bulk(
     header: &Bytes,
     mut body: mpsc::Receiver<io::Result<Bytes>>,
 ) -> Result<Bytes, Rejected> {
-    let (Envelope { to, channel, .. }, header) = accept(groups, header)?;
+    let (envelope @ Envelope { to, channel, .. }, header) = accept(groups, header)?;
     // It would check whether its replica differs from the relay's, instead of the leader's.
     if !groups.fitness().has_report(to) {
         return Err(Rejected::new(format!("node {to} takes no relayed checkpoint: upgrade it")));
     }
     let body = stream::poll_fn(move |context| body.poll_recv(context)).boxed();
     let result = groups.transport().send_bulk(to, Channel(channel), header, body).await;
-    seal_result(groups.node(), result)
+    seal_result(groups, envelope, result)
 }

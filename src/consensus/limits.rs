@@ -51,6 +51,12 @@ pub const COMMIT_HOLD_MAX: Duration = Duration::from_millis(5);
 /// Maximum number of commit indexes that are sent at once after some have waited in vain.
 pub const COMMIT_HOLD_SKIPS_MAX: u32 = 64;
 
+/// Bytes of the long requests and replies that a relay holds for other nodes.
+pub const RELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Bytes of a relayed message that does not count for that, such as a heartbeat.
+pub const RELAYED_SHORT_BYTES: usize = 16 * 1024;
+
 /// Bytes of a checkpoint read and sent at a time.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 

@@ -17,6 +17,7 @@ use crate::membership::member_list::MemberList;
 use crate::membership::node_report::NodeReport;
 use crate::membership::placement_view::PlacementReport;
 use crate::membership::replica_moves::MoveReply;
+use crate::membership::rollback_detector::PeerLogClaim;
 use crate::quiesce::messages::QuiesceHeartbeat;
 use crate::raft::codec;
 use crate::raft::network::SnapshotHeader;
@@ -117,6 +118,9 @@ pub(crate) const FLUSH_NOTICES: StreamChannel<NoticeHeader> =
     StreamChannel::new(29, Encoding::POSTCARD);
 /// A call, a stream or a bulk transfer for a node that the sender does not reach; `detour` has the messages.
 pub(crate) const DETOUR: Channel = Channel(30);
+/// The claim with which a relay has accepted a node, and whether that node has proven its id.
+pub(crate) const ACCEPTED_CLAIM: CallChannel<NodeId, Option<(PeerLogClaim, bool)>> =
+    CallChannel::postcard(64, Control);
 /// The first request for a digest of a range of rows.
 pub(crate) const DIGEST_BEGIN: CallChannel<Begin, Result<Begun, NoDigest>> =
     CallChannel::new(31, Data, Encoding::tagged::<0>(), Encoding::POSTCARD);

@@ -26,12 +26,12 @@ use super::raft::rebuild;
 use super::raft::types::{AppendRequest, LeaderId, Snapshot, SnapshotMeta};
 use super::reads::commit_reports;
 use super::rpc_channels::{
-    BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES,
-    DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, MEMBER_LIST, NAMESPACE_USAGE,
-    NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND, RAFT_PRE_VOTE,
-    RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST, REMOTE_LEASES,
-    REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD_PROPOSE,
-    SNAPSHOT, TAKEOVER, WRITE_HOLD,
+    ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
+    DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, MEMBER_LIST,
+    NAMESPACE_USAGE, NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND,
+    RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST,
+    REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS,
+    RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
 use super::{detour, disk_space, follower_commit, quiesce, resharding, takeover};
 use tetrarch_model::{GroupId, NodeId};
@@ -236,6 +236,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             FOUNDING_FORMAT(cluster) => self.bootstrap.founding_format().answer(cluster)?,
             REPLICA_MOVE((group, from, to)) =>
                 replica_moves::step(groups()?, &ReplicaMove { group, from, to }).await,
+            ACCEPTED_CLAIM(node) => groups()?.rollback_detector().accepted_claim(node),
             NODE_REPORT(()) => node_report::here(groups()?),
             REPLICA_READY((id, epoch)) => node_report::answer_prepared(groups()?, id, epoch),
             REPLICA_CHANGE((id, change)) => replica_change::step(groups()?, id, change).await,

@@ -213,7 +213,7 @@ impl Service {
         node: NodeId,
         call: &CallChannel<(), R>,
     ) -> Option<Encoded<R>> {
-        let transport = &*self.coordinator.transport;
+        let transport = &self.coordinator.leaders.detours;
         let call = call.call_encoded(transport, node, call.encode_request(&()), STATUS_TIMEOUT);
         // The transport has a timeout of its own; this one holds even if that one does not.
         tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()

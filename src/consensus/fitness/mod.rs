@@ -44,6 +44,7 @@ use disks::DiskTrouble;
 use limits::{SAMPLE_PAUSE_MAX, SAMPLE_PAUSE_MIN};
 use meter::{Meter, Replication};
 use tetrarch_model::NodeId;
+use tetrarch_peer::Transport;
 use tetrarch_placement::NodeState;
 use tetrarch_runtime::Moment;
 
@@ -101,8 +102,12 @@ impl Groups {
 
     /// Returns whether another node is connected, not suspected, and not known to have disk trouble.
     pub fn is_available(&self, node: NodeId) -> bool {
-        let answers =
-            self.transport().is_connected(node) && self.transport().suspicion(node).is_none();
+        self.is_available_by(self.transport().as_ref(), node)
+    }
+
+    /// Returns the same for a transport that may use a relay.
+    pub(crate) fn is_available_by(&self, transport: &dyn Transport, node: NodeId) -> bool {
+        let answers = transport.is_connected(node) && transport.suspicion(node).is_none();
         answers && self.fitness().disks.is_well(self.env().clock.now(), node)
     }
 

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::limits::{ROLLBACK_NOTE_EVERY, ROLLBACK_POLL_EVERY};
 use crate::raft::codec;
@@ -39,6 +40,8 @@ struct PeerLogState {
     polled: u64,
     /// The last LSN that was the same at two polls.
     settled: u64,
+    /// The last claim that was accepted.
+    claim: Option<PeerLogClaim>,
 }
 
 /// The state of a node that is kept in this node's log: its directory, its process id (`run`), and
@@ -92,6 +95,7 @@ impl RollbackDetector {
                         noted: lsn,
                         polled: lsn,
                         settled: lsn,
+                        claim: None,
                     };
                     earlier_runs.insert(NodeId(node), run);
                     proven.insert(NodeId(node), entry);
@@ -158,6 +162,14 @@ impl RollbackDetector {
     pub fn last_flushed(&self, node: NodeId) -> Option<FlushedBatch> {
         let peer = *self.seen.lock().proven.get(&node)?;
         Some(FlushedBatch { process_id: peer.run?, lsn: peer.lsn })
+    }
+
+    /// Returns the last accepted claim of a node, and whether it has proven that it is that node. The LSNs that
+    /// are recorded for the node count as those of this process.
+    pub(crate) fn accepted_claim(&self, node: NodeId) -> Option<(PeerLogClaim, bool)> {
+        let seen = self.seen.lock();
+        let peer = seen.unproven.get(&node).or_else(|| seen.proven.get(&node))?;
+        Some((peer.run.and(peer.claim)?, !seen.unproven.contains_key(&node)))
     }
 
     /// Compares a node's reply with what it had reported before the request. A process whose LSN has decreased
@@ -243,12 +255,13 @@ impl PeerLogState {
             (self.run, self.recovered) = (Some(claim.run), claim.recovered_lsn);
         }
         self.lsn = self.lsn.max(claim.flushed_lsn);
+        self.claim = Some(claim);
         Ok(())
     }
 }
 
 /// The state of a node's log, as the node reports it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct PeerLogClaim {
     /// The incarnation of its data directory.
     pub incarnation: Incarnation,

@@ -123,7 +123,7 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
             let (oldest, behind) = (flow.in_flight.front().copied(), &flow.network.factory.behind);
             let request = tokio::select! {
                 biased;
-                answer = next_answer(&mut flow.stream, oldest, behind) => {
+                answer = next_answer(&mut flow.stream, oldest, behind, flow.relay.is_some()) => {
                     let has_reported = flow.network.has_reported;
                     match flow.finish(answer) {
                         // This result was reported when the request was sent.
@@ -277,6 +277,7 @@ async fn next_answer(
     stream: &mut PeerStream,
     oldest: Option<InFlight>,
     behind: &Behind,
+    is_relayed: bool,
 ) -> Result<Bytes, RpcError> {
     let closed = || network("append stream closed");
     let Some(oldest) = oldest else { return stream.recv.recv().await.ok_or_else(closed) };
@@ -285,7 +286,8 @@ async fn next_answer(
         if let Ok(answer) = tokio::time::timeout(STREAM_ANSWER_MAX, stream.recv.recv()).await {
             return answer.ok_or_else(closed);
         }
-        if stream.backlog.progress() == progress {
+        // The backlog of a relay is not known here. It ends the stream if it loses the follower.
+        if stream.backlog.progress() == progress && !is_relayed {
             return Err(network("no answer on the append stream"));
         }
         if behind.needs_checkpoint(oldest.prev.map(|id| id.index)) {

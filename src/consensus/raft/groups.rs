@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::open::OpenError;
 use super::copy_pace::CopyPace;
@@ -102,6 +102,7 @@ pub struct Groups {
     pub(crate) digests: OpenDigests,
     fitness: Fitness,
     detours: Detours,
+    pub(crate) relayed_bytes: Arc<Semaphore>,
     pub(crate) full_disks: FullDisks,
     /// The newest epoch to which the replicas here correspond.
     reconciled_epoch: AtomicU64,
@@ -125,7 +126,9 @@ impl Groups {
         let findings = Findings::open(Arc::clone(&config.disk), config.env.clone());
         let fitness = Fitness::default();
         let groups = Self {
-            detours: Detours::new(Arc::clone(&config.transport), fitness.watch()),
+            detours: Detours::new(Arc::clone(&config.transport), fitness.watch())
+                .verified_by(&config.rollback_detector),
+            relayed_bytes: Arc::new(Semaphore::new(crate::limits::RELAYED_BYTES_MAX)),
             findings: findings.map_err(OpenError::Findings)?,
             digests: OpenDigests::default(),
             started: config.env.clock.now(),
@@ -190,6 +193,10 @@ impl Groups {
     /// Verifies the peers that connect.
     pub fn peer_verifier(&self) -> &Arc<PeerVerifier> {
         &self.config.peer_verifier
+    }
+
+    pub(crate) fn rollback_detector(&self) -> &RollbackDetector {
+        &self.config.rollback_detector
     }
 
     /// The node's log.

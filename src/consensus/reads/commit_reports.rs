@@ -140,8 +140,11 @@ async fn fetch(groups: &Groups, peer: NodeId) {
     }
     // Watches need the reports on every link that is fast enough for the heartbeats.
     let timeout = (RAFT_CALL_TIMEOUT_MIN * 4).max(groups.heartbeat()) + CONFIRMATION_WAIT_MAX;
-    if groups.detours().relay_to(peer).is_some() {
-        let request = ReportsRequest { refuses_leadership: false, fitness: None, is_relayed: true };
+    if let Some(relay) = groups.detours().relay_to(peer) {
+        groups.detours().verify(peer, timeout).await;
+        // A released node takes this for the relay's own word.
+        let refuses_leadership = !groups.fitness().is_fit(requested_at, relay);
+        let request = ReportsRequest { refuses_leadership, fitness: None, is_relayed: true };
         if let Ok(reply) = COMMIT_REPORTS.call(groups.detours(), peer, &request, timeout).await {
             record(groups, &reply.reports, requested_at);
         }

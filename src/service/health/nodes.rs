@@ -171,7 +171,7 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
         since_ms: age.map(|age| facts.at(age)),
         effect:
             "Both run and reach other nodes, so requests and replication go through a third node, and take \
-                 longer."
+                 longer. If none reaches both, or during an upgrade, groups may lack a copy that counts."
                 .to_owned(),
         remedy: "Check the network and the firewalls between the two, and their logs: a node says \
              there why it refuses another one."

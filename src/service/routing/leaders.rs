@@ -196,9 +196,12 @@ impl Leaders {
         if planted::active(Bug::ForwardNeverReleased) {
             return pending().await;
         }
+        let may_leave_relay = next != attempt.node && attempt.is_repeatable;
+        let has_no_relay = |it: &Assessment| !it.relays.contains_key(&attempt.node);
         tokio::select! {
             biased;
             () = self.failed(RemoteAttempt { node: next, ..attempt }) => "the node has stopped answering",
+            () = wait_until(self.assessment.clone(), has_no_relay), if may_leave_relay => "the relay has lost the node",
             () = self.deposed(attempt) => "the node has not answered, and another one leads the group",
         }
     }

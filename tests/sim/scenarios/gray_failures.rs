@@ -198,6 +198,25 @@ fn link_that_stays_broken_moves_no_leader_and_stops_no_replica() {
 }
 
 #[test]
+fn node_that_restarts_behind_a_broken_link_is_no_old_copy() {
+    run_with(near(), async |cluster| {
+        let (world, key) = (&cluster.world, cluster.key_in(1, "k").await);
+        let leader = world.leader(1).unwrap();
+        let far = cluster.next_node(leader);
+        cluster.end(cluster.fail(far, Failure::Crash));
+        world.network.cut(NodeId(leader), NodeId(far));
+        world.network.cut(NodeId(far), NodeId(leader));
+        for _ in 0..2 {
+            sleep(seconds(5)).await;
+            cluster.decide_at(leader, &Call::put(&key_path(&key), "v")).await;
+            cluster.wait_until("all replicas are current", || are_replicas_current(cluster)).await;
+            world.network.heal_all();
+        }
+        cluster.wait_for_preferred_leaders().await;
+    });
+}
+
+#[test]
 fn checkpoint_goes_around_a_broken_link() {
     let plan = Plan { groups: 1, has_fixed_groups: true, segment_bytes: 128 << 10, ..near() };
     run_with(Plan { checkpoint_after_bytes: 64 << 10, ..plan }, async |cluster| {
