@@ -4,9 +4,9 @@
 //!   node 3 --x--> node 1          node 3 ---> node 2, the relay ---> node 1
 //! ```
 //!
-//! [`Detours`] is a transport like the direct one. It carries forwarded requests, Raft's entries, heartbeats and
-//! checkpoints, and the calls of background work, so no leader needs to move. The target takes the relay for the
-//! sender. Votes, and messages that measure a link or depend on their sender, therefore use the direct transport.
+//! [`Detours`] is a transport like the direct one. It carries forwarded requests, Raft's messages and the calls of
+//! background work, so no leader needs to move. The target takes the relay for the sender. Messages that measure a
+//! link or depend on their sender therefore use the direct transport.
 //!
 //! No handshake crosses a broken link, but the target may restart, even from an old copy of its disk. So the sender
 //! checks the claim that the target has made to the relay, and names that process in each message. The relay passes it
@@ -134,7 +134,7 @@ impl Detours {
     pub(crate) async fn verify(&self, node: NodeId, timeout: Duration) -> Option<()> {
         let (relay, detector) = (self.relay_to(node)?, self.detector.as_ref()?);
         let (claim, is_proven) =
-            ACCEPTED_CLAIM.call(self.direct(), relay, &node, timeout).await.ok()??;
+            ACCEPTED_CLAIM.call(&*self.direct, relay, &node, timeout).await.ok()??;
         match is_proven {
             // A handshake of this node's own may be newer.
             _ if self.direct.is_connected(node) => Some(()),
@@ -162,11 +162,6 @@ impl Detours {
         let relay = self.assessment.borrow().relays.get(&node).copied()?;
         let is_suspected = |node| self.direct.suspicion(node).is_some();
         (is_suspected(node) && !is_suspected(relay)).then_some(relay)
-    }
-
-    /// Returns the transport without relays.
-    pub(crate) fn direct(&self) -> &dyn Transport {
-        &*self.direct
     }
 }
 

@@ -100,13 +100,9 @@ impl Groups {
         self.fitness().watch()
     }
 
-    /// Returns whether another node is connected, not suspected, and not known to have disk trouble.
+    /// Returns whether another node is reached, directly or through a relay, and not known to have disk trouble.
     pub fn is_available(&self, node: NodeId) -> bool {
-        self.is_available_by(self.transport().as_ref(), node)
-    }
-
-    /// Returns the same for a transport that may use a relay.
-    pub(crate) fn is_available_by(&self, transport: &dyn Transport, node: NodeId) -> bool {
+        let transport = self.detours();
         let answers = transport.is_connected(node) && transport.suspicion(node).is_none();
         answers && self.fitness().disks.is_well(self.env().clock.now(), node)
     }

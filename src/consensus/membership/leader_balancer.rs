@@ -24,6 +24,7 @@ use crate::limits::{
 };
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::Transport;
 use tetrarch_placement::{Catalog, MisplacedLeader, NodeState, TransferLimits, transfers};
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
@@ -115,7 +116,7 @@ fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<
         if is_worse && is_checked {
             return None;
         }
-        let since = groups.transport().connected_since(preferred);
+        let since = groups.detours().connected_since(preferred);
         let fit_since =
             since.max(failed.get(&group.id()).copied()).max(led_since.get(&group.id()).copied());
         let fit_since =

@@ -48,7 +48,7 @@ async fn correct(groups: &Groups, catalog: &Catalog, group: &Group) -> bool {
     let missing = wanted.iter().find(|node| {
         !status.learners.contains(node)
             && !status.voters.contains(node)
-            && groups.is_available_by(groups.detours(), **node)
+            && groups.is_available(**node)
     });
     let others = status.learners.iter().copied().filter(|node| !wanted.contains(node)).collect();
     if missing.is_none() && status.learners.iter().all(|node| wanted.contains(node)) {

@@ -4,8 +4,7 @@
 //! follower's disk busy, small enough that entries gather into batches. Heartbeats, votes and
 //! transfers are single calls with control priority. Checkpoints are sent as bulk transfers.
 //!
-//! Relies on: `append_stream` for the streams, `catch_up` for followers that are behind, and `detour`, which takes all
-//! but votes and transfers around a broken link.
+//! Relies on: `append_stream` for the streams, `catch_up` for followers that are behind, and `detour` for broken links.
 
 use std::future::Future;
 use std::io;
@@ -159,7 +158,7 @@ impl Network {
         timeout: Duration,
     ) -> Result<AppendResponse, RpcError> {
         self.factory.sent_commit.note(request.leader_commit);
-        match self.call(&self.factory.transport, &RAFT_APPEND, request.clone(), timeout).await? {
+        match self.call(&RAFT_APPEND, request.clone(), timeout).await? {
             AppendReply::Conflict if planted::active(Bug::AckBeforeCommit) => {
                 Err(network("a planted bug hides a conflict"))
             }
@@ -171,12 +170,11 @@ impl Network {
 
     async fn call<Q, R>(
         &self,
-        transport: &dyn Transport,
         call: &RaftCall<Q, R>,
         request: Q,
         timeout: Duration,
     ) -> Result<R, RpcError> {
-        let timeout = timeout.max(RAFT_CALL_TIMEOUT_MIN);
+        let (transport, timeout) = (&self.factory.transport, timeout.max(RAFT_CALL_TIMEOUT_MIN));
         let call = call.call(transport, self.target, &(self.factory.group, request), timeout);
         Ok(self.record_flushed(call.await.map_err(rpc_error)?))
     }
@@ -252,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(self.factory.transport.direct(), &RAFT_VOTE, rpc.into(), option.hard_ttl()).await
+        self.call(&RAFT_VOTE, rpc.into(), option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -260,8 +258,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        self.call(self.factory.transport.direct(), &RAFT_PRE_VOTE, rpc.into(), option.hard_ttl())
-            .await
+        self.call(&RAFT_PRE_VOTE, rpc.into(), option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -311,7 +308,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         req: TransferRequest,
         option: RPCOption,
     ) -> Result<TransferResponse, RpcError> {
-        self.call(self.factory.transport.direct(), &RAFT_TRANSFER, req, option.hard_ttl()).await
+        self.call(&RAFT_TRANSFER, req, option.hard_ttl()).await
     }
 }
 

@@ -11,7 +11,9 @@ pub(super) fn problems(facts: &Facts) -> impl Iterator<Item = Problem> {
         let blocked = groups_left.iter().filter(|(_, obstacle)| obstacle.is_some());
         let blocked: Vec<GroupId> = blocked.map(|(group, _)| *group).collect();
         let effect = match blocked.is_empty() {
-            true if !groups_left.is_empty() => "Its groups move as soon as another voter has caught up, is not sick, and has a working link to it.".to_owned(),
+            true if !groups_left.is_empty() => {
+                "Its groups move as soon as another voter has caught up and is not sick.".to_owned()
+            }
             true => {
                 "It keeps its replicas and votes, and the other nodes lead its share of the groups."
                     .to_owned()

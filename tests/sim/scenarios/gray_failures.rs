@@ -16,12 +16,12 @@ use crate::simulation::plan::Plan;
 use crate::simulation::request::{ETCD_NAMESPACE, exchange, get};
 use crate::simulation::sites::Sites;
 
-const fn seconds(count: u64) -> Duration {
+pub const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
 /// Returns a cluster with the default times.
-fn near() -> Plan {
+pub fn near() -> Plan {
     Plan { heartbeat: Duration::from_millis(300), quiesce: Some(seconds(2)), ..plan() }
 }
 
@@ -34,7 +34,7 @@ fn distant() -> Plan {
 }
 
 /// Returns the titles of the problems that a node reports, without those of backups.
-async fn problems(cluster: &Cluster, node: u64) -> Vec<String> {
+pub async fn problems(cluster: &Cluster, node: u64) -> Vec<String> {
     let call = Call::get("/v1/cluster/overview").timeout(seconds(5));
     let overview = cluster.decide_at(node, &call).await.json();
     let problems = overview["problems"].as_array().unwrap().iter();
@@ -213,6 +213,20 @@ fn node_that_restarts_behind_a_broken_link_is_no_old_copy() {
             world.network.heal_all();
         }
         cluster.wait_for_preferred_leaders().await;
+    });
+}
+
+#[test]
+fn followers_elect_a_leader_across_a_broken_link() {
+    run_with(five(), async |cluster| {
+        let (world, key) = (&cluster.world, cluster.key_in(1, "k").await);
+        let mut followers = world.catalog().unwrap().groups[&GroupId(1)].replicas.clone();
+        followers.retain(|node| Some(node.0) != world.leader(1));
+        world.network.cut(followers[0], followers[1]);
+        world.network.cut(followers[1], followers[0]);
+        let _outage = cluster.fail_leader(1, Failure::Crash).await;
+        cluster.expect(201, &Call::put(&key_path(&key), "v")).await;
+        cluster.expect(200, &Call::get(&key_path(&key))).await;
     });
 }
 
