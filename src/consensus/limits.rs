@@ -82,6 +82,12 @@ pub const ENTRY_HEAD_BYTES_MAX: usize = 64;
 /// Proposals in one batch.
 pub const PROPOSAL_QUEUE_BATCH_ENTRIES_MAX: usize = 512;
 
+/// Bytes of a batch with more than one proposal.
+pub const PROPOSAL_QUEUE_BATCH_BYTES_MAX: usize = APPEND_BYTES_MAX;
+
+/// Bytes of the longest command that may overtake others.
+pub const PROPOSAL_QUEUE_URGENT_BYTES_MAX: usize = 8 * 1024;
+
 /// Bytes from which on a batch counts as full: they then cost far more than its messages.
 pub const PROPOSAL_QUEUE_FULL_BYTES: usize = 256 * 1024;
 

@@ -48,6 +48,16 @@ const GATEWAY: &[(&str, &str)] = &[
     ("election/resign", "/v3electionpb.Election/Resign"),
 ];
 
+/// The methods that a node still takes at its limit of concurrent requests.
+const URGENT: &[&str] = &[
+    "Lease/LeaseKeepAlive",
+    "Lease/LeaseRevoke",
+    "Maintenance/Status",
+    "/v3lockpb.Lock/Unlock",
+    "/v3electionpb.Election/Resign",
+    "/grpc.health.v1.Health/Check",
+];
+
 /// Words in the paths of calls that are not served, with what does their job.
 const ELSEWHERE: &[(&[&str], &str)] = &[
     (&["auth"], "users, roles and tokens are listed and changed with `tetrarch auth`"),
@@ -65,7 +75,7 @@ const ELSEWHERE: &[(&[&str], &str)] = &[
 ];
 
 /// Answers a request.
-pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Response {
+pub(crate) async fn handle(listener: Arc<Listener>, mut request: Request) -> Response {
     let uri = request.uri().clone();
     let below = ["/v3/", "/v3beta/", "/v3alpha/"]
         .into_iter()
@@ -102,6 +112,11 @@ pub(crate) async fn handle(listener: Arc<Listener>, request: Request) -> Respons
             false => "use the method POST",
         };
         return protocol.refuse(&Failure::new(Code::UNIMPLEMENTED, text));
+    }
+    if listener.api.is_full() {
+        let is_urgent = method.is_some_and(|method| URGENT.contains(&method));
+        let namespace = listener.options.namespace.clone();
+        request.extensions_mut().insert(tetrarch_http::OtherCall { namespace, is_urgent });
     }
     let mut call = match Call::begin(&listener, protocol, request) {
         Ok(call) => call,

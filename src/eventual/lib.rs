@@ -45,6 +45,7 @@ pub use shard::types::{
     ShardStopped, ShardWriteResult, SnapshotPage, SyncHeads, WriteError, WriteFate, WriteRequest,
     decode_op,
 };
+pub use shard::worker::change_bytes;
 pub use shard::write_fence::AccessMode;
 pub use shard::{Shard, ShardSettings};
 pub use shards::{Shards, ShardsConfig};

@@ -89,6 +89,7 @@ pub use server::accept::{
 pub use server::client_certificate::ClientCertificate;
 pub use server::dispatch::HttpService;
 pub use server::grpc_rules::{CallKind, GrpcRules};
+pub use server::urgent::OtherCall;
 
 use cors::ChosenOrigins;
 use namespace_metrics::NamespaceCollector;

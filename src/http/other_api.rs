@@ -87,6 +87,11 @@ impl OtherApi {
         &self.0.service
     }
 
+    /// Returns whether the node is at its limit of requests. A request should then have an [`crate::OtherCall`].
+    pub fn is_full(&self) -> bool {
+        self.0.permits.is_full()
+    }
+
     /// Returns the connection rules of a listener. `kind_of` tells the kind of a call by its path.
     pub fn grpc_rules(&self, kind_of: fn(&str) -> CallKind) -> GrpcRules {
         GrpcRules { kind_of, paused: self.1.clone() }

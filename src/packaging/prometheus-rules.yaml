@@ -130,6 +130,18 @@ groups:
             CPU or its disk, as the symptom says.
           runbook: docs/guides/troubleshooting.md#tetrarchnodesick
 
+      - alert: TetrarchNamespaceOverloaded
+        expr: sum by (job, namespace) (rate(tetrarch_admission_refusals_total[2m])) > 0.1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Requests to namespace {{ $labels.namespace }} of {{ $labels.job }} are refused for overload"
+          description: >-
+            It gets more requests than can be served in time. `tetrarch kv top --ns {{ $labels.namespace }}` lists its
+            busiest keys.
+          runbook: docs/guides/troubleshooting.md#tetrarchnamespaceoverloaded
+
       - alert: TetrarchNodesDisconnected
         # A node that no other one reaches is down, which is another alert.
         expr: tetrarch_peer_connected == 0 and on (job, peer) max by (job, peer) (tetrarch_peer_connected) == 1

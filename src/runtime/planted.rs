@@ -112,6 +112,8 @@ pub enum Bug {
     UnreachableLeaderStays,
     /// Leadership returns to a node that cannot connect to the others.
     LeadershipReturnsUnchecked,
+    /// Admission control takes every request for tiny.
+    AdmissionIgnoresCost,
     /// The voter with the shortest log campaigns in a takeover.
     ShorterLogCampaigns,
     /// A forwarded request goes on waiting for its node although another leader is known.

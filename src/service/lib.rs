@@ -44,6 +44,7 @@ pub mod metrics;
 pub mod mode_switch;
 mod namespaces;
 mod nodes;
+pub mod overload;
 pub mod overview;
 mod placement;
 mod query_context;
@@ -77,7 +78,7 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use tetrarch_model::{GroupId, NodeId};
+use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::{Catalog, NamespaceLimits, slot_of};
 use tetrarch_runtime::{Env, Moment};
@@ -136,6 +137,7 @@ use health::{DescribeMachine, MachineReport};
 use keys::idempotency::repeats::KnownIndexes;
 use locks::lease_access::LeaseApprovals;
 use memory::MemoryBudget;
+use overload::AdmissionControl;
 use overview::OverviewCache;
 use request_counts::{CountedNamespace, RequestCounts};
 use routing::catalog_refresh::CatalogRefresher;
@@ -198,6 +200,7 @@ struct Coordinator {
     transport: Arc<dyn Transport>,
     leaders: Arc<Leaders>,
     forward_queue: Arc<ForwardQueue>,
+    admission_control: AdmissionControl,
     memory: MemoryBudget,
     metrics: ServiceMetrics,
     health: HealthCheck,
@@ -264,6 +267,7 @@ impl Service {
         );
         let routing_table = CurrentTable::of(local_groups.catalog());
         let coordinator = Coordinator {
+            admission_control: AdmissionControl::new(&env),
             forward_queue: ForwardQueue::new(&env, &leaders, &metrics),
             env,
             node,
@@ -309,6 +313,16 @@ impl Service {
         &self.coordinator.memory
     }
 
+    /// Returns the admission control of this node.
+    pub fn admission_control(&self) -> &AdmissionControl {
+        &self.coordinator.admission_control
+    }
+
+    /// Returns the id of a namespace, if this node knows it.
+    pub fn namespace_id(&self, name: &str) -> Option<NamespaceId> {
+        self.coordinator.routing_table()?.catalog.namespace(name).map(|entry| entry.id)
+    }
+
     /// Returns the usage of the namespaces, as far as this node knows it.
     pub fn usage(&self) -> &Usage {
         &self.coordinator.usage
@@ -316,10 +330,7 @@ impl Service {
 
     /// Returns where requests to a namespace are counted; `None` if it does not exist.
     pub fn counted_namespace(&self, name: &str) -> Option<CountedNamespace> {
-        let coordinator = &self.coordinator;
-        coordinator.request_counts.find(name, |name| {
-            coordinator.routing_table()?.catalog.namespace(name).map(|entry| entry.id)
-        })
+        self.coordinator.request_counts.find(name, |name| self.namespace_id(name))
     }
 
     /// Returns the counts of clients' requests at this node.

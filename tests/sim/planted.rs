@@ -57,6 +57,11 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "availability: ",
     },
     Detection {
+        bug: "admission-ignores-cost",
+        scenario: "overload::goodput_stays_and_another_namespace_is_served",
+        message: "goodput: ",
+    },
+    Detection {
         bug: "shorter-log-campaigns",
         scenario: "failover::longer_log_takes_over",
         message: "a client has waited",

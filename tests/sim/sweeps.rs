@@ -13,7 +13,7 @@ use crate::simulation::counters::{self, FOLLOWER_REPLIES};
 use crate::simulation::plan::Mix;
 use crate::simulation::run::Outcome;
 use crate::simulation::shrink::shrink;
-use crate::simulation::swarm::features::{HOT_KEYS, REFUSED_CONTEXTS, SITES};
+use crate::simulation::swarm::features::{HOT_KEYS, REFUSED_CONTEXTS, REFUSED_FOR_OVERLOAD, SITES};
 use crate::simulation::sweep::{Sweep, Total, processors};
 use crate::{command, seeds};
 
@@ -115,6 +115,7 @@ fn swarm_runs() {
     assert!(!total.coverage.0.is_empty(), "no feature has met a fault");
     if total.seeds >= COVERING_SWARM_SEEDS {
         check_counted(&total, counters::NAMES);
+        check_counted(&total, &[REFUSED_FOR_OVERLOAD]);
         assert!(
             total.counters.contains_key(REFUSED_CONTEXTS),
             "no write was refused for its context"

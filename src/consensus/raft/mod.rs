@@ -2,6 +2,7 @@
 
 mod append_stream;
 mod batch_end;
+mod batch_limit;
 mod batch_pace;
 pub mod campaign_gate;
 mod catch_up;

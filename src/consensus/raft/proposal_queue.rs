@@ -23,6 +23,7 @@ use openraft::raft::WriteOption;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Sleep, sleep};
 
+use super::batch_limit::{is_urgent, take_batch};
 use super::batch_pace::BatchPace;
 use super::followers::Followers;
 use super::renewal_pace::{self, RenewalPace};
@@ -74,7 +75,7 @@ struct QueuedProposal {
 /// with the reply: the command still uses memory after its proposer has given up.
 struct ProposalReply {
     send: oneshot::Sender<Result<Proposed, ProposeError>>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The proposer's end of a queued proposal.
@@ -214,9 +215,10 @@ impl ProposalQueue {
             return Err(ProposeError::NotHere);
         }
         let size = u32::try_from(command.0.len()).unwrap_or(u32::MAX).max(1);
-        let Ok(permit) = self.bytes.clone().try_acquire_many_owned(size) else {
+        let permit = self.bytes.clone().try_acquire_many_owned(size).ok();
+        if permit.is_none() && !is_urgent(&command.0) {
             return Err(ProposeError::Overloaded);
-        };
+        }
         let _urgent = Command::holds_locks(&command.0).then(|| self.pace.hurry());
         let (reply_to, answered) = oneshot::channel();
         let stage = Arc::new(AtomicU8::new(WAITING));
@@ -282,7 +284,9 @@ impl ProposalBatcher {
             if is_paused.wait_for(|paused| !paused).await.is_err() {
                 return;
             }
-            if waiting.recv_many(&mut batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX).await == 0 {
+            if batch.is_empty()
+                && waiting.recv_many(&mut batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX).await == 0
+            {
                 return;
             }
             let is_busy = free_slots() < all_slots;
@@ -338,7 +342,9 @@ impl ProposalBatcher {
         let mut commands = Vec::with_capacity(batch.len());
         let mut answers = Vec::with_capacity(batch.len());
         let now = self.env.clock.now();
-        for QueuedProposal { command, deadline, stage, reply_to } in batch.drain(..) {
+        for QueuedProposal { command, deadline, stage, reply_to } in
+            take_batch(batch, |it| &it.command.0)
+        {
             // After a freeze of the process, the proposer may not have seen its deadline yet.
             if now >= deadline {
                 drop(reply_to.send.send(Err(ProposeError::TimedOut)));

@@ -68,7 +68,7 @@ impl ShardCommand {
 }
 
 /// Returns the bytes of a requested change.
-pub(crate) fn change_bytes(change: &KeyChange) -> usize {
+pub fn change_bytes(change: &KeyChange) -> usize {
     let names = |names: &[Bytes]| names.iter().map(|name| name.len() + 32).sum::<usize>();
     match change {
         KeyChange::Put { value, .. }

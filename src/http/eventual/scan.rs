@@ -18,6 +18,7 @@ use tetrarch_model::NamespaceId;
 use tetrarch_model::eventual::Vector;
 use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
+use tetrarch_service::overload::STREAM_WAIT_MAX;
 use tetrarch_service::{Place, Session};
 use tetrarch_wire::{ENTRY_TYPE, NDJSON, PrefixDeleted, ScanEnd, ScanName, ScanPage, StreamError};
 
@@ -167,10 +168,10 @@ fn lines(
     async_stream::stream! {
         let (mut count, mut cursor) = (0u64, None::<String>);
         loop {
-            // A stream has no deadline as a whole: each page has the timeout of a request.
+            // A stream has no deadline as a whole: each page has the timeout of a request, or the time to queue.
             let mut context = eventual.request_ctx.context();
             context.deadline =
-                eventual.state.service.env().clock.now() + eventual.request_ctx.timeout;
+                eventual.state.service.env().clock.now() + eventual.request_ctx.timeout.max(STREAM_WAIT_MAX);
             let after = cursor.as_deref();
             let page = eventual.namespace.scan(&scan, SCAN_LIMIT_DEFAULT, after, &context).await;
             let pieces = match page {

@@ -1,4 +1,4 @@
-//! Metrics of the node as a whole: its release, what it can serve, its watches, and the quotas.
+//! Metrics of the node as a whole: its release, what it can serve, its watches, overload, and the quotas.
 //!
 //! Promises: the metrics of readiness exist in every state of the node, also without a catalog. A usage
 //! that is not known is absent, not 0.
@@ -7,6 +7,7 @@ use std::fmt;
 
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use tetrarch_service::{Readiness, Service};
@@ -33,7 +34,29 @@ pub(crate) fn encode(
     family(encoder, "limit_used", help, "limit", limits.iter().map(|(name, it)| (name, it.used)))?;
     let help = "The value from which a shared limit refuses new work, except from its reserve";
     family(encoder, "limit_max", help, "limit", limits.iter().map(|(name, it)| (name, it.max)))?;
+    overload(service, has_names, encoder)?;
     quotas(service, has_names, encoder)
+}
+
+fn overload(
+    service: &Service,
+    has_names: bool,
+    encoder: &mut DescriptorEncoder<'_>,
+) -> fmt::Result {
+    let (control, catalog) = (service.admission_control(), service.catalog());
+    let help = "Writes and large reads that wait for admission";
+    single(encoder, "admission_waiting", help, control.waiting(None) as u64)?;
+    let help = "Requests that were refused for overload, by namespace";
+    let mut family =
+        encoder.encode_descriptor("admission_refusals", help, None, MetricType::Counter)?;
+    for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.namespaces) {
+        if let count @ 1.. = control.refusals(entry.id) {
+            let labels =
+                [("namespace", if has_names { name.clone() } else { entry.id.to_string() })];
+            ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    Ok(())
 }
 
 fn quotas(service: &Service, has_names: bool, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {

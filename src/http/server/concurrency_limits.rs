@@ -23,6 +23,7 @@ use tetrarch_service::{Access, ErrorCode, Place, Service, SharedPlaces};
 
 use super::body::SlowBodies;
 use super::error::HttpError;
+use super::urgent::Precedence;
 use crate::HttpOptions;
 
 /// The limit that a route counts against before its handler runs.
@@ -44,6 +45,8 @@ const TOO_MANY_REQUESTS: &str = "this node is at its limit of concurrent request
 #[derive(Debug)]
 pub(crate) struct RequestPermit<'a> {
     limits: &'a ConcurrencyLimits,
+    /// The counter that includes it.
+    running: &'a AtomicUsize,
     is_beyond_limit: bool,
     in_reserve: Option<Place>,
 }
@@ -61,7 +64,7 @@ impl RequestPermit<'_> {
 
 impl Drop for RequestPermit<'_> {
     fn drop(&mut self) {
-        self.limits.requests.fetch_sub(1, Ordering::Relaxed);
+        self.running.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -72,6 +75,8 @@ pub(crate) struct ConcurrencyLimits {
     requests: Arc<AtomicUsize>,
     requests_max: usize,
     request_reserve: SharedPlaces,
+    /// The number of further requests with a [`Precedence`].
+    preferred: Arc<AtomicUsize>,
     watches: SharedPlaces,
     batches: SharedPlaces,
     scans: SharedPlaces,
@@ -89,6 +94,7 @@ impl ConcurrencyLimits {
         let connections = Descriptors::now().clients();
         Self {
             requests: Arc::default(),
+            preferred: Arc::default(),
             requests_max: options.requests_max,
             request_reserve: SharedPlaces::new(0, options.requests_max / RESERVE_DIVISOR),
             // Watches are long: some connections must stay free for short requests.
@@ -134,7 +140,31 @@ impl ConcurrencyLimits {
         let more = |running: usize| (running < all).then_some(running + 1);
         let running = self.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         let is_beyond_limit = running.map_err(|_all| TOO_MANY_REQUESTS)? >= self.requests_max;
-        Ok(Some(RequestPermit { limits: self, is_beyond_limit, in_reserve: None }))
+        Ok(Some(RequestPermit {
+            limits: self,
+            running: &self.requests,
+            is_beyond_limit,
+            in_reserve: None,
+        }))
+    }
+
+    /// Returns whether the limit of requests is reached.
+    pub(crate) fn is_full(&self) -> bool {
+        self.requests.load(Ordering::Relaxed) >= self.requests_max
+    }
+
+    /// Returns a permit beyond that limit. Half of these are kept for urgent requests.
+    pub(crate) fn preferred(&self, precedence: Precedence) -> Option<RequestPermit<'_>> {
+        let all = self.requests_max / RESERVE_DIVISOR;
+        let max = if precedence == Precedence::Urgent { all } else { all / 2 };
+        let more = |running: usize| (running < max).then_some(running + 1);
+        self.preferred.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        Some(RequestPermit {
+            limits: self,
+            running: &self.preferred,
+            is_beyond_limit: false,
+            in_reserve: None,
+        })
     }
 
     /// Returns a place for a watch.

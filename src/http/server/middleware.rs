@@ -8,13 +8,13 @@ use std::future::Future;
 use std::time::Duration;
 
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use tracing::Instrument;
 use tracing::level_filters::LevelFilter;
 
-use tetrarch_model::GroupId;
+use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_runtime::Moment;
 use tetrarch_service::request_counts::{CountedNamespace, RequestKind};
 use tetrarch_service::{
@@ -26,6 +26,7 @@ use tetrarch_wire as wire;
 use super::concurrency_limits::{LimitClass, RequestPermit};
 use super::error::HttpError;
 use super::header_text::formatted;
+use super::urgent;
 use crate::access::authorize;
 use crate::access::lasting::serve_while_allowed;
 use crate::audit::{AuditNotes, AuditedRequest};
@@ -173,6 +174,22 @@ pub(crate) async fn handle_with_limits<F: Future<Output = Response>>(
     handling.finish(response)
 }
 
+/// Returns the permit of a request or why there is none, and its namespace if it is beyond the limit.
+fn request_permit<'a>(
+    state: &'a ApiState,
+    entry: Option<&RouteEntry>,
+    request: &Request,
+) -> (Result<Option<RequestPermit<'a>>, &'static str>, Option<NamespaceId>) {
+    let (permits, class) = (&state.permits, entry.map_or(LimitClass::Request, |it| it.limit_class));
+    let Some(entry) = entry.filter(|_| class == LimitClass::Request && permits.is_full()) else {
+        return (permits.of(class), None);
+    };
+    match urgent::precedence(&state.service, entry, request).and_then(|it| permits.preferred(it)) {
+        None => (permits.of(class), urgent::namespace_of(&state.service, request)),
+        permit => (Ok(permit), None),
+    }
+}
+
 /// Returns whether a request needs a span: without tracing it should not pay for one.
 pub(crate) fn has_spans() -> bool {
     LevelFilter::current() >= LevelFilter::DEBUG
@@ -202,6 +219,8 @@ pub(crate) struct RequestInProgress<'a> {
     /// Whether the request names a cluster; the response then names that of this node.
     names_cluster: bool,
     permit: Option<RequestPermit<'a>>,
+    /// Its namespace, while it is beyond the limit of requests and has no confirmed permit.
+    at_limit: Option<NamespaceId>,
     _running: Running<'a>,
 }
 
@@ -243,11 +262,8 @@ impl<'a> RequestInProgress<'a> {
             admission: Admission::default(),
             audit: audited.as_ref().map(AuditedRequest::notes).unwrap_or_default(),
         };
-        let limit_class = entry.map_or(LimitClass::Request, |entry| entry.limit_class);
-        let (permit, full) = match state.permits.of(limit_class) {
-            Ok(permit) => (permit, None),
-            Err(full) => (None, Some(full)),
-        };
+        let (permit, at_limit) = request_permit(state, entry, request);
+        let (permit, full) = permit.map_or_else(|full| (None, Some(full)), |permit| (permit, None));
         let cors = state.cors.find(request.headers()).cloned().map(Box::new);
         if cors.is_some() {
             // The page uses the browser of a user, but must not use the user's certificate.
@@ -266,6 +282,7 @@ impl<'a> RequestInProgress<'a> {
             cors,
             names_cluster,
             permit,
+            at_limit,
             _running: running,
         };
         if trace::is_on() {
@@ -287,7 +304,9 @@ impl<'a> RequestInProgress<'a> {
 
     /// Refuses an authorized request if the node is at its limit, and the user has its share.
     pub(crate) fn confirm_permit(&mut self, request_ctx: &RequestContext) -> Result<(), HttpError> {
-        self.permit.as_mut().map_or(Ok(()), |permit| permit.confirm(&request_ctx.access))
+        self.permit.as_mut().map_or(Ok(()), |permit| permit.confirm(&request_ctx.access))?;
+        self.at_limit = None;
+        Ok(())
     }
 
     /// Records who the client is, for the audit log.
@@ -352,6 +371,9 @@ impl<'a> RequestInProgress<'a> {
         let ended = state.service.env().clock.now();
         let time = ended.since(began);
         state.metrics.answered(route, method, status.as_u16(), outcome, time);
+        if let Some(id) = self.at_limit.filter(|_| status == StatusCode::SERVICE_UNAVAILABLE) {
+            state.service.admission_control().count_refusal(id);
+        }
         if !status.is_success() {
             state.metrics.count_refusal(route, status, response.extensions().get().copied());
         }

@@ -16,3 +16,4 @@ pub(crate) mod middleware;
 pub(crate) mod parse_limits;
 pub(crate) mod response_head;
 pub(crate) mod response_headers;
+pub(crate) mod urgent;

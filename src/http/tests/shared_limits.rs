@@ -70,6 +70,24 @@ async fn requests_of_one_user_do_not_stop_another() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn urgent_requests_pass_the_limit_and_refusals_are_counted() {
+    let api = secured(16);
+    let permits = &api.router.state().unwrap().permits;
+    let _held = Vec::from_iter(std::iter::from_fn(|| permits.of(LimitClass::Request).ok()?));
+    for (request, is_refused) in [
+        (("PUT", KEY), true),
+        (("POST", "/v1/leases"), true),
+        (("POST", "/v1/leases/1/renew"), false),
+        (("DELETE", "/v1/ns/default/locks/a?token=1"), false),
+        (("GET", "/v1/limits"), false),
+    ] {
+        assert_eq!(ask(&api, "admin", request, "").await.status == 503, is_refused, "{request:?}");
+    }
+    let id = api.service.namespace_id("default").unwrap();
+    assert_eq!(api.service.admission_control().refusals(id), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn namespaces_of_one_user_do_not_stop_another() {
     let api = secured(8);
     api.world.edit_catalog(|catalog| {

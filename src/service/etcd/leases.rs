@@ -228,7 +228,7 @@ impl EtcdNamespace {
             let work = Maintenance { remote_expired: vec![lease], ..Maintenance::default() };
             let command = routes.catalog.maintenance_command(work, service.env().clock.wall_ms());
             let request = GroupRequest::Propose(command.encode());
-            Ok(RoutedRequest { target, request, repeatable: true, earlier: None })
+            Ok(RoutedRequest::idempotent(target, request))
         };
         let mut is_postponed = false;
         while service.has_dependent((lease, lease), vec![group], |_| true, context).await? {

@@ -11,10 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{SMALL_KEY_BYTES, USER_KEYS_LOOKUP};
-use crate::memory::Reservation;
+use crate::memory::{Reservation, view_bytes};
+use crate::overload::{ReadKind, Resource, Sample};
 use crate::request::{Context, IdempotencyKey};
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
-use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest};
+use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest, change_bytes};
 use tetrarch_model::eventual::limits::SIBLINGS_BYTES_MAX;
 use tetrarch_model::eventual::text::Context as Seen;
 use tetrarch_model::eventual::{DataType, KeyChange, KeyView, OpRejection, Vector, ViewSize};
@@ -97,7 +98,11 @@ impl EventualNamespace {
         self.wait_for_vector(need, context).await?;
         let fits =
             |size: &ViewSize| size.cells <= KEY_CELLS_MAX && size.memory_bytes() <= SMALL_KEY_BYTES;
-        let small = self.shard.get_if(key, fits).await.map_err(read_failed)?;
+        let read =
+            std::pin::pin!(async { self.shard.get_if(key, fits).await.map_err(read_failed) });
+        let bytes_of =
+            |found: &Option<(KeyView, _)>| found.as_ref().map_or(0, |it| view_bytes(&it.0));
+        let small = self.admitted(ReadKind::Key, context, read, bytes_of).await?;
         Ok(small.map(|(view, vector)| EventualRead { view, vector, memory: None }))
     }
 
@@ -149,6 +154,12 @@ impl EventualNamespace {
         }
         self.check_ack_count(write.ack)?;
         self.wait_for_seen(&key, write.seen.as_ref(), context).await?;
+        let (control, bytes) =
+            (&self.coordinator.admission_control, key.len() + change_bytes(&write.change));
+        let permit = control.admit(Resource::Shards, self.id, bytes, context.deadline).await?;
+        if permit.has_waited {
+            self.coordinator.check_admission(&context.admission)?;
+        }
         // Only the response to a PUT says whether it created the key.
         let is_put = matches!(write.change, KeyChange::Put { .. } | KeyChange::PutWithTtl { .. });
         let new = (is_put && !self.shard.exists(&key).map_err(read_failed)?).then(|| key.clone());
@@ -163,7 +174,12 @@ impl EventualNamespace {
             return_view: write.return_view,
             deadline: context.deadline,
         };
-        let result = self.shard.write(request).await.map_err(rejected)?;
+        let result = self.shard.write(request).await;
+        permit.finish(match &result {
+            Err(WriteError::TimeUp) => Sample::TimedOut,
+            result => Sample::of(result),
+        });
+        let result = result.map_err(rejected)?;
         self.wait_for_acks(&result, write.ack, context).await?;
         // A set that was put without elements does not exist.
         let exists = |key: Bytes| self.shard.exists(&key).map_err(read_failed);

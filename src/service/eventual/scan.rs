@@ -4,6 +4,7 @@
 //! read, and reflects at least what the session requires. Does not promise one view over several
 //! pages: eventual namespaces have no history. Relies on the shard for pages.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use crate::limits::{
     BATCH_PORTION, MEMORY_EVENTUAL_PAGE_BYTES, PAGE_KEY_BYTES, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
 };
 use crate::memory::{Purpose, Reservation, view_bytes};
+use crate::overload::{ReadKind, count_cost};
 use crate::request::Context;
 use crate::scan::KeyRange;
 use crate::scan::delete::{error_to_report, partial_failure};
@@ -157,9 +159,15 @@ impl EventualNamespace {
     ) -> Result<EventualScanPage, ServiceError> {
         self.wait_for_vector(scan.need.as_ref(), context).await?;
         let mut remaining = self.remaining_range(scan, cursor)?;
-        let mut memory = self.reserve_page(context).await?;
-        let Items { items, more, vector, large } =
-            self.items(scan, &mut remaining, limit, context).await?;
+        let (mut memory, Items { items, more, vector, large }) = {
+            let page = pin!(async {
+                let memory = self.reserve_page(context).await?;
+                Ok((memory, self.items(scan, &mut remaining, limit, context).await?))
+            });
+            let bytes_of =
+                |page: &(_, Items)| page.1.items.iter().map(EventualScanItem::bytes).sum();
+            self.admitted(ReadKind::Page, context, page, bytes_of).await?
+        };
         if let Some(mut large) = large {
             memory.shrink_to(items.iter().skip(1).map(EventualScanItem::bytes).sum());
             large.merge(memory);
@@ -197,8 +205,10 @@ impl EventualNamespace {
         let scan = &EventualScanRequest { keys_only: true, ..scan.clone() };
         let mut count = 0;
         loop {
+            let page = pin!(self.items(scan, &mut remaining, SCAN_LIMIT_MAX, context));
+            let bytes_of = |page: &Items| count_cost(page.items.len() as u64);
             let Items { items, more, .. } =
-                self.items(scan, &mut remaining, SCAN_LIMIT_MAX, context).await?;
+                self.admitted(ReadKind::Page, context, page, bytes_of).await?;
             count += items.len() as u64;
             if !more {
                 return Ok((count, first));
@@ -251,6 +261,18 @@ impl EventualNamespace {
                 return Ok((deleted, self.shard.vector()));
             }
         }
+    }
+
+    /// Executes a read under admission control.
+    pub(super) async fn admitted<T>(
+        &self,
+        kind: ReadKind,
+        context: &Context,
+        read: Pin<&mut impl Future<Output = Result<T, ServiceError>>>,
+        bytes_of: impl Fn(&T) -> usize,
+    ) -> Result<T, ServiceError> {
+        let control = &self.coordinator.admission_control;
+        control.read(kind, || Some(self.id), context.deadline, read, bytes_of).await
     }
 
     pub(super) fn check_deadline(&self, context: &Context) -> Result<(), ServiceError> {

@@ -55,7 +55,7 @@ impl Service {
         let command = Command::LastBackup(LastBackup { cluster: own, at_ms, place, every_s });
         let router = |_: &RoutingTable| {
             let request = GroupRequest::Propose(command.encode());
-            Ok(RoutedRequest { target: Target::System, request, repeatable: true, earlier: None })
+            Ok(RoutedRequest::idempotent(Target::System, request))
         };
         let stored =
             execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()?;

@@ -19,6 +19,7 @@ mod last_backup;
 mod machines;
 mod namespaces;
 mod nodes;
+mod overload;
 pub(crate) mod report;
 mod shared_limits;
 pub(crate) mod sick;
@@ -221,6 +222,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(machines::problems(facts));
     found.extend(backup_place::problem(facts));
     found.extend(namespaces::problems(facts));
+    found.extend(overload::problems(facts));
     found.extend(shared_limits::problems(facts));
     // Stable: problems of equal severity stay in the order in which they are found.
     found.sort_by_key(|problem| problem.severity);

@@ -18,6 +18,7 @@ use crate::Coordinator;
 use crate::limits::{
     HEALTH_CONFIRMED_RECENTLY, HEALTH_EVENTUAL_MAX, HEALTH_NAMESPACES_MAX, WAIT_NAMESPACES_MAX,
 };
+use crate::overload::SustainedRefusals;
 use crate::request_counts::NamespaceRequests;
 
 const WHAT: &str = "health report";
@@ -64,6 +65,9 @@ pub struct HealthReport {
     /// The end and the id of the first token that is in use here and about to expire. It follows the limits.
     #[serde(skip)]
     pub expiring_token: Option<(u64, String)>,
+    /// The namespaces whose requests it keeps refusing. They come last, after a version byte; release 0.4.0 sends none.
+    #[serde(skip)]
+    pub refusals: Vec<SustainedRefusals>,
 }
 
 /// The transactions across groups at a node.
@@ -88,7 +92,7 @@ pub struct MachineReport {
     pub disk_free_bytes: Option<u64>,
     /// The size of its disk.
     pub disk_total_bytes: Option<u64>,
-    /// What uses its disk. It is the last part of the health report; `None` from a released node.
+    /// What uses its disk. It is sent after the backup location; `None` from a released node.
     #[serde(skip)]
     pub disk_usage: Option<DiskUsage>,
     /// What is wrong with its disk, and for how many milliseconds.
@@ -155,7 +159,7 @@ impl HealthReport {
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
         let warnings = codec::seal(
             &(&self.findings, &self.limits, &self.expiring_token, place, self.machine.disk_usage),
-            &[],
+            &[&codec::seal(&self.refusals, &[])],
         );
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
@@ -167,12 +171,13 @@ impl HealthReport {
             0 | 1 => Default::default(),
             _ => codec::open(WHAT, &later_fields.slice(1..))?,
         };
-        let (findings, limits, expiring_token, place, disk_usage) =
-            if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)?.0 };
+        let ((findings, limits, expiring_token, place, disk_usage), rest) =
+            if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)? };
         if let Some(backups) = &mut report.machine.backups {
             backups.found = place;
         }
         Ok(Self {
+            refusals: if rest.is_empty() { Vec::new() } else { codec::open(WHAT, &rest)?.0 },
             findings,
             limits,
             expiring_token,
@@ -215,6 +220,7 @@ impl Coordinator {
         let expiring = self.token_expiry.expiring(&routes.catalog.access, wall_ms);
         HealthReport {
             wall_ms,
+            refusals: self.admission_control.sustained_refusals(),
             expiring_token: expiring.into_iter().next(),
             machine: (self.machine)(),
             lost_nodes: lost.map(|node| (node, self.transport.lost_since(node).map(age))).collect(),

@@ -145,6 +145,7 @@ impl Coordinator {
             && matches!(&action, Action::Key(_, op) if !needs_rules(&op.op));
         // Such writes have keys of their own, and take only the user from this one.
         let own_key = idempotency_key.filter(|_| !matches!(action, Action::KeyedMany(..)));
+        let queued_for = crate::overload::is_queued(&action).then_some(scope);
         let request = Request {
             epoch: routes.catalog.epoch,
             at_ms: self.env.clock.wall_ms(),
@@ -154,7 +155,7 @@ impl Coordinator {
         if is_plain || !routes.catalog.allows(Feature::RequestsV2) {
             let earlier = idempotency_key.map(|key| Version1Write::new(scope, key, &request));
             let request = GroupRequest::Propose(Command::Request(request).encode());
-            return Ok(RoutedRequest { target, request, repeatable: false, earlier });
+            return Ok(RoutedRequest { target, request, repeatable: false, earlier, queued_for });
         }
         let group = idempotency_key.and_then(|_| routes.group_entry(target));
         let command = Command::RequestV2(RequestV2 {
@@ -167,7 +168,13 @@ impl Coordinator {
             rules: RequestRules { is_history_full, has_lease_reserve },
         });
         let request = GroupRequest::Propose(command.encode());
-        Ok(RoutedRequest { target, request, repeatable: idempotency_key.is_some(), earlier: None })
+        Ok(RoutedRequest {
+            target,
+            request,
+            repeatable: idempotency_key.is_some(),
+            earlier: None,
+            queued_for,
+        })
     }
 }
 

@@ -5,6 +5,8 @@
 //! fails. No read is older than the session of its context. Reads have no effect, so they are
 //! repeated until the deadline.
 
+use std::pin::pin;
+
 use bytes::Bytes;
 
 use tetrarch_model::{Row, data_key};
@@ -12,6 +14,7 @@ use tetrarch_placement::slot_of;
 use tetrarch_runtime::planted::{self, Bug};
 
 use crate::error::ServiceError;
+use crate::overload::ReadKind;
 use crate::request::{Context, ReadMode};
 use crate::response::ReadResult;
 use crate::routing::forward::{GroupRequest, GroupResponse, RowRead, StalenessBound};
@@ -48,7 +51,16 @@ impl Service {
                     .map_or(0, |group| context.session.of(group).max(restored(group))),
             })
         };
-        let result = self.read_row(&row_read_for, &context).await?;
+        let bytes_of = |result: &GroupResult| match &result.response {
+            GroupResponse::Read { row: Some(row), .. } => row.len(),
+            _ => 0,
+        };
+        let (id, row) =
+            (|| self.namespace_id(namespace), pin!(self.read_row(&row_read_for, &context)));
+        let result = self
+            .admission_control()
+            .read(ReadKind::Key, id, context.deadline, row, bytes_of)
+            .await?;
         let GroupResult { group, node: by, response, .. } = result;
         let leader = self.coordinator.groups.leader(group);
         let GroupResponse::Read { index, row, age, expires_in_ms } = response else {

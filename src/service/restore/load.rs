@@ -120,12 +120,7 @@ impl Service {
         let noted = stream::iter(loaded_groups(catalog, run)).map(|group| async move {
             let router = |_: &RoutingTable| -> Result<RoutedRequest, ServiceError> {
                 let request = GroupRequest::Propose(Command::HistoryGap.encode());
-                Ok(RoutedRequest {
-                    target: Target::Group(group),
-                    request,
-                    repeatable: true,
-                    earlier: None,
-                })
+                Ok(RoutedRequest::idempotent(Target::Group(group), request))
             };
             execute_with_retry(&self.coordinator, context, &router).await.map(drop)
         });

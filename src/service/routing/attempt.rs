@@ -16,6 +16,7 @@ use super::retry::RoutedRequest;
 use crate::error::ErrorKind;
 use crate::keys::idempotency::large_replies;
 use crate::limits::{IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
+use crate::overload::Sample;
 use crate::strict_deadline::ProcessTime;
 use crate::{Context, Coordinator, Lateness};
 
@@ -48,14 +49,23 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    /// Returns what the duration of the attempt says about the load. A lost leader is no overload.
+    pub(super) fn sample(&self, coordinator: &Coordinator, result: &Result<GroupResponse, ForwardError>) -> Sample {
+        let has_leader = || coordinator.leaders.known(self.group) == self.leader && !coordinator.lacks_leader(self.group);
+        match result {
+            Err(ForwardError::Unknown { .. } | ForwardError::TimedOut) if has_leader() => Sample::TimedOut,
+            result => Sample::of(result),
+        }
+    }
+
     /// Executes the request once. Cancel-safe as `execute_local` is.
     pub(super) async fn run(
-        self,
+        &self,
         coordinator: &Coordinator,
         context: &Context,
         routed: &RoutedRequest,
-    ) -> AttemptResult {
-        let Self { node, group, epoch, leader, remaining: mut timeout, patience, .. } = self;
+    ) -> Result<GroupResponse, ForwardError> {
+        let Self { node, group, epoch, leader, remaining: mut timeout, patience, .. } = *self;
         if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
             // A leader that hangs must not use up the time in which another node could serve the
             // read.
@@ -70,7 +80,7 @@ impl Attempt {
         };
         if node == coordinator.node {
             let execution = LocalExecution { coordinator, group, epoch, deadline, ticket: None };
-            return classify(routed, execute_local(execution, &routed.request, None).await);
+            return execute_local(execution, &routed.request, None).await;
         }
         let is_repeatable = routed.repeatable || !routed.request.is_write();
         let mut attempt = RemoteAttempt { node, group, leader, is_repeatable, timeout };
@@ -85,20 +95,17 @@ impl Attempt {
                 |_| Answer::Failed(ForwardError::Unknown { reason: "the node stops".into() });
             match answered.await.unwrap_or_else(stopped) {
                 Answer::Applied { index, reply } => {
-                    return classify(routed, Ok(GroupResponse::Applied { index, reply }));
+                    return Ok(GroupResponse::Applied { index, reply });
                 }
-                Answer::Failed(error) => return classify(routed, Err(error)),
+                Answer::Failed(error) => return Err(error),
                 Answer::Alone => attempt.timeout = deadline.since(coordinator.env.clock.now()),
             }
             if attempt.timeout.is_zero() {
-                return AttemptResult::Next(ForwardError::TimedOut);
+                return Err(ForwardError::TimedOut);
             }
         }
         // Boxed, because every request would be larger by this future.
-        classify(
-            routed,
-            Box::pin(self.forward(coordinator, context, &routed.request, attempt)).await,
-        )
+        Box::pin(self.forward(coordinator, context, &routed.request, attempt)).await
     }
 
     /// Forwards the request in a call of its own.
@@ -179,7 +186,7 @@ impl ForwardError {
 }
 
 /// Classifies a response: done, final, or to be retried.
-fn classify(routed: &RoutedRequest, result: Result<GroupResponse, ForwardError>) -> AttemptResult {
+pub(super) fn classify(routed: &RoutedRequest, result: Result<GroupResponse, ForwardError>) -> AttemptResult {
     match result {
         Ok(GroupResponse::Applied { index, reply }) => match Reply::decode(&reply) {
             Ok(Reply::NotOwner { epoch }) => AttemptResult::Next(ForwardError::NotOwner { epoch }),

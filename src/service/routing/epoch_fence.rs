@@ -114,12 +114,7 @@ impl Coordinator {
                 routes.group_entry(Target::Group(group)).ok_or(ErrorKind::Resharded)?;
             let command = Command::SetOwnership { ranges: entry.ranges.clone(), epoch };
             let request = GroupRequest::Propose(command.encode());
-            Ok(RoutedRequest {
-                target: Target::Group(group),
-                request,
-                repeatable: true,
-                earlier: None,
-            })
+            Ok(RoutedRequest::idempotent(Target::Group(group), request))
         };
         match execute_with_retry(self, context, &router).await {
             Ok(_) => Ok(Fenced::Yes),

@@ -15,6 +15,7 @@
 //! never routes a request.
 
 pub(crate) mod lost_attempt;
+mod routed;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,53 +27,18 @@ use tokio::sync::watch;
 use crate::limits::{
     FORWARD_MARGIN, READ_ATTEMPT_MAX, RESHARDED_PAUSE, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX,
 };
-use tetrarch_model::{GroupId, NodeId, Reply};
+use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::Backoff;
 
-use super::attempt::{Attempt, AttemptResult};
-use super::forward::{ForwardError, GroupRequest, GroupResponse, StalenessBound, describe};
+use super::attempt::{Attempt, AttemptResult, classify};
+use super::forward::{ForwardError, GroupRequest, StalenessBound, describe};
 use super::full_disk::FullDiskWaits;
-use super::route::{ReplicaRotation, RoutingTable, Target};
+use super::route::{ReplicaRotation, RoutingTable};
 use crate::error::{ErrorKind, ServiceError};
-use crate::keys::idempotency::repeats::Version1Write;
+use crate::overload::{Permit, Resource};
 use crate::{Context, Coordinator};
-
-/// The response to a request, with the group and the node that executed it.
-#[derive(Debug)]
-pub(crate) struct GroupResult {
-    pub(crate) group: GroupId,
-    pub(crate) node: NodeId,
-    pub(crate) response: GroupResponse,
-    /// The decoded reply, if the request was a proposal.
-    pub(crate) reply: Option<Reply>,
-}
-
-/// A request, routed by one epoch of the catalog.
-#[derive(Debug)]
-pub(crate) struct RoutedRequest {
-    pub(crate) target: Target,
-    pub(crate) request: GroupRequest,
-    /// Whether a write may be proposed again although it may have been executed: it has an
-    /// idempotency key.
-    pub(crate) repeatable: bool,
-    /// Set for a write with an idempotency key until the upgrade is finalized.
-    pub(crate) earlier: Option<Box<Version1Write>>,
-}
-
-impl RoutedRequest {
-    /// Creates a request that is not a write.
-    pub(crate) fn read(target: Target, request: GroupRequest) -> Self {
-        Self { target, request, repeatable: false, earlier: None }
-    }
-}
-
-/// A request, and the table by which it was routed.
-pub(crate) type Routed = (Arc<RoutingTable>, RoutedRequest);
-
-/// Routes a request by a catalog; called again for each newer one.
-pub(crate) type RequestRouter<'a> =
-    &'a (dyn Fn(&RoutingTable) -> Result<RoutedRequest, ServiceError> + Send + Sync);
+pub(crate) use routed::{GroupResult, RequestRouter, Routed, RoutedRequest};
 
 /// The state of one request between its attempts.
 struct RetryLoop<'a> {
@@ -256,15 +222,19 @@ impl<'a> RetryLoop<'a> {
             self.rotation = ReplicaRotation::default();
             return Ok(None);
         };
-        let remaining = self.remaining();
-        if remaining <= self.time_needed(node) {
+        if self.remaining() <= self.time_needed(node) {
             return Err(self.deadline_error(Some(group)));
         }
-        self.coordinator.check_admission_by(routes, &self.context.admission)?;
+        let permit = self.admit(routes, routed, node).await?;
+        let remaining = self.remaining();
         let (epoch, patience) = (self.epoch_seen, self.patience);
         let may_batch = routes.catalog.allows(Feature::ForwardBatches);
         let attempt = Attempt { node, group, epoch, leader, remaining, patience, may_batch };
-        let rejection = match attempt.run(self.coordinator, self.context, routed).await {
+        let result = attempt.run(self.coordinator, self.context, routed).await;
+        if let Some(permit) = permit {
+            permit.finish(attempt.sample(self.coordinator, &result));
+        }
+        let rejection = match classify(routed, result) {
             AttemptResult::Done(response, reply) => {
                 if leader != Some(node) && self.shows_leader(&routed.request, node) {
                     leaders.remember(group, node);
@@ -298,6 +268,27 @@ impl<'a> RetryLoop<'a> {
             self.rotation = ReplicaRotation::default();
         }
         Ok(None)
+    }
+
+    /// Waits until a write may go to a node, and then checks that the client still has its permissions.
+    async fn admit(
+        &self,
+        routes: &RoutingTable,
+        routed: &RoutedRequest,
+        node: NodeId,
+    ) -> Result<Option<Permit<'a>>, ServiceError> {
+        let Self { coordinator, context, .. } = *self;
+        let mut permit = None;
+        if let (Some(id), GroupRequest::Propose(command)) = (routed.queued_for, &routed.request) {
+            let control = &coordinator.admission_control;
+            permit = Some(
+                control.admit(Resource::Leader(node), id, command.len(), context.deadline).await?,
+            );
+        }
+        let newer =
+            permit.as_ref().filter(|it| it.has_waited).and_then(|_| coordinator.routing_table());
+        coordinator.check_admission_by(newer.as_deref().unwrap_or(routes), &context.admission)?;
+        Ok(permit)
     }
 
     /// Returns whether the node that has executed the request leads. Followers serve reads too.

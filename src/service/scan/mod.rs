@@ -23,6 +23,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -35,6 +36,7 @@ use tetrarch_runtime::Moment;
 use super::cursor::{ScanCursor, Vector, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
 use super::memory::{Purpose, Reservation};
+use super::overload::{ReadKind, count_cost};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::replica_read::{PrefixGrouping, RowFields, scan_error};
@@ -88,6 +90,15 @@ pub enum Item {
     },
 }
 
+impl Item {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Key { key, row, .. } => key.len() + row.as_ref().map_or(0, |row| row.value.len()),
+            Self::Folded { prefix } => prefix.len(),
+        }
+    }
+}
+
 /// A page of a view.
 #[derive(Debug)]
 pub struct ScanPage {
@@ -126,7 +137,10 @@ impl Service {
     ) -> Result<ScanPage, ServiceError> {
         let limit = limit.clamp(1, SCAN_LIMIT_MAX);
         let attempt = || self.scan_page(name, &request, limit, cursor, &context);
-        self.read_view(cursor.is_none(), &context, attempt).await
+        let (id, page) =
+            (|| self.namespace_id(name), pin!(self.read_view(cursor.is_none(), &context, attempt)));
+        let bytes_of = |page: &ScanPage| page.items.iter().map(Item::bytes).sum();
+        self.admission_control().read(ReadKind::Page, id, context.deadline, page, bytes_of).await
     }
 
     async fn scan_page(
@@ -177,7 +191,10 @@ impl Service {
         context: Context,
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
-        self.read_view(true, &context, || self.count_once(name, &request, &context)).await
+        let count =
+            pin!(self.read_view(true, &context, || self.count_once(name, &request, &context)));
+        let (id, bytes_of) = (|| self.namespace_id(name), |it: &CountResult| count_cost(it.count));
+        self.admission_control().read(ReadKind::Page, id, context.deadline, count, bytes_of).await
     }
 
     async fn count_once(

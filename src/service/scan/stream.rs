@@ -3,6 +3,7 @@
 //! Promises: all portions are of one view. Between two portions a stream holds only the rows that it
 //! has read ahead, and gives them up if other scans need the memory. Relies on [`MergeScan`].
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use tetrarch_runtime::Moment;
@@ -14,6 +15,7 @@ use crate::error::{ErrorKind, ServiceError};
 use crate::limits::RESHARDED_PAUSE;
 use crate::limits::{MEMORY_SMALL_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
+use crate::overload::{AdmissionControl, ReadKind, STREAM_WAIT_MAX};
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
@@ -63,6 +65,7 @@ impl Service {
                 edge: None,
                 ready: None,
                 budget,
+                admission_control: self.admission_control().clone(),
                 memory,
             };
             let first = stream.take_items(context.deadline).await?;
@@ -85,6 +88,7 @@ pub struct ScanStream {
     edge: Option<bytes::Bytes>,
     ready: Option<Portion>,
     budget: MemoryBudget,
+    admission_control: AdmissionControl,
     /// The memory of the rows that were read ahead.
     memory: Reservation,
 }
@@ -99,6 +103,13 @@ impl ScanStream {
         if let Some(ready) = self.ready.take() {
             return Ok(ready);
         }
+        let (control, id) = (self.admission_control.clone(), Some(self.namespace.id));
+        let deadline = self.query_context.env.clock.now() + STREAM_WAIT_MAX;
+        let bytes_of = |portion: &Portion| portion.1.bytes();
+        control.read(ReadKind::Page, || id, deadline, pin!(self.read_portion()), bytes_of).await
+    }
+
+    async fn read_portion(&mut self) -> Result<Portion, ServiceError> {
         let deadline = self.query_context.env.clock.now() + SCAN_CHUNK_WAIT_MAX;
         let portion = loop {
             match self.take_items(deadline).await {

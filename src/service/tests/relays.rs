@@ -48,7 +48,7 @@ async fn end_of_a_batch_of_transactions_reaches_the_leader() {
     let router = |_: &RoutingTable| {
         let request = GroupRequest::Settle([1, 2].map(|n| Settle::Release(TxnId([n; 16]))).into());
         let target = Target::Group(GroupId(1));
-        Ok(RoutedRequest { target, request, repeatable: true, earlier: None })
+        Ok(RoutedRequest::idempotent(target, request))
     };
     let result = execute_with_retry(&service.coordinator, &within(&service, 1_000), &router).await;
     assert!(matches!(result.unwrap().response, GroupResponse::Settled(_)));

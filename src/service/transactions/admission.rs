@@ -84,7 +84,7 @@ impl<'a> Ticket<'a> {
                     let reason = "too many transactions wait for these keys to commit this one within its time \
                                   limit: retry later, or give the keys a common {tag}";
                     return Err(Failure::Final(
-                        ErrorKind::Overloaded { reason: reason.into() }.into(),
+                        coordinator.admission_control.refuse(txn.call.entry.id, reason),
                     ));
                 }
             }
@@ -179,7 +179,7 @@ impl Transaction<'_> {
 
 impl Coordinator {
     /// Returns whether this node has a reason to believe that a group has no leader.
-    pub(super) fn lacks_leader(&self, group: GroupId) -> bool {
+    pub(crate) fn lacks_leader(&self, group: GroupId) -> bool {
         let Some(routes) = self.routing_table() else { return false };
         let Some(entry) = routes.catalog.groups.get(&group) else { return false };
         let is_suspected = |node: NodeId| node != self.node && self.leaders.is_suspected(node);

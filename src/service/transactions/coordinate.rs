@@ -21,6 +21,7 @@ use super::replay::{Answer, Record, TxnCall};
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::keys::write::ProposalResult;
 use crate::limits::{RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX};
+use crate::overload::{Resource, Sample};
 use crate::request::IdempotencyKey;
 use crate::response::TxnResult;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
@@ -166,10 +167,20 @@ impl Transaction<'_> {
         known_index: u64,
         record_index: Option<u64>,
     ) -> Result<TxnResult, Failure> {
-        match self.attempt(self.others.len() == 1, known_index, record_index).await {
+        let TxnCall { coordinator, entry, request, context, .. } = self.call;
+        let home = coordinator.leaders.known(self.home.group).unwrap_or(coordinator.node);
+        let (control, (_, bytes)) = (&coordinator.admission_control, request.size());
+        let permit =
+            control.admit(Resource::Transactions(home), entry.id, bytes, context.deadline).await?;
+        let result = match self.attempt(self.others.len() == 1, known_index, record_index).await {
             Err(Failure::Conflict) => self.attempt(true, known_index, record_index).await,
             ended => ended,
-        }
+        };
+        permit.finish(match &result {
+            Err(Failure::Uncertain(_) | Failure::Unfinished(..)) => Sample::TimedOut,
+            result => Sample::of(result),
+        });
+        result
     }
 
     /// Returns all parts, in the order of their slots.

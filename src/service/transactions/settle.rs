@@ -42,7 +42,7 @@ impl Coordinator {
     ) -> Result<GroupResult, ServiceError> {
         let router = |_: &RoutingTable| {
             let (target, request) = (Target::Slot(slot), request.clone());
-            Ok(RoutedRequest { target, request, repeatable: true, earlier: None })
+            Ok(RoutedRequest::idempotent(target, request))
         };
         // What is decided is carried out, whatever its client may do by now.
         let context = Context::new(context.deadline, context.request_id.clone());

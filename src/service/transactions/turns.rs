@@ -28,6 +28,7 @@ use crate::limits::{
     TXN_BATCH_LINGER_MAX, TXN_BATCH_OPS_MAX, TXN_BATCH_TURN_MAX, TXN_BYTES_MAX, TXN_TURN_MAX,
     TXN_WAITERS_MAX,
 };
+use crate::overload::ServiceTime;
 
 /// The queues of a node.
 #[derive(Debug, Default)]
@@ -185,7 +186,7 @@ impl Waiter {
             let server = Server {
                 node,
                 queue,
-                durations: [None; 2],
+                service_time: ServiceTime::default(),
                 width: 1,
                 is_batch_due: false,
                 is_done: false,
@@ -204,8 +205,7 @@ impl Waiter {
 struct Server {
     node: Arc<Coordinator>,
     queue: Arc<TurnQueue>,
-    /// Those of the last two turns.
-    durations: [Option<Duration>; 2],
+    service_time: ServiceTime,
     /// The number of transactions in the last turn without a batch.
     width: usize,
     /// Whether the last turn went to transactions that join no batch.
@@ -222,10 +222,10 @@ impl Server {
             let began = self.node.env.clock.now();
             // A turn that hangs may wait for a group or a key that the others do not need.
             let limit = if is_batch { TXN_BATCH_TURN_MAX } else { TXN_TURN_MAX };
-            let patience = self.node.with_round_trips(limit).max(2 * self.usual());
+            let patience = self.node.with_round_trips(limit).max(2 * self.service_time.usual());
             if tokio::time::timeout(patience, turn.closed()).await.is_ok() {
                 let took = self.node.env.clock.now().since(began);
-                self.durations = [Some(took), self.durations[0]];
+                self.service_time.record(took);
                 if is_batch {
                     // One claim is that of the whole batch.
                     self.linger(claims.len() - 1, TXN_BATCH_LINGER_MAX.min(took / 2)).await;
@@ -258,11 +258,6 @@ impl Server {
         Claim::new(&self.node, keys, locked)
     }
 
-    /// Returns the usual duration of a turn. One slow turn does not count.
-    fn usual(&self) -> Duration {
-        self.durations.into_iter().flatten().min().unwrap_or_default()
-    }
-
     /// Waits a moment for so many more waiters. The first caller that returns would otherwise get a whole turn.
     async fn linger(&self, more: usize, time: Duration) {
         let waiting = || self.queue.state.lock().waiters.len();
@@ -277,12 +272,11 @@ impl Server {
 
     /// Takes the waiters of the next turn, and refuses those whose turn would end too late. Without any the queue is free.
     fn next_waiters(&mut self) -> Vec<Waiter> {
-        let (now, usual) = (self.node.env.clock.now(), self.usual());
+        let (now, service_time) = (self.node.env.clock.now(), self.service_time);
         let mut state = self.queue.state.lock();
         let (mut next, mut joining, mut alone) = (Vec::new(), 0, 0);
         let is_late = |waiter: &Waiter, turns_ahead: usize| {
-            let needed = usual.saturating_mul(u32::try_from(turns_ahead + 1).unwrap_or(u32::MAX));
-            waiter.deadline.since(now) <= needed + usual / 4
+            waiter.deadline.since(now) <= service_time.needed(turns_ahead)
         };
         state.waiters.retain(|_, waiter| !waiter.send.is_closed());
         let is_reserved = self.is_batch_due
@@ -291,8 +285,7 @@ impl Server {
             let joins = waiter.contender.is_some();
             let is_next = (joins || !is_reserved) && fits(&next, &waiter);
             let (batches, others) = (joining / TXN_BATCH_MEMBERS_MAX, alone / self.width);
-            // The first duration is too uncertain to be multiplied.
-            let turns_ahead = match is_next || self.durations.contains(&None) {
+            let turns_ahead = match is_next {
                 true => 0,
                 false if joins => 1 + batches + others.min(batches + 1),
                 false => 1 + batches + others,

@@ -166,6 +166,17 @@ tests:
         eval_time: 12m
         exp_samples: [{labels: '{alertname="TetrarchNodeSick", node="3", symptom="slow_link"}', value: 1}]
 
+  - name: one namespace is refused for a moment, and another one for long
+    interval: 1m
+    input_series:
+      - *monitored
+      - {series: 'tetrarch_admission_refusals_total{job="tetrarch-a", instance="n1", namespace="burst"}', values: "1x8 5000x6"}
+      - {series: 'tetrarch_admission_refusals_total{job="tetrarch-a", instance="n1", namespace="noisy"}', values: "1+600x15"}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="TetrarchNamespaceOverloaded", namespace="noisy"}', value: 1}]
+
   - name: a rolling upgrade changes each leader a few times, a bad network changes them for hours
     interval: 1m
     input_series:

@@ -33,6 +33,7 @@ mod increments;
 mod leases;
 mod locks;
 mod namespaces;
+mod overload;
 mod peer_messages;
 mod reads;
 mod resharding;

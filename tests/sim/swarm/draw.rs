@@ -26,6 +26,7 @@ const DRAWN_LAST: &[&str] = &[
     features::feeds::NAME,
     features::siblings::NAME,
     features::DRAINS,
+    features::OVERLOAD,
     SITES,
     HOT_KEYS,
     ETCD_LARGE,
@@ -136,6 +137,7 @@ fn add_eventual_ttls(plan: &mut Plan) {
 fn add_companions(plan: &mut Plan) {
     for (feature, companion) in [
         ("verify", features::DRAINS),
+        ("locks", features::OVERLOAD),
         ("scans", features::HISTORY),
         ("watches", features::feeds::NAME),
         ("eventual", features::siblings::NAME),

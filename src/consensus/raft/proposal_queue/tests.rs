@@ -128,12 +128,10 @@ async fn stopped_group_grants_no_batch_slot() {
 async fn all_proposals_of_a_group_that_stops_are_answered() {
     // As openraft's stream, this one panics when it is polled after its end.
     let ended = futures_util::stream::unfold((), |()| std::future::ready(None)).boxed();
-    let permits = Arc::new(Semaphore::new(3));
     let (answers, answered): (Vec<_>, Vec<_>) = (0..3)
         .map(|_| {
             let (send, answered) = oneshot::channel();
-            let _permit = permits.clone().try_acquire_owned().unwrap();
-            (ProposalReply { send, _permit }, answered)
+            (ProposalReply { send, _permit: None }, answered)
         })
         .unzip();
     assert!(!send_replies(ended, answers).await);
@@ -146,8 +144,8 @@ async fn all_proposals_of_a_group_that_stops_are_answered() {
 fn batch_is_full_by_its_entries_or_its_bytes() {
     let is_full = |count: usize, bytes: usize| {
         let proposal = |_| {
-            let (send, _permit) = (oneshot::channel().0, slots().try_acquire_owned().unwrap());
-            let reply_to = ProposalReply { send, _permit };
+            let send = oneshot::channel().0;
+            let reply_to = ProposalReply { send, _permit: None };
             QueuedProposal {
                 command: Bytes::from(vec![0; bytes]).into(),
                 deadline: Moment::default(),

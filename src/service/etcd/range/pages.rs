@@ -3,8 +3,10 @@
 //! Promises: the first query of a partition fixes its revision, and later ones are of replicas that have it, whichever
 //! node or group serves them. No memory is reserved for a page while that first query waits for a quorum.
 
+use std::pin::pin;
+
 use tetrarch_model::Slot;
-use tetrarch_model::etcd::{Answer, KeysQuery, Partition, Wanted};
+use tetrarch_model::etcd::{Answer, KeyValue, KeysQuery, Partition, Wanted};
 use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
 
 use crate::Context;
@@ -13,12 +15,17 @@ use crate::etcd::{EtcdError, EtcdNamespace};
 use crate::limits::ETCD_STEP_MAX;
 use crate::limits::{ETCD_READ_QUEUE_WAIT_MAX, ETCD_SERIALIZABLE_WAIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
+use crate::overload::ReadKind;
 
 /// The bytes of the longest page.
 const PAGE_BYTES_MAX: usize = ETCD_PAGE_BYTES + ETCD_REQUEST_BYTES_MAX;
 
 /// A page, with its memory unless it is of one key.
 pub(super) type Page = (Answer, Option<Reservation>);
+
+fn bytes_of(answer: &Answer) -> usize {
+    answer.keys.iter().map(KeyValue::bytes).sum()
+}
 
 /// The state in which a request has first seen a partition.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +99,12 @@ impl Pages {
             let soon = namespace.service.env().clock.now() + ETCD_SERIALIZABLE_WAIT_MAX;
             context.deadline = context.deadline.min(soon);
         }
-        let (answer, freshness) = namespace.read(slot, wanted, freshness, &context).await?;
+        let read = pin!(namespace.read(slot, wanted, freshness, &context));
+        let (control, id) = (namespace.service.admission_control(), || {
+            matches!(wanted, Wanted::Keys(_)).then_some(namespace.id)
+        });
+        let (answer, freshness) =
+            control.read(ReadKind::Key, id, context.deadline, read, |it| bytes_of(&it.0)).await?;
         let snapshot = Snapshot { slot, state: answer.state, freshness };
         self.snapshots.push(snapshot);
         Ok((snapshot, answer))
@@ -122,6 +134,14 @@ impl Pages {
         snapshot: Snapshot,
         query: KeysQuery,
     ) -> Result<Page, EtcdError> {
+        let (service, id) = (&self.namespace.service, || Some(self.namespace.id));
+        let deadline = service.env().clock.now() + ETCD_READ_QUEUE_WAIT_MAX;
+        let kind = if query.span.is_single() { ReadKind::Key } else { ReadKind::Page };
+        let page = pin!(self.read_page(snapshot, query));
+        service.admission_control().read(kind, id, deadline, page, |it| bytes_of(&it.0)).await
+    }
+
+    async fn read_page(&self, snapshot: Snapshot, query: KeysQuery) -> Result<Page, EtcdError> {
         let memory = match query.span.is_single() {
             true => None,
             false => Some(self.reserve(Purpose::Scan, PAGE_BYTES_MAX).await?),

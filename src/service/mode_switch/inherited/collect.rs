@@ -179,7 +179,7 @@ pub(super) async fn propose(
     let command = Command::Inherited(change).encode();
     let router = |_: &RoutingTable| {
         let request = GroupRequest::Propose(command.clone());
-        Ok(RoutedRequest { repeatable: true, ..RoutedRequest::read(Target::System, request) })
+        Ok(RoutedRequest::idempotent(Target::System, request))
     };
     execute_with_retry(coordinator, &context(coordinator), &router).await.map(drop)
 }

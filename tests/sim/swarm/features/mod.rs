@@ -15,6 +15,7 @@ mod history;
 mod hot_keys;
 mod large_keys;
 mod locks;
+mod overload;
 mod resharding;
 mod scans;
 pub mod siblings;
@@ -43,6 +44,12 @@ pub const EVENTUAL_TTLS: &str = "eventual_ttls";
 pub const HISTORY: &str = "history";
 /// The feature that drains nodes.
 pub const DRAINS: &str = "drains";
+
+/// The feature that overloads slow links.
+pub const OVERLOAD: &str = "overload";
+
+/// The counter of its writes that admission control has refused.
+pub const REFUSED_FOR_OVERLOAD: &str = "refused_for_overload";
 
 /// The feature with retried batches.
 pub const BATCHES: &str = "batches";
@@ -87,7 +94,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     feeds,
     large_keys,
     siblings,
-    drains
+    drains,
+    overload
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

@@ -1,0 +1,238 @@
+//! Admission control: under overload a node does the work that can finish in time, and refuses the rest.
+//!
+//! Why it exists: a first-come queue that grows beyond the clients' timeouts spends all capacity on requests whose
+//! clients have given up, and one namespace's bulk data delays everything else.
+//!
+//! ```text
+//!   request -> `queue`: a flow for each namespace -> `window`: what may be in flight -> leader, shard or scan
+//!                 '-> refused, if its deadline is too near       ^------------ latency ------------'
+//! ```
+//!
+//! A request waits at the node that its client has asked, before it costs bandwidth or a log entry. The window keeps
+//! all later queues short. Leases, locks, admin commands and small reads do not come here.
+//!
+//! Promises: a refused attempt has had no effect. A request that finds room in its window is neither delayed nor
+//! refused. Relies on the limits of requests and batches to bound the number of waiters.
+
+mod limits;
+mod queue;
+mod reads;
+mod refusals;
+mod service_time;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+use tetrarch_model::etcd::EtcdOp;
+use tetrarch_model::{Action, NamespaceId, NodeId};
+use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{Env, Moment};
+
+use crate::{ErrorKind, ServiceError};
+pub use limits::STREAM_WAIT_MAX;
+use limits::{READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
+use queue::{Arrival, FairQueue, Ticket};
+pub(crate) use reads::{ReadKind, count_cost};
+pub use refusals::SustainedRefusals;
+pub(crate) use service_time::ServiceTime;
+use window::Flight;
+pub(crate) use window::Sample;
+
+/// What requests compete for. Each has its own window, so that a slow node delays no request to another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Resource {
+    /// The logs of the groups that a node leads.
+    Leader(NodeId),
+    /// Transactions across groups, by the leader of their home. They take several rounds of consensus.
+    Transactions(NodeId),
+    /// The eventual namespaces of this node.
+    Shards,
+    /// Large reads at this node.
+    Reads,
+}
+
+/// Returns whether a proposal needs admission. The steps of a transaction across groups hold locks, and etcd's
+/// clients release a lock by a deletion.
+pub(crate) fn is_queued(action: &Action) -> bool {
+    match action {
+        Action::Key(..)
+        | Action::Many(..)
+        | Action::KeyedMany(..)
+        | Action::Txn(..)
+        | Action::Load(..) => true,
+        Action::Etcd(asked) => !asked.frees_space() && !matches!(asked.op, EtcdOp::Grant(_)),
+        Action::Catalog(_)
+        | Action::Lease(_)
+        | Action::Lock(..)
+        | Action::Note(..)
+        | Action::Prepare(..)
+        | Action::Commit(..)
+        | Action::Batch(..) => false,
+    }
+}
+
+/// The admission control of a node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct AdmissionControl(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    env: Env,
+    queues: Mutex<BTreeMap<Resource, FairQueue>>,
+    result_sizes: reads::ResultSizes,
+    refusals: Mutex<refusals::Refusals>,
+}
+
+impl AdmissionControl {
+    pub(crate) fn new(env: &Env) -> Self {
+        let (queues, result_sizes, refusals) = Default::default();
+        Self(Arc::new(Shared { env: env.clone(), queues, result_sizes, refusals }))
+    }
+
+    /// Waits until a request of so many bytes may begin. Cancel-safe.
+    pub(crate) async fn admit(
+        &self,
+        resource: Resource,
+        namespace: NamespaceId,
+        bytes: usize,
+        deadline: Moment,
+    ) -> Result<Permit<'_>, ServiceError> {
+        let cost =
+            if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
+        let admitted = self.with_queue(resource, |queue, at| {
+            let arrival = Arrival { namespace, cost, at, deadline };
+            queue.try_admit(arrival).ok_or_else(|| queue.push(arrival))
+        });
+        let (flight, has_waited) = match admitted {
+            Ok(flight) => (Some(flight), false),
+            Err(None) => (None, false),
+            Err(Some(ticket)) => {
+                let mut waiting = Waiting { control: self, resource, ticket, is_late: false };
+                // Boxed, because every request would be larger by the timer.
+                (Box::pin(waiting.wait()).await, true)
+            }
+        };
+        let reason = "more requests wait at this node than can finish before this one's deadline: retry after a \
+                      pause, send less at a time, or raise the timeout; `tetrarch kv top` shows the busiest keys";
+        let flight = flight.ok_or_else(|| self.refuse(namespace, reason))?;
+        Ok(Permit { control: self, resource, flight: Some(flight), has_waited })
+    }
+
+    /// Counts a request that is refused for overload.
+    pub fn count_refusal(&self, namespace: NamespaceId) {
+        self.0.refusals.lock().record(self.0.env.clock.now(), namespace);
+    }
+
+    /// Counts such a request, and returns its error.
+    pub(crate) fn refuse(&self, namespace: NamespaceId, reason: &str) -> ServiceError {
+        self.count_refusal(namespace);
+        ErrorKind::Overloaded { reason: reason.to_owned() }.into()
+    }
+
+    /// Returns the number of waiting requests of one namespace, or of all.
+    pub fn waiting(&self, namespace: Option<NamespaceId>) -> usize {
+        self.0.queues.lock().values().map(|queue| queue.waiting(namespace)).sum()
+    }
+
+    /// Returns how many requests of a namespace were refused since the node started.
+    pub fn refusals(&self, namespace: NamespaceId) -> u64 {
+        self.0.refusals.lock().total(namespace)
+    }
+
+    pub(crate) fn sustained_refusals(&self) -> Vec<SustainedRefusals> {
+        self.0.refusals.lock().sustained(self.0.env.clock.now())
+    }
+
+    fn with_queue<T>(
+        &self,
+        resource: Resource,
+        change: impl FnOnce(&mut FairQueue, Moment) -> T,
+    ) -> T {
+        let new = || match resource {
+            // One worker thread is left for all other requests.
+            Resource::Reads => {
+                FairQueue::new(READ_DELAY_TARGET, Handle::current().metrics().num_workers() - 1)
+            }
+            _ => FairQueue::new(WRITE_DELAY_TARGET, 1),
+        };
+        let now = self.0.env.clock.now();
+        change(self.0.queues.lock().entry(resource).or_insert_with(new), now)
+    }
+}
+
+/// Keeps a request in its queue until it is dropped.
+struct Waiting<'a> {
+    control: &'a AdmissionControl,
+    resource: Resource,
+    ticket: Ticket,
+    is_late: bool,
+}
+
+impl Waiting<'_> {
+    async fn wait(&mut self) -> Option<Flight> {
+        loop {
+            let look =
+                |queue: &mut FairQueue, now| (queue.unblock(now), self.ticket.expires.since(now));
+            let (pause, remaining) = self.control.with_queue(self.resource, look);
+            if let Ok(answer) = timeout(pause.min(remaining), &mut self.ticket.admitted).await {
+                return answer.ok();
+            } else if remaining <= pause {
+                self.is_late = true;
+                return None;
+            }
+        }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let Self { control, resource, ticket, is_late } = self;
+        if !ticket.admitted.is_terminated() {
+            control.with_queue(*resource, |queue, now| queue.withdraw(now, ticket, *is_late));
+        }
+    }
+}
+
+/// The room of a request in its window.
+#[derive(Debug)]
+pub(crate) struct Permit<'a> {
+    control: &'a AdmissionControl,
+    resource: Resource,
+    flight: Option<Flight>,
+    pub(crate) has_waited: bool,
+}
+
+impl Permit<'_> {
+    /// Frees the room of a request that has ended.
+    pub(crate) fn finish(mut self, sample: Sample) {
+        let Some(flight) = self.flight.take() else { return };
+        self.control.with_queue(self.resource, |queue, now| queue.release(now, flight, sample));
+    }
+}
+
+impl Drop for Permit<'_> {
+    /// Keeps the room of a request whose client has left for the usual time, since its work goes on.
+    fn drop(&mut self) {
+        let Self { control, resource, flight: Some(flight), .. } = *self else { return };
+        let rest = control.with_queue(resource, |queue, now| {
+            let rest = (flight.began + queue.window.service_time.usual()).since(now);
+            Some(rest).filter(|rest| queue.has_waiters() && !rest.is_zero())
+        });
+        let owner = control.clone();
+        let release = move || {
+            owner.with_queue(resource, |queue, now| queue.release(now, flight, Sample::None))
+        };
+        let Some(rest) = rest.filter(|_| Handle::try_current().is_ok()) else { return release() };
+        control.0.env.tasks.spawn("abandoned request", async move {
+            sleep(rest).await;
+            release();
+        });
+    }
+}

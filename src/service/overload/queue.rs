@@ -1,0 +1,294 @@
+//! The requests that wait for room in the window of one resource: a fair queue that sheds load.
+//!
+//! Each namespace is a *flow*. Its first waiter has the tag "virtual time plus cost", the lowest tag goes next, and
+//! becomes the virtual time (self-clocked fair queueing). So 1,000 writes of 1 kB pass for each write of 1 MB.
+//!
+//! As in CoDel, a burst is told from a standing queue. No arrival is refused for the length of its queue until a waiter
+//! of its flow has run out of time. From then on the flow is *overloaded*, and an arrival is refused at once if it
+//! would wait for more than half of the time that it can spare.
+//!
+//! # Invariants
+//!
+//! * `turns` has one entry for each flow with waiters.
+//! * If nothing is in flight, nothing waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use tetrarch_model::NamespaceId;
+use tetrarch_runtime::Moment;
+
+use super::limits::{
+    BYPASS_COST_MAX, EXECUTION_TIME_DIVISOR, OVERLOAD_KEPT, SMALL_COST_MAX, THROUGHPUT_PERIOD,
+    THROUGHPUT_PERIOD_MIN,
+};
+use super::window::{Flight, Sample, Window};
+
+/// A request that asks for admission.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub(super) namespace: NamespaceId,
+    pub(super) cost: usize,
+    pub(super) at: Moment,
+    pub(super) deadline: Moment,
+}
+
+/// The place of a request in the queue.
+#[derive(Debug)]
+pub(super) struct Ticket {
+    namespace: NamespaceId,
+    number: u64,
+    /// When it is too late to begin.
+    pub(super) expires: Moment,
+    /// It is closed if the request is refused.
+    pub(super) admitted: oneshot::Receiver<Flight>,
+}
+
+type Waiter = (Arrival, oneshot::Sender<Flight>);
+
+#[derive(Debug, Default)]
+struct Flow {
+    waiters: BTreeMap<u64, Waiter>,
+    /// The cost of the waiters.
+    queued: usize,
+    /// The virtual time from which its first waiter counts.
+    start: u64,
+    /// The cost of the waiters that were admitted, and of those whose clients have left, after `since`.
+    served: usize,
+    abandoned: usize,
+    since: Moment,
+    overloaded_until: Moment,
+    /// After what time clients leave, if many do so before their deadlines.
+    patience: Option<Duration>,
+}
+
+impl Flow {
+    fn tag(&self) -> Option<u64> {
+        self.waiters.first_key_value().map(|(_, (first, _))| self.start + first.cost as u64)
+    }
+
+    fn is_idle(&self, now: Moment) -> bool {
+        self.waiters.is_empty() && now >= self.overloaded_until
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Waiter> {
+        self.waiters.remove(&number).inspect(|(arrival, _)| self.queued -= arrival.cost)
+    }
+
+    /// Returns whether a request that can spare this time would only lengthen a standing queue.
+    fn sheds(&mut self, now: Moment, spare: Duration, window: usize) -> bool {
+        while now.since(self.since) > THROUGHPUT_PERIOD {
+            (self.served, self.abandoned) = (self.served / 2, self.abandoned / 2);
+            self.since = self.since + now.since(self.since) / 2;
+        }
+        if now >= self.overloaded_until {
+            self.patience = None;
+            return false;
+        }
+        let (period, allowed) =
+            (now.since(self.since), spare.min(self.patience.unwrap_or(spare)) / 2);
+        let expected = period.as_micros() * self.queued as u128 / self.served.max(window) as u128;
+        period >= THROUGHPUT_PERIOD_MIN && expected > allowed.as_micros()
+    }
+}
+
+/// The admitted and the waiting requests of one resource.
+#[derive(Debug, Default)]
+pub(super) struct FairQueue {
+    pub(super) window: Window,
+    /// So many requests may be in flight, whatever they cost.
+    requests_min: usize,
+    /// The number and the cost of the requests in the window, and the cost of those that have bypassed it.
+    requests: usize,
+    load: usize,
+    bypassed: usize,
+    /// Requests of an earlier generation were found blocked, and no longer count.
+    generation: u64,
+    /// When a request last entered or left the window.
+    progress_at: Moment,
+    flows: BTreeMap<NamespaceId, Flow>,
+    turns: BTreeSet<(u64, NamespaceId)>,
+    virtual_time: u64,
+    tickets: u64,
+}
+
+impl FairQueue {
+    pub(super) fn new(delay_target: Duration, requests_min: usize) -> Self {
+        Self {
+            window: Window::new(delay_target),
+            requests_min: requests_min.max(1),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_waiters(&self) -> bool {
+        !self.turns.is_empty()
+    }
+
+    /// Returns the number of waiters of one namespace, or of all.
+    pub(super) fn waiting(&self, namespace: Option<NamespaceId>) -> usize {
+        match namespace {
+            Some(id) => self.flows.get(&id).map_or(0, |flow| flow.waiters.len()),
+            None => self.flows.values().map(|flow| flow.waiters.len()).sum(),
+        }
+    }
+
+    /// Admits a request that need not wait. A small one passes large ones, which may fill the window for long.
+    pub(super) fn try_admit(
+        &mut self,
+        Arrival { namespace, cost, at, .. }: Arrival,
+    ) -> Option<Flight> {
+        if !self.has_waiters() {
+            self.window.expire(at, self.load);
+            if self.fits(cost) {
+                return Some(self.begin(at, cost));
+            }
+        }
+        let last = self.flows.get(&namespace).and_then(|flow| flow.waiters.values().next_back());
+        let passes = cost <= SMALL_COST_MAX
+            && self.bypassed + cost <= BYPASS_COST_MAX
+            && last.is_none_or(|(last, _)| last.cost > SMALL_COST_MAX);
+        passes.then(|| {
+            self.bypassed += cost;
+            Flight {
+                cost,
+                load: self.load + cost,
+                began: at,
+                is_bypass: true,
+                generation: self.generation,
+            }
+        })
+    }
+
+    /// Queues a request; `None` if it is refused.
+    pub(super) fn push(&mut self, arrival: Arrival) -> Option<Ticket> {
+        let Arrival { namespace, cost, at: now, deadline } = arrival;
+        let remaining = deadline.since(now);
+        let wait_max =
+            remaining.checked_sub(self.time_needed().max(remaining / EXECUTION_TIME_DIVISOR))?;
+        self.tickets += 1;
+        let (number, window, (send, admitted)) =
+            (self.tickets, self.window.size(), oneshot::channel());
+        let ticket = self.change_flow(now, namespace, |flow| {
+            if flow.sheds(now, wait_max, window) {
+                flow.overloaded_until = now + OVERLOAD_KEPT;
+                return None;
+            }
+            flow.queued += cost;
+            flow.waiters.insert(number, (arrival, send));
+            Some(Ticket { namespace, number, expires: now + wait_max, admitted })
+        });
+        self.dispatch(now);
+        ticket
+    }
+
+    /// Ends a wait whose time is over or whose client has left. Does nothing if it has got its answer.
+    pub(super) fn withdraw(&mut self, now: Moment, ticket: &mut Ticket, is_late: bool) {
+        if let Ok(flight) = ticket.admitted.try_recv() {
+            return self.release(now, flight, Sample::None);
+        }
+        self.change_flow(now, ticket.namespace, |flow| {
+            let Some((arrival, _)) = flow.remove(ticket.number) else { return };
+            let waited = now.since(arrival.at);
+            if !is_late && waited >= THROUGHPUT_PERIOD_MIN {
+                flow.abandoned += arrival.cost;
+                // Their timeouts are shorter than they say, so they would leave just after their admission.
+                if flow.abandoned > flow.served.max(flow.queued) / 2 {
+                    (flow.patience, flow.overloaded_until) = (Some(waited), now + OVERLOAD_KEPT);
+                }
+            } else if is_late {
+                flow.overloaded_until = now + OVERLOAD_KEPT;
+            }
+        });
+        self.dispatch(now);
+    }
+
+    /// Gives the room of a request that has ended to the next ones.
+    pub(super) fn release(&mut self, now: Moment, flight: Flight, sample: Sample) {
+        if self.window.record(now, flight, sample, self.has_waiters()) {
+            self.flows.retain(|_, flow| !flow.is_idle(now));
+        }
+        if flight.generation == self.generation && flight.is_bypass {
+            self.bypassed -= flight.cost;
+        } else if flight.generation == self.generation {
+            (self.requests, self.load) = (self.requests - 1, self.load - flight.cost);
+            self.progress_at = now;
+        }
+        self.dispatch(now);
+    }
+
+    /// Empties the window if its requests are blocked. Returns the time until that can next be so.
+    pub(super) fn unblock(&mut self, now: Moment) -> Duration {
+        if now.since(self.progress_at) >= self.window.blocked_after() {
+            (self.requests, self.load, self.bypassed) = (0, 0, 0);
+            (self.generation, self.progress_at) = (self.generation + 1, now);
+            self.window.restart(now);
+            self.dispatch(now);
+        }
+        (self.progress_at + self.window.blocked_after()).since(now)
+    }
+
+    /// Returns the time without which a waiter would risk an unknown outcome: latencies vary by about a round.
+    fn time_needed(&self) -> Duration {
+        self.window.service_time.needed(1)
+    }
+
+    const fn fits(&self, cost: usize) -> bool {
+        self.requests < self.requests_min || self.load + cost <= self.window.size()
+    }
+
+    const fn begin(&mut self, began: Moment, cost: usize) -> Flight {
+        (self.requests, self.load) = (self.requests + 1, self.load + cost);
+        self.progress_at = began;
+        Flight { cost, load: self.load, began, is_bypass: false, generation: self.generation }
+    }
+
+    /// Admits the waiters that fit, and refuses those that have become too late.
+    fn dispatch(&mut self, now: Moment) {
+        while let Some(&(tag, namespace)) = self.turns.first() {
+            let first = self.flows.get(&namespace).and_then(|flow| flow.waiters.first_key_value());
+            let (&number, &(Arrival { cost, deadline, .. }, _)) =
+                first.expect("a flow with a turn has a waiter");
+            if !self.fits(cost) {
+                return;
+            }
+            if deadline.since(now) <= self.time_needed() {
+                self.change_flow(now, namespace, |flow| {
+                    flow.overloaded_until = now + OVERLOAD_KEPT;
+                    flow.remove(number);
+                });
+                continue;
+            }
+            self.virtual_time = self.virtual_time.max(tag);
+            let (flight, start) = (self.begin(now, cost), self.virtual_time);
+            let waiter = self.change_flow(now, namespace, |flow| {
+                (flow.start, flow.served) = (start, flow.served + cost);
+                flow.remove(number)
+            });
+            let is_told = waiter.is_some_and(|(_, admitted)| admitted.send(flight).is_ok());
+            assert!(is_told, "a ticket is withdrawn before it is dropped");
+        }
+    }
+
+    /// Changes a flow, and keeps its turn right.
+    fn change_flow<T>(
+        &mut self,
+        now: Moment,
+        id: NamespaceId,
+        change: impl FnOnce(&mut Flow) -> T,
+    ) -> T {
+        let flow = self.flows.entry(id).or_default();
+        if flow.is_idle(now) {
+            *flow = Flow { since: now, ..Flow::default() };
+        }
+        match flow.tag() {
+            Some(tag) => drop(self.turns.remove(&(tag, id))),
+            None => flow.start = self.virtual_time,
+        }
+        let result = change(flow);
+        self.turns.extend(flow.tag().map(|tag| (tag, id)));
+        result
+    }
+}
