@@ -27,7 +27,7 @@ class Batches(Case):
 
     @simulated
     async def test_retry_blanks_finished_lines_and_guards_patches(self) -> None:
-        node = await self.node(lines(line(1)), lines(line(2, 503, "overloaded"), END), lines(line(2), END))
+        node = await self.node(lines(line(1)), lines(line(2, 503, "unavailable"), END), lines(line(2), END))
         self.assertEqual(outcomes(await self.client(node).batch([A, B])), ["ok", "ok"])
         self.assertEqual(node.requests[2].body, b"\n" + B.encoded + b"\n")
         self.assertEqual(node.header("KV-Tried-Elsewhere"), [None, "?1", "?1"])

@@ -50,18 +50,19 @@ class Addresses:
         """Whether the address cannot be a load balancer in front of several nodes."""
         return url in self.members
 
-    def choose(self, avoid: str | None = None) -> str:
+    def choose(self, avoid: str | None = None, is_urgent: bool = False) -> str:
         urls = list(self._endpoints)
         if self.all_endpoints_failed():
             urls += [url for url in self.members if url not in self._endpoints and self[url].is_checked]
         # Among equals the first wins, so that addresses which have all failed take turns.
         start = urls.index(self._current) if self._current in urls else 0
-        self._current = min(urls[start:] + urls[:start], key=lambda url: self._rank(url, avoid))
+        self._current = min(urls[start:] + urls[:start], key=lambda url: self._rank(url, avoid, is_urgent))
         return self._current
 
-    def _rank(self, url: str, avoid: str | None) -> tuple[float, bool, bool, bool]:
+    def _rank(self, url: str, avoid: str | None, is_urgent: bool) -> tuple[float, bool, bool, bool]:
         state = self[url]
-        return max(0, state.retry_after - now()), url == avoid, state.wait() > 0, state.has_failed
+        until = state.rests_until if is_urgent else state.retry_after
+        return max(0, until - now()), url == avoid, state.wait() > 0, state.has_failed
 
     def set_cluster(self, document: Document) -> None:
         cluster = document.get("cluster") or self.cluster

@@ -11,7 +11,7 @@ from ._encoding import NDJSON, Document, key_text, read_bytes
 from ._errors import TetrarchError, from_problem, is_transient, settles_earlier_tries, with_outcome
 from ._results import BatchResult
 from ._retry import is_time_for_try, may_be_duplicate, send
-from ._time import Backoff, now
+from ._time import Backoff, now, with_jitter
 from .op import Op
 
 _TRANSIENT_SUMMARIES = ("unavailable", "overloaded", "undetermined", "internal")
@@ -142,8 +142,8 @@ class _Request:
         deadline, backoff = now() + timeout, Backoff()
         while lines := [line for line in part if line.is_open]:
             await self._send(lines, deadline - now())
-            if any(line.is_open for line in lines):
-                pause = backoff.next()
+            if codes := {line.result.error.code for line in lines if line.is_open and line.result.error}:
+                pause = with_jitter(limits.OVERLOAD_PAUSE) if codes == {"overloaded"} else backoff.next()
                 if not is_time_for_try(deadline - now() - pause, timeout):
                     return
                 await self._view.connection.calls.sleep(pause)

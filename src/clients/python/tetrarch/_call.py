@@ -56,6 +56,21 @@ class Call:
         elif key is None:
             self.idempotency_key = new_idempotency_key()
 
+    @property
+    def _route(self) -> str | None:
+        """The part of the path that follows the namespace, such as `keys`."""
+        return self.path.partition("?")[0].split("/")[4] if self.path.startswith("/v1/ns/") else None
+
+    @property
+    def is_budgeted(self) -> bool:
+        """Whether a retry after `overloaded` needs a token of the retry budget."""
+        return self._route not in (None, "lock", "locks", "watch", "batch")
+
+    @property
+    def is_urgent(self) -> bool:
+        """Whether the call renews, checks or ends a lease or a lock, and so waits for no Retry-After."""
+        return self.path.startswith("/v1/leases/") or (self.method != "POST" and self._route in ("lock", "locks"))
+
 
 def new_idempotency_key() -> str:
     return os.urandom(16).hex()

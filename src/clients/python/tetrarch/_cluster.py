@@ -44,13 +44,13 @@ class Cluster:
             self._start("routes", lambda: self._read_routes(name))
         self._had_keyed_call = True
 
-    def choose(self, namespace: str, keys: Sequence[bytes], avoid: str | None) -> str:
+    def choose(self, namespace: str, keys: Sequence[bytes], avoid: str | None, is_urgent: bool) -> str:
         group = self._routes.group(self._routes.namespace(namespace), keys) if keys else None
         leader = None if group is None else self._routes.leaders.get(group)
         is_near = not self._leaders_follow_writers or leader in self._settings.endpoints
         if leader and leader != avoid and is_near and not self.addresses[leader].wait() and self.may_use(leader):
             return leader
-        return self.addresses.choose(avoid)
+        return self.addresses.choose(avoid, is_urgent)
 
     def may_use(self, address: str) -> bool:
         """Whether the address is known to lead to this cluster. If not, starts a check when one is due."""

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
+from . import _limits as limits
 from ._cluster import Cluster
 from ._encoding import Parameter, segment, with_query
 from ._http import Http
@@ -15,12 +16,30 @@ from ._settings import Settings
 from ._time import Scope
 
 
+class RetryBudget:
+    """A token bucket for the retries after `overloaded`."""
+
+    def __init__(self) -> None:
+        self._successes_to_fill = 0
+
+    def deposit(self) -> None:
+        self._successes_to_fill = max(0, self._successes_to_fill - 1)
+
+    def withdraw(self) -> bool:
+        """Takes the token for one retry; returns False if there is none."""
+        if self._successes_to_fill > (limits.RETRY_BUDGET - 1) * limits.SUCCESSES_PER_RETRY:
+            return False
+        self._successes_to_fill += limits.SUCCESSES_PER_RETRY
+        return True
+
+
 class Connection:
     """The pool, the picture of the cluster and the open handles, in one process and event loop."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.http = Http(settings.tls)
+        self.budget = RetryBudget()
         self.calls = Scope()
         self.cleanup = Scope()
         self.cluster = Cluster(settings, self.http, self.calls)

@@ -7,7 +7,7 @@ from ._call import Call, Reply
 from ._cluster import authorization
 from ._connection import View
 from ._errors import TetrarchError, closed, is_transient, settles_earlier_tries, with_outcome
-from ._time import Backoff, now
+from ._time import Backoff, now, with_jitter
 
 
 async def send(view: View, call: Call) -> Reply:
@@ -77,7 +77,7 @@ class _Tries:
                 continue
             is_left_to_first = is_elsewhere and error.code == "undetermined"
             self._record(address, error, is_left_to_first)
-            if not is_transient(error) or not await self._may_repeat(is_left_to_first):
+            if not is_transient(error) or not await self._may_repeat(error, is_left_to_first):
                 raise self._final(error)
             failed, address = address, self._choose(address, go_back=is_left_to_first)
             await self._pause(address, 0 if is_first and address != failed else backoff.next())
@@ -122,6 +122,7 @@ class _Tries:
             error, replayed, names_group = reply.error(), "KV-Replayed" in reply.headers, "KV-Group" in reply.headers
             self._is_settled = settles_earlier_tries(error, replayed=replayed, path=call.path, names_group=names_group)
             raise error
+        view.connection.budget.deposit()
         return reply
 
     def _try_timeout(self) -> float:
@@ -135,7 +136,7 @@ class _Tries:
         call = self._call
         if go_back and call.kind == "patch" and call.unknown_at and self._cluster.may_use(call.unknown_at[0]):
             return call.unknown_at[0]
-        return self._cluster.choose(self._view.namespace, call.keys, avoid)
+        return self._cluster.choose(self._view.namespace, call.keys, avoid, call.is_urgent)
 
     def _is_elsewhere(self, address: str) -> bool:
         """Whether an eventual namespace must refuse this try, because it might apply the write a second time."""
@@ -167,7 +168,9 @@ class _Tries:
         if error.problem or self._cause is None or not self._cause.problem:
             self._cause = error
 
-    async def _may_repeat(self, is_left_to_first: bool) -> bool:
+    async def _may_repeat(self, error: TetrarchError, is_left_to_first: bool) -> bool:
+        if error.code == "overloaded" and self._call.is_budgeted and not self._is_unknown:
+            return self._view.connection.budget.withdraw()
         if self._call.kind != "delete_prefix" or not self._is_unknown:
             return True
         if not self._cluster.has_safe_retries:
@@ -176,9 +179,10 @@ class _Tries:
 
     async def _pause(self, address: str, pause: float) -> None:
         """Waits until `address` may be tried again, or gives up."""
-        pause = max(pause, self._cluster.addresses[address].retry_after - now())
+        assert self._cause is not None, "only a failed try is followed by a pause"
+        if not self._call.is_urgent and (wait := self._cluster.addresses[address].retry_after - now()) > 0:
+            pause = max(pause, with_jitter(wait) if self._cause.code == "overloaded" else wait)
         if not is_time_for_try(self._deadline - now() - pause - self._call.wait, self._timeout):
-            assert self._cause is not None, "only a failed try is followed by a pause"
             raise self._final(self._cause)
         if pause > 0:
             await self._scope.sleep(pause)

@@ -51,6 +51,11 @@ class Backoff:
         return pause
 
 
+def with_jitter(pause: float) -> float:
+    """Lengthens a pause by up to a half, so that calls which were refused together do not return together."""
+    return pause + RANDOM.uniform(0, pause / 2)
+
+
 class _Timeout:
     """Like asyncio.timeout, which before Python 3.11.3 fails in the clean-up of a cancelled task."""
 

@@ -62,10 +62,10 @@ export class Addresses {
   }
 
   /** Returns how long a retry should wait before it goes to this address, or chooses again. */
-  retryDelayMs(address: string): number {
+  retryDelayMs(address: string, honoursRetryAfter: boolean): number {
     const isChecking = this.members.some((member) => this.#of(member).check === "running");
     if (isChecking && this.isResting(address)) return BACKOFF_MIN_MS;
-    return Math.max(0, this.#of(address).retryAt - this.http.clock.now());
+    return honoursRetryAfter ? Math.max(0, this.#of(address).retryAt - this.http.clock.now()) : 0;
   }
 
   /** Returns whether all requests to an address reach the same node, as opposed to a load balancer's. */

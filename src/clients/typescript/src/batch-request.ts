@@ -174,7 +174,8 @@ export class BatchRequest {
       if (unanswered.size === sent.length || (unanswered.size > 0 && !isTransient(error))) throw error;
     }
     const open = sent.filter((line) => line.isOpen);
-    const reason = (open.find((line) => line.isUnknown) ?? open[0])?.result?.error;
+    const notOverloaded = open.find((line) => line.result?.error?.code !== "overloaded");
+    const reason = (open.find((line) => line.isUnknown) ?? notOverloaded ?? open[0])?.result?.error;
     if (reason) throw reason;
   }
 }

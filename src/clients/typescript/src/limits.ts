@@ -12,6 +12,10 @@ export const TRY_MIN_MS = 1_000;
 export const RETRY_MIN_MS = 500;
 export const BACKOFF_MIN_MS = 10;
 export const BACKOFF_MAX_MS = 500;
+export const RETRY_BUDGET = 100;
+export const SUCCESSES_PER_RETRY = 10;
+/** The lines of a batch have no Retry-After. */
+export const OVERLOAD_PAUSE_MS = 1_000;
 export const ROLLBACK_STEP_MIN_MS = 60_000;
 /** The longest delay of `setTimeout`. */
 export const TIMER_MAX_MS = 2 ** 31 - 1;

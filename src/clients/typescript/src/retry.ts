@@ -17,7 +17,8 @@ import {
   TetrarchError,
 } from "./errors.js";
 import type { Reply, Request } from "./http.js";
-import { CALL_MAX_MS, RETRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
+import { BACKOFF_MIN_MS, CALL_MAX_MS, OVERLOAD_PAUSE_MS, RETRY_MIN_MS, TRY_MIN_MS } from "./limits.js";
+import { isBudgeted, isUrgent, withJitter } from "./overload.js";
 import type { Shared, View } from "./shared.js";
 
 /** A request with the rules for its tries. */
@@ -62,6 +63,8 @@ export class Tries {
   #settling: TetrarchError | null = null;
   #hasReloadedToken = false;
   #needsAllTime = false;
+  /** Whether the last response was a success, so that an error is that of a line of a batch. */
+  #wasSuccess = false;
 
   constructor(
     private readonly view: View,
@@ -116,7 +119,11 @@ export class Tries {
       addresses.noteWorking(reply.address);
       if (!settings.endpointsOnly) members.follow();
     }
-    if (!error) return reply;
+    this.#wasSuccess = !error;
+    if (!error) {
+      this.#shared.budget.deposit();
+      return reply;
+    }
     const has = (name: string) => reply.header(name) !== null;
     if (settlesEarlierTries(error, has("kv-replayed"), call.path, has("kv-group"))) this.#settling = error;
     const retryAfter = reply.number("retry-after");
@@ -181,7 +188,7 @@ export class Tries {
 
   /** Records a failed try, and waits for the next one. Throws the call's error if there is none. */
   async #prepareRetry(error: TetrarchError): Promise<void> {
-    const { addresses, members } = this.#shared;
+    const { addresses, budget, members } = this.#shared;
     if (this.call.isWrite && error.outcome === "unknown") this.unknownAt.push(this.#address);
     if (error.status === 401 && (await this.#hasNewToken())) return;
     if (!isTransient(error)) throw this.#final(error);
@@ -192,30 +199,37 @@ export class Tries {
     if (error.problem) this.#nodeError = error;
     this.#needsAllTime ||= error.status === 408;
 
+    const isOverloaded = error.code === "overloaded";
     const isLeftToFirst = this.#sentTriedElsewhere && error.code === "undetermined";
     if (this.unknownAt.length > 0) {
       if (this.call.kind === "patch" && addresses.members.length === 0) void members.read();
       const isUnsafe = this.call.kind === "deletePrefix" && (isLeftToFirst || !(await this.#hasSafeRetries()));
       if (isUnsafe) throw this.#final(error);
+    } else if (isOverloaded && isBudgeted(this.call) && !budget.withdraw()) {
+      throw this.#final(error);
     }
-    if (!(await this.#pause(isLeftToFirst ? this.unknownAt[0] : undefined))) {
+    if (!(await this.#pause(isLeftToFirst ? this.unknownAt[0] : undefined, isOverloaded))) {
       throw this.#final(this.#nodeError ?? error);
     }
   }
 
   /** Chooses the next address and waits until it may be tried. Returns false if the time does not suffice. */
-  async #pause(preferred: string | undefined): Promise<boolean> {
+  async #pause(preferred: string | undefined, isOverloaded: boolean): Promise<boolean> {
     const { addresses, clock } = this.#shared;
     const failed = this.#address;
     const choose = (): string => (preferred && addresses.mayUse(preferred) ? preferred : this.#choose(failed));
     let ms = this.#failures === 0 && choose() !== failed ? 0 : backoffMs(this.#failures);
+    if (isOverloaded && this.#wasSuccess) ms = withJitter(OVERLOAD_PAUSE_MS);
+    let honoursRetryAfter = !isUrgent(this.call);
     this.#failures++;
     do {
       if (ms >= this.#spareMs()) return false;
       if (ms > 0) await sleep(clock, ms, ...this.#signals);
       this.#throwIfAborted();
       this.#address = choose();
-      ms = addresses.retryDelayMs(this.#address);
+      ms = addresses.retryDelayMs(this.#address, honoursRetryAfter);
+      // The call waits once, since the refusals of other calls would extend its wait again and again.
+      if (isOverloaded && ms > BACKOFF_MIN_MS) [ms, honoursRetryAfter] = [withJitter(ms), false];
     } while (ms > 0);
     return this.#spareMs() > 0;
   }

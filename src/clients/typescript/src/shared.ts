@@ -8,6 +8,7 @@ import { Http } from "./http.js";
 import { InFlight } from "./in-flight.js";
 import { BATCH_BYTES_MAX } from "./limits.js";
 import { Members } from "./members.js";
+import { RetryBudget } from "./overload.js";
 import { Routes } from "./routes.js";
 import type { Session } from "./session.js";
 import type { Settings } from "./settings.js";
@@ -28,6 +29,7 @@ export class Shared {
   readonly members: Members;
   readonly routes: Routes | null;
   readonly inFlight: InFlight;
+  readonly budget = new RetryBudget();
   /** The leases that `close` must revoke. */
   readonly leases = new Set<{ revoke(): Promise<void> }>();
   /** Shrinks when a proxy refuses a batch as too large. */
