@@ -244,6 +244,7 @@ impl EtcdCopy<'_> {
         let mut tries = 1;
         loop {
             match self.client.restore_keys(self.run.run, keys).await {
+                Err(error) if error.is_overload() => tries = 1,
                 Err(error) if is_transient(&error) && tries < WRITE_TRIES => tries += 1,
                 done => return Ok(done?),
             }

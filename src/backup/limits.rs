@@ -55,6 +55,9 @@ pub const RESTORE_BLOCK_BYTES_MIN: usize = 8 * 1024;
 /// After a block that takes less time, the next ones may be twice as large.
 pub const RESTORE_BLOCK_QUICK: Duration = Duration::from_secs(2);
 
+/// After overload they grow only by this part, or every second block would be refused.
+pub const RESTORE_BLOCK_GROWTH_DIVISOR: usize = 8;
+
 /// Bytes of the chunks that share their blocks, unless one alone has more.
 pub const RESTORE_JOINED_BYTES_MAX: u64 = 2 * 1024 * 1024;
 

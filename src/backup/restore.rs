@@ -178,6 +178,7 @@ pub async fn restore(
     progress: &dyn Fn(u64, &str),
     env: &Env,
 ) -> Result<Restored, BackupError> {
+    let client = &client.clone().with_throttle();
     let known = restores(client).await?;
     let mut targets = targets::find(parts, client, &known).await?;
     for (part, targets) in parts.iter().zip(&targets) {

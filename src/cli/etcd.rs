@@ -67,7 +67,7 @@ pub(super) async fn run(
 ) -> Result<(), CommandError> {
     let CopyArgs { mut cluster, source, target, layout, dry_run, skip_disk_check, name } = *args;
     cluster.connection.is_bulk = true;
-    let (client, name) = (cluster.connection.client(env)?, name.get());
+    let (client, name) = (cluster.connection.client(env)?.with_throttle(), name.get());
     let read = |error| CommandError::read(&error);
     let has_tls = client.endpoints().iter().all(|url| url.starts_with("https:"));
     let protection = ClusterProtection { has_tls, auth: client.auth().await.map_err(read)? };

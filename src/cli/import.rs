@@ -6,7 +6,7 @@
 //! and recorded in the journal; all others are counted by outcome and listed with their line.
 //! Writes are sent in batches, each with an idempotency key, so that retries have no second effect.
 //! A write whose outcome is still unknown at the timeout is repeated, under another idempotency
-//! key, only with `--repeat-unknown`. The import stops when no node answers.
+//! key, only with `--repeat-unknown`. The import stops when no node answers, and slows down under overload.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -89,7 +89,7 @@ pub(super) async fn run(args: ImportArgs, env: &Env) -> Result<(), CommandError>
         }
         None => None,
     };
-    let client = args.connection.client(env)?;
+    let client = args.connection.client(env)?.with_throttle();
     let records = args.source.open(args.file, env).await?;
     let import = Arc::new(Import {
         client,

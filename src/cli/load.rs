@@ -83,7 +83,7 @@ fn is_missing_response(error: &ClientError) -> bool {
     }
 }
 
-/// The reason for which an overloaded node, or one with a full disk, has refused a write.
+/// The reason for which a node with a full disk has refused a write. The client waits out other overload.
 fn overload(result: &BatchResult) -> Option<String> {
     result.detail.clone().filter(|_| result.code.as_deref() == Some("overloaded"))
 }

@@ -131,7 +131,8 @@ pub(super) async fn batch(args: BatchArgs, env: &Env) -> Result<(), CommandError
     let prints_all = args.namespace.json && !args.quiet;
     let input = text_lines(open(&args.file)?)
         .map_err(|error| CommandError::file("read", &args.file, &error))?;
-    let client = args.namespace.connection.client(env)?.with_minimal_patches(!prints_all);
+    let client =
+        args.namespace.connection.client(env)?.with_throttle().with_minimal_patches(!prints_all);
     let bad = std::sync::Arc::new(parking_lot::Mutex::new(None));
     let input_error = std::sync::Arc::clone(&bad);
     let lines = (1_u64..).zip(input).map_while(move |(number, line)| {

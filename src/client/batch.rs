@@ -26,7 +26,8 @@
 //! # Ok(()) }
 //! ```
 
-use std::borrow::Cow;
+mod missing;
+
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -39,13 +40,14 @@ use serde::Deserialize;
 
 use super::call::{Call, Idempotency, Repeat, random_key};
 use super::encoding::space_path;
-use super::error::{STORED_REFUSALS, may_be_unstored};
+use super::error::{OVERLOADED, STORED_REFUSALS, may_be_unstored};
 use super::retry::Answer;
 use super::retry_state::BACKOFF;
 use super::session::Session;
 use super::txn::key_of;
 use super::{Client, ClientError};
 use crate::limits;
+use missing::Missing;
 use tetrarch_wire::{BatchEnd, NDJSON, Outcome};
 
 pub use tetrarch_wire::{BatchLine as BatchOp, BatchResult};
@@ -165,14 +167,32 @@ impl Client {
     ) -> Result<Vec<BatchResult>, ClientError> {
         let mut batch = Attempts::new(ops, repeat);
         let bytes_max = &self.inner.batch_bytes_max;
-        let mut start = 0;
+        let clock = &self.inner.env.clock;
+        // At `settled_at`, no operation had an unknown outcome.
+        let (mut start, mut settled_at) = (0, clock.now());
         loop {
-            let (part, bytes) = batch.part(start, bytes_max.load(Ordering::Relaxed));
+            let _turn = self.wait_for_turn().await;
+            if !batch.has_unknown(start) {
+                settled_at = clock.now();
+                batch.unknown_at.clear();
+            } else if self.throttle.is_some()
+                && clock.now().since(settled_at) > limits::CLIENT_THROTTLE_UNKNOWN_MAX
+            {
+                batch.fill(&(start..ops.len()), &Missing::not_applied(&ClientError::TimeUp));
+                break;
+            }
+            let allowed = bytes_max.load(Ordering::Relaxed).min(self.throttled_bytes());
+            let (part, bytes) = batch.part(start, allowed);
             let missing = match self.send_lines(ns, &mut batch, &part).await {
                 Ok(missing) => missing,
+                Err(error) if self.throttles(&error) => {
+                    batch.record_failure(&part, &error);
+                    self.slow_down(Some(bytes), &error).await;
+                    continue;
+                }
                 Err(error) if is_too_large(&error) => {
                     batch.record_failure(&part, &error);
-                    if part.len() > 1 {
+                    if batch.causes(&part).count() > 1 {
                         bytes_max.fetch_min(bytes / 2, Ordering::Relaxed);
                         continue;
                     }
@@ -186,6 +206,7 @@ impl Client {
                 }
             };
             batch.fill(&part, &missing);
+            self.speed_up();
             start = part.end;
             if start == ops.len() {
                 break;
@@ -195,7 +216,7 @@ impl Client {
     }
 
     /// Sends a part until each of its operations has a final result or the timeout passes. Returns
-    /// what is known of those without any result.
+    /// what is known of those without any result. For a throttled client, an `overloaded` operation is an error.
     async fn send_lines(
         &self,
         ns: &str,
@@ -205,7 +226,7 @@ impl Client {
         let clock = &self.inner.env.clock;
         let (began, timeout) = (clock.now(), self.inner.options.timeout);
         let deadline = began + timeout;
-        let (mut backoff, mut unknown_at) = (BACKOFF, BTreeSet::new());
+        let mut backoff = BACKOFF;
         loop {
             let path = format!("{}/batch", space_path(ns));
             let mut call = Call::new(Method::POST, path, batch.repeat.clone());
@@ -213,19 +234,19 @@ impl Client {
             call.timeout = Some(deadline.since(clock.now()));
             call.has_patch = batch.has_patch(part);
             call.tried_at.clone_from(&batch.tried_at);
-            let answer = self.call(self.prefer_minimal(call)).await?;
+            let answer = self.call_within_timeout(self.prefer_minimal(call)).await?;
             if answer.is_after_unknown {
                 batch.record_unknown(part);
             }
-            unknown_at.extend(answer.unknown_at.iter().cloned());
+            batch.unknown_at.extend(answer.unknown_at.iter().cloned());
             let sent_again =
-                if unknown_at.is_empty() { Vec::new() } else { batch.open_writes(part) };
+                if batch.unknown_at.is_empty() { Vec::new() } else { batch.open_writes(part) };
             let mut unanswered = part.clone().filter(|at| batch.is_open(*at)).collect();
-            let refused = take(&answer, &self.inner.session, &mut batch.results, &mut unanswered);
+            let end = take(&answer, &self.inner.session, &mut batch.results, &mut unanswered);
             for at in unanswered {
                 batch.record_unknown(&(at..at + 1));
             }
-            let earlier: Vec<String> = unknown_at.iter().cloned().collect();
+            let earlier: Vec<String> = batch.unknown_at.iter().cloned().collect();
             for result in sent_again.iter().filter_map(|at| batch.results.get(*at)?.as_ref()) {
                 let Some(receipt) = &result.receipt else { continue };
                 self.report_second_write(&earlier, &answer.endpoint, receipt, result.replayed);
@@ -233,16 +254,32 @@ impl Client {
             if batch.is_unsettled(part) {
                 let first = answer.unknown_at.first().unwrap_or(&answer.endpoint);
                 batch.tried_at.get_or_insert_with(|| first.clone());
-                unknown_at.insert(answer.endpoint.clone());
+                batch.unknown_at.insert(answer.endpoint.clone());
             }
-            let pause = backoff.pause();
+            let refused = end.and_then(|end| batch.take_end(part, end));
+            let causes = Vec::from_iter(batch.causes(part));
+            if refused.is_none()
+                && let Some(ClientError::Refused { problem, .. }) =
+                    causes.iter().flatten().find(|cause| self.throttles(cause))
+            {
+                // Each operation has its own outcome already.
+                return Err(ClientError::not_applied(problem.status, OVERLOADED, &problem.detail));
+            }
+            let is_overloaded = |cause: &Option<ClientError>| {
+                cause.as_ref().and_then(ClientError::code) == Some(OVERLOADED)
+            };
+            let pause = if !causes.is_empty() && causes.iter().all(is_overloaded) {
+                self.with_jitter(limits::CLIENT_OVERLOAD_PAUSE)
+            } else {
+                backoff.pause()
+            };
             // A try without time for its answer would turn certain refusals into unknown outcomes.
             let needed = (timeout / 10).min(limits::CLIENT_BATCH_TRY_MIN);
             let late = deadline.since(clock.now()) <= pause + needed;
-            if late || refused.is_some() || !part.clone().any(|at| batch.is_open(at)) {
+            if late || refused.is_some() || causes.is_empty() {
                 return Ok(refused.map_or(Missing::UNKNOWN, Missing::invalid));
             }
-            self.notify_slow_call(began, batch.cause(part).as_ref());
+            self.notify_slow_call(began, causes.iter().flatten().next());
             tokio::time::sleep(pause).await;
             backoff.grow();
         }
@@ -267,23 +304,28 @@ struct Attempts<'a> {
     /// The first endpoint at which an operation without a final result may have taken effect; empty if it is
     /// not known which one.
     tried_at: Option<String>,
+    /// All such endpoints that are known.
+    unknown_at: BTreeSet<String>,
 }
 
 impl<'a> Attempts<'a> {
     fn new(ops: &'a [BatchOp], repeat: Repeat) -> Self {
         let line = |op| serde_json::to_vec(op).expect("operations are plain JSON");
         let (lines, results) = ops.iter().map(|op| (line(op), None)).unzip();
-        Self { ops, lines, results, repeat, tried_at: None }
+        Self { ops, lines, results, repeat, tried_at: None, unknown_at: BTreeSet::new() }
     }
 
-    /// Returns the operations from `start` on that fit into `bytes_max`, at least one, and their bytes.
+    /// Returns the operations from `start` on that fit into `bytes_max`, at least one, and their bytes. Those with
+    /// a final result are not sent, and have none.
     fn part(&self, start: usize, bytes_max: usize) -> (Range<usize>, usize) {
         let (mut part, mut bytes) = (start..start, 0);
         for line in self.lines.iter().skip(start) {
-            if !part.is_empty() && bytes + line.len() > bytes_max {
-                break;
+            if self.is_open(part.end) {
+                if bytes > 0 && bytes + line.len() > bytes_max {
+                    break;
+                }
+                bytes += line.len();
             }
-            bytes += line.len();
             part.end += 1;
         }
         (part, bytes)
@@ -295,10 +337,28 @@ impl<'a> Attempts<'a> {
         result.is_none_or(|result| !is_final(result, &self.repeat))
     }
 
-    /// Returns why a part must be sent again.
-    fn cause(&self, part: &Range<usize>) -> Option<ClientError> {
-        let at = part.clone().find(|at| self.is_open(*at))?;
-        ClientError::of_line(self.results.get(at)?.as_ref()?)
+    /// Returns for each operation of a part that must be sent again its error, if it has one.
+    fn causes(&self, part: &Range<usize>) -> impl Iterator<Item = Option<ClientError>> {
+        let open = part.clone().filter(|at| self.is_open(*at));
+        open.map(|at| ClientError::of_line(self.results.get(at)?.as_ref()?))
+    }
+
+    /// Whether an operation from `start` on must be sent again, and has an unknown outcome.
+    fn has_unknown(&self, start: usize) -> bool {
+        let mut results = self.results.iter().skip(start).flatten();
+        results.any(|it| it.outcome == Outcome::Unknown && !is_final(it, &self.repeat))
+    }
+
+    /// Records the last line of a response. Returns the reason if the server stopped reading for a cause that a retry
+    /// does not change.
+    fn take_end(&mut self, part: &Range<usize>, end: BatchEnd) -> Option<String> {
+        let code = end.code?;
+        let detail = end.detail.unwrap_or_else(|| code.clone());
+        if code == OVERLOADED {
+            self.fill(part, &Missing::not_applied(&ClientError::not_applied(503, &code, &detail)));
+        }
+        (!matches!(&*code, "unavailable" | OVERLOADED | "undetermined" | "internal"))
+            .then_some(detail)
     }
 
     /// Returns the writes of a part that have no final result yet.
@@ -379,16 +439,16 @@ fn is_turned_away(result: &BatchResult) -> bool {
     result.outcome == Outcome::NotApplied && (is_transient(result.status) || is_not_stored)
 }
 
-/// Copies the results of a response. Returns the reason if the server stopped reading for a cause
-/// that a retry does not change. Operations stay in `unanswered` only if the response was cut short, as a
+/// Copies the results of a response. Returns its last line.
+/// Operations stay in `unanswered` only if the response was cut short, as a
 /// proxy may do without an error: they may have taken effect.
 fn take(
     answer: &Answer,
     session: &Session,
     results: &mut [Option<BatchResult>],
     unanswered: &mut BTreeSet<usize>,
-) -> Option<String> {
-    let mut refused = None;
+) -> Option<BatchEnd> {
+    let mut last = None;
     for line in answer.body.split(|byte| *byte == b'\n') {
         match serde_json::from_slice::<Line>(line) {
             Ok(Line::Result(result)) => {
@@ -410,77 +470,11 @@ fn take(
                     session.take(&seen);
                 }
                 unanswered.clear();
-                let is_transient = matches!(
-                    end.code.as_deref(),
-                    None | Some("unavailable" | "overloaded" | "undetermined" | "internal")
-                );
-                refused = end.detail.or(end.code).filter(|_| !is_transient);
+                last = Some(end);
             }
             // The last line, or a line type of a later release.
             Err(_) => {}
         }
     }
-    refused
-}
-
-/// What is reported of the operations that have no result.
-struct Missing {
-    status: u16,
-    outcome: Outcome,
-    code: Cow<'static, str>,
-    detail: Cow<'static, str>,
-}
-
-impl Missing {
-    const UNKNOWN: Self = Self {
-        status: 504,
-        outcome: Outcome::Unknown,
-        code: Cow::Borrowed("undetermined"),
-        detail: Cow::Borrowed("no node could say in time whether it took effect"),
-    };
-
-    const TOO_LARGE: Self = Self {
-        status: 413,
-        outcome: Outcome::NotApplied,
-        code: Cow::Borrowed("too_large"),
-        detail: Cow::Borrowed(
-            "a proxy refuses a request with only this operation as too large: raise its limit on \
-             the length of bodies",
-        ),
-    };
-
-    /// The server refused the rest of the batch for this reason.
-    fn invalid(reason: String) -> Self {
-        let (code, detail) = ("invalid".into(), reason.into());
-        Self { status: 400, outcome: Outcome::NotApplied, code, detail }
-    }
-
-    /// The last request certainly had no effect.
-    fn not_applied(error: &ClientError) -> Self {
-        let status = match error {
-            ClientError::Refused { problem, .. } => problem.status,
-            _ => 503,
-        };
-        let code = error.code().unwrap_or("unavailable").to_owned().into();
-        Self { status, outcome: Outcome::NotApplied, code, detail: error.to_string().into() }
-    }
-
-    fn result(&self, n: u64, op: &BatchOp) -> BatchResult {
-        BatchResult {
-            id: op.id.clone(),
-            n,
-            status: self.status,
-            outcome: self.outcome,
-            etag: None,
-            revision: None,
-            code: Some(self.code.to_string()),
-            detail: Some(self.detail.to_string()),
-            value: None,
-            value64: None,
-            siblings: None,
-            receipt: None,
-            context: None,
-            replayed: false,
-        }
-    }
+    last
 }

@@ -122,6 +122,8 @@ pub(super) struct Call<'a> {
     pub(super) is_tried_at_one_node: Option<bool>,
     /// Whether the call is a read that any replica may serve.
     pub(super) is_weak_read: bool,
+    /// Whether the call is a bulk write, which its caller sends in smaller parts after `overloaded`.
+    pub(super) is_divisible: bool,
 }
 
 impl<'a> Call<'a> {
@@ -162,6 +164,7 @@ impl<'a> Call<'a> {
             tried_at: None,
             is_tried_at_one_node: None,
             is_weak_read: false,
+            is_divisible: false,
         }
     }
 
@@ -201,6 +204,22 @@ impl<'a> Call<'a> {
     pub(super) fn changes(&self) -> bool {
         // An export is asked for by POST, since it can have a long vector.
         self.method != Method::GET && self.method != Method::HEAD && !self.streams
+    }
+
+    /// Returns the part of the path that follows the namespace, such as `keys`.
+    fn route(&self) -> Option<&str> {
+        self.path.strip_prefix("/v1/ns/")?.split(['/', '?']).nth(1)
+    }
+
+    /// Whether a retry after `overloaded` needs a token of the retry budget.
+    pub(super) fn is_budgeted(&self) -> bool {
+        !matches!(self.route(), None | Some("lock" | "locks" | "watch" | "batch"))
+    }
+
+    /// Whether the call renews, checks or ends a lease or a lock, and so waits for no `Retry-After`.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.path.starts_with("/v1/leases/")
+            || (self.method != Method::POST && matches!(self.route(), Some("lock" | "locks")))
     }
 
     /// Rejects a request that no server would accept.

@@ -122,7 +122,13 @@ impl EndpointSelector {
 
     /// The next available endpoint in turn, except the one to avoid. When there is none, the
     /// endpoint that is available first. Members take the place of endpoints that have all failed.
-    pub(super) fn next_endpoint(&self, now: Moment, avoid: Option<&str>) -> String {
+    /// An urgent call prefers an endpoint that has sent `Retry-After` to one that does not respond.
+    pub(super) fn next_endpoint(
+        &self,
+        now: Moment,
+        avoid: Option<&str>,
+        is_urgent: bool,
+    ) -> String {
         let mut known = self.known.lock();
         let turn = known.turn;
         known.turn = turn.wrapping_add(1);
@@ -131,8 +137,13 @@ impl EndpointSelector {
         let count = endpoints.len();
         let in_turn = || endpoints.iter().cycle().skip(turn % count).take(count);
         let free = || in_turn().filter(|endpoint| !known.is_unavailable(endpoint, now));
+        let responds = |endpoint: &str| {
+            avoid != Some(endpoint)
+                && known.backing_off.get(endpoint).is_none_or(|until| *until <= now)
+        };
         free()
             .find(|endpoint| avoid != Some(endpoint.as_str()))
+            .or_else(|| in_turn().find(|endpoint| is_urgent && responds(endpoint)))
             .or_else(|| free().next())
             .or_else(|| in_turn().min_by_key(|endpoint| known.available_at(endpoint)))
             .cloned()

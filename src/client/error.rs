@@ -248,6 +248,18 @@ impl ClientError {
         }
     }
 
+    /// Whether a node has refused the request because of its load, so that waiting and sending less helps.
+    pub fn is_overload(&self) -> bool {
+        match self {
+            Self::Unsure { last } => last.is_overload(),
+            Self::Refused { problem, .. } => {
+                problem.code == OVERLOADED
+                    && !NEEDS_OPERATOR.iter().any(|text| problem.detail.contains(text))
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the key does not exist (as opposed to, say, its namespace).
     pub fn is_missing_key(&self) -> bool {
         matches!(self, Self::Refused { problem, .. } if problem.code == KEY_NOT_FOUND)
@@ -322,6 +334,10 @@ const NOT_BEGUN: &str = "it did not accept the request";
 /// The reason why an endpoint did not get a request that needs a probe.
 const NOT_ANSWERING: &str = "it did not answer a probe, so the request was not sent";
 
+/// A full disk and a key that exceeds a node's memory have the code `overloaded` too. Only these texts identify them.
+const NEEDS_OPERATOR: [&str; 2] = ["takes only deletions", "has memory to read keys of up to"];
+
+pub(super) const OVERLOADED: &str = "overloaded";
 const KEY_NOT_FOUND: &str = "key_not_found";
 const LEASE_NOT_FOUND: &str = "lease_not_found";
 const LOCK_HELD: &str = "lock_held";

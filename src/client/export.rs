@@ -200,7 +200,7 @@ impl Client {
         E: Into<Box<dyn std::error::Error + Send + Sync>> + 'static,
     {
         let inner = &self.inner;
-        let endpoint = inner.selector.next_endpoint(inner.env.clock.now(), None);
+        let endpoint = inner.selector.next_endpoint(inner.env.clock.now(), None, false);
         self.check_cluster_at(&endpoint, limits::CLIENT_ADDRESS_CHECK).await?;
         let moved = Arc::new(AtomicU64::new(0));
         let moving = Arc::clone(&moved);

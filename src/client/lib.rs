@@ -88,6 +88,7 @@ mod members;
 mod mirror;
 mod mode_switch;
 mod namespaces;
+mod overload;
 mod patch;
 mod restores;
 mod retry;
@@ -217,6 +218,7 @@ pub struct Client {
     scans_snapshots: bool,
     scans_siblings: bool,
     has_minimal_patches: bool,
+    throttle: Option<Arc<overload::Throttle>>,
 }
 
 #[derive(Debug)]
@@ -229,6 +231,7 @@ struct Inner {
     selector: EndpointSelector,
     members: members::MemberFollower,
     session: Session,
+    budget: overload::RetryBudget,
     env: Env,
     /// Whether an endpoint has ever answered.
     has_answered: AtomicBool,
@@ -324,6 +327,7 @@ impl Client {
             selector,
             members: members::MemberFollower::default(),
             session: Session::default(),
+            budget: overload::RetryBudget::default(),
             env: env.clone(),
             has_answered: AtomicBool::new(false),
             batch_bytes_max: AtomicUsize::new(usize::MAX),
@@ -340,6 +344,7 @@ impl Client {
             scans_snapshots: false,
             scans_siblings: false,
             has_minimal_patches: false,
+            throttle: None,
         })
     }
 

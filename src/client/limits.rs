@@ -37,6 +37,21 @@ pub const CLIENT_HTTP2_PING_MAX: Duration = Duration::from_secs(5);
 /// First and longest pause between tries of one request, in milliseconds.
 pub const CLIENT_BACKOFF_MS: (u64, u64) = (10, 500);
 
+/// Retries after `overloaded` that a full retry budget allows.
+pub const CLIENT_RETRY_BUDGET: usize = 100;
+
+/// Successful requests that add one retry to the budget.
+pub const CLIENT_SUCCESSES_PER_RETRY: usize = 10;
+
+/// Pause after `overloaded` in a line of a batch, which has no `Retry-After`, and of a throttled client.
+pub const CLIENT_OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
+
+/// Bytes down to which a throttled client shrinks its requests.
+pub const CLIENT_THROTTLE_BYTES_MIN: usize = 8 * 1024;
+
+/// How long a throttled client retries a batch with an unknown outcome. Nodes keep idempotency records for 15 minutes.
+pub const CLIENT_THROTTLE_UNKNOWN_MAX: Duration = Duration::from_secs(600);
+
 /// Timeout for reading a node's cluster view when the client checks an address that only the nodes
 /// have named. No call waits for this check.
 pub const CLIENT_ADDRESS_CHECK: Duration = Duration::from_secs(3);

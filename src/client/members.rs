@@ -46,6 +46,7 @@ async fn follow(inner: Weak<Inner>) {
             scans_snapshots: false,
             scans_siblings: false,
             has_minimal_patches: false,
+            throttle: None,
             inner,
             policy,
             http_version,
@@ -211,7 +212,7 @@ impl Client {
         let (selector, clock) = (&self.inner.selector, &self.inner.env.clock);
         if !selector.knows_cluster()
             && let Some(answer) =
-                self.ask(&selector.next_endpoint(clock.now(), None), CLUSTER_PATH).await
+                self.ask(&selector.next_endpoint(clock.now(), None, false), CLUSTER_PATH).await
             && let Ok(view) = answer.json()
         {
             selector.take(&view);

@@ -9,8 +9,8 @@ use super::{Client, ClientError};
 use crate::limits::{CLIENT_RESTORE_KEYS_BYTES, CLIENT_RESTORE_KEYS_MAX, CLIENT_RESTORE_STEP_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use tetrarch_wire::{
-    NAMESPACES_PATH, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish, RestoreKeys,
-    RestoreRequest, RestoreRun, RestoresView,
+    NAMESPACES_PATH, Outcome, RESTORES_PATH, RestoreAdvance, RestoreBegin, RestoreFinish,
+    RestoreKeys, RestoreRequest, RestoreRun, RestoresView,
 };
 
 impl Client {
@@ -74,11 +74,20 @@ impl Client {
     ///
     /// 404 when another run has taken over.
     pub async fn restore_keys(&self, run: u64, keys: &RestoreKeys) -> Result<(), ClientError> {
-        for portion in portions(keys) {
+        let divide = |keys: &RestoreKeys| {
+            portions(keys, self.throttled_bytes().min(CLIENT_RESTORE_KEYS_BYTES)).into_iter().rev()
+        };
+        let mut open = Vec::from_iter(divide(keys));
+        while let Some(portion) = open.pop() {
             let repeat = Idempotency::Off.repeat(&self.inner.env);
             let call =
                 self.restore_call(Method::POST, format!("{RESTORES_PATH}/{run}/keys"), repeat);
-            self.call(call.json(&portion)).await?;
+            match self.call(Call { is_divisible: true, ..call.json(&portion) }).await {
+                Err(error) if self.throttles(&error) && error.outcome() == Outcome::NotApplied => {
+                    open.extend(divide(&portion));
+                }
+                done => drop(done?),
+            }
         }
         Ok(())
     }
@@ -93,7 +102,8 @@ impl Client {
     pub async fn restore_block(&self, alias: &str, block: Bytes) -> Result<(), ClientError> {
         let path = format!("{NAMESPACES_PATH}/{}/restore/blocks", segment(alias));
         let repeat = if block.is_empty() { Repeat::Free } else { Repeat::IfSure };
-        let call = Call::new(Method::POST, path, repeat).body(block);
+        let is_divisible = !block.is_empty();
+        let call = Call { is_divisible, ..Call::new(Method::POST, path, repeat).body(block) };
         self.call(call.header("content-type", "application/octet-stream")).await.map(drop)
     }
 
@@ -130,14 +140,14 @@ impl Client {
 }
 
 /// Divides keys into requests, each with the leases of its keys. The other leases follow.
-fn portions(all: &RestoreKeys) -> Vec<RestoreKeys> {
+fn portions(all: &RestoreKeys, bytes_max: usize) -> Vec<RestoreKeys> {
     let empty = || RestoreKeys { namespace: all.namespace.clone(), ..RestoreKeys::default() };
     let leases: BTreeMap<i64, _> = all.leases.iter().map(|lease| (lease.id, *lease)).collect();
     let (mut portions, mut bytes) = (Vec::<RestoreKeys>::new(), 0);
     for key in &all.keys {
         let size = key.key64.len() + key.value64.len();
         let is_full = |last: &RestoreKeys| {
-            bytes + size > CLIENT_RESTORE_KEYS_BYTES || last.keys.len() >= CLIENT_RESTORE_KEYS_MAX
+            bytes + size > bytes_max || last.keys.len() >= CLIENT_RESTORE_KEYS_MAX
         };
         if portions.last().is_none_or(is_full) {
             portions.push(empty());

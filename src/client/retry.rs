@@ -4,7 +4,7 @@
 //! [`Repeat::allows_after`].
 //!
 //! Promises: no try starts after the deadline. Pauses between tries grow and have jitter. An
-//! endpoint that sent `Retry-After` gets no request before. The server receives the remaining time,
+//! endpoint that sent `Retry-After` gets no retry before, unless the call is urgent. The server receives the remaining time,
 //! so that it answers before the client gives up. No call waits for the check of an address that
 //! only the nodes have named.
 
@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use super::call::{Call, Repeat, is_left_to_first, is_tried_elsewhere};
 use super::endpoints::Advertised;
-use super::error::{may_be_unstored, reason};
+use super::error::{OVERLOADED, may_be_unstored, reason};
 use super::http_client::{HttpClient, SendError};
 use super::http2::{HttpVersion, is_not_begun};
 use super::retry_state::RetryState;
@@ -102,8 +102,11 @@ impl Answer {
 }
 
 impl Client {
-    /// Sends a call and retries it where that is safe, until it succeeds or the timeout passes.
-    pub(super) async fn call(&self, mut call: Call<'_>) -> Result<Answer, ClientError> {
+    /// Does what [`Self::call`] does, without the waits of the throttle.
+    pub(super) async fn call_within_timeout(
+        &self,
+        mut call: Call<'_>,
+    ) -> Result<Answer, ClientError> {
         call.check()?;
         let inner = &self.inner;
         let clock = &inner.env.clock;
@@ -123,8 +126,6 @@ impl Client {
             };
             let error = match self.attempt(&endpoint, &call, remaining).await {
                 Ok(answer) if answer.status < 400 => {
-                    inner.selector.set_working(&endpoint, true);
-                    self.follow_members();
                     return Ok(self.succeed(Answer {
                         is_after_unknown: state.unsure,
                         unknown_at,
@@ -142,7 +143,8 @@ impl Client {
             }
             // An eventual namespace does not recognise the retried deletion of a prefix, at any node.
             let is_undetermined = call.has_open_try && is_left_to_first(&call, &endpoint, &error);
-            if is_undetermined || !self.repeat_of(&call).allows_after(&error) {
+            let is_final = is_undetermined || !self.repeat_of(&call).allows_after(&error);
+            if is_final || (!state.unsure && self.ends_for_overload(&call, &error)) {
                 return Err(state.end(error));
             }
             call.has_open_try |=
@@ -169,14 +171,17 @@ impl Client {
             self.notify_slow_call(state.began, state.cause());
             let hint = state.hint.as_deref();
             let goes_on = hint.is_some_and(|hint| self.may_go_to(hint, clock.now()));
-            if !goes_on && !self.pause(&mut state).await {
+            if !goes_on && !self.pause(&call, &mut state).await {
                 return Err(state.give_up());
             }
         }
     }
 
-    /// Returns the answer with which a call succeeds, and reports a possible duplicate.
+    /// Records and returns the answer with which a call succeeds, and reports a possible duplicate.
     fn succeed(&self, answer: Answer) -> Answer {
+        self.inner.selector.set_working(&answer.endpoint, true);
+        self.inner.budget.deposit();
+        self.follow_members();
         if !answer.unknown_at.is_empty()
             && let Some(receipt) = answer.header(KV_RECEIPT)
         {
@@ -260,11 +265,15 @@ impl Client {
 
     /// Waits before the next try. Returns `false` when the remaining time is too short for another
     /// one.
-    async fn pause(&self, state: &mut RetryState) -> bool {
+    async fn pause(&self, call: &Call<'_>, state: &mut RetryState) -> bool {
         let inner = &self.inner;
         let pause = state.backoff.jittered(&inner.env.rng);
         let now = inner.env.clock.now();
-        let pause = pause.max(inner.selector.shortest_wait(now));
+        let pause = pause.max(match state.cause().and_then(ClientError::code) {
+            _ if call.is_urgent() => Duration::ZERO,
+            Some(OVERLOADED) => self.with_jitter(inner.selector.shortest_wait(now)),
+            _ => inner.selector.shortest_wait(now),
+        });
         if state.deadline.since(now) <= pause {
             return false;
         }
@@ -293,7 +302,7 @@ impl Client {
         let leader = key.and_then(|(ns, key)| selector.leader_for(ns, key, now));
         leader
             .filter(|leader| avoid != Some(leader.as_str()) && self.may_go_to(leader, now))
-            .unwrap_or_else(|| selector.next_endpoint(now, avoid))
+            .unwrap_or_else(|| selector.next_endpoint(now, avoid, call.is_urgent()))
     }
 
     pub(super) async fn attempt(

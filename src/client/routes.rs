@@ -20,7 +20,7 @@ impl Client {
         if ns != "default" || !inner.selector.needs_refresh(now) {
             return;
         }
-        let endpoint = inner.selector.next_endpoint(now, None);
+        let endpoint = inner.selector.next_endpoint(now, None, false);
         let ask = Call::read(CLUSTER_PATH.to_owned());
         let timeout = deadline.since(now) / 4;
         match self.attempt(&endpoint, &ask, timeout).await {

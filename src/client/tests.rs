@@ -22,6 +22,7 @@ mod http2;
 mod leases;
 mod members;
 mod mirror;
+mod overload;
 mod patches;
 mod proxies;
 mod released_names;

@@ -14,6 +14,7 @@ mod keys;
 mod leases;
 mod lost_responses;
 mod node_faults;
+mod overload;
 mod routing;
 mod rust_driver;
 mod setup;
@@ -73,6 +74,7 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(OneNode, each leases::keys_end_with_their_lease),
     scenario!(OneNode, each leases::waiter_gets_a_higher_token),
     scenario!(OneNode, each leases::revoked_lock_is_lost_and_fenced),
+    scenario!(OneNode, each overload::budget_spares_failover_and_locks),
     scenario!(OneNode, each eventual::siblings_are_resolved),
     scenario!(OneNode, each eventual::counters_and_sets_change),
     scenario!(ThreeNodes, each routing::writes_go_to_leaders),

@@ -89,6 +89,7 @@ mod security_cost;
 mod stop;
 mod storage;
 mod switching;
+mod throttle;
 mod timeline;
 mod tls;
 mod tls_hostile;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use tetrarch_model::limits::BLOCK_ROWS_MAX;
 use tetrarch_model::load::{BlockRow, encode_block};
+use tetrarch_wire::Outcome;
 
 use super::failed;
 use super::leases::LeaseTimes;
@@ -18,8 +19,9 @@ use super::steps::Step;
 use crate::apply::{SavedKey, saved_keys};
 use crate::error::BackupError;
 use crate::limits::{
-    RESTORE_BLOCK_BYTES, RESTORE_BLOCK_BYTES_MIN, RESTORE_BLOCK_QUICK, RESTORE_JOINED_BYTES_MAX,
-    RESTORE_JOINED_CHUNKS_MAX, WRITE_PAUSE, WRITE_TRIES,
+    RESTORE_BLOCK_BYTES, RESTORE_BLOCK_BYTES_MIN, RESTORE_BLOCK_GROWTH_DIVISOR,
+    RESTORE_BLOCK_QUICK, RESTORE_JOINED_BYTES_MAX, RESTORE_JOINED_CHUNKS_MAX, WRITE_PAUSE,
+    WRITE_TRIES,
 };
 
 /// Sends the blocks of one run.
@@ -27,6 +29,7 @@ pub(super) struct Blocks<'a> {
     requests: Requests<'a>,
     /// The present limit of a block. A failure halves it, since the link may be too slow.
     bytes_max: Cell<usize>,
+    has_met_overload: Cell<bool>,
 }
 
 impl<'a> Blocks<'a> {
@@ -50,7 +53,11 @@ impl<'a> Blocks<'a> {
             tries += 1;
             tokio::time::sleep(WRITE_PAUSE).await;
         }
-        Ok(Some(Self { requests, bytes_max: Cell::new(RESTORE_BLOCK_BYTES) }))
+        Ok(Some(Self {
+            requests,
+            bytes_max: Cell::new(RESTORE_BLOCK_BYTES),
+            has_met_overload: Cell::new(false),
+        }))
     }
 
     /// Writes the keys of steps into the namespaces that lack them, and notes that in each step.
@@ -94,18 +101,34 @@ impl<'a> Blocks<'a> {
             let (sent, rest) = open.split_at(fitting(sizes, bytes_max as u64));
             let (block, began) = (encode_block(sent.iter().copied()), env.clock.now());
             let bytes: usize = sent.iter().map(BlockRow::bytes).sum();
+            let halve = |of: usize| {
+                self.bytes_max.update(|max| max.min(of / 2).max(RESTORE_BLOCK_BYTES_MIN))
+            };
             match client.restore_block(alias, block).await {
                 Ok(()) => {
                     (open, tries) = (rest, 1);
                     if env.clock.now().since(began) < RESTORE_BLOCK_QUICK {
-                        self.bytes_max.update(|max| max.max(2 * bytes).min(RESTORE_BLOCK_BYTES));
+                        let divisor = if self.has_met_overload.get() {
+                            RESTORE_BLOCK_GROWTH_DIVISOR
+                        } else {
+                            1
+                        };
+                        self.bytes_max.update(|max| {
+                            max.max(bytes + bytes / divisor).min(RESTORE_BLOCK_BYTES)
+                        });
                     }
+                }
+                // The throttle of the client has paused already.
+                Err(error) if error.is_overload() => {
+                    has_failed_try |= error.outcome() != Outcome::NotApplied;
+                    tries = 1;
+                    self.has_met_overload.set(true);
+                    halve(bytes);
                 }
                 Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
                     client.notify_retry(&error);
                     (tries, has_failed_try) = (tries + 1, true);
-                    self.bytes_max
-                        .update(|max| max.min(bytes_max / 2).max(RESTORE_BLOCK_BYTES_MIN));
+                    halve(bytes_max);
                     tokio::time::sleep(WRITE_PAUSE).await;
                 }
                 Err(error) => return Err(failed(cannot_write(alias))(error)),

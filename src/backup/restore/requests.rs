@@ -176,6 +176,8 @@ impl Requests<'_> {
         loop {
             match self.client.restore_keys(run, keys).await {
                 Ok(()) => return Ok(tries > 1),
+                // A part may be written. However long overload lasts, it counts as one failed try.
+                Err(error) if error.is_overload() => tries = 2,
                 Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
                     self.client.notify_retry(&error);
                     tries += 1;
@@ -288,6 +290,10 @@ impl Requests<'_> {
                 Ok(summary) => return Ok(summary),
                 Err(source) => source,
             };
+            if source.is_overload() {
+                // However long overload lasts, it counts as one failed try.
+                (tries, patience) = (1, Patience::default());
+            }
             // The node may not have received the export before this one from another node yet.
             let is_early = !is_first && source.code() == Some("copy_gap");
             // An import may be repeated: what is there already changes nothing.

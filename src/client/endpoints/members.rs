@@ -49,7 +49,7 @@ impl EndpointSelector {
         let known = self.known.lock();
         let working = self.endpoints.iter().find(|endpoint| !known.failed.contains(*endpoint));
         drop(known);
-        working.cloned().unwrap_or_else(|| self.next_endpoint(now, None))
+        working.cloned().unwrap_or_else(|| self.next_endpoint(now, None, false))
     }
 
     /// Records whether an address has served its last request.
