@@ -84,6 +84,8 @@ tetrarch kv txn --exit-code transfer.json
 tetrarch kv txn --if-lock report --lock-lease 80c0a403e08a1571 --lock-token 42 transfer.json
 # Run a file of operations, and print only failures
 tetrarch kv batch --quiet operations.ndjson
+# Find the hot keys of a namespace
+tetrarch kv top --ns orders --duration 30s
 # Import the output of `kv export`
 tetrarch kv import keys.ndjson
 # Import the output of `consul kv export`

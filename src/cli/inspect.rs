@@ -218,7 +218,7 @@ fn vote(VoteReport { term, node, elected }: VoteReport) -> String {
     format!("{what} {node} in term {term}")
 }
 
-fn table<const N: usize>(header: [&str; N]) -> Table {
+pub(super) fn table<const N: usize>(header: [&str; N]) -> Table {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(header);

@@ -59,6 +59,7 @@ mod serve;
 mod source;
 mod survey;
 mod syntax;
+mod top;
 mod tsv;
 mod txn_batch;
 mod units;
@@ -181,6 +182,8 @@ enum KvCommand {
     Txn(txn_batch::TxnArgs),
     /// Executes many operations, one per line.
     Batch(txn_batch::BatchArgs),
+    /// Lists the busiest keys and key prefixes, by requests and by bytes.
+    Top(top::TopArgs),
     /// Writes many keys from a file or standard input.
     Import(import::ImportArgs),
     /// Writes all keys, or those listed in a file, to standard output.
@@ -312,6 +315,7 @@ async fn run_kv(command: KvCommand, env: &Env) -> Result<(), CommandError> {
         KvCommand::Rollback(args) => rollback::run(args, env).await,
         KvCommand::Txn(args) => txn_batch::txn(args, env).await,
         KvCommand::Batch(args) => txn_batch::batch(args, env).await,
+        KvCommand::Top(args) => top::run(args, env).await,
         KvCommand::Import(args) => import::run(args, env).await,
         KvCommand::Export(args) => export::export(args, env).await,
         KvCommand::Verify(args) => export::verify(args, env).await,

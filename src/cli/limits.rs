@@ -88,3 +88,9 @@ pub(super) const BACKUP_LOCK_RETRY_EVERY: Duration = Duration::from_millis(250);
 
 /// The most characters of a value that `kv history` shows in its table.
 pub const HISTORY_VALUE_CHARS_MAX: usize = 60;
+
+/// Keys that `kv top` counts at a time, and as many prefixes. It then forgets at least the less busy half.
+pub const TOP_ENTRIES_MAX: usize = 16 * 1024;
+
+/// Bytes by which `kv top` tells keys apart: those of the longest key of the native API.
+pub const TOP_KEY_BYTES_MAX: usize = 4 * 1024;

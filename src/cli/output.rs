@@ -43,6 +43,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("kv rollback", Purpose::Change),
     ("kv txn", Purpose::Change),
     ("kv batch", Purpose::Change),
+    ("kv top", Purpose::Read),
     ("kv import", Purpose::Change),
     ("kv export", Purpose::Stream),
     ("kv verify", Purpose::Read),

@@ -13,7 +13,7 @@ use super::call::Call;
 use super::encoding::{Query, space_path};
 use super::lines::Lines;
 use super::{Client, ClientError};
-use tetrarch_wire::{NDJSON, TraceHead, TraceLine};
+use tetrarch_wire::{NDJSON, TRACE_PER_KEY, TraceHead, TraceLine};
 
 /// The limits of a recording; a missing field means the server's limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,6 +40,35 @@ impl Client {
         (TraceHead, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
         ClientError,
     > {
+        self.open_trace(ns, request, None).await.map(|(head, _, lines)| (head, lines))
+    }
+
+    /// Starts a recording with one record for each key of a request, also of transactions, batches and etcd's API.
+    /// Also returns whether the node supports that; otherwise the lines are those of [`Self::trace`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Self::trace`].
+    pub async fn trace_keys(
+        &self,
+        ns: &str,
+        request: &TraceRequest,
+    ) -> Result<
+        (TraceHead, bool, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
+        ClientError,
+    > {
+        self.open_trace(ns, request, Some(TRACE_PER_KEY)).await
+    }
+
+    async fn open_trace(
+        &self,
+        ns: &str,
+        request: &TraceRequest,
+        preference: Option<&str>,
+    ) -> Result<
+        (TraceHead, bool, impl Stream<Item = Result<TraceLine, ClientError>> + Send + use<>),
+        ClientError,
+    > {
         let mut query = Query::after(format!("{}/trace", space_path(ns)));
         if let Some(lasts) = request.lasts {
             query.add("duration", format!("{}ms", lasts.as_millis()));
@@ -51,7 +80,9 @@ impl Client {
             query.add("salt", salt);
         }
         let call = Call::read(query.path()).header("accept", NDJSON).stream();
-        let mut lines = Lines::of(self.call(call).await?)?;
+        let answer = self.call(call.header_if("prefer", preference)).await?;
+        let is_applied = answer.header("preference-applied").as_deref() == preference;
+        let mut lines = Lines::of(answer)?;
         let first = lines.next().await?.unwrap_or_default();
         let Ok(TraceLine::Head(head)) = serde_json::from_slice(&first) else {
             return Err(lines.cut_off("it does not begin with a head"));
@@ -84,6 +115,6 @@ impl Client {
                 }
             }
         };
-        Ok((head, rest))
+        Ok((head, is_applied, rest))
     }
 }

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use tetrarch_etcd_client::messages::ResponseHeader;
 use tetrarch_etcd_client::{Code, Status};
-use tetrarch_http::{ClientCertificate, OtherRequest};
+use tetrarch_http::{ClientCertificate, OtherApi, OtherRequest};
 use tetrarch_model::etcd::Span;
 use tetrarch_placement::Right;
 use tetrarch_runtime::Moment;
@@ -215,10 +215,11 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Refuses a client that lacks one of these rights, and notes the keys for the audit log.
+    /// Refuses a client that lacks one of these rights, and notes the keys for the audit log and for traces.
     pub(crate) async fn require(&mut self, needs: &[(Right, Span)]) -> Result<(), Failure> {
         let audit = self.request.audit();
         audit.spans(needs);
+        OtherApi::trace_spans(&self.head, needs);
         let name = &self.listener.options.namespace;
         let lacks = |access: &Access| {
             let (right, span) =

@@ -58,6 +58,8 @@ pub fn service(api: OtherApi, options: EtcdOptions) -> HttpService {
     let health_watches = SharedPlaces::new(limits::HEALTH_WATCHES_MAX, 0);
     let listener = Arc::new(Listener { api, options, health_watches });
     HttpService::of_handler(rules, Some(listener.api.clone()), move |request| {
-        Box::pin(routes::handle(Arc::clone(&listener), request))
+        listener.api.traced(&listener.options.namespace, request, |request| {
+            Box::pin(routes::handle(Arc::clone(&listener), request))
+        })
     })
 }

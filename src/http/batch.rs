@@ -115,6 +115,7 @@ pub(super) async fn batch(
         session: BatchSession::new(state, &request_ctx.session),
         results: Arc::new(Results::new(&budget, BATCH_RESULTS_BYTES_MAX, BATCH_UNREAD_MAX)),
         budget,
+        traces: state.traces.clone(),
     };
     let place = state.permits.batch(&request_ctx.access)?;
     let needs_reader = run.results.needs_reader.clone();

@@ -13,6 +13,7 @@ use axum::http::{StatusCode, Version, header};
 use axum::response::Response;
 use axum::routing::MethodRouter;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use tetrarch_model::etcd::Span;
 use tetrarch_placement::Right;
@@ -28,6 +29,7 @@ use crate::server::concurrency_limits::LimitClass;
 use crate::server::error::HttpError;
 use crate::server::grpc_rules::{CallKind, GrpcRules, PausedBytes};
 use crate::server::middleware::{RequestContext, RequestInProgress};
+use crate::trace::KeyTrace;
 use crate::{ApiState, HttpService};
 
 /// The route under which metrics count these requests.
@@ -95,6 +97,26 @@ impl OtherApi {
     /// Returns the connection rules of a listener. `kind_of` tells the kind of a call by its path.
     pub fn grpc_rules(&self, kind_of: fn(&str) -> CallKind) -> GrpcRules {
         GrpcRules { kind_of, paused: self.1.clone() }
+    }
+
+    /// Passes a request to its handler, and to the recordings of the namespace's keys.
+    pub fn traced(
+        &self,
+        namespace: &str,
+        mut request: Request,
+        handle: impl FnOnce(Request) -> BoxFuture<'static, Response>,
+    ) -> BoxFuture<'static, Response> {
+        let Some(trace) = self.0.traces.key_trace(namespace) else { return handle(request) };
+        request.extensions_mut().insert(trace.clone());
+        let response = handle(request);
+        Box::pin(async move { trace.count(response.await) })
+    }
+
+    /// Names the keys of a request for those recordings.
+    pub fn trace_spans(head: &Parts, needs: &[(Right, Span)]) {
+        if let Some(trace) = head.extensions.get::<KeyTrace>() {
+            needs.iter().for_each(|(_, span)| trace.add_span(span));
+        }
     }
 
     /// Begins to handle a request that may take so long.

@@ -25,6 +25,7 @@ use super::server::memory::{hold, reserve_result};
 use super::server::middleware::record_group;
 use super::server::parse_limits::{check_txn_ops, check_txn_text, reserve_parsing};
 use super::server::response_headers::KvHeaders;
+use super::trace::KeyTrace;
 use super::{ApiState, RequestContext};
 use crate::parameters::query::SINGLE_GROUP;
 use crate::parameters::sets;
@@ -55,6 +56,9 @@ pub(super) async fn txn(
     let (txn, then, otherwise) = parse_txn(parse_json(&body)?, &ExactTxn::of(&body))?;
     drop(parsing);
     request_ctx.audit.transaction(operations_of(&txn));
+    if let Some(trace) = parts.extensions.get::<KeyTrace>() {
+        operations_of(&txn).for_each(|(_, key)| trace.add(key, false));
+    }
     check_txn(&request_ctx.access, &namespace, &txn)?;
     let memory = reserve_result(state, request_ctx, txn_result_bytes(&txn)).await?;
     let done = match is_single {

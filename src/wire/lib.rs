@@ -111,7 +111,10 @@ pub use scans::{
 };
 pub use timeline::{ClusterEvent, LoadPoint, TIMELINE_PATH, TimelineView};
 pub use tolerance::{DiskView, OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
-pub use trace::{TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed, TraceRecord};
+pub use trace::{
+    TRACE_PER_KEY, TRACE_RANGE, TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed,
+    TraceRecord,
+};
 pub use txn::{TxnBody, TxnCondition};
 pub use verify::{
     GroupComparison, ReplicaDifference, UncomparedReplica, VERIFY_PATH, VerifyPage, VerifyRequest,

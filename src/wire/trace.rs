@@ -14,6 +14,12 @@ use serde_with::skip_serializing_none;
 /// The version of the format.
 pub const TRACE_VERSION: u32 = 1;
 
+/// The preference (`Prefer`, `Preference-Applied`) for one record per key, instead of one per request.
+pub const TRACE_PER_KEY: &str = "per-key";
+
+/// The `kind` of such a record whose key is the prefix of a range.
+pub const TRACE_RANGE: &str = "range";
+
 /// The first line: what was recorded.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

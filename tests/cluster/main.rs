@@ -93,6 +93,7 @@ mod throttle;
 mod timeline;
 mod tls;
 mod tls_hostile;
+mod top;
 mod transactions;
 mod ttls;
 mod upgrade;

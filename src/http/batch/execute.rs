@@ -28,6 +28,7 @@ use crate::access::check_rights;
 use crate::limits::{BATCH_MEMORY_WAIT_MAX, BATCH_REPEATED_READS};
 use crate::server::error::HttpError;
 use crate::server::memory::text_bytes;
+use crate::trace::TraceRecorder;
 use crate::{RequestContext, eventual};
 
 /// The state of a running batch.
@@ -40,6 +41,7 @@ pub(super) struct BatchRun {
     pub(super) session: BatchSession,
     pub(super) budget: MemoryBudget,
     pub(super) results: Arc<Results>,
+    pub(super) traces: TraceRecorder,
 }
 
 /// What executes the operations.
@@ -115,7 +117,10 @@ impl BatchRun {
     }
 
     /// Adds results in their order, and repeats the dropped reads among them, a few at a time.
-    async fn add_results(&self, ChunkResults { mut parts, mut totals }: ChunkResults) -> Totals {
+    async fn add_results(
+        &self,
+        ChunkResults { mut parts, mut totals, .. }: ChunkResults,
+    ) -> Totals {
         // After one refusal the other reads do not wait.
         let mut refusal: Option<String> = None;
         while let Some(part) = parts.pop_front() {
@@ -148,7 +153,7 @@ impl BatchRun {
     }
 
     fn line_of(&self, DroppedRead { number, id, key }: DroppedRead) -> ParsedLine {
-        ParsedLine { number, id, step: Ok(ParsedOp::read(self.backend.mode(), key)) }
+        ParsedLine::new(number, id, Ok(ParsedOp::read(self.backend.mode(), key)), 0)
     }
 
     /// Waits until the client has room for more results, and for the memory of so many values.
@@ -185,12 +190,13 @@ impl BatchRun {
         memory: &mut Reservation,
     ) -> ChunkResults {
         self.refuse_forbidden(&mut lines);
+        let began = self.clock.now();
         let context = Context {
             // Each chunk has the timeout of a request; the batch as a whole has none.
-            deadline: self.clock.now() + self.request_ctx.timeout,
+            deadline: began + self.request_ctx.timeout,
             ..self.request_ctx.context_with_idempotency(self.idempotency_key.clone())
         };
-        match &self.backend {
+        let mut done = match &self.backend {
             BatchBackend::Linearizable(batch) => {
                 run_linearizable(batch, &self.session, lines, Arc::new(allowance), memory, context)
                     .await
@@ -198,7 +204,13 @@ impl BatchRun {
             BatchBackend::Eventual(namespace) => {
                 run_eventual(namespace, &self.session, lines, &allowance, memory, context).await
             }
-        }
+        };
+        self.traces.add_lines(
+            &self.namespace,
+            &std::mem::take(&mut done.traced),
+            (began, self.clock.now()),
+        );
+        done
     }
 }
 

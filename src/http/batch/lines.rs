@@ -40,6 +40,21 @@ pub(super) struct ParsedLine {
     pub(super) number: u64,
     pub(super) id: Option<String>,
     pub(super) step: Result<ParsedOp, HttpError>,
+    /// The key and the length of the line, while anything is recorded.
+    pub(super) traced: Option<Box<(Bytes, usize)>>,
+}
+
+impl ParsedLine {
+    pub(super) fn new(
+        number: u64,
+        id: Option<String>,
+        step: Result<ParsedOp, HttpError>,
+        bytes: usize,
+    ) -> Self {
+        let op = step.as_ref().ok().filter(|_| crate::trace::is_on());
+        let traced = op.map(|op| Box::new((op.key().clone(), bytes)));
+        Self { number, id, step, traced }
+    }
 }
 
 /// The operation of a line, for either mode.
@@ -334,7 +349,7 @@ impl LineReader {
         if let Some(memory) = &mut memory {
             memory.resize(BODY_COPIES * bytes);
         }
-        let line = ParsedLine { number: self.number, id, step };
+        let line = ParsedLine::new(self.number, id, step, text.len());
         self.carried = self.chunk.add(SizedLine { line, bytes, memory }, &self.limits);
         Ok(())
     }
@@ -343,7 +358,7 @@ impl LineReader {
         let detail = format!("a line has at most {BATCH_LINE_BYTES_MAX} bytes");
         self.number += 1;
         let too_long = HttpError::refused(ErrorCode::TooLarge, detail.clone());
-        self.chunk.lines.push(ParsedLine { number: self.number, id: None, step: Err(too_long) });
+        self.chunk.lines.push(ParsedLine::new(self.number, None, Err(too_long), 0));
         self.end(ErrorCode::TooLarge, detail);
     }
 }

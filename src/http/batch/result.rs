@@ -15,12 +15,14 @@ use super::super::parse::etag;
 use super::super::server::error::{HttpError, status, wire_outcome};
 use super::super::server::json_text::{JsonText, Pieces};
 use super::lines::{ParsedLine, ParsedOp};
+use crate::trace::FinishedRecord;
 
 /// The results of a chunk, as the lines of the response.
 #[derive(Debug, Default)]
 pub(super) struct ChunkResults {
     pub(super) parts: VecDeque<Part>,
     pub(super) totals: Totals,
+    pub(super) traced: Vec<FinishedRecord>,
 }
 
 /// Consecutive results, or the place of one that is missing.
@@ -57,10 +59,8 @@ impl Totals {
         self.ops += 1;
         self.failed += u64::from(result.status >= 400);
         if is_read {
-            let siblings = result.siblings.iter().flatten().flat_map(|it| [&it.value, &it.value64]);
-            let values = [&result.value, &result.value64].into_iter().chain(siblings);
             self.reads += 1;
-            self.read_bytes += values.flatten().map(String::len).sum::<usize>();
+            self.read_bytes += value_bytes(result);
         }
     }
 
@@ -72,6 +72,12 @@ impl Totals {
     }
 }
 
+fn value_bytes(result: &BatchResult) -> usize {
+    let siblings = result.siblings.iter().flatten().flat_map(|it| [&it.value, &it.value64]);
+    let values = [&result.value, &result.value64].into_iter().chain(siblings);
+    values.flatten().map(String::len).sum()
+}
+
 /// A line whose operation is being executed, or that was refused.
 #[derive(Debug)]
 pub(super) struct WaitingLine {
@@ -80,6 +86,7 @@ pub(super) struct WaitingLine {
     refusal: Option<Box<HttpError>>,
     /// The key, if the line reads it.
     read: Option<Bytes>,
+    traced: Option<Box<(Bytes, usize)>>,
 }
 
 /// Separates the operations of the lines from what their results need. `convert` returns the
@@ -89,10 +96,10 @@ pub(super) fn divide<Op>(
     convert: impl Fn(u64, ParsedOp) -> Option<Op>,
 ) -> (Vec<WaitingLine>, Vec<Op>) {
     let mut ops = Vec::with_capacity(lines.len());
-    let waiting = |ParsedLine { number, id, step }: ParsedLine| {
+    let waiting = |ParsedLine { number, id, step, traced }: ParsedLine| {
         let read = step.as_ref().ok().filter(|op| op.is_read()).map(|op| op.key().clone());
         let step = step.map(|op| ops.extend(convert(number, op)));
-        WaitingLine { number, id, refusal: step.err().map(Box::new), read }
+        WaitingLine { number, id, refusal: step.err().map(Box::new), read, traced }
     };
     let waiting = lines.into_iter().map(waiting).collect();
     (waiting, ops)
@@ -111,7 +118,7 @@ pub(super) fn all<T>(
         JsonText::with_capacity(if dropped.is_empty() { RESULT_BYTES * lines.len() } else { 0 });
     let mut results = ChunkResults::default();
     let mut done = done.into_iter();
-    for WaitingLine { number, id, refusal, read } in lines {
+    for WaitingLine { number, id, refusal, read, traced } in lines {
         let mut result = match refusal {
             Some(error) => BatchResult {
                 outcome: wire_outcome(error.outcome),
@@ -136,6 +143,10 @@ pub(super) fn all<T>(
             read => {
                 result.id = id;
                 results.totals.count(&result, read.is_some());
+                results.traced.extend(
+                    traced
+                        .map(|line| FinishedRecord::of_line(*line, &result, value_bytes(&result))),
+                );
                 text.line(&result);
             }
         }

@@ -305,6 +305,7 @@ async fn unread_results_limit_stops_execution() {
         namespace: "default".to_owned(),
         backend,
         session: BatchSession::default(),
+        traces: crate::trace::TraceRecorder::default(),
         budget: service.memory().clone(),
         results: Arc::new(Results::new(service.memory(), 1, Duration::from_millis(20))),
     };

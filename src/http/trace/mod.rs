@@ -13,6 +13,7 @@
 //! request: records that arrive faster than the client reads them are left out, and counted in the
 //! stream. Values are never recorded.
 
+mod keys;
 mod record;
 
 #[cfg(test)]
@@ -38,7 +39,9 @@ use crate::limits::{
 use tetrarch_runtime::limits::TRACE_RECORDS_MAX;
 use tetrarch_runtime::{Env, Moment};
 use tetrarch_service::Outcome;
-use tetrarch_wire::{NDJSON, TRACE_VERSION, TraceEnd, TraceHead, TraceMissed, TraceRecord};
+use tetrarch_wire::{
+    NDJSON, TRACE_PER_KEY, TRACE_VERSION, TraceEnd, TraceHead, TraceMissed, TraceRecord,
+};
 
 use super::parse::{Query, namespace_path};
 use super::scan::line;
@@ -48,7 +51,8 @@ use super::{ApiState, RequestContext};
 use crate::parameters::query::{DURATION, RECORDS, SALT};
 use crate::parameters::sets;
 
-pub(super) use record::RequestOrigin;
+pub(super) use keys::KeyTrace;
+pub(super) use record::{FinishedRecord, RequestOrigin};
 use record::{PendingRecord, op};
 
 /// The number of recordings in this process.
@@ -69,6 +73,7 @@ struct Recording {
     namespace: String,
     began: Moment,
     salt: Option<u64>,
+    is_per_key: bool,
     queue: mpsc::Sender<TraceRecord>,
     /// Requests that did not fit into the queue and are not reported in the stream yet.
     missed: AtomicU64,
@@ -79,6 +84,7 @@ struct Recording {
 pub(super) struct TracedRequest {
     record: PendingRecord,
     recordings: Vec<Arc<Recording>>,
+    keys: Option<KeyTrace>,
 }
 
 impl TraceRecorder {
@@ -88,12 +94,51 @@ impl TraceRecorder {
         route: &str,
         request: &mut Request,
     ) -> Option<TracedRequest> {
+        // Only the listener of etcd's API knows its namespace, and has begun the trace.
+        if let keys @ Some(_) = request.extensions().get::<KeyTrace>().cloned() {
+            return Some(TracedRequest {
+                record: PendingRecord::of("etcd", request),
+                recordings: Vec::new(),
+                keys,
+            });
+        }
         let op = op(route, request.method())?;
         let namespace = namespace_path(request.uri().path()).ok()?;
-        let recordings: Vec<_> =
-            self.0.lock().iter().filter(|one| one.namespace == namespace).cloned().collect();
-        (!recordings.is_empty())
-            .then(|| TracedRequest { record: PendingRecord::of(op, request), recordings })
+        let (recordings, keys) = (self.recordings(&namespace, false), self.key_trace(&namespace));
+        match &keys {
+            Some(keys) if op == "txn" => drop(request.extensions_mut().insert(keys.clone())),
+            Some(keys) => keys.add_target(op, request.uri()),
+            None if recordings.is_empty() => return None,
+            None => {}
+        }
+        Some(TracedRequest { record: PendingRecord::of(op, request), recordings, keys })
+    }
+
+    /// Begins to collect the keys of a request; returns `None` if no recording needs them.
+    pub(super) fn key_trace(&self, namespace: &str) -> Option<KeyTrace> {
+        KeyTrace::new(self.recordings(namespace, true))
+    }
+
+    /// Adds lines of a batch, which may be older than the recordings.
+    pub(super) fn add_lines(
+        &self,
+        namespace: &str,
+        lines: &[FinishedRecord],
+        span: (Moment, Moment),
+    ) {
+        let recordings = self.recordings(namespace, true);
+        lines.iter().for_each(|line| line.add_to(&recordings, span));
+    }
+
+    fn recordings(&self, namespace: &str, is_per_key: bool) -> Vec<Arc<Recording>> {
+        if !is_on() {
+            return Vec::new();
+        }
+        let all = self.0.lock();
+        all.iter()
+            .filter(|one| one.namespace == namespace && one.is_per_key == is_per_key)
+            .cloned()
+            .collect()
     }
 
     /// Begins a recording; returns `None` if the maximum number is running.
@@ -113,11 +158,9 @@ impl TracedRequest {
     /// Adds the answered request to the recordings.
     pub(super) fn answered(self, response: &Response, outcome: Outcome, span: (Moment, Moment)) {
         let answered = self.record.answered(response, outcome);
-        for recording in self.recordings {
-            let record = answered.for_recording(recording.began, span, recording.salt);
-            if recording.queue.try_send(record).is_err() {
-                recording.missed.fetch_add(1, Ordering::Relaxed);
-            }
+        answered.add_to(&self.recordings, span);
+        if let Some(keys) = self.keys {
+            keys.answered(answered, span);
         }
     }
 }
@@ -140,6 +183,9 @@ impl Drop for RecordingGuard {
 ///
 /// Returns one line for each answered request about the namespace's keys: the operation, the
 /// client, the time, the condition, the size and the result. Values are never recorded.
+///
+/// With `Prefer: per-key`, it returns one line for each key instead, also of transactions, batches and etcd's API
+/// (`op` is `etcd`). A range has the `kind` `range`, and its prefix as `key`.
 #[utoipa::path(
     get,
     path = "/v1/ns/{ns}/trace",
@@ -177,7 +223,8 @@ pub(super) async fn trace(
     };
     let began = env.clock.now();
     let missed = AtomicU64::new(0);
-    let recording = Recording { namespace, began, salt, queue, missed };
+    let is_per_key = parts.headers.get_all("prefer").iter().any(|value| value == TRACE_PER_KEY);
+    let recording = Recording { namespace, began, salt, is_per_key, queue, missed };
     let guard = state.traces.begin(recording);
     let guard = guard.ok_or_else(|| {
         HttpError::overloaded("this node is at its limit of concurrent recordings")
@@ -188,6 +235,9 @@ pub(super) async fn trace(
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    if is_per_key {
+        headers.insert("preference-applied", HeaderValue::from_static(TRACE_PER_KEY));
+    }
     KvHeaders::default().insert_headers(headers, state, request_ctx);
     Ok(response)
 }
@@ -244,6 +294,9 @@ fn lines(
                 break "time";
             }
         };
+        if records < max {
+            missed += receiver.len() as u64;
+        }
         missed += guard.recording.missed.swap(0, Ordering::Relaxed);
         let mut text = Vec::new();
         line(&mut text, &TraceEnd { end: end.to_owned(), records, missed });

@@ -18,11 +18,14 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::limits::{TRACE_PEEK_BYTES, TRACE_TAG_BYTES_MAX};
 use tetrarch_runtime::Moment;
 use tetrarch_service::Outcome;
-use tetrarch_wire::{JSON_PATCH, KV_CONTEXT, KV_OP, KV_RECEIPT, MERGE_PATCH, TraceRecord};
+use tetrarch_wire::{
+    self as wire, BatchResult, JSON_PATCH, KV_CONTEXT, KV_OP, KV_RECEIPT, MERGE_PATCH, TraceRecord,
+};
 
 use super::super::keys::envelope::text_or_64;
 use super::super::keys::read::key_address;
 use super::super::parse::Query;
+use super::Recording;
 use crate::parameters::query::READ;
 use crate::parameters::{Names, ParameterSet, sets};
 
@@ -142,15 +145,48 @@ fn any_key_parameter() -> impl Names {
 
 /// A complete record, and the key of its request.
 #[derive(Clone, Debug)]
-pub(super) struct FinishedRecord {
-    record: TraceRecord,
-    key: Option<Bytes>,
+pub(crate) struct FinishedRecord {
+    pub(super) record: TraceRecord,
+    pub(super) key: Option<Bytes>,
 }
 
 impl FinishedRecord {
+    /// Returns the record of a line of a batch, which has this key and length, and whose result has values so long.
+    pub(crate) fn of_line(
+        (key, bytes): (Bytes, usize),
+        result: &BatchResult,
+        value_bytes: usize,
+    ) -> Self {
+        let outcome = match result.outcome {
+            wire::Outcome::Applied => "applied",
+            wire::Outcome::NotApplied => "not_applied",
+            wire::Outcome::Unknown => "unknown",
+        };
+        let record = TraceRecord {
+            op: "batch".to_owned(),
+            bytes: bytes as u64,
+            answer_bytes: Some(value_bytes as u64),
+            status: result.status,
+            outcome: outcome.to_owned(),
+            ..TraceRecord::default()
+        };
+        Self { record, key: Some(key) }
+    }
+
+    /// Adds the record to the recordings that have room, and counts it as missed in the others.
+    pub(super) fn add_to(&self, recordings: &[Arc<Recording>], span: (Moment, Moment)) {
+        for recording in recordings {
+            if let Ok(room) = recording.queue.try_reserve() {
+                room.send(self.for_recording(recording.began, span, recording.salt));
+            } else {
+                recording.missed.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
     /// Returns the record for one recording: with times since its start, and with hashes if it has
     /// a salt.
-    pub(super) fn for_recording(
+    fn for_recording(
         &self,
         began: Moment,
         span: (Moment, Moment),
