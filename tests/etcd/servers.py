@@ -99,9 +99,15 @@ class Servers:
 
 
 class Cluster:
-    """Three nodes with a listener for etcd's API for each of one or two namespaces, which it does not create."""
+    """Three nodes with a listener for etcd's API for each of one or two namespaces, which it does not create.
 
-    def __init__(self, servers: Servers, binary: str, namespaces: list[str], base_port: int = BASE_PORT) -> None:
+    They reach each other at their own ports plus `proxy_offset`.
+    """
+
+    def __init__(
+        self, servers: Servers, binary: str, namespaces: list[str], base_port: int = BASE_PORT, proxy_offset: int = 0
+    ) -> None:
+        self.founders = ",".join(f"{node}=127.0.0.1:{base_port + proxy_offset + node}" for node in NODES)
         self.base_port = base_port
         self.servers = servers
         self.binary = binary
@@ -119,7 +125,7 @@ class Cluster:
         name = f"node-{node}"
         command = [self.binary, "serve", f"--node={node}", f"--listen={self.addresses[node]}"]
         command.append(f"--data-dir={self.servers.directory / name}")
-        command.append("--founders=" + ",".join(f"{n}={address}" for n, address in self.addresses.items()))
+        command.append(f"--founders={self.founders}")
         command += [f"--etcd-listen={ns}=127.0.0.1:{self.etcd_port(ns, node)}" for ns in self.namespaces]
         self.processes[node] = self.servers.start(name, command)
 
