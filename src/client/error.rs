@@ -334,8 +334,10 @@ const NOT_BEGUN: &str = "it did not accept the request";
 /// The reason why an endpoint did not get a request that needs a probe.
 const NOT_ANSWERING: &str = "it did not answer a probe, so the request was not sent";
 
-/// A full disk and a key that exceeds a node's memory have the code `overloaded` too. Only these texts identify them.
-const NEEDS_OPERATOR: [&str; 2] = ["takes only deletions", "has memory to read keys of up to"];
+/// A full disk, a key that exceeds a node's memory and an import that lacks earlier writes have the code `overloaded`
+/// too. Only these texts identify them.
+const NEEDS_OPERATOR: [&str; 3] =
+    ["takes only deletions", "has memory to read keys of up to", "would have to wait for others"];
 
 pub(super) const OVERLOADED: &str = "overloaded";
 const KEY_NOT_FOUND: &str = "key_not_found";

@@ -48,8 +48,9 @@ const GATEWAY: &[(&str, &str)] = &[
     ("election/resign", "/v3electionpb.Election/Resign"),
 ];
 
-/// The methods that a node still takes at its limit of concurrent requests.
+/// The methods that a node still takes at its limit of concurrent requests. Clients release locks by deletions.
 const URGENT: &[&str] = &[
+    "KV/DeleteRange",
     "Lease/LeaseKeepAlive",
     "Lease/LeaseRevoke",
     "Maintenance/Status",

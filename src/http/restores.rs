@@ -21,7 +21,6 @@ use tetrarch_placement::restore::{
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::NamespaceRequest;
 use tetrarch_service::etcd::EtcdError;
-use tetrarch_service::{ErrorKind, ServiceError};
 use tetrarch_wire as wire;
 
 use super::keys::envelope::json;
@@ -171,7 +170,7 @@ pub(super) async fn load(
         Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
         // Other parts of the request may be written.
         Err(EtcdError::Service(error)) if error.error_code().status() >= 500 => {
-            Err(ServiceError::from(ErrorKind::OutcomeUnknown { reason: error.to_string() }).into())
+            Err(error.of_part().into())
         }
         Err(EtcdError::Service(error)) => Err((*error).into()),
         Err(EtcdError::Refused(refusal)) => Err(HttpError::invalid(refusal.to_string())),

@@ -6,6 +6,7 @@
 //! requested, or its result.
 
 mod code;
+mod outcome;
 
 use std::time::Duration;
 
@@ -295,6 +296,9 @@ pub enum ErrorKind {
         /// The group, and what to do.
         reason: String,
     },
+    /// A queue is full, but other parts of the request may have been written.
+    #[error("{0}")]
+    PartlyOverloaded(String),
     /// The request was proposed or forwarded, and no response came.
     #[error("{reason}")]
     OutcomeUnknown {
@@ -350,52 +354,6 @@ impl From<ErrorKind> for ServiceError {
 }
 
 impl ServiceError {
-    /// Returns what the client may conclude about the effect of its request.
-    pub fn outcome(&self) -> Outcome {
-        match &self.kind {
-            ErrorKind::Unacknowledged { .. }
-            | ErrorKind::Unfinished { .. }
-            | ErrorKind::ResultNotKept { changed: true } => Outcome::Applied,
-            ErrorKind::OutcomeUnknown { .. }
-            | ErrorKind::Internal { .. }
-            | ErrorKind::NamespaceDeleted { .. } => Outcome::Unknown,
-            ErrorKind::Invalid { .. }
-            | ErrorKind::NamespaceNotFound { .. }
-            | ErrorKind::ModeUnsupported { .. }
-            | ErrorKind::Switching
-            | ErrorKind::NoSwitch { .. }
-            | ErrorKind::KeyTooLong { .. }
-            | ErrorKind::TooLarge { .. }
-            | ErrorKind::RequestTooLarge { .. }
-            | ErrorKind::Refused { .. }
-            | ErrorKind::Unavailable { .. }
-            | ErrorKind::Resharded
-            | ErrorKind::Overloaded { .. }
-            | ErrorKind::DiskFull { .. }
-            | ErrorKind::NamespaceExists { .. }
-            | ErrorKind::Quota { .. }
-            | ErrorKind::QuotaWithHistory { .. }
-            | ErrorKind::PreconditionFailed { .. }
-            | ErrorKind::CrossGroup { .. }
-            | ErrorKind::DuplicateKey { .. }
-            | ErrorKind::CursorGone { .. }
-            | ErrorKind::BeforeHistory { .. }
-            | ErrorKind::InvalidCursor { .. }
-            | ErrorKind::SessionBehind { .. }
-            | ErrorKind::VectorBehind { .. }
-            | ErrorKind::TooStale { .. }
-            | ErrorKind::NoLease { .. }
-            | ErrorKind::LockBusy { .. }
-            | ErrorKind::Patch { .. }
-            | ErrorKind::HistoryOff { .. }
-            | ErrorKind::TooManyWatches { .. }
-            | ErrorKind::Rejected { .. }
-            | ErrorKind::IdempotencyMismatch
-            | ErrorKind::ResultNotKept { changed: false }
-            | ErrorKind::LockNotHeld => Outcome::NotApplied,
-        }
-    }
-
     /// Returns whether the error says that a namespace does not exist or is being restored, according
     /// to the catalog that was used for the lookup.
     pub(super) const fn is_unknown_namespace(&self) -> bool {
@@ -465,7 +423,9 @@ impl ServiceError {
             ErrorKind::TooManyWatches { .. } => ErrorCode::TooManyWatches,
             ErrorKind::Rejected { code, .. } => *code,
             ErrorKind::Unavailable { .. } | ErrorKind::Resharded => ErrorCode::Unavailable,
-            ErrorKind::Overloaded { .. } | ErrorKind::DiskFull { .. } => ErrorCode::Overloaded,
+            ErrorKind::Overloaded { .. }
+            | ErrorKind::PartlyOverloaded(_)
+            | ErrorKind::DiskFull { .. } => ErrorCode::Overloaded,
             ErrorKind::OutcomeUnknown { .. } => ErrorCode::Undetermined,
             ErrorKind::Internal { .. } => ErrorCode::Internal,
         }
@@ -475,16 +435,6 @@ impl ServiceError {
     pub(super) const fn with_replayed(mut self, replayed: bool) -> Self {
         self.replayed = replayed;
         self
-    }
-
-    /// Returns the error for a request that only reads, and so has no effect whatever became of its proposal.
-    pub(super) fn of_read(self) -> Self {
-        match self.kind {
-            ErrorKind::OutcomeUnknown { reason } => {
-                Self { kind: ErrorKind::Unavailable { reason }, ..self }
-            }
-            _ => self,
-        }
     }
 
     pub(super) fn with_group(mut self, group: GroupId, leader: Option<NodeId>) -> Self {

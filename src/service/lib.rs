@@ -266,8 +266,9 @@ impl Service {
             WatchMemory::new(memory.clone()),
         );
         let routing_table = CurrentTable::of(local_groups.catalog());
+        let distances = Arc::clone(&leaders);
         let coordinator = Coordinator {
-            admission_control: AdmissionControl::new(&env),
+            admission_control: AdmissionControl::new(&env, move || distances.longest_distance()),
             forward_queue: ForwardQueue::new(&env, &leaders, &metrics),
             env,
             node,

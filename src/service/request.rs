@@ -64,6 +64,8 @@ pub struct Context {
     pub admission: Admission,
     /// Whether the request may take effect after its deadline.
     pub lateness: Lateness,
+    /// Whether it passes admission control: it is urgent, or a part of an admitted request.
+    pub skips_queue: bool,
 }
 
 /// Whether a request may take effect after its deadline.
@@ -89,6 +91,7 @@ impl Context {
             access: Access::Open,
             admission: Admission::default(),
             lateness: Lateness::Tolerated { frozen_for: Duration::ZERO },
+            skips_queue: false,
         }
     }
 }

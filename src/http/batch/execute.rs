@@ -16,6 +16,7 @@ use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Clock;
 use tetrarch_service::eventual::{EventualBatchOp, EventualBatchResult, EventualNamespace};
 use tetrarch_service::memory::{MemoryBudget, Purpose, ReadAllowance, Reservation};
+use tetrarch_service::overload::RefusedKeys;
 use tetrarch_service::{Batch, BatchOp, Context, IdempotencyKey};
 use tetrarch_wire::BatchResult;
 
@@ -39,6 +40,8 @@ pub(super) struct BatchRun {
     pub(super) namespace: String,
     pub(super) backend: BatchBackend,
     pub(super) session: BatchSession,
+    /// Only for an eventual namespace; a linearizable batch has its own.
+    pub(super) refused_keys: RefusedKeys,
     pub(super) budget: MemoryBudget,
     pub(super) results: Arc<Results>,
     pub(super) traces: TraceRecorder,
@@ -202,7 +205,7 @@ impl BatchRun {
                     .await
             }
             BatchBackend::Eventual(namespace) => {
-                run_eventual(namespace, &self.session, lines, &allowance, memory, context).await
+                run_eventual(namespace, self, lines, &allowance, memory, context).await
             }
         };
         self.traces.add_lines(
@@ -246,7 +249,7 @@ async fn run_linearizable(
 
 async fn run_eventual(
     namespace: &EventualNamespace,
-    session: &BatchSession,
+    BatchRun { session, refused_keys, .. }: &BatchRun,
     lines: Vec<ParsedLine>,
     allowance: &ReadAllowance,
     memory: &mut Reservation,
@@ -256,8 +259,11 @@ async fn run_eventual(
         ParsedOp::Eventual(key, step) => Some(EventualBatchOp { number, key, step }),
         ParsedOp::Linearizable(..) => None,
     });
-    let mut done =
-        if ops.is_empty() { Vec::new() } else { namespace.run(ops, allowance, &context).await };
+    let mut done = if ops.is_empty() {
+        Vec::new()
+    } else {
+        namespace.run(ops, allowance, refused_keys, &context).await
+    };
     session.note_eventual(namespace, &done);
     // The text of large sets and maps stays in the part of the budget that they have reserved.
     let of_large_keys = done.iter_mut().flatten().filter_map(EventualBatchResult::take_memory);

@@ -44,18 +44,21 @@ const TOO_MANY_REQUESTS: &str = "this node is at its limit of concurrent request
 /// which costs less than a place of a user.
 #[derive(Debug)]
 pub(crate) struct RequestPermit<'a> {
-    limits: &'a ConcurrencyLimits,
     /// The counter that includes it.
     running: &'a AtomicUsize,
-    is_beyond_limit: bool,
+    /// The reserve in which its user needs a place, and whether a client without a user passes.
+    reserve: Option<(&'a SharedPlaces, bool)>,
     in_reserve: Option<Place>,
 }
 
 impl RequestPermit<'_> {
     /// Refuses a request beyond the limit, unless its user gets a place in the reserve.
     pub(crate) fn confirm(&mut self, access: &Access) -> Result<(), HttpError> {
-        if self.is_beyond_limit && self.in_reserve.is_none() {
-            let place = access.user().and_then(|_| self.limits.request_reserve.take(access));
+        if let Some((reserve, is_open)) = self.reserve
+            && self.in_reserve.is_none()
+            && (access.user().is_some() || !is_open)
+        {
+            let place = access.user().and_then(|_| reserve.take(access));
             self.in_reserve = Some(place.ok_or_else(|| HttpError::overloaded(TOO_MANY_REQUESTS))?);
         }
         Ok(())
@@ -77,6 +80,7 @@ pub(crate) struct ConcurrencyLimits {
     request_reserve: SharedPlaces,
     /// The number of further requests with a [`Precedence`].
     preferred: Arc<AtomicUsize>,
+    urgent_reserve: SharedPlaces,
     watches: SharedPlaces,
     batches: SharedPlaces,
     scans: SharedPlaces,
@@ -95,6 +99,7 @@ impl ConcurrencyLimits {
         Self {
             requests: Arc::default(),
             preferred: Arc::default(),
+            urgent_reserve: SharedPlaces::new(0, options.requests_max / RESERVE_DIVISOR),
             requests_max: options.requests_max,
             request_reserve: SharedPlaces::new(0, options.requests_max / RESERVE_DIVISOR),
             // Watches are long: some connections must stay free for short requests.
@@ -141,9 +146,8 @@ impl ConcurrencyLimits {
         let running = self.requests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         let is_beyond_limit = running.map_err(|_all| TOO_MANY_REQUESTS)? >= self.requests_max;
         Ok(Some(RequestPermit {
-            limits: self,
             running: &self.requests,
-            is_beyond_limit,
+            reserve: is_beyond_limit.then_some((&self.request_reserve, false)),
             in_reserve: None,
         }))
     }
@@ -160,9 +164,8 @@ impl ConcurrencyLimits {
         let more = |running: usize| (running < max).then_some(running + 1);
         self.preferred.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(RequestPermit {
-            limits: self,
             running: &self.preferred,
-            is_beyond_limit: false,
+            reserve: (precedence == Precedence::Urgent).then_some((&self.urgent_reserve, true)),
             in_reserve: None,
         })
     }

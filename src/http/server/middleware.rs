@@ -73,7 +73,16 @@ impl RequestContext {
         let (session, access) = (self.session.clone(), self.access.clone());
         let admission = self.admission.clone();
         let lateness = Lateness::Tolerated { frozen_for: self.frozen_for };
-        Context { deadline, request_id, idempotency_key: key, session, access, admission, lateness }
+        Context {
+            deadline,
+            request_id,
+            idempotency_key: key,
+            session,
+            access,
+            admission,
+            lateness,
+            skips_queue: false,
+        }
     }
 }
 

@@ -114,7 +114,7 @@ fn overtaken() -> EtcdError {
 }
 
 impl EtcdNamespace {
-    /// Reads a few keys whole. The caller bounds the result. Cancel-safe.
+    /// Reads a few keys whole, without admission. The caller bounds the result. Cancel-safe.
     ///
     /// # Errors
     ///
@@ -126,6 +126,7 @@ impl EtcdNamespace {
         context: &Context,
     ) -> Result<RangeRead, EtcdError> {
         let options = ReadOptions { is_serializable, measure: KeyValue::bytes };
+        let context = &Context { skips_queue: true, ..context.clone() };
         let read = Box::pin(self.size_range(range, options, context)).await?;
         let (revision, mut whole, memory) = read.whole().await?;
         let result = match whole.results.pop() {

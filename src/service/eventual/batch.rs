@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::BATCH_PORTION;
 use crate::memory::{ReadAllowance, Reservation, view_bytes};
+use crate::overload::RefusedKeys;
 use crate::request::Context;
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_model::eventual::KeyChange;
@@ -65,6 +67,7 @@ impl EventualBatchResult {
 /// What the operations of a portion share.
 struct Portion<'a> {
     allowance: &'a ReadAllowance,
+    refused_keys: &'a RefusedKeys,
     context: &'a Context,
     /// Whether one of them has asked for the memory of a large key.
     has_large_key: AtomicBool,
@@ -78,6 +81,7 @@ impl EventualNamespace {
         &self,
         ops: Vec<EventualBatchOp>,
         allowance: &ReadAllowance,
+        refused_keys: &RefusedKeys,
         context: &Context,
     ) -> Vec<Result<EventualBatchResult, ServiceError>> {
         if ops.len() > BATCH_PORTION {
@@ -85,7 +89,8 @@ impl EventualNamespace {
             let error = ServiceError::from(ErrorKind::Invalid { reason });
             return ops.iter().map(|_| Err(error.clone())).collect();
         }
-        let portion = Portion { allowance, context, has_large_key: AtomicBool::new(false) };
+        let portion =
+            Portion { allowance, refused_keys, context, has_large_key: AtomicBool::new(false) };
         let mut results = Vec::with_capacity(ops.len());
         let mut stage: Vec<EventualBatchOp> = Vec::new();
         let mut keys: BTreeSet<Bytes> = BTreeSet::new();
@@ -106,7 +111,16 @@ impl EventualNamespace {
         ops: Vec<EventualBatchOp>,
         portion: &Portion<'_>,
     ) -> Vec<Result<EventualBatchResult, ServiceError>> {
-        join_all(ops.into_iter().map(|op| self.run_op(op, portion))).await
+        let run = |op: EventualBatchOp| async move {
+            let hash = portion.context.idempotency_key.as_ref().map(|_| xxh3_64(&op.key));
+            hash.map_or(Ok(()), |hash| portion.refused_keys.check(hash))?;
+            let result = self.run_op(op, portion).await;
+            if let (Some(hash), Err(error)) = (hash, &result) {
+                portion.refused_keys.note(hash, error);
+            }
+            result
+        };
+        join_all(ops.into_iter().map(run)).await
     }
 
     /// Returns how long an operation may wait for the memory of a large key. Only the first one waits:

@@ -98,11 +98,10 @@ impl EventualNamespace {
         self.wait_for_vector(need, context).await?;
         let fits =
             |size: &ViewSize| size.cells <= KEY_CELLS_MAX && size.memory_bytes() <= SMALL_KEY_BYTES;
-        let read =
-            std::pin::pin!(async { self.shard.get_if(key, fits).await.map_err(read_failed) });
-        let bytes_of =
-            |found: &Option<(KeyView, _)>| found.as_ref().map_or(0, |it| view_bytes(&it.0));
-        let small = self.admitted(ReadKind::Key, context, read, bytes_of).await?;
+        let permit = self.admit_read(ReadKind::Key, context).await?;
+        let small = self.shard.get_if(key, fits).await.map_err(read_failed);
+        let small =
+            permit.finish(small, |found| found.as_ref().map_or(0, |it| view_bytes(&it.0)))?;
         Ok(small.map(|(view, vector)| EventualRead { view, vector, memory: None }))
     }
 

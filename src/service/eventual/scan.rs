@@ -4,7 +4,6 @@
 //! read, and reflects at least what the session requires. Does not promise one view over several
 //! pages: eventual namespaces have no history. Relies on the shard for pages.
 
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,14 +14,14 @@ use crate::limits::{
     BATCH_PORTION, MEMORY_EVENTUAL_PAGE_BYTES, PAGE_KEY_BYTES, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
 };
 use crate::memory::{Purpose, Reservation, view_bytes};
-use crate::overload::{ReadKind, count_cost};
+use crate::overload::{ReadKind, ReadPermit, count_cost};
 use crate::request::Context;
 use crate::scan::KeyRange;
 use crate::scan::delete::{error_to_report, partial_failure};
 use crate::scan::range::after;
 use tetrarch_eventual::{KeyPage, KeyPageRequest};
-use tetrarch_model::end_of_prefix;
 use tetrarch_model::eventual::{KeyChange, KeyContent, KeyView, Vector};
+use tetrarch_model::{NamespaceId, end_of_prefix};
 
 use super::keys::read_failed;
 use super::{EventualNamespace, EventualWrite};
@@ -159,15 +158,11 @@ impl EventualNamespace {
     ) -> Result<EventualScanPage, ServiceError> {
         self.wait_for_vector(scan.need.as_ref(), context).await?;
         let mut remaining = self.remaining_range(scan, cursor)?;
-        let (mut memory, Items { items, more, vector, large }) = {
-            let page = pin!(async {
-                let memory = self.reserve_page(context).await?;
-                Ok((memory, self.items(scan, &mut remaining, limit, context).await?))
-            });
-            let bytes_of =
-                |page: &(_, Items)| page.1.items.iter().map(EventualScanItem::bytes).sum();
-            self.admitted(ReadKind::Page, context, page, bytes_of).await?
-        };
+        let permit = self.admit_read(ReadKind::Page, context).await?;
+        let mut memory = self.reserve_page(context).await?;
+        let page = self.items(scan, &mut remaining, limit, context).await;
+        let Items { items, more, vector, large } =
+            permit.finish(page, |page| page.items.iter().map(EventualScanItem::bytes).sum())?;
         if let Some(mut large) = large {
             memory.shrink_to(items.iter().skip(1).map(EventualScanItem::bytes).sum());
             large.merge(memory);
@@ -205,10 +200,10 @@ impl EventualNamespace {
         let scan = &EventualScanRequest { keys_only: true, ..scan.clone() };
         let mut count = 0;
         loop {
-            let page = pin!(self.items(scan, &mut remaining, SCAN_LIMIT_MAX, context));
-            let bytes_of = |page: &Items| count_cost(page.items.len() as u64);
+            let permit = self.admit_read(ReadKind::Page, context).await?;
+            let page = self.items(scan, &mut remaining, SCAN_LIMIT_MAX, context).await;
             let Items { items, more, .. } =
-                self.admitted(ReadKind::Page, context, page, bytes_of).await?;
+                permit.finish(page, |page| count_cost(page.items.len() as u64))?;
             count += items.len() as u64;
             if !more {
                 return Ok((count, first));
@@ -263,16 +258,15 @@ impl EventualNamespace {
         }
     }
 
-    /// Executes a read under admission control.
-    pub(super) async fn admitted<T>(
+    pub(super) async fn admit_read(
         &self,
         kind: ReadKind,
         context: &Context,
-        read: Pin<&mut impl Future<Output = Result<T, ServiceError>>>,
-        bytes_of: impl Fn(&T) -> usize,
-    ) -> Result<T, ServiceError> {
-        let control = &self.coordinator.admission_control;
-        control.read(kind, || Some(self.id), context.deadline, read, bytes_of).await
+    ) -> Result<ReadPermit<'_, impl Fn() -> Option<NamespaceId>>, ServiceError> {
+        self.coordinator
+            .admission_control
+            .admit_read(kind, || Some(self.id), context.deadline)
+            .await
     }
 
     pub(super) fn check_deadline(&self, context: &Context) -> Result<(), ServiceError> {

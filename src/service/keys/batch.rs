@@ -36,6 +36,7 @@ use tetrarch_runtime::clock::Moment;
 use self::entries::returns_value;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::memory::ReadAllowance;
+use crate::overload::{RefusedKeys, Resource, Sample};
 use crate::request::{BatchOp, Context, IdempotencyKey, KeyRequest, ReadMode, Step};
 use crate::response::{BatchOpResult, BatchResult, ReadResult};
 use crate::routing::full_disk::FullDiskWaits;
@@ -48,6 +49,7 @@ pub struct Batch {
     service: Service,
     namespace: String,
     uncertain_keys: UncertainKeys,
+    refused_keys: Arc<RefusedKeys>,
     allowance: Arc<ReadAllowance>,
     full_disks: Arc<FullDiskWaits>,
 }
@@ -64,6 +66,7 @@ impl Service {
             service: self.clone(),
             namespace: namespace.to_owned(),
             uncertain_keys: UncertainKeys::default(),
+            refused_keys: Arc::default(),
             allowance: Arc::default(),
             full_disks: Arc::default(),
         }
@@ -163,11 +166,24 @@ impl Batch {
         for mut stage in all {
             let held = self.take_blocked(&mut stage);
             results.extend(held.into_iter().map(|op| (op.at, Err(blocked_by_unknown_outcome()))));
+            let may_be_retried = context.idempotency_key.is_some();
+            if may_be_retried {
+                stage.retain(|op| {
+                    self.refused_keys
+                        .check(op.key_hash)
+                        .map_err(|error| results.push((op.at, Err(error))))
+                        .is_ok()
+                });
+            }
             let keys: Vec<(usize, u64)> = stage.iter().map(|op| (op.at, op.key_hash)).collect();
             let done = self.run_stage(stage, routes, context).await;
             for (at, result) in &done {
-                let unknown = result.as_ref().is_err_and(|e| e.outcome() == Outcome::Unknown);
-                if unknown && let Some((_, key)) = keys.iter().find(|(known, _)| known == at) {
+                let Err(error) = result else { continue };
+                let Some((_, key)) = keys.iter().find(|(known, _)| known == at) else { continue };
+                if may_be_retried {
+                    self.refused_keys.note(*key, error);
+                }
+                if error.outcome() == Outcome::Unknown {
                     let until = self.service.coordinator.env.clock.now() + BATCH_UNCERTAIN_KEY_MAX;
                     self.uncertain_keys.lock().insert(*key, until);
                 }
@@ -219,7 +235,7 @@ impl Batch {
         let gets = stream::iter(gets).map(|(at, number, key)| self.get(at, number, key, context));
         let (mut results, written, read) = tokio::join!(
             self.write_all(writes, routes, context),
-            self.write_each(singles, context),
+            self.write_singles(singles, routes, context),
             gets.buffer_unordered(BATCH_SINGLES_PARALLEL_MAX).collect::<Vec<_>>(),
         );
         results.extend(written.into_iter().chain(read));
@@ -239,6 +255,33 @@ impl Batch {
             replayed: false,
         });
         (at, result)
+    }
+
+    /// Writes operations that share no entry. In an ordered namespace they are admitted together, to keep their order.
+    async fn write_singles(
+        &self,
+        writes: Vec<IndexedWrite>,
+        routes: &RoutingTable,
+        context: &Context,
+    ) -> Vec<IndexedResult> {
+        let ordered = routes.namespace(&self.namespace).ok().filter(|_| self.is_ordered(routes));
+        let (Some(entry), Some(first)) = (ordered, writes.first()) else {
+            return self.write_each(writes, context).await;
+        };
+        let node = &self.service.coordinator;
+        let leader = group_of(routes, entry, &first.key).ok().and_then(|it| node.leaders.known(it));
+        let resource = leader.map_or(Resource::Leaderless, Resource::Leader);
+        let bytes = writes.iter().map(|write| write.key.len() + write.request.op.bytes()).sum();
+        match node.admission_control.admit(resource, entry.id, bytes, context.deadline).await {
+            Err(error) => writes.iter().map(|write| (write.at, Err(error.clone()))).collect(),
+            Ok(permit) => {
+                let results = self
+                    .write_each(writes, &Context { skips_queue: true, ..context.clone() })
+                    .await;
+                permit.finish(results.last().map_or(Sample::None, |(_, last)| Sample::of(last)));
+                results
+            }
+        }
     }
 
     /// Writes each operation in an entry of its own.

@@ -5,8 +5,6 @@
 //! fails. No read is older than the session of its context. Reads have no effect, so they are
 //! repeated until the deadline.
 
-use std::pin::pin;
-
 use bytes::Bytes;
 
 use tetrarch_model::{Row, data_key};
@@ -55,12 +53,12 @@ impl Service {
             GroupResponse::Read { row: Some(row), .. } => row.len(),
             _ => 0,
         };
-        let (id, row) =
-            (|| self.namespace_id(namespace), pin!(self.read_row(&row_read_for, &context)));
-        let result = self
+        let permit = self
             .admission_control()
-            .read(ReadKind::Key, id, context.deadline, row, bytes_of)
+            .admit_read(ReadKind::Key, || self.namespace_id(namespace), context.deadline)
             .await?;
+        let result = self.read_row(&row_read_for, &context).await;
+        let result = permit.finish(result, bytes_of)?;
         let GroupResult { group, node: by, response, .. } = result;
         let leader = self.coordinator.groups.leader(group);
         let GroupResponse::Read { index, row, age, expires_in_ms } = response else {

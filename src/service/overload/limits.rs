@@ -8,6 +8,15 @@ pub(super) const REQUEST_COST: usize = 256;
 /// The window of a resource whose capacity is not known.
 pub(super) const WINDOW_INITIAL: usize = 32 * 1024;
 
+/// What that window gains for each millisecond of round trip between the nodes: 80 Mbit/s.
+pub(super) const WINDOW_INITIAL_PER_MS: usize = 10_000;
+
+/// The round trips that a request may take without any queue.
+pub(super) const BASE_ROUND_TRIPS: u32 = 2;
+
+/// The round trip is read at this interval, and only if no request has waited meanwhile, since queues lengthen it.
+pub(super) const DISTANCE_INTERVAL: Duration = Duration::from_secs(3);
+
 /// The smallest window. A request that is alone may exceed any window.
 pub(super) const WINDOW_MIN: usize = 16 * 1024;
 
@@ -80,6 +89,9 @@ pub(super) const COUNTED_KEY_COST: usize = 32;
 
 /// How long the next portion of a streamed scan may be queued.
 pub const STREAM_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Most hashes of refused keys that a batch remembers.
+pub(super) const REFUSED_KEYS_MAX: u64 = 1 << 16;
 
 /// Most namespaces whose result sizes or refusals are remembered.
 pub(super) const NAMESPACES_KEPT_MAX: usize = 1024;

@@ -18,6 +18,7 @@ mod limits;
 mod queue;
 mod reads;
 mod refusals;
+mod refused_keys;
 mod service_time;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ mod window;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -37,19 +39,25 @@ use tetrarch_runtime::{Env, Moment};
 
 use crate::{ErrorKind, ServiceError};
 pub use limits::STREAM_WAIT_MAX;
-use limits::{READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
+use limits::{DISTANCE_INTERVAL, READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
 use queue::{Arrival, FairQueue, Ticket};
-pub(crate) use reads::{ReadKind, count_cost};
+pub(crate) use reads::{ReadKind, ReadPermit, count_cost};
 pub use refusals::SustainedRefusals;
+pub use refused_keys::RefusedKeys;
 pub(crate) use service_time::ServiceTime;
 use window::Flight;
 pub(crate) use window::Sample;
+
+const REFUSAL: &str = "more requests wait at this node than can finish before this one's deadline: retry after a \
+                       pause, send less at a time, or raise the timeout; `tetrarch kv top` shows the busiest keys";
 
 /// What requests compete for. Each has its own window, so that a slow node delays no request to another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Resource {
     /// The logs of the groups that a node leads.
     Leader(NodeId),
+    /// The groups that seem to have no leader or no quorum.
+    Leaderless,
     /// Transactions across groups, by the leader of their home. They take several rounds of consensus.
     Transactions(NodeId),
     /// The eventual namespaces of this node.
@@ -82,8 +90,16 @@ pub(crate) fn is_queued(action: &Action) -> bool {
 #[derive(Clone, Debug)]
 pub struct AdmissionControl(Arc<Shared>);
 
-#[derive(Debug)]
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.queues.fmt(f)
+    }
+}
+
 struct Shared {
+    measure_distance: Box<dyn Fn() -> Duration + Send + Sync>,
+    /// Its last result, and when the next one is due.
+    distance: Mutex<(Duration, Moment)>,
     env: Env,
     queues: Mutex<BTreeMap<Resource, FairQueue>>,
     result_sizes: reads::ResultSizes,
@@ -91,9 +107,18 @@ struct Shared {
 }
 
 impl AdmissionControl {
-    pub(crate) fn new(env: &Env) -> Self {
-        let (queues, result_sizes, refusals) = Default::default();
-        Self(Arc::new(Shared { env: env.clone(), queues, result_sizes, refusals }))
+    /// `distance` returns the round trip to the most distant node.
+    pub(crate) fn new(env: &Env, distance: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        let measure_distance = Box::new(distance);
+        let (distance, queues, result_sizes, refusals) = Default::default();
+        Self(Arc::new(Shared {
+            measure_distance,
+            distance,
+            env: env.clone(),
+            queues,
+            result_sizes,
+            refusals,
+        }))
     }
 
     /// Waits until a request of so many bytes may begin. Cancel-safe.
@@ -108,7 +133,15 @@ impl AdmissionControl {
             if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
         let admitted = self.with_queue(resource, |queue, at| {
             let arrival = Arrival { namespace, cost, at, deadline };
-            queue.try_admit(arrival).ok_or_else(|| queue.push(arrival))
+            let (distance, due) = &mut *self.0.distance.lock();
+            if at >= *due {
+                (*distance, *due) = ((self.0.measure_distance)(), at + DISTANCE_INTERVAL);
+            }
+            queue.window.set_distance(*distance);
+            queue.try_admit(arrival).ok_or_else(|| {
+                *due = at + DISTANCE_INTERVAL;
+                queue.push(arrival)
+            })
         });
         let (flight, has_waited) = match admitted {
             Ok(flight) => (Some(flight), false),
@@ -119,9 +152,7 @@ impl AdmissionControl {
                 (Box::pin(waiting.wait()).await, true)
             }
         };
-        let reason = "more requests wait at this node than can finish before this one's deadline: retry after a \
-                      pause, send less at a time, or raise the timeout; `tetrarch kv top` shows the busiest keys";
-        let flight = flight.ok_or_else(|| self.refuse(namespace, reason))?;
+        let flight = flight.ok_or_else(|| self.refuse(namespace, REFUSAL))?;
         Ok(Permit { control: self, resource, flight: Some(flight), has_waited })
     }
 

@@ -4,8 +4,8 @@
 //! becomes the virtual time (self-clocked fair queueing). So 1,000 writes of 1 kB pass for each write of 1 MB.
 //!
 //! As in CoDel, a burst is told from a standing queue. No arrival is refused for the length of its queue until a waiter
-//! of its flow has run out of time. From then on the flow is *overloaded*, and an arrival is refused at once if it
-//! would wait for more than half of the time that it can spare.
+//! of its flow has run out of time. From then on the flow is *overloaded*, and an arrival with no longer a timeout
+//! is refused at once if it would wait for more than half of the time that it can spare.
 //!
 //! # Invariants
 //!
@@ -60,6 +60,8 @@ struct Flow {
     abandoned: usize,
     since: Moment,
     overloaded_until: Moment,
+    /// The longest timeout that has proved too short meanwhile. It says nothing about much longer ones.
+    missed_timeout: Duration,
     /// After what time clients leave, if many do so before their deadlines.
     patience: Option<Duration>,
 }
@@ -77,6 +79,11 @@ impl Flow {
         self.waiters.remove(&number).inspect(|(arrival, _)| self.queued -= arrival.cost)
     }
 
+    fn record_miss(&mut self, now: Moment, arrival: Arrival) {
+        self.overloaded_until = now + OVERLOAD_KEPT;
+        self.missed_timeout = self.missed_timeout.max(arrival.deadline.since(arrival.at));
+    }
+
     /// Returns whether a request that can spare this time would only lengthen a standing queue.
     fn sheds(&mut self, now: Moment, spare: Duration, window: usize) -> bool {
         while now.since(self.since) > THROUGHPUT_PERIOD {
@@ -84,7 +91,9 @@ impl Flow {
             self.since = self.since + now.since(self.since) / 2;
         }
         if now >= self.overloaded_until {
-            self.patience = None;
+            (self.patience, self.missed_timeout) = (None, Duration::ZERO);
+        }
+        if spare >= self.missed_timeout {
             return false;
         }
         let (period, allowed) =
@@ -156,6 +165,7 @@ impl FairQueue {
                 cost,
                 load: self.load + cost,
                 began: at,
+                is_forced: false,
                 is_bypass: true,
                 generation: self.generation,
             }
@@ -196,10 +206,11 @@ impl FairQueue {
                 flow.abandoned += arrival.cost;
                 // Their timeouts are shorter than they say, so they would leave just after their admission.
                 if flow.abandoned > flow.served.max(flow.queued) / 2 {
-                    (flow.patience, flow.overloaded_until) = (Some(waited), now + OVERLOAD_KEPT);
+                    flow.patience = Some(waited);
+                    flow.record_miss(now, arrival);
                 }
             } else if is_late {
-                flow.overloaded_until = now + OVERLOAD_KEPT;
+                flow.record_miss(now, arrival);
             }
         });
         self.dispatch(now);
@@ -242,21 +253,28 @@ impl FairQueue {
     const fn begin(&mut self, began: Moment, cost: usize) -> Flight {
         (self.requests, self.load) = (self.requests + 1, self.load + cost);
         self.progress_at = began;
-        Flight { cost, load: self.load, began, is_bypass: false, generation: self.generation }
+        Flight {
+            cost,
+            load: self.load,
+            began,
+            is_forced: self.requests <= self.requests_min,
+            is_bypass: false,
+            generation: self.generation,
+        }
     }
 
     /// Admits the waiters that fit, and refuses those that have become too late.
     fn dispatch(&mut self, now: Moment) {
         while let Some(&(tag, namespace)) = self.turns.first() {
             let first = self.flows.get(&namespace).and_then(|flow| flow.waiters.first_key_value());
-            let (&number, &(Arrival { cost, deadline, .. }, _)) =
+            let (&number, &(arrival @ Arrival { cost, deadline, .. }, _)) =
                 first.expect("a flow with a turn has a waiter");
             if !self.fits(cost) {
                 return;
             }
             if deadline.since(now) <= self.time_needed() {
                 self.change_flow(now, namespace, |flow| {
-                    flow.overloaded_until = now + OVERLOAD_KEPT;
+                    flow.record_miss(now, arrival);
                     flow.remove(number);
                 });
                 continue;

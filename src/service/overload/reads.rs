@@ -4,7 +4,6 @@
 //! namespace, and is queued only if that is large.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -15,7 +14,7 @@ use tetrarch_runtime::Moment;
 use super::limits::{
     AVERAGE_READS, COUNTED_KEY_COST, FIRST_PAGE_BYTES, LARGE_READ_BYTES, NAMESPACES_KEPT_MAX,
 };
-use super::{AdmissionControl, Resource, Sample};
+use super::{AdmissionControl, Permit, Resource, Sample};
 use crate::ServiceError;
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 
@@ -45,6 +44,10 @@ pub(super) struct ResultSizes {
 }
 
 impl ResultSizes {
+    fn may_be_large(&self, kind: ReadKind) -> bool {
+        kind == ReadKind::Page || self.has_keys.load(Ordering::Relaxed)
+    }
+
     fn expected(&self, kind: ReadKind, namespace: NamespaceId) -> usize {
         match kind {
             ReadKind::Key => self.keys.lock().get(&namespace).copied().unwrap_or(0),
@@ -54,13 +57,14 @@ impl ResultSizes {
         }
     }
 
-    fn record(&self, kind: ReadKind, namespace: NamespaceId, bytes: usize) {
+    /// Records the size of a result. A failed read has none, but ends the assumption about the first page.
+    fn record(&self, kind: ReadKind, namespace: NamespaceId, bytes: Option<usize>) {
         let mut all = if kind == ReadKind::Key { self.keys.lock() } else { self.pages.lock() };
         if all.len() >= NAMESPACES_KEPT_MAX && !all.contains_key(&namespace) {
             all.pop_first();
         }
-        let average = all.entry(namespace).or_insert(bytes);
-        *average = (*average * (AVERAGE_READS - 1) + bytes) / AVERAGE_READS;
+        let average = all.entry(namespace).or_insert(bytes.unwrap_or(0));
+        *average = (*average * (AVERAGE_READS - 1) + bytes.unwrap_or(*average)) / AVERAGE_READS;
         if kind == ReadKind::Key {
             if *average < LARGE_READ_BYTES {
                 all.remove(&namespace);
@@ -70,36 +74,51 @@ impl ResultSizes {
     }
 }
 
+/// An admitted read. `F` looks up its namespace, which most reads of keys do not need.
+pub(crate) struct ReadPermit<'a, F> {
+    sizes: &'a ResultSizes,
+    kind: ReadKind,
+    namespace: F,
+    /// Boxed, because every read would be larger by it.
+    permit: Option<Box<Permit<'a>>>,
+}
+
 impl AdmissionControl {
-    /// Executes a read when it is admitted. `bytes_of` returns the size of its result. Cancel-safe.
-    pub(crate) async fn read<T, E: From<ServiceError>>(
+    /// Waits until a read may begin. Cancel-safe.
+    pub(crate) async fn admit_read<F: Fn() -> Option<NamespaceId>>(
         &self,
         kind: ReadKind,
-        namespace: impl Fn() -> Option<NamespaceId>,
+        namespace: F,
         deadline: Moment,
-        read: Pin<&mut impl Future<Output = Result<T, E>>>,
+    ) -> Result<ReadPermit<'_, F>, ServiceError> {
+        let (sizes, mut permit) = (&self.0.result_sizes, None);
+        if sizes.may_be_large(kind)
+            && let Some(id) = namespace()
+            && let bytes @ LARGE_READ_BYTES.. = sizes.expected(kind, id)
+        {
+            permit = Some(Box::new(self.admit(Resource::Reads, id, bytes, deadline).await?));
+            // A read that never waits would hide its queue in the scheduler.
+            tokio::task::yield_now().await;
+        }
+        Ok(ReadPermit { sizes, kind, namespace, permit })
+    }
+}
+
+impl<F: Fn() -> Option<NamespaceId>> ReadPermit<'_, F> {
+    /// Records the size of a result, and returns that result.
+    pub(crate) fn finish<T, E>(
+        self,
+        result: Result<T, E>,
         bytes_of: impl Fn(&T) -> usize,
     ) -> Result<T, E> {
-        let sizes = &self.0.result_sizes;
-        let may_be_large = kind == ReadKind::Page || sizes.has_keys.load(Ordering::Relaxed);
-        let id = may_be_large.then(&namespace).flatten();
-        let result = match id.map(|id| (id, sizes.expected(kind, id))) {
-            Some((id, bytes @ LARGE_READ_BYTES..)) => {
-                // Boxed, because every read would be larger by this future.
-                let admitted = Box::pin(async {
-                    let permit = self.admit(Resource::Reads, id, bytes, deadline).await?;
-                    // A read that never waits would hide its queue in the scheduler.
-                    tokio::task::yield_now().await;
-                    let result = read.await;
-                    permit.finish(Sample::of(&result));
-                    Ok::<_, ServiceError>(result)
-                });
-                admitted.await?
-            }
-            _ => read.await,
-        };
-        let bytes = result.as_ref().map_or(0, bytes_of);
-        if let Some(id) = id.or_else(|| (bytes >= LARGE_READ_BYTES).then(namespace).flatten()) {
+        let (Self { sizes, kind, namespace, permit }, bytes) =
+            (self, result.as_ref().ok().map(bytes_of));
+        if let Some(permit) = permit {
+            permit.finish(Sample::of(&result));
+        }
+        if (bytes >= Some(LARGE_READ_BYTES) || sizes.may_be_large(kind))
+            && let Some(id) = namespace()
+        {
             sizes.record(kind, id, bytes);
         }
         result

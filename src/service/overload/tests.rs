@@ -1,13 +1,12 @@
 //! Admission control before a modelled link, in virtual time.
 
 use std::cell::Cell;
-use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{join_all, pending};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{AdmissionControl, Env, NamespaceId, ReadKind, Resource, Sample, ServiceError};
+use super::{AdmissionControl, Env, NamespaceId, ReadKind, Resource, Sample};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -44,7 +43,7 @@ const LOAD: Load =
 impl Link {
     fn new(round_trip: Duration) -> Self {
         let env = Env::tokio();
-        let nodes = [(); 2].map(|()| AdmissionControl::new(&env));
+        let nodes = [(); 2].map(|()| AdmissionControl::new(&env, move || round_trip));
         Self { env, nodes, free_at: Instant::now().into(), round_trip: round_trip.into() }
     }
 
@@ -129,10 +128,26 @@ async fn latency_that_is_no_queue_limits_no_throughput() {
     let load = Load { bytes: 500, timeout: ms(5_000), ..LOAD };
     for round_trip in [1, 100, 600] {
         link.round_trip.set(ms(round_trip));
-        let ends = link.offer(load, 15_000, ms(15_000)).await;
-        assert_eq!(count(&ends, End::Done), 15_000, "{round_trip}");
-        assert!(ends[14_999].1 < ms(round_trip + 10), "{:?}", ends[14_999]);
+        let ends = link.offer(load, 20_000, ms(20_000)).await;
+        // A rise far beyond the target looks like a queue, until the smallest window has met it too.
+        let learned = if round_trip < 600 { 1_000 } else { 15_000 };
+        let slow = ends.iter().rposition(|it| it.0 != End::Done || it.1 > ms(round_trip + 10));
+        assert!(slow < Some(learned), "{round_trip}: {slow:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stall_refuses_no_request_that_can_still_finish() {
+    let (link, load) = (Link::new(ms(1)), Load { timeout: ms(5_000), ..LOAD });
+    link.offer(load, 10, ms(500)).await;
+    link.free_at.set(Instant::now() + ms(3_000));
+    assert_eq!(count(&link.offer(load, 200, ms(5_000)).await, End::Done), 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_burst_to_a_distant_leader_takes_one_round_trip() {
+    let link = Link::new(ms(200));
+    assert_eq!(link.offer(LOAD, 20, ms(0)).await[19], (End::Done, ms(400)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -152,13 +167,11 @@ async fn only_large_reads_queue_and_a_blocked_one_makes_room() {
     let Link { env, nodes: [node, _], .. } = Link::new(ms(0));
     for kind in [ReadKind::Key, ReadKind::Page] {
         let read = async |id, bytes: Option<usize>| {
-            let work = pin!(async {
-                let Some(bytes) = bytes else { return pending().await };
-                Ok::<_, ServiceError>(bytes)
-            });
             let began = env.clock.now();
             let id = || Some(NamespaceId(id));
-            node.read(kind, id, began + ms(5_000), work, |bytes| *bytes).await.unwrap();
+            let permit = node.admit_read(kind, id, began + ms(5_000)).await.unwrap();
+            let Some(bytes) = bytes else { return pending().await };
+            permit.finish(Ok::<_, ()>(bytes), |bytes| *bytes).unwrap();
             env.clock.now().since(began)
         };
         let (large, small) = (Some(200 << 20), Some(100));

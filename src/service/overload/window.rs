@@ -14,9 +14,9 @@ use tetrarch_runtime::Moment;
 
 use super::ServiceTime;
 use super::limits::{
-    BLOCKED_AFTER_FACTOR, BLOCKED_AFTER_TARGETS, JITTER_MAX, SMALL_WINDOW,
-    SMALL_WINDOW_DELAY_FACTOR, UNLOADED_COST_MAX, UNLOADED_ROUNDS, WINDOW_GROWTH_MAX,
-    WINDOW_INITIAL, WINDOW_KEPT, WINDOW_MAX, WINDOW_MIN,
+    BASE_ROUND_TRIPS, BLOCKED_AFTER_FACTOR, BLOCKED_AFTER_TARGETS, JITTER_MAX, SMALL_COST_MAX,
+    SMALL_WINDOW, SMALL_WINDOW_DELAY_FACTOR, UNLOADED_COST_MAX, UNLOADED_ROUNDS, WINDOW_GROWTH_MAX,
+    WINDOW_INITIAL, WINDOW_INITIAL_PER_MS, WINDOW_KEPT, WINDOW_MAX, WINDOW_MIN,
 };
 
 /// An admitted request.
@@ -26,6 +26,8 @@ pub(super) struct Flight {
     /// The cost of all requests in flight when it began, including its own.
     pub(super) load: usize,
     pub(super) began: Moment,
+    /// Whether it would have been admitted to any window.
+    pub(super) is_forced: bool,
     /// Whether it has bypassed the window.
     pub(super) is_bypass: bool,
     /// How often the requests of the window had been found blocked when it began.
@@ -70,12 +72,16 @@ pub(super) struct Window {
     size: usize,
     delay_target: Duration,
     base: Option<Duration>,
+    /// The round trip to the most distant node. The base latency is that of the nearest quorum, which may fail.
+    distance: Duration,
     /// The number of consecutive rounds without load, and their shortest latency.
     unloaded: (u32, Option<Duration>),
     /// When the window was last full or congested.
     tested_at: Moment,
     round: Round,
     pub(super) service_time: ServiceTime,
+    /// When that was last recorded, and the latency then.
+    latest: (Moment, Duration),
 }
 
 fn micros(time: Duration) -> u64 {
@@ -84,7 +90,21 @@ fn micros(time: Duration) -> u64 {
 
 impl Window {
     pub(super) fn new(delay_target: Duration) -> Self {
-        Self { size: WINDOW_INITIAL, delay_target, ..Self::default() }
+        let mut window = Self { size: WINDOW_INITIAL, delay_target, ..Self::default() };
+        // A slow first round must not count as usual.
+        window.service_time.record(Duration::ZERO);
+        window
+    }
+
+    fn initial_size(&self) -> usize {
+        WINDOW_INITIAL
+            + usize::try_from(self.distance.as_millis()).unwrap_or(0) * WINDOW_INITIAL_PER_MS
+    }
+
+    pub(super) fn set_distance(&mut self, distance: Duration) {
+        if std::mem::replace(&mut self.distance, distance) * 2 < distance {
+            self.size = self.size.max(self.initial_size());
+        }
     }
 
     pub(super) const fn size(&self) -> usize {
@@ -94,7 +114,7 @@ impl Window {
     /// Returns the time without progress after which the requests in flight count as blocked.
     pub(super) fn blocked_after(&self) -> Duration {
         (self.delay_target * BLOCKED_AFTER_TARGETS)
-            .max(self.service_time.usual() * BLOCKED_AFTER_FACTOR)
+            .max(self.latest.1.max(self.distance) * BLOCKED_AFTER_FACTOR)
     }
 
     /// Starts again from the smallest size, since requests that seem blocked may also be stuck in a long queue.
@@ -105,17 +125,18 @@ impl Window {
     /// Forgets a size that has not been tested for long, since the capacity may have changed.
     pub(super) fn expire(&mut self, now: Moment, load: usize) {
         if now.since(self.tested_at) >= WINDOW_KEPT {
-            (self.size, self.tested_at) = (self.size.min(2 * load).max(WINDOW_INITIAL), now);
+            (self.size, self.tested_at) = (self.size.min(2 * load).max(self.initial_size()), now);
         }
         if now.since(self.round.began) >= WINDOW_KEPT && load == 0 {
-            (self.service_time, self.round.began) = (ServiceTime::default(), now);
+            self.service_time.record(Duration::ZERO);
+            (self.latest, self.round.began) = ((now, Duration::ZERO), now);
         }
     }
 
     fn target(&self, load: u64) -> Duration {
         let of_small_window = micros(self.delay_target) * SMALL_WINDOW_DELAY_FACTOR * SMALL_WINDOW
             / (SMALL_WINDOW + load);
-        let base = self.base.unwrap_or_default();
+        let base = self.base.unwrap_or_default().max(self.distance * BASE_ROUND_TRIPS);
         self.delay_target
             + (base + JITTER_MAX.min(base / 2)).max(Duration::from_micros(of_small_window))
     }
@@ -144,12 +165,16 @@ impl Window {
         let (target, round) = (self.target(load), &mut self.round);
         // An average of these ratios hardly notices the few requests that have waited for a lock.
         let suitable = load.saturating_mul(micros(target)) / micros(latency).max(1);
+        // Slow start: small requests that have met no queue at all double a window, however long they take.
+        let is_free =
+            flight.cost <= SMALL_COST_MAX && self.base.is_some_and(|it| latency <= it + it / 8);
+        let suitable = if is_free { suitable.max(2 * load) } else { suitable };
         round.cost += cost;
         round.load += cost * load;
         round.suitable_load += cost * suitable.min(load * WINDOW_GROWTH_MAX as u64);
         round.latency_us = round.latency_us.saturating_add(cost.saturating_mul(micros(latency)));
         round.largest_cost = round.largest_cost.max(cost);
-        round.is_loaded |= flight.load > UNLOADED_COST_MAX.max(flight.cost);
+        round.is_loaded |= flight.load > UNLOADED_COST_MAX && !flight.is_forced;
         round.is_full |= has_waiters || flight.load > (self.size / 4 * 3).max(flight.cost);
         let is_over = round.cost >= round.load / round.cost || now.since(round.began) >= target;
         if is_over {
@@ -160,7 +185,12 @@ impl Window {
 
     fn end_round(&mut self, now: Moment) {
         let round = std::mem::replace(&mut self.round, Round { began: now, ..Round::default() });
-        self.service_time.record(Duration::from_micros(round.latency_us / round.cost));
+        let latency = Duration::from_micros(round.latency_us / round.cost);
+        // The rounds that end together after one stall count once.
+        if now.since(self.latest.0) >= latency / 2 {
+            self.service_time.record(latency);
+            self.latest = (now, latency);
+        }
         let (size, load, suitable) =
             (self.size as u64, round.load / round.cost, round.suitable_load / round.cost);
         if suitable < load || round.is_full {

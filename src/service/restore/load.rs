@@ -71,11 +71,8 @@ impl Service {
             matches!(result, Err(ServiceError { kind: ErrorKind::DiskFull { .. }, .. }))
         };
         let has_one_outcome = results.len() == 1 || results.iter().all(is_full);
-        let Some(mut error) = results.into_iter().find_map(Result::err) else { return Ok(()) };
-        if !has_one_outcome {
-            error.kind = ErrorKind::OutcomeUnknown { reason: error.to_string() };
-        }
-        Err(error)
+        let Some(error) = results.into_iter().find_map(Result::err) else { return Ok(()) };
+        Err(if has_one_outcome { error } else { error.of_part() })
     }
 
     async fn propose_load(

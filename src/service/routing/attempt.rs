@@ -50,10 +50,19 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Returns what the duration of the attempt says about the load. A lost leader is no overload.
-    pub(super) fn sample(&self, coordinator: &Coordinator, result: &Result<GroupResponse, ForwardError>) -> Sample {
-        let has_leader = || coordinator.leaders.known(self.group) == self.leader && !coordinator.lacks_leader(self.group);
+    pub(super) fn sample(
+        &self,
+        coordinator: &Coordinator,
+        result: &Result<GroupResponse, ForwardError>,
+    ) -> Sample {
+        let has_leader = || {
+            coordinator.leaders.known(self.group) == self.leader
+                && !coordinator.lacks_leader(self.group)
+        };
         match result {
-            Err(ForwardError::Unknown { .. } | ForwardError::TimedOut) if has_leader() => Sample::TimedOut,
+            Err(ForwardError::Unknown { .. } | ForwardError::TimedOut) if has_leader() => {
+                Sample::TimedOut
+            }
             result => Sample::of(result),
         }
     }
@@ -186,7 +195,10 @@ impl ForwardError {
 }
 
 /// Classifies a response: done, final, or to be retried.
-pub(super) fn classify(routed: &RoutedRequest, result: Result<GroupResponse, ForwardError>) -> AttemptResult {
+pub(super) fn classify(
+    routed: &RoutedRequest,
+    result: Result<GroupResponse, ForwardError>,
+) -> AttemptResult {
     match result {
         Ok(GroupResponse::Applied { index, reply }) => match Reply::decode(&reply) {
             Ok(Reply::NotOwner { epoch }) => AttemptResult::Next(ForwardError::NotOwner { epoch }),

@@ -88,6 +88,18 @@ impl Leaders {
         self.detours.suspicion(node).is_some()
     }
 
+    /// Returns whether any node is absent or sick, which is cheap to know.
+    pub(crate) fn has_sick_nodes(&self) -> bool {
+        !self.assessment.borrow().nodes.is_empty()
+    }
+
+    /// Returns the round trip to the most distant node that votes; zero if all are near.
+    pub(crate) fn longest_distance(&self) -> Duration {
+        let Some(catalog) = self.groups.catalog().borrow().clone() else { return Duration::ZERO };
+        let voters = catalog.present_nodes().filter(|(node, _)| !catalog.is_reader(*node));
+        voters.filter_map(|(node, _)| self.transport.distance(node)).max().unwrap_or_default()
+    }
+
     /// Returns whether a node should get only the requests that no other can serve: it is unfit, or not reached
     /// directly.
     pub(crate) fn is_avoided(&self, node: NodeId) -> bool {

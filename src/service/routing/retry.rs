@@ -225,7 +225,7 @@ impl<'a> RetryLoop<'a> {
         if self.remaining() <= self.time_needed(node) {
             return Err(self.deadline_error(Some(group)));
         }
-        let permit = self.admit(routes, routed, node).await?;
+        let permit = self.admit(routes, routed, group, node).await?;
         let remaining = self.remaining();
         let (epoch, patience) = (self.epoch_seen, self.patience);
         let may_batch = routes.catalog.allows(Feature::ForwardBatches);
@@ -275,15 +275,18 @@ impl<'a> RetryLoop<'a> {
         &self,
         routes: &RoutingTable,
         routed: &RoutedRequest,
+        group: GroupId,
         node: NodeId,
     ) -> Result<Option<Permit<'a>>, ServiceError> {
         let Self { coordinator, context, .. } = *self;
         let mut permit = None;
-        if let (Some(id), GroupRequest::Propose(command)) = (routed.queued_for, &routed.request) {
+        if let (Some(id), GroupRequest::Propose(command)) = (routed.queued_for, &routed.request)
+            && !context.skips_queue
+        {
+            let is_stuck = coordinator.leaders.has_sick_nodes() && coordinator.lacks_leader(group);
+            let resource = if is_stuck { Resource::Leaderless } else { Resource::Leader(node) };
             let control = &coordinator.admission_control;
-            permit = Some(
-                control.admit(Resource::Leader(node), id, command.len(), context.deadline).await?,
-            );
+            permit = Some(control.admit(resource, id, command.len(), context.deadline).await?);
         }
         let newer =
             permit.as_ref().filter(|it| it.has_waited).and_then(|_| coordinator.routing_table());

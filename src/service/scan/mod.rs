@@ -23,7 +23,6 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
@@ -137,10 +136,12 @@ impl Service {
     ) -> Result<ScanPage, ServiceError> {
         let limit = limit.clamp(1, SCAN_LIMIT_MAX);
         let attempt = || self.scan_page(name, &request, limit, cursor, &context);
-        let (id, page) =
-            (|| self.namespace_id(name), pin!(self.read_view(cursor.is_none(), &context, attempt)));
-        let bytes_of = |page: &ScanPage| page.items.iter().map(Item::bytes).sum();
-        self.admission_control().read(ReadKind::Page, id, context.deadline, page, bytes_of).await
+        let permit = self
+            .admission_control()
+            .admit_read(ReadKind::Page, || self.namespace_id(name), context.deadline)
+            .await?;
+        let page = self.read_view(cursor.is_none(), &context, attempt).await;
+        permit.finish(page, |page| page.items.iter().map(Item::bytes).sum())
     }
 
     async fn scan_page(
@@ -191,10 +192,12 @@ impl Service {
         context: Context,
     ) -> Result<CountResult, ServiceError> {
         let request = ScanRequest { fields: RowFields::Keys, ..request };
-        let count =
-            pin!(self.read_view(true, &context, || self.count_once(name, &request, &context)));
-        let (id, bytes_of) = (|| self.namespace_id(name), |it: &CountResult| count_cost(it.count));
-        self.admission_control().read(ReadKind::Page, id, context.deadline, count, bytes_of).await
+        let permit = self
+            .admission_control()
+            .admit_read(ReadKind::Page, || self.namespace_id(name), context.deadline)
+            .await?;
+        let counted = self.read_view(true, &context, || self.count_once(name, &request, &context));
+        permit.finish(counted.await, |it| count_cost(it.count))
     }
 
     async fn count_once(

@@ -3,7 +3,6 @@
 //! Promises: all portions are of one view. Between two portions a stream holds only the rows that it
 //! has read ahead, and gives them up if other scans need the memory. Relies on [`MergeScan`].
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use tetrarch_runtime::Moment;
@@ -41,7 +40,10 @@ impl Service {
         request: ScanRequest,
         context: Context,
     ) -> Result<ScanStream, ServiceError> {
-        self.read_view(true, &context, || self.begin_stream(name, &request, &context)).await
+        let (control, id) = (self.admission_control(), || self.namespace_id(name));
+        let permit = control.admit_read(ReadKind::Page, id, context.deadline).await?;
+        let stream = self.read_view(true, &context, || self.begin_stream(name, &request, &context));
+        permit.finish(stream.await, |it| it.ready.as_ref().map_or(0, |(_, memory)| memory.bytes()))
     }
 
     async fn begin_stream(
@@ -105,8 +107,8 @@ impl ScanStream {
         }
         let (control, id) = (self.admission_control.clone(), Some(self.namespace.id));
         let deadline = self.query_context.env.clock.now() + STREAM_WAIT_MAX;
-        let bytes_of = |portion: &Portion| portion.1.bytes();
-        control.read(ReadKind::Page, || id, deadline, pin!(self.read_portion()), bytes_of).await
+        let permit = control.admit_read(ReadKind::Page, || id, deadline).await?;
+        permit.finish(self.read_portion().await, |(_, memory)| memory.bytes())
     }
 
     async fn read_portion(&mut self) -> Result<Portion, ServiceError> {

@@ -191,3 +191,28 @@ fn leases_last_and_refusals_hold_beside_a_resharding() {
         assert_eq!(left.json()["count"], 0, "keys with a TTL expire");
     });
 }
+
+fn batch(namespace: &str, lines: &[serde_json::Value]) -> Call {
+    let body: Vec<String> = lines.iter().map(ToString::to_string).collect();
+    let call = Call::new(Method::POST, &format!("/v1/ns/{namespace}/batch"), &body.join("\n"));
+    call.header("content-type", "application/x-ndjson").header("idempotency-key", "batch")
+}
+
+#[test]
+fn retry_of_a_refused_batch_keeps_the_order_of_each_key() {
+    run_with(near(), async |cluster| {
+        limit_links(cluster).await;
+        let put = |key| json!({"put": format!("k{key}"), "value": "x".repeat(200_000)});
+        let delete = |key| json!({"delete": format!("k{key}")});
+        let call = batch("noisy", &[put(1), delete(1)]).timeout(seconds(3));
+        let refused = async {
+            sleep(seconds(6)).await;
+            cluster.send(1, &call).await.unwrap().text()
+        };
+        let storm = offer(cluster, 4 * CAPACITY * 7, 7, 1, |it| large(it).timeout(seconds(5)));
+        assert!(tokio::join!(storm, refused).1.contains("overloaded"));
+        let retried = cluster.send(1, &call.timeout(seconds(20))).await.unwrap().text();
+        assert!(!retried.contains("overloaded"), "{retried}");
+        cluster.expect(404, &Call::get("/v1/ns/noisy/keys/k1")).await;
+    });
+}

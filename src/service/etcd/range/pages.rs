@@ -3,11 +3,9 @@
 //! Promises: the first query of a partition fixes its revision, and later ones are of replicas that have it, whichever
 //! node or group serves them. No memory is reserved for a page while that first query waits for a quorum.
 
-use std::pin::pin;
-
-use tetrarch_model::Slot;
 use tetrarch_model::etcd::{Answer, KeyValue, KeysQuery, Partition, Wanted};
 use tetrarch_model::limits::{ETCD_PAGE_BYTES, ETCD_REQUEST_BYTES_MAX};
+use tetrarch_model::{NamespaceId, Slot};
 
 use crate::Context;
 use crate::etcd::replica::Freshness;
@@ -15,7 +13,7 @@ use crate::etcd::{EtcdError, EtcdNamespace};
 use crate::limits::ETCD_STEP_MAX;
 use crate::limits::{ETCD_READ_QUEUE_WAIT_MAX, ETCD_SERIALIZABLE_WAIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
-use crate::overload::ReadKind;
+use crate::overload::{ReadKind, count_cost};
 
 /// The bytes of the longest page.
 const PAGE_BYTES_MAX: usize = ETCD_PAGE_BYTES + ETCD_REQUEST_BYTES_MAX;
@@ -23,8 +21,8 @@ const PAGE_BYTES_MAX: usize = ETCD_PAGE_BYTES + ETCD_REQUEST_BYTES_MAX;
 /// A page, with its memory unless it is of one key.
 pub(super) type Page = (Answer, Option<Reservation>);
 
-fn bytes_of(answer: &Answer) -> usize {
-    answer.keys.iter().map(KeyValue::bytes).sum()
+fn bytes_of(read: &(Answer, Freshness)) -> usize {
+    read.0.keys.iter().map(KeyValue::bytes).sum::<usize>() + count_cost(read.0.counted)
 }
 
 /// The state in which a request has first seen a partition.
@@ -75,6 +73,10 @@ impl Pages {
         Context { deadline, ..self.context.clone() }
     }
 
+    fn queued_for(&self) -> Option<NamespaceId> {
+        (!self.context.skips_queue).then_some(self.namespace.id)
+    }
+
     fn known(&self, slot: Slot) -> Option<Snapshot> {
         self.snapshots.iter().find(|it| it.slot == slot).copied()
     }
@@ -99,12 +101,11 @@ impl Pages {
             let soon = namespace.service.env().clock.now() + ETCD_SERIALIZABLE_WAIT_MAX;
             context.deadline = context.deadline.min(soon);
         }
-        let read = pin!(namespace.read(slot, wanted, freshness, &context));
-        let (control, id) = (namespace.service.admission_control(), || {
-            matches!(wanted, Wanted::Keys(_)).then_some(namespace.id)
-        });
+        let id = || self.queued_for().filter(|_| matches!(wanted, Wanted::Keys(_)));
+        let control = namespace.service.admission_control();
+        let permit = control.admit_read(ReadKind::Key, id, context.deadline).await?;
         let (answer, freshness) =
-            control.read(ReadKind::Key, id, context.deadline, read, |it| bytes_of(&it.0)).await?;
+            permit.finish(namespace.read(slot, wanted, freshness, &context).await, bytes_of)?;
         let snapshot = Snapshot { slot, state: answer.state, freshness };
         self.snapshots.push(snapshot);
         Ok((snapshot, answer))
@@ -134,14 +135,10 @@ impl Pages {
         snapshot: Snapshot,
         query: KeysQuery,
     ) -> Result<Page, EtcdError> {
-        let (service, id) = (&self.namespace.service, || Some(self.namespace.id));
+        let (service, id) = (&self.namespace.service, || self.queued_for());
         let deadline = service.env().clock.now() + ETCD_READ_QUEUE_WAIT_MAX;
         let kind = if query.span.is_single() { ReadKind::Key } else { ReadKind::Page };
-        let page = pin!(self.read_page(snapshot, query));
-        service.admission_control().read(kind, id, deadline, page, |it| bytes_of(&it.0)).await
-    }
-
-    async fn read_page(&self, snapshot: Snapshot, query: KeysQuery) -> Result<Page, EtcdError> {
+        let permit = service.admission_control().admit_read(kind, id, deadline).await?;
         let memory = match query.span.is_single() {
             true => None,
             false => Some(self.reserve(Purpose::Scan, PAGE_BYTES_MAX).await?),
@@ -149,6 +146,6 @@ impl Pages {
         let (wanted, context) =
             (Wanted::Keys(KeysQuery { is_continued: true, ..query }), self.next_context());
         let read = self.namespace.read(snapshot.slot, &wanted, snapshot.freshness, &context);
-        Ok((read.await?.0, memory))
+        Ok((permit.finish(read.await, bytes_of)?.0, memory))
     }
 }
