@@ -165,11 +165,7 @@ impl ConsensusMetrics {
             ),
             leases: gauge(r, "leases", "Leases and TTLs of the groups led here"),
             expiry_lag: gauge(r, "lease_expiry_lag_seconds", "How late TTL keys expire"),
-            lease_expirations: counter(
-                r,
-                "lease_expirations",
-                "Expired leases that this node's leaders ended",
-            ),
+            lease_expirations: counter(r, "lease_expirations", "Expired leases of groups led here"),
             purged_rows: counter(
                 r,
                 "purged_rows",

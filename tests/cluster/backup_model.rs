@@ -39,19 +39,19 @@ const EVENTS: [&str; 9] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_in_a_directory_survive_random_faults() {
-    run(TestPlace::directory(), 20).await;
+    Box::pin(run(TestPlace::directory(), 20)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_in_a_bucket_survive_random_faults() {
-    run(TestPlace::bucket(), 20).await;
+    Box::pin(run(TestPlace::bucket(), 20)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: 300 steps in each kind of place"]
 async fn backups_survive_many_random_faults() {
-    run(TestPlace::directory(), 300).await;
-    run(TestPlace::bucket(), 300).await;
+    Box::pin(run(TestPlace::directory(), 300)).await;
+    Box::pin(run(TestPlace::bucket(), 300)).await;
 }
 
 /// Makes some steps, and then more until each event has happened.

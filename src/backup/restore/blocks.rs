@@ -102,7 +102,7 @@ impl<'a> Blocks<'a> {
             let (block, began) = (encode_block(sent.iter().copied()), env.clock.now());
             let bytes: usize = sent.iter().map(BlockRow::bytes).sum();
             let halve = |of: usize| {
-                self.bytes_max.update(|max| max.min(of / 2).max(RESTORE_BLOCK_BYTES_MIN))
+                self.bytes_max.update(|max| max.min(of / 2).max(RESTORE_BLOCK_BYTES_MIN));
             };
             match client.restore_block(alias, block).await {
                 Ok(()) => {

@@ -154,7 +154,7 @@ impl Window {
         let lower = |known: Option<Duration>| Some(known.map_or(latency, |it| it.min(latency)));
         match sample {
             Sample::Served => {
-                (self.base, self.unloaded.1) = (lower(self.base), lower(self.unloaded.1))
+                (self.base, self.unloaded.1) = (lower(self.base), lower(self.unloaded.1));
             }
             Sample::TimedOut if latency > self.target(load) => self.round.is_loaded = true,
             Sample::TimedOut | Sample::None => return false,
