@@ -335,6 +335,7 @@ last_steps() {
   once "backup and restore of a million keys" tests/backup_figures.sh
   once "failover when packets are dropped" tests/dropped_packets.sh
   once "simulated and real delay" tests/outside_delay.py --binary "$TETRARCH_BINARY"
+  once "goodput under overload" tests/overload.py "$TETRARCH_BINARY"
   once "cost of eventual namespaces" tests/eventual_figures.sh
 }
 

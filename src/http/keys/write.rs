@@ -8,7 +8,7 @@
 
 use std::borrow::Cow;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -16,6 +16,7 @@ use axum::response::Response;
 use futures_util::FutureExt;
 
 use tetrarch_model::{KeyExpiry, KeyReply, ReturnRow, Row, WriteOp};
+use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::result_bytes;
 use tetrarch_service::{EntityTag, KeyRequest, WriteResult};
 use tetrarch_wire::{Changed, IDEMPOTENCY_KEY, KV_LEASE};
@@ -79,6 +80,18 @@ pub(crate) fn put_key(
         let content_type = parse::content_type(&parts.headers)?;
         let preference = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
         let limits = state.service.check_key_and_limits(&namespace, &key)?;
+        let long = MEMORY_UNRESERVED_BYTES as u64..=limits.value_bytes_max;
+        if long.contains(&body.size_hint().lower())
+            && let Some(leader) =
+                state.service.route(&namespace, &key).ok().and_then(|it| it.leader)
+            && let Some(id) = state.service.namespace_id(&namespace)
+        {
+            state.service.admission_control().check_before_body(
+                leader,
+                id,
+                request_ctx.deadline,
+            )?;
+        }
         let value = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
         let idempotency_key =
             if special.is_empty() { None } else { idempotency::key_of(&parts, &value)? };

@@ -237,6 +237,8 @@ async fn gather<'a>(
                     // Copied: the body must not keep the connection's whole read buffer.
                     return Ok(held(transient::copy(&data), memory));
                 }
+                // Growth in steps would copy a long body several times.
+                all.reserve(data.len() + usize::try_from(body.size_hint().lower()).unwrap_or(0));
                 all.extend_from_slice(&data);
             }
             Err(error) if error.is::<LengthLimitError>() => return Err(BodyError::TooLong),

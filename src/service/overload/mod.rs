@@ -156,6 +156,23 @@ impl AdmissionControl {
         Ok(Permit { control: self, resource, flight: Some(flight), has_waited })
     }
 
+    /// Refuses a long write before its body is read, if the queue for its leader would refuse it afterwards.
+    ///
+    /// # Errors
+    ///
+    /// `Overloaded`.
+    pub fn check_before_body(
+        &self,
+        leader: NodeId,
+        namespace: NamespaceId,
+        deadline: Moment,
+    ) -> Result<(), ServiceError> {
+        let is_refused = self.with_queue(Resource::Leader(leader), |queue, now| {
+            queue.waiting(Some(namespace)) > 0 && queue.wait_max(now, namespace, deadline).is_none()
+        });
+        if is_refused { Err(self.refuse(namespace, REFUSAL)) } else { Ok(()) }
+    }
+
     /// Counts a request that is refused for overload.
     pub fn count_refusal(&self, namespace: NamespaceId) {
         self.0.refusals.lock().record(self.0.env.clock.now(), namespace);
@@ -258,7 +275,7 @@ impl Drop for Permit<'_> {
         });
         let owner = control.clone();
         let release = move || {
-            owner.with_queue(resource, |queue, now| queue.release(now, flight, Sample::None))
+            owner.with_queue(resource, |queue, now| queue.release(now, flight, Sample::None));
         };
         let Some(rest) = rest.filter(|_| Handle::try_current().is_ok()) else { return release() };
         control.0.env.tasks.spawn("abandoned request", async move {

@@ -175,23 +175,35 @@ impl FairQueue {
     /// Queues a request; `None` if it is refused.
     pub(super) fn push(&mut self, arrival: Arrival) -> Option<Ticket> {
         let Arrival { namespace, cost, at: now, deadline } = arrival;
-        let remaining = deadline.since(now);
-        let wait_max =
-            remaining.checked_sub(self.time_needed().max(remaining / EXECUTION_TIME_DIVISOR))?;
+        let expires = now + self.wait_max(now, namespace, deadline)?;
         self.tickets += 1;
-        let (number, window, (send, admitted)) =
-            (self.tickets, self.window.size(), oneshot::channel());
-        let ticket = self.change_flow(now, namespace, |flow| {
-            if flow.sheds(now, wait_max, window) {
-                flow.overloaded_until = now + OVERLOAD_KEPT;
-                return None;
-            }
+        let (number, (send, admitted)) = (self.tickets, oneshot::channel());
+        self.change_flow(now, namespace, |flow| {
             flow.queued += cost;
             flow.waiters.insert(number, (arrival, send));
-            Some(Ticket { namespace, number, expires: now + wait_max, admitted })
         });
         self.dispatch(now);
-        ticket
+        Some(Ticket { namespace, number, expires, admitted })
+    }
+
+    /// Returns how long an arrival may wait; `None` if it is refused.
+    pub(super) fn wait_max(
+        &mut self,
+        now: Moment,
+        id: NamespaceId,
+        deadline: Moment,
+    ) -> Option<Duration> {
+        let remaining = deadline.since(now);
+        let spare =
+            remaining.checked_sub(self.time_needed().max(remaining / EXECUTION_TIME_DIVISOR))?;
+        if let Some(flow) = self.flows.get_mut(&id)
+            && !flow.is_idle(now)
+            && flow.sheds(now, spare, self.window.size())
+        {
+            flow.overloaded_until = now + OVERLOAD_KEPT;
+            return None;
+        }
+        Some(spare)
     }
 
     /// Ends a wait whose time is over or whose client has left. Does nothing if it has got its answer.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, pending};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{AdmissionControl, Env, NamespaceId, ReadKind, Resource, Sample};
+use super::{AdmissionControl, Env, NamespaceId, NodeId, ReadKind, Resource, Sample};
 
 const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -49,7 +49,8 @@ impl Link {
 
     async fn send(&self, load: Load) -> End {
         let (deadline, id) = (self.env.clock.now() + load.timeout, NamespaceId(load.namespace));
-        let admitted = self.nodes[load.node].admit(Resource::Shards, id, load.bytes, deadline);
+        let admitted =
+            self.nodes[load.node].admit(Resource::Leader(NodeId(1)), id, load.bytes, deadline);
         let Ok(permit) = admitted.await else { return End::Refused };
         let sent =
             self.free_at.get().max(Instant::now()) + Duration::from_micros(load.bytes as u64);
@@ -91,6 +92,21 @@ async fn three_times_the_capacity_keeps_the_goodput() {
         assert!(calm.iter().all(|it| it.0 == End::Done && it.1 < round_trip + ms(20)));
         assert_eq!(link.nodes[0].sustained_refusals(), []);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_write_without_a_chance_is_refused_before_its_body() {
+    let link = Link::new(ms(1));
+    let passes = |leader, namespace, timeout| {
+        let deadline = link.env.clock.now() + ms(timeout);
+        link.nodes[0].check_before_body(NodeId(leader), NamespaceId(namespace), deadline).is_ok()
+    };
+    tokio::join!(link.offer(LOAD, 3_000, ms(10_000)), async {
+        sleep(ms(8_000)).await;
+        assert!(!passes(1, 1, 1_000));
+        assert!(passes(2, 1, 1_000) && passes(1, 2, 1_000) && passes(1, 1, 10_000));
+    });
+    assert!(passes(1, 1, 1_000));
 }
 
 #[tokio::test(start_paused = true)]
