@@ -224,7 +224,7 @@ impl Client {
         part: &Range<usize>,
     ) -> Result<Missing, ClientError> {
         let clock = &self.inner.env.clock;
-        let (began, timeout) = (clock.now(), self.inner.options.timeout);
+        let (began, timeout) = (clock.now(), self.bulk_timeout());
         let deadline = began + timeout;
         let mut backoff = BACKOFF;
         loop {

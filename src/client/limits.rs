@@ -49,6 +49,9 @@ pub const CLIENT_OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 /// Bytes down to which a throttled client shrinks its requests.
 pub const CLIENT_THROTTLE_BYTES_MIN: usize = 8 * 1024;
 
+/// The shortest timeout of a client that has slowed down.
+pub const CLIENT_THROTTLE_TIMEOUT_MIN: Duration = Duration::from_secs(20);
+
 /// How long a throttled client retries a batch with an unknown outcome. Nodes keep idempotency records for 15 minutes.
 pub const CLIENT_THROTTLE_UNKNOWN_MAX: Duration = Duration::from_secs(600);
 

@@ -15,7 +15,7 @@ use super::error::OVERLOADED;
 use super::{Answer, Client, ClientError};
 use crate::limits::{
     CLIENT_BATCH_BYTES_MAX, CLIENT_OVERLOAD_PAUSE, CLIENT_RETRY_BUDGET, CLIENT_SUCCESSES_PER_RETRY,
-    CLIENT_THROTTLE_BYTES_MIN,
+    CLIENT_THROTTLE_BYTES_MIN, CLIENT_THROTTLE_TIMEOUT_MIN,
 };
 use tetrarch_wire::Outcome;
 
@@ -63,9 +63,10 @@ impl Client {
         }
     }
 
-    async fn call_throttled(&self, call: Call<'_>) -> Result<Answer, ClientError> {
+    async fn call_throttled(&self, mut call: Call<'_>) -> Result<Answer, ClientError> {
         let _turn = if call.is_divisible { self.wait_for_turn().await } else { None };
         let bytes = call.body.as_ref().filter(|_| call.is_divisible).map(Bytes::len);
+        call.timeout.get_or_insert(self.bulk_timeout());
         loop {
             match self.call_within_timeout(call.clone()).await {
                 Err(error) if error.is_overload() => {
@@ -95,6 +96,16 @@ impl Client {
     /// Returns the most bytes that the throttle allows in a request.
     pub(super) fn throttled_bytes(&self) -> usize {
         self.throttle.as_ref().map_or(usize::MAX, |throttle| throttle.bytes_max.load(Relaxed))
+    }
+
+    /// Returns the timeout of a bulk write. Under overload each try needs time to wait for its namespace's turn.
+    pub(super) fn bulk_timeout(&self) -> Duration {
+        let timeout = self.inner.options.timeout;
+        if self.throttled_bytes() < usize::MAX {
+            timeout.max(CLIENT_THROTTLE_TIMEOUT_MIN)
+        } else {
+            timeout
+        }
     }
 
     /// Waits until a bulk write may be sent.
