@@ -10,6 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use tetrarch_placement::catalog::DEFAULT_NAMESPACE;
 use tetrarch_service::{Readiness, Service};
 
 /// Writes the metrics. Namespaces have their ids in place of their names unless `has_names` is set.
@@ -50,7 +51,9 @@ fn overload(
     let mut family =
         encoder.encode_descriptor("admission_refusals", help, None, MetricType::Counter)?;
     for (name, entry) in catalog.iter().flat_map(|catalog| &catalog.namespaces) {
-        if let count @ 1.. = control.refusals(entry.id) {
+        // The default namespace always has a sample, so that the metric is never absent.
+        let count = control.refusals(entry.id);
+        if count > 0 || name == DEFAULT_NAMESPACE {
             let labels =
                 [("namespace", if has_names { name.clone() } else { entry.id.to_string() })];
             ConstCounter::new(count).encode(family.encode_family(&labels)?)?;

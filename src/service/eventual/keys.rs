@@ -155,7 +155,17 @@ impl EventualNamespace {
         self.wait_for_seen(&key, write.seen.as_ref(), context).await?;
         let (control, bytes) =
             (&self.coordinator.admission_control, key.len() + change_bytes(&write.change));
-        let permit = control.admit(Resource::Shards, self.id, bytes, context.deadline).await?;
+        let can_be_acked =
+            || write.ack > 1 && !self.has_custom_links && self.reachable_members() >= write.ack;
+        let admit = |resource| control.admit(resource, self.id, bytes, context.deadline);
+        let mut expects_acks = can_be_acked();
+        let resource = if expects_acks { Resource::Acks(write.ack) } else { Resource::Shards };
+        let mut permit = admit(resource).await;
+        if permit.is_err() && expects_acks && !can_be_acked() {
+            // A partition has begun meanwhile, in which the write is still made here.
+            (permit, expects_acks) = (admit(Resource::Shards).await, false);
+        }
+        let permit = permit?;
         if permit.has_waited {
             self.coordinator.check_admission(&context.admission)?;
         }
@@ -174,10 +184,13 @@ impl EventualNamespace {
             deadline: context.deadline,
         };
         let result = self.shard.write(request).await;
-        permit.finish(match &result {
-            Err(WriteError::TimeUp) => Sample::TimedOut,
-            result => Sample::of(result),
-        });
+        let is_late = match &result {
+            Ok(result) if expects_acks => {
+                Box::pin(self.wait_for_acks(result, write.ack, context)).await.is_err()
+            }
+            result => matches!(result, Err(WriteError::TimeUp)),
+        };
+        permit.finish(if is_late { Sample::TimedOut } else { Sample::of(&result) });
         let result = result.map_err(rejected)?;
         self.wait_for_acks(&result, write.ack, context).await?;
         // A set that was put without elements does not exist.
@@ -237,6 +250,16 @@ impl EventualNamespace {
         }
         let reason = format!("ack is between 1 and {members}, the number of nodes in the cluster");
         Err(ErrorKind::Invalid { reason }.into())
+    }
+
+    /// Returns the number of nodes that can acknowledge a write now, including this one.
+    fn reachable_members(&self) -> usize {
+        let (here, transport) = (self.coordinator.node, &self.coordinator.transport);
+        self.shard
+            .members()
+            .iter()
+            .filter(|it| **it == here || transport.suspicion(**it).is_none())
+            .count()
     }
 
     /// Returns the hashes of an idempotency key as the shard remembers it; an earlier release kept

@@ -29,7 +29,7 @@ use futures_util::FutureExt;
 use tetrarch_eventual::{AccessMode, ConvergenceReport, Shard};
 use tetrarch_model::eventual::{DataType, Vector};
 use tetrarch_model::{NamespaceId, NodeId};
-use tetrarch_placement::{LinkMode, Mode, NamespaceLimits};
+use tetrarch_placement::{LinkMode, Mode, NamespaceLimits, Topology};
 
 use super::error::{ErrorKind, ServiceError};
 use super::request::Context;
@@ -56,6 +56,8 @@ pub struct EventualNamespace {
     shard: Shard,
     /// Whether it may have idempotency records from before a mode switch.
     was_switched: bool,
+    /// Whether its links may be slow by their settings, so that a late acknowledgement says nothing about load.
+    has_custom_links: bool,
     /// Its name, if it was restored and this node has not received all of that yet.
     lacks_restore_of: Option<Arc<str>>,
 }
@@ -97,6 +99,7 @@ impl Service {
             limits: entry.limits,
             cluster: routes.catalog.cluster.0,
             shard,
+            has_custom_links: matches!(entry.topology, Topology::Links(_)),
             was_switched: entry.switch.is_some(),
         }))
     }

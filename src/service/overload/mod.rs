@@ -33,11 +33,12 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use tetrarch_model::etcd::EtcdOp;
-use tetrarch_model::{Action, NamespaceId, NodeId};
+use tetrarch_model::{Action, GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
-use crate::{ErrorKind, ServiceError};
+use crate::routing::forward::describe;
+use crate::{Coordinator, ErrorKind, ServiceError};
 pub use limits::STREAM_WAIT_MAX;
 use limits::{DISTANCE_INTERVAL, READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
 use queue::{Arrival, FairQueue, Ticket};
@@ -62,8 +63,25 @@ pub(crate) enum Resource {
     Transactions(NodeId),
     /// The eventual namespaces of this node.
     Shards,
+    /// Eventual writes that wait for so many nodes.
+    Acks(usize),
     /// Large reads at this node.
     Reads,
+}
+
+impl Coordinator {
+    /// Returns the error of a write to these groups that was not admitted. Without a quorum, less load would not help.
+    pub(crate) fn not_admitted(
+        &self,
+        namespace: NamespaceId,
+        groups: impl IntoIterator<Item = GroupId>,
+    ) -> ServiceError {
+        let Some(group) = groups.into_iter().find(|group| self.lacks_leader(*group)) else {
+            return self.admission_control.refuse(namespace, REFUSAL);
+        };
+        ServiceError::from(ErrorKind::Unavailable { reason: describe(group, None) })
+            .with_group(group, None)
+    }
 }
 
 /// Returns whether a proposal needs admission. The steps of a transaction across groups hold locks, and etcd's
@@ -129,6 +147,19 @@ impl AdmissionControl {
         bytes: usize,
         deadline: Moment,
     ) -> Result<Permit<'_>, ServiceError> {
+        self.enter(resource, namespace, bytes, deadline)
+            .await
+            .ok_or_else(|| self.refuse(namespace, REFUSAL))
+    }
+
+    /// The same for a caller that knows other causes of a refusal than overload.
+    pub(crate) async fn enter(
+        &self,
+        resource: Resource,
+        namespace: NamespaceId,
+        bytes: usize,
+        deadline: Moment,
+    ) -> Option<Permit<'_>> {
         let cost =
             if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
         let admitted = self.with_queue(resource, |queue, at| {
@@ -152,8 +183,7 @@ impl AdmissionControl {
                 (Box::pin(waiting.wait()).await, true)
             }
         };
-        let flight = flight.ok_or_else(|| self.refuse(namespace, REFUSAL))?;
-        Ok(Permit { control: self, resource, flight: Some(flight), has_waited })
+        Some(Permit { control: self, resource, flight: Some(flight?), has_waited })
     }
 
     /// Refuses a long write before its body is read, if the queue for its leader would refuse it afterwards.
@@ -168,7 +198,7 @@ impl AdmissionControl {
         deadline: Moment,
     ) -> Result<(), ServiceError> {
         let is_refused = self.with_queue(Resource::Leader(leader), |queue, now| {
-            queue.waiting(Some(namespace)) > 0 && queue.wait_max(now, namespace, deadline).is_none()
+            queue.sheds(now, namespace, deadline)
         });
         if is_refused { Err(self.refuse(namespace, REFUSAL)) } else { Ok(()) }
     }

@@ -55,15 +55,12 @@ struct Flow {
     queued: usize,
     /// The virtual time from which its first waiter counts.
     start: u64,
-    /// The cost of the waiters that were admitted, and of those whose clients have left, after `since`.
+    /// The cost of the waiters that were admitted after `since`.
     served: usize,
-    abandoned: usize,
     since: Moment,
     overloaded_until: Moment,
     /// The longest timeout that has proved too short meanwhile. It says nothing about much longer ones.
     missed_timeout: Duration,
-    /// After what time clients leave, if many do so before their deadlines.
-    patience: Option<Duration>,
 }
 
 impl Flow {
@@ -87,19 +84,18 @@ impl Flow {
     /// Returns whether a request that can spare this time would only lengthen a standing queue.
     fn sheds(&mut self, now: Moment, spare: Duration, window: usize) -> bool {
         while now.since(self.since) > THROUGHPUT_PERIOD {
-            (self.served, self.abandoned) = (self.served / 2, self.abandoned / 2);
+            self.served /= 2;
             self.since = self.since + now.since(self.since) / 2;
         }
         if now >= self.overloaded_until {
-            (self.patience, self.missed_timeout) = (None, Duration::ZERO);
+            self.missed_timeout = Duration::ZERO;
         }
         if spare >= self.missed_timeout {
             return false;
         }
-        let (period, allowed) =
-            (now.since(self.since), spare.min(self.patience.unwrap_or(spare)) / 2);
+        let period = now.since(self.since);
         let expected = period.as_micros() * self.queued as u128 / self.served.max(window) as u128;
-        period >= THROUGHPUT_PERIOD_MIN && expected > allowed.as_micros()
+        period >= THROUGHPUT_PERIOD_MIN && expected > spare.as_micros() / 2
     }
 }
 
@@ -175,7 +171,12 @@ impl FairQueue {
     /// Queues a request; `None` if it is refused.
     pub(super) fn push(&mut self, arrival: Arrival) -> Option<Ticket> {
         let Arrival { namespace, cost, at: now, deadline } = arrival;
-        let expires = now + self.wait_max(now, namespace, deadline)?;
+        if self.sheds(now, namespace, deadline) {
+            return None;
+        }
+        // The present latency may be that of much larger requests, so it counts only when the turn has come.
+        let remaining = deadline.since(now);
+        let expires = now + remaining.saturating_sub(remaining / EXECUTION_TIME_DIVISOR);
         self.tickets += 1;
         let (number, (send, admitted)) = (self.tickets, oneshot::channel());
         self.change_flow(now, namespace, |flow| {
@@ -186,24 +187,17 @@ impl FairQueue {
         Some(Ticket { namespace, number, expires, admitted })
     }
 
-    /// Returns how long an arrival may wait; `None` if it is refused.
-    pub(super) fn wait_max(
-        &mut self,
-        now: Moment,
-        id: NamespaceId,
-        deadline: Moment,
-    ) -> Option<Duration> {
+    /// Returns whether an arrival is refused at once, which keeps its flow overloaded.
+    pub(super) fn sheds(&mut self, now: Moment, id: NamespaceId, deadline: Moment) -> bool {
         let remaining = deadline.since(now);
         let spare =
-            remaining.checked_sub(self.time_needed().max(remaining / EXECUTION_TIME_DIVISOR))?;
-        if let Some(flow) = self.flows.get_mut(&id)
-            && !flow.is_idle(now)
-            && flow.sheds(now, spare, self.window.size())
-        {
+            remaining.saturating_sub(self.time_needed().max(remaining / EXECUTION_TIME_DIVISOR));
+        let Some(flow) = self.flows.get_mut(&id) else { return false };
+        let sheds = flow.sheds(now, spare, self.window.size());
+        if sheds {
             flow.overloaded_until = now + OVERLOAD_KEPT;
-            return None;
         }
-        Some(spare)
+        sheds
     }
 
     /// Ends a wait whose time is over or whose client has left. Does nothing if it has got its answer.
@@ -212,16 +206,7 @@ impl FairQueue {
             return self.release(now, flight, Sample::None);
         }
         self.change_flow(now, ticket.namespace, |flow| {
-            let Some((arrival, _)) = flow.remove(ticket.number) else { return };
-            let waited = now.since(arrival.at);
-            if !is_late && waited >= THROUGHPUT_PERIOD_MIN {
-                flow.abandoned += arrival.cost;
-                // Their timeouts are shorter than they say, so they would leave just after their admission.
-                if flow.abandoned > flow.served.max(flow.queued) / 2 {
-                    flow.patience = Some(waited);
-                    flow.record_miss(now, arrival);
-                }
-            } else if is_late {
+            if let Some((arrival, _)) = flow.remove(ticket.number).filter(|_| is_late) {
                 flow.record_miss(now, arrival);
             }
         });

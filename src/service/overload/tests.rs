@@ -124,6 +124,13 @@ async fn burst_that_fits_its_deadlines_is_not_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn latency_of_earlier_large_values_refuses_no_burst() {
+    let link = Link::new(ms(1));
+    link.offer(Load { bytes: 900_000, timeout: ms(10_000), ..LOAD }, 4, ms(0)).await;
+    assert_eq!(count(&link.offer(LOAD, 120, ms(0)).await, End::Done), 120);
+}
+
+#[tokio::test(start_paused = true)]
 async fn namespaces_get_equal_bytes_and_a_quiet_one_all_it_needs() {
     for node in [0, 1] {
         let (link, time) = (Link::new(ms(1)), ms(30_000));
@@ -167,11 +174,11 @@ async fn first_burst_to_a_distant_leader_takes_one_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_that_leave_before_their_deadlines_are_served_too() {
+async fn clients_that_leave_give_their_room_back() {
     let link = Link::new(ms(1));
     let load = Load { timeout: ms(5_000), leaves_after: ms(1_000), ..LOAD };
     let ends = link.offer(load, 9_000, ms(30_000)).await;
-    assert!(count(&ends, End::Done) >= 2_500, "{}", count(&ends, End::Done));
+    assert!(count(&ends, End::Unknown) > 0, "no client has left");
     assert_eq!(link.nodes[0].waiting(None), 0);
     sleep(ms(1_000)).await;
     let whole_window = link.offer(Load { bytes: 500_000, ..LOAD }, 1, ms(0)).await;

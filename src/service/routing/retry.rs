@@ -286,7 +286,8 @@ impl<'a> RetryLoop<'a> {
             let is_stuck = coordinator.leaders.has_sick_nodes() && coordinator.lacks_leader(group);
             let resource = if is_stuck { Resource::Leaderless } else { Resource::Leader(node) };
             let control = &coordinator.admission_control;
-            permit = Some(control.admit(resource, id, command.len(), context.deadline).await?);
+            let entered = control.enter(resource, id, command.len(), context.deadline).await;
+            permit = Some(entered.ok_or_else(|| coordinator.not_admitted(id, [group]))?);
         }
         let newer =
             permit.as_ref().filter(|it| it.has_waited).and_then(|_| coordinator.routing_table());

@@ -171,7 +171,9 @@ impl Transaction<'_> {
         let home = coordinator.leaders.known(self.home.group).unwrap_or(coordinator.node);
         let (control, (_, bytes)) = (&coordinator.admission_control, request.size());
         let permit =
-            control.admit(Resource::Transactions(home), entry.id, bytes, context.deadline).await?;
+            control.enter(Resource::Transactions(home), entry.id, bytes, context.deadline).await;
+        let permit = permit
+            .ok_or_else(|| coordinator.not_admitted(entry.id, self.parts().map(|it| it.group)))?;
         let result = match self.attempt(self.others.len() == 1, known_index, record_index).await {
             Err(Failure::Conflict) => self.attempt(true, known_index, record_index).await,
             ended => ended,

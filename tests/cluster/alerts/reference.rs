@@ -32,6 +32,7 @@ const SECTIONS: [(&str, &[&str]); 9] = [
         "Requests",
         &[
             "http_",
+            "admission_",
             "namespace_request",
             "fast_path_",
             "detours",

@@ -10,7 +10,7 @@ use tetrarch::model::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::call::{Call, key_path};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Failure};
 use super::failover::terms;
 use super::gray_failures::{near, problems, seconds};
 use super::resharding::{order, wait_for_groups};
@@ -127,6 +127,47 @@ fn overload_of_one_leader_through_etcd_makes_no_node_sick() {
         let (good, refused) = (count(&ends, 200..300), count(&ends, 429..430));
         assert!(good >= 300 && good + refused == 1_000, "{good} good, {refused} refused");
         assert_eq!(terms(cluster), before);
+    });
+}
+
+#[test]
+fn eventual_writes_that_wait_for_acks_keep_their_goodput() {
+    run_with(near(), async |cluster| {
+        cluster
+            .expect(
+                201,
+                &Call::post(
+                    "/v1/namespaces",
+                    &json!({"name": "ev", "mode": "eventual", "type": "lww"}),
+                ),
+            )
+            .await;
+        limit_links(cluster).await;
+        sleep(seconds(2)).await;
+        let value = "x".repeat(VALUE_BYTES);
+        let write =
+            |it| Call::put(&format!("/v1/ns/ev/keys/{it}?ack=2"), &value).timeout(seconds(2));
+        let (ends, quiet) = tokio::join!(
+            offer(cluster, 4 * CAPACITY * 10, 10, 1, write),
+            offer(cluster, 30, 10, 1, small)
+        );
+        let (good, unknown) = (count(&ends, 200..300), count(&ends, 504..505));
+        assert!(good >= CAPACITY * 10 && unknown <= 12, "{good} good, {unknown} unknown");
+        assert!(p90(quiet) < seconds(1));
+    });
+}
+
+#[test]
+fn lost_quorum_is_no_overload() {
+    run_with(near(), async |cluster| {
+        limit_links(cluster).await;
+        let _outages = [2, 3].map(|node| cluster.fail(node, Failure::Crash));
+        let write = async |number| {
+            sleep(seconds(1) + seconds(8) * number / 400).await;
+            let response = exchange(&cluster.world, 1, large(number).request()).await;
+            assert_ne!(response.unwrap().json()["code"], "overloaded", "write {number}");
+        };
+        join_all((0..400).map(write)).await;
     });
 }
 
