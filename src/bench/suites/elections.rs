@@ -171,7 +171,7 @@ async fn count(
         None => Duration::ZERO,
     };
     let after = cluster.views().await?;
-    check_effect(condition, &result, busy, &after)?;
+    check_effect(condition, &result, busy, cluster.metric_sum("tetrarch_detours_total").await?)?;
     let transfers = transfers(cluster).await?.saturating_sub(transfers_before);
     nodes.restore_links().await.map_err(|error| error.to_string())?;
     Ok(Row {
@@ -186,27 +186,23 @@ async fn count(
 }
 
 /// Fails unless the load and the condition were in force. `busy` is the least CPU time of a busy
-/// loop, and `views` are those of all nodes at the end.
+/// loop, and `relayed` counts the calls that went around a broken link.
 fn check_effect(
     condition: Condition,
     load: &PhaseResult,
     busy: Duration,
-    views: &[ClusterView],
+    relayed: u64,
 ) -> Result<(), String> {
     if load.operations.ok == 0 {
         let why = load.first_error.as_deref().unwrap_or("no reason given");
         return Err(format!("no PUT succeeded: {why}"));
     }
-    let reaches = |from: u64, to: u64| {
-        let view = views.iter().filter(|view| view.answered_by == from);
-        view.flat_map(|view| &view.nodes).any(|node| node.id == to && node.reachable)
-    };
     let why = match condition {
         Condition::Busy if (busy * BUSY_ONE_IN).as_secs_f64() < load.seconds => {
             format!("a busy loop ran for only {} ms", busy.as_millis())
         }
-        Condition::Link if reaches(CUT.0, CUT.1) || reaches(CUT.1, CUT.0) => {
-            format!("nodes {} and {} still reach each other", CUT.0, CUT.1)
+        Condition::Link if relayed == 0 => {
+            format!("nodes {} and {} needed no relay", CUT.0, CUT.1)
         }
         // Each delay of the nodes has an error of up to a millisecond.
         Condition::Distance if load.quantile_ms(0.5) < ROUND_TRIP.as_secs_f64() * 990.0 => {
@@ -276,13 +272,9 @@ mod tests {
 
     use super::*;
 
-    /// Returns the view of the first node of the cut link.
-    fn view(nodes: &[Value], groups: &[Value]) -> ClusterView {
-        let (nodes, groups) = (json!(nodes), json!(groups));
+    fn view(groups: &[Value]) -> ClusterView {
         ClusterView {
-            answered_by: CUT.0,
-            nodes: serde_json::from_value(nodes).unwrap(),
-            groups: serde_json::from_value(groups).unwrap(),
+            groups: serde_json::from_value(json!(groups)).unwrap(),
             ..ClusterView::default()
         }
     }
@@ -296,26 +288,21 @@ mod tests {
                 "replicas": [{ "node": 2, "role": "candidate", "term": of_replica }],
             })
         };
-        let view = |of_replica| view(&[], &[group(1, 2, of_replica), group(2, 10, None)]);
+        let view = |of_replica| view(&[group(1, 2, of_replica), group(2, 10, None)]);
         assert_eq!(term_sum(&[view(None), view(Some(2))]), 12);
         assert_eq!(term_sum(&[view(Some(5)), view(None), view(Some(5))]), 15);
     }
 
     #[test]
     fn condition_without_effect_is_an_error() {
-        let check = |condition, latency_ms, busy_ms, reachable: bool| {
+        let check = |condition, latency_ms, busy_ms, relayed| {
             let mut load = PhaseResult { seconds: 10.0, ..PhaseResult::default() };
             load.operations.record_success(1, Duration::from_millis(latency_ms));
-            let node = json!({
-                "id": CUT.1, "address": "", "state": "active", "reachable": reachable,
-                "incarnation": "", "leads": 0, "replicas": 0, "moves_left": 0,
-            });
-            let view = view(&[node], &[]);
-            check_effect(condition, &load, Duration::from_millis(busy_ms), &[view]).is_ok()
+            check_effect(condition, &load, Duration::from_millis(busy_ms), relayed).is_ok()
         };
-        assert_eq!(Condition::ALL.map(|it| check(it, 5, 50, true)), [false; 3]);
-        assert_eq!(Condition::ALL.map(|it| check(it, 201, 900, false)), [true; 3]);
+        assert_eq!(Condition::ALL.map(|it| check(it, 5, 50, 0)), [false; 3]);
+        assert_eq!(Condition::ALL.map(|it| check(it, 201, 900, 1)), [true; 3]);
         let idle = PhaseResult::default();
-        check_effect(Condition::Link, &idle, Duration::ZERO, &[]).unwrap_err();
+        check_effect(Condition::Link, &idle, Duration::ZERO, 1).unwrap_err();
     }
 }
