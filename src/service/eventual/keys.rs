@@ -166,7 +166,7 @@ impl EventualNamespace {
             (permit, expects_acks) = (admit(Resource::Shards).await, false);
         }
         let permit = permit?;
-        if permit.has_waited {
+        if permit.has_waited || write.ack > 1 {
             self.coordinator.check_admission(&context.admission)?;
         }
         // Only the response to a PUT says whether it created the key.
