@@ -91,6 +91,7 @@ struct Inner {
     members: BTreeMap<NodeId, MemoryNode>,
     connections: BTreeMap<(NodeId, NodeId), MemoryConnection>,
     cut: BTreeSet<(NodeId, NodeId)>,
+    closed_channels: Vec<crate::Channel>,
     /// Since when the first node cannot connect to the second.
     blocked: BTreeMap<(NodeId, NodeId), Instant>,
     delay: (Duration, Duration),
@@ -180,6 +181,11 @@ impl MemoryNetwork {
             self.inner.lock().blocked.remove(&(from, to));
         }
         self.update_suspects();
+    }
+
+    /// Lets all later requests on a channel fail before they are sent.
+    pub fn close_channel(&self, channel: crate::Channel) {
+        self.inner.lock().closed_channels.push(channel);
     }
 
     /// Removes all cuts, blocks, slow links, limits of bandwidth and losses.

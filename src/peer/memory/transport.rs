@@ -48,6 +48,18 @@ impl MemoryTransport {
         self.network.connect(self.node, to)
     }
 
+    fn check_request(&self, channel: Channel, body: &Bytes) -> Result<(), PeerError> {
+        if body.len() > PEER_FRAME_BYTES_MAX {
+            return Err(PeerError::not_sent(format!(
+                "a message of {} bytes is too long",
+                body.len()
+            )));
+        } else if self.network.inner.lock().closed_channels.contains(&channel) {
+            return Err(PeerError::not_sent("the channel is closed"));
+        }
+        Ok(())
+    }
+
     /// Sends a request and its reply; never resolves when either is lost.
     async fn exchange(
         &self,
@@ -86,13 +98,6 @@ impl MemoryTransport {
     }
 }
 
-fn check_length(body: &Bytes) -> Result<(), PeerError> {
-    if body.len() > PEER_FRAME_BYTES_MAX {
-        return Err(PeerError::not_sent(format!("a message of {} bytes is too long", body.len())));
-    }
-    Ok(())
-}
-
 fn call_result(result: Result<Bytes, Rejected>) -> Result<Bytes, PeerError> {
     result.map_err(|Rejected { reason }| PeerError::Refused { reason })
 }
@@ -107,7 +112,7 @@ impl Transport for MemoryTransport {
         body: Bytes,
         time: Duration,
     ) -> Result<Bytes, PeerError> {
-        check_length(&body)?;
+        self.check_request(channel, &body)?;
         let (connection, theirs) = self.connect(to)?;
         let (handler, from, bytes) = (Arc::clone(&theirs.handler), self.node, body.len());
         let serve = async move {
@@ -132,7 +137,7 @@ impl Transport for MemoryTransport {
         _priority: Priority,
         header: Bytes,
     ) -> Result<PeerStream, PeerError> {
-        check_length(&header)?;
+        self.check_request(channel, &header)?;
         let (connection, theirs) = self.connect(to)?;
         let (send, outbound) = mpsc::channel(PEER_STREAM_QUEUE);
         let (deliver, recv) = mpsc::channel(PEER_STREAM_QUEUE);
@@ -165,7 +170,7 @@ impl Transport for MemoryTransport {
         header: Bytes,
         body: BoxStream<'static, io::Result<Bytes>>,
     ) -> Result<Bytes, PeerError> {
-        check_length(&header)?;
+        self.check_request(channel, &header)?;
         let (connection, theirs) = self.connect(to)?;
         let (deliver, received) = mpsc::channel(PEER_BULK_QUEUE);
         let (handler, from) = (Arc::clone(&theirs.handler), self.node);

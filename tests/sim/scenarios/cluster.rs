@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tetrarch::model::{GroupId, NodeId};
+use tetrarch::peer::Channel;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -177,6 +178,13 @@ impl Cluster {
             number += 1;
         }
         format!("{prefix}{number}")
+    }
+
+    /// Cuts a link and lets no node relay, so that a follower stays behind its leader.
+    pub fn cut_without_relay(&self, from: u64, to: u64) {
+        const DETOUR: Channel = Channel(30);
+        self.world.network.close_channel(DETOUR);
+        self.world.network.cut(NodeId(from), NodeId(to));
     }
 
     /// Begins a failure of a node.

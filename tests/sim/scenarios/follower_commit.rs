@@ -106,7 +106,7 @@ fn lose_power_before_the_flush(is_leader: bool) {
     run_with(distant(), async |cluster| {
         let [leader, follower, third] = prepare(cluster).await;
         let (victim, keeper) = if is_leader { (leader, follower) } else { (follower, leader) };
-        cluster.world.network.cut(NodeId(leader), NodeId(third));
+        cluster.cut_without_relay(leader, third);
         stall_disk(cluster, victim, STALL).await;
         let response = cluster.send(follower, &put("new")).await;
         sleep(CHECK_EVERY).await;
@@ -141,7 +141,7 @@ async fn commit_unknown_to_the_leader(cluster: &Cluster) -> [u64; 3] {
     stall_disk(cluster, third, STALL).await;
     let (call, cut) = (put("new"), async {
         sleep(ROUND_TRIP * 3 / 4).await;
-        cluster.world.network.cut(NodeId(follower), NodeId(leader));
+        cluster.cut_without_relay(follower, leader);
     });
     let (response, ()) = tokio::join!(cluster.send(follower, &call), cut);
     let (_, index) = response.expect("the follower answers by itself").position().unwrap();
@@ -194,7 +194,7 @@ fn withdrawn_notices_hold_up_no_read_and_commit_nothing() {
             check_reads(cluster, &nodes, "old").await,
             "a read waits for the disks of followers"
         );
-        cluster.world.network.cut(NodeId(follower), NodeId(leader));
+        cluster.cut_without_relay(follower, leader);
         let before = flushed(cluster, follower);
         as_soon_as("the follower has flushed", || flushed(cluster, follower) > before).await;
         sleep(ROUND_TRIP).await;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use axum::http::Method;
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
+use tetrarch::model::GroupId;
 use tetrarch::model::reshard::{Imports, SealState};
 use tetrarch::model::rows::{IMPORTS_KEY, SEAL_KEY};
 use tetrarch::model::transaction::decode_table;
-use tetrarch::model::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
 use self::clients::{Clients, add, counter};
@@ -203,7 +203,7 @@ fn a_node_that_misses_the_commit_shows_nothing_old() {
         cluster.expect(201, &Call::put(&key_path("key"), "old")).await;
         order(cluster, 3).await;
         reach(cluster, Step::Sealed, GroupId(1)).await;
-        cluster.world.network.cut(NodeId(driver), NodeId(behind));
+        cluster.cut_without_relay(driver, behind);
         wait_for_groups(cluster, 3).await;
         let written = cluster.decide_at(copier, &Call::put(&key_path("key"), "new")).await;
         let scan = Call::get("/v1/ns/default/keys?prefix=key");

@@ -7,7 +7,7 @@ use serde_json::json;
 use tetrarch::model::reshard::SealState;
 use tetrarch::model::rows::SEAL_KEY;
 use tetrarch::model::transaction::decode_table;
-use tetrarch::model::{GroupId, NodeId, OWNED_KEY};
+use tetrarch::model::{GroupId, OWNED_KEY};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -178,7 +178,7 @@ fn a_sealed_parent_with_a_leader_claims_no_age() {
     run_with(Plan { groups: 1, ..distant() }, async |cluster| {
         let path = write_keys(cluster).await.remove(0);
         let node = split_until(cluster, Step::Sealed).await;
-        cluster.world.network.cut(NodeId(cluster.world.leader(0).unwrap()), NodeId(node));
+        cluster.cut_without_relay(cluster.world.leader(0).unwrap(), node);
         wait_for_groups(cluster, 2).await;
         check_reads(cluster, node, &path).await;
     });
