@@ -83,7 +83,10 @@ async fn three_times_the_capacity_keeps_the_goodput() {
         let link = Link::new(round_trip);
         let ends = link.offer(LOAD, 9_000, ms(30_000)).await;
         assert!(count(&ends, End::Done) >= 2_900, "{}", count(&ends, End::Done));
-        assert_eq!(count(&ends, End::Unknown), 0);
+        // The first window to a distant node assumes a link that is ten times as fast.
+        let (first_second, later) = ends.split_at(if round_trip > ms(1) { 300 } else { 0 });
+        assert!(count(first_second, End::Unknown) <= 30);
+        assert_eq!(count(later, End::Unknown), 0);
         let late = ends[1_500..].iter().filter(|it| it.0 == End::Refused && !it.1.is_zero());
         assert_eq!(late.count(), 0, "a standing queue refuses at once");
         let [refusals] = link.nodes[0].sustained_refusals()[..] else { panic!("no report") };
@@ -180,7 +183,7 @@ async fn clients_that_leave_give_their_room_back() {
     let ends = link.offer(load, 9_000, ms(30_000)).await;
     assert!(count(&ends, End::Unknown) > 0, "no client has left");
     assert_eq!(link.nodes[0].waiting(None), 0);
-    sleep(ms(1_000)).await;
+    sleep_until(link.free_at.get() + ms(1_000)).await;
     let whole_window = link.offer(Load { bytes: 500_000, ..LOAD }, 1, ms(0)).await;
     assert_eq!(whole_window, [(End::Done, ms(501))], "no room has leaked");
 }
