@@ -114,9 +114,11 @@ impl Groups {
             && !self.is_drained(node)
     }
 
-    /// Returns the first of these nodes that may lead, or else the first that is available.
+    /// Returns the first of these nodes that may lead, or else the first that is available; a relayed one comes last.
     pub(crate) fn best_successor(&self, nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
-        nodes.filter(|node| self.is_available(*node)).min_by_key(|node| !self.may_lead(*node))
+        nodes
+            .filter(|node| self.is_available(*node))
+            .min_by_key(|node| (self.transport().suspicion(*node).is_some(), !self.may_lead(*node)))
     }
 
     /// Returns whether an operator keeps leadership off a node.

@@ -1,6 +1,7 @@
 //! A drained node leads no group through failures and reshardings, unless no other node can lead.
 
 use serde_json::json;
+use tetrarch::model::NodeId;
 
 use super::call::Call;
 use super::cluster::{Cluster, Failure};
@@ -69,5 +70,22 @@ fn groups_have_leaders_while_only_drained_nodes_run() {
         let is_even = || cluster.nodes().all(|node| led(cluster, node) >= Some(1));
         cluster.wait_until("the drained nodes share the groups", is_even).await;
         write_to_each_group(cluster).await;
+    });
+}
+
+#[test]
+fn full_node_beside_a_broken_link_gives_its_groups_to_the_relay() {
+    run(async |cluster| {
+        let world = &cluster.world;
+        change(cluster, "drain", 2).await;
+        cluster.wait_until("it leads nothing", || led(cluster, 2) == Some(0)).await;
+        assert!(led(cluster, 3) > Some(0));
+        world.network.cut(NodeId(1), NodeId(3));
+        world.network.cut(NodeId(3), NodeId(1));
+        world.disk(3).set_capacity(Some(world.disk(3).used_bytes() + 200_000));
+        let has_left = || (0..4).all(|group| world.leader(group).is_some_and(|node| node != 3));
+        cluster.wait_until("the full node leads nothing", has_left).await;
+        write_to_each_group(cluster).await;
+        world.disk(3).set_capacity(None);
     });
 }

@@ -146,13 +146,24 @@ impl Relief {
     /// entries, if nearly caught up. Groups spread over voters with equally many entries.
     fn successor(&self, group: &Group) -> Option<NodeId> {
         let (groups, mut fit) = (&*self.groups, self.candidates(group));
-        // A disk in trouble fails requests, so any node is better. Otherwise the rules of the balancer hold.
+        // A transfer needs the direct link, on which alone a node reports its fitness.
+        let is_direct = |voter: &NodeId| groups.transport().suspicion(*voter).is_none();
+        fit.retain(is_direct);
+        // A disk in trouble fails requests, so a drained node is better. Otherwise the rules of the balancer hold.
         if groups.disk_in_trouble_since().is_none() {
             let (now, catalog) = (groups.env().clock.now(), groups.catalog().borrow().clone()?);
             let is_unfit = groups.fitness().assessment().is_unfit(groups.node());
             fit.retain(|voter| {
                 let is_stable = groups.fitness().stable_from(*voter).is_none_or(|from| from <= now);
                 (is_stable || is_unfit) && !super::leaves(&catalog, group.id(), *voter)
+            });
+        } else if fit.is_empty() {
+            fit.extend(group.status().voters.into_iter().filter(is_direct));
+            let now = groups.env().clock.now();
+            fit.retain(|it| {
+                *it != groups.node()
+                    && groups.is_available(*it)
+                    && groups.fitness().is_fit(now, *it)
             });
         }
         let max = fit.iter().filter_map(|voter| group.match_index(*voter)).max();

@@ -87,7 +87,9 @@ impl Group {
         // A transfer that is running may succeed, and would make this one fail.
         drop(self.transfer_lock.lock().await);
         let voters = self.status().voters;
-        let others = voters.into_iter().filter(|voter| *voter != self.node && is_fit(*voter));
+        let others = voters.into_iter().filter(|voter| {
+            *voter != self.node && is_fit(*voter) && !self.followers.is_suspected(*voter)
+        });
         let Some(next) = others.max_by_key(|voter| self.match_index(*voter)) else { return false };
         self.is_nearly_caught_up(next) && self.transfer_leader(next).await
     }
