@@ -144,6 +144,7 @@ impl Inner {
         let checked = groups.iter().try_for_each(|group| {
             self.date_floor(group);
             self.remove_expired_history(group, groups.len())?;
+            self.count_deletions(group)?;
             self.retry_base_with_room(group);
             self.estimate(group, groups.len())
         });

@@ -239,7 +239,7 @@ impl Inner {
             }
             {
                 let mut layers = group.layers.write();
-                layers.delta = delta;
+                (layers.delta, layers.deleted_bytes) = (delta, 0);
                 layers.frozen.pop_front();
             }
             self.memtable_bytes.fetch_sub(table.bytes(), Ordering::Relaxed);

@@ -87,6 +87,8 @@ pub(super) struct Layers {
     pub(super) frozen: VecDeque<Arc<Memtable>>,
     /// Totals of the group's rows in the working index, which are all newer than `base`.
     pub(super) delta: RowTotals,
+    /// Bytes of values in `frozen` and the working index that were deleted since, as far as they have been counted.
+    pub(super) deleted_bytes: u64,
     pub(super) base: Option<Checkpoint>,
     /// The recorded changes up to `applied` that the history files of `base` do not have.
     pub(super) history: History,
@@ -122,7 +124,30 @@ impl Layers {
 
     /// Returns the bytes of the rows that have changed since the checkpoint.
     pub(super) fn changed_bytes(&self) -> u64 {
-        self.delta.bytes + self.memtable_row_bytes() as u64
+        (self.delta.bytes + self.memtable_row_bytes() as u64).saturating_sub(self.deleted_bytes)
+    }
+
+    /// Returns the present value for [`Self::deleted_bytes`].
+    pub(super) fn count_deleted_bytes(
+        &self,
+        engine: &dyn Engine,
+        group: GroupId,
+    ) -> Result<u64, StorageError> {
+        let (mut older, mut newer, mut bytes) = (self.frozen.iter().rev(), Some(&self.active), 0);
+        while let Some(table) = newer {
+            'keys: for key in table.removed_keys() {
+                for value in older.clone().filter_map(|table| table.get(key)) {
+                    // An earlier deletion counts the values below it.
+                    let Some(value) = value else { continue 'keys };
+                    bytes += value.len();
+                }
+                if self.delta.rows > 0 {
+                    bytes += engine.get(group, key)?.map_or(0, |value| value.len());
+                }
+            }
+            newer = older.next().map(Arc::as_ref);
+        }
+        Ok(bytes as u64)
     }
 
     /// Returns about how many bytes a new whole checkpoint would have: those of the last one and of the

@@ -114,6 +114,11 @@ impl Memtable {
         self.rows.get(key)
     }
 
+    /// Returns the keys of the removed rows.
+    pub(super) fn removed_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.rows.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key)
+    }
+
     /// Changes a row; `None` removes it.
     pub(super) fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let value_len = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);

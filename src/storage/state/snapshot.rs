@@ -336,6 +336,7 @@ impl Inner {
                 active: std::mem::take(&mut old.active),
                 frozen: old.frozen.split_off(covered),
                 delta: RowTotals::default(),
+                deleted_bytes: 0,
                 base: Some(checkpoint.clone()),
                 history: std::mem::take(&mut old.history),
                 skipped_rows: skipped.into(),

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::group::Group;
 use super::{Inner, State};
 use crate::budget::{DiskBudget, DiskPressure, Purpose, Refusal};
 use crate::limits::{
@@ -154,6 +155,18 @@ impl Inner {
         self.space.due_at.store(due_at, Ordering::Relaxed);
         *self.space.pressure.lock() = budget.pressure();
         budget
+    }
+
+    /// On a full disk, takes the deleted rows of frozen memtables and of the working index out of the budget. They
+    /// stay there until a checkpoint, which would otherwise wait for room that it does not need.
+    pub(super) fn count_deletions(&self, group: &Group) -> Result<(), StorageError> {
+        if self.pressure() >= DiskPressure::Full
+            && let Some(_moving) = group.moving.try_lock()
+        {
+            let bytes = group.layers.read().count_deleted_bytes(&*self.engine, group.id)?;
+            group.layers.write().deleted_bytes = bytes;
+        }
+        Ok(())
     }
 
     /// Measures the disk if many bytes were applied since the last time.

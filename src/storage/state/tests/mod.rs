@@ -15,6 +15,7 @@ mod links;
 mod model;
 mod prefetch;
 mod retention;
+mod space;
 mod threads;
 mod with_log;
 
