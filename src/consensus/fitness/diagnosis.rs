@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use super::limits::{
-    COPYING_DELAY_MIN_MS, DISTANT_MIN_MS, SLOW_DELAY_MIN_MS, SLOW_FACTOR, SLOW_WRITE_MIN_MS,
+    BUSY_DELAY_MIN_MS, DISTANT_MIN_MS, SLOW_DELAY_MIN_MS, SLOW_FACTOR, SLOW_WRITE_MIN_MS,
 };
 use super::report::{Delay, FitnessReport, Link};
 use tetrarch_model::NodeId;
@@ -103,9 +103,10 @@ impl Reports<'_> {
         let diagnose = |node: NodeId| {
             let (own, report) = (score(node, |delay| delay.low_ms), self.valid.get(&node));
             let is_starved = self.stall(node).high_ms >= own / 4;
-            let (floor, ease) = match (was_slow(node), self.copies(node) && !is_starved) {
+            let is_busy = self.copies(node) || self.is_hot_spot(node);
+            let (floor, ease) = match (was_slow(node), is_busy && !is_starved) {
                 (true, _) => (SLOW_DELAY_MIN_MS, 2),
-                (false, true) => (COPYING_DELAY_MIN_MS, 1),
+                (false, true) => (BUSY_DELAY_MIN_MS, 1),
                 (false, false) => (SLOW_DELAY_MIN_MS, 1),
             };
             let limit = floor.max(usual.saturating_mul(SLOW_FACTOR)) / ease;
@@ -158,6 +159,12 @@ impl Reports<'_> {
         self.valid.iter().any(|(from, report)| {
             report.catching_up.contains(&node) || (*from == node && !report.catching_up.is_empty())
         })
+    }
+
+    /// Returns whether a node replicates more than twice as much as any other, as the leader of a hot key does.
+    fn is_hot_spot(&self, node: NodeId) -> bool {
+        let own = self.valid.get(&node).map_or(0, |report| report.load_bytes);
+        own > 0 && self.valid.iter().all(|(other, it)| *other == node || it.load_bytes < own / 2)
     }
 
     fn stall(&self, node: NodeId) -> Delay {
@@ -233,6 +240,15 @@ mod tests {
             let mut all = reports(3, &[(1, 3, late(delay)), (2, 3, late(delay))]);
             all[from - 1].catching_up.insert(NodeId(to));
             assert_eq!(symptoms(&all, false).len(), usize::from(is_sick), "{from} to {to}");
+        }
+    }
+
+    #[test]
+    fn hot_key_explains_a_short_queue_at_its_leader() {
+        for (others, delay, is_sick) in [(0, 500, false), (3 << 20, 500, true), (0, 1_200, true)] {
+            let mut all = reports(3, &[(1, 3, late(delay)), (2, 3, late(delay))]);
+            (all[0].load_bytes, all[2].load_bytes) = (others, 4 << 20);
+            assert_eq!(symptoms(&all, false).len(), usize::from(is_sick), "{others}, {delay}");
         }
     }
 

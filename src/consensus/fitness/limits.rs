@@ -20,8 +20,11 @@ pub(super) const DELAY_REPORTED_MIN_MS: u32 = 10;
 /// Milliseconds of delay from which a node can count as slow. It stays so down to half of that.
 pub(super) const SLOW_DELAY_MIN_MS: u32 = 100;
 
-/// The same for a node at either end of a replica that catches up, which fills their links.
-pub(super) const COPYING_DELAY_MIN_MS: u32 = 1_000;
+/// The same for a node whose links are full for a known reason: a replica catches up, or it leads most of the load.
+pub(super) const BUSY_DELAY_MIN_MS: u32 = 1_000;
+
+/// The bytes of appends on one link in a window from which they can explain a queue.
+pub(super) const LOAD_BYTES_MIN: u64 = 1024 * 1024;
 
 /// How many times the delay of most nodes a slow node has at least. It stays slow down to half of that.
 pub(super) const SLOW_FACTOR: u32 = 6;

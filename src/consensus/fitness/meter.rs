@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::limits::{
-    APPEND_DELAY_DIVISOR, BASELINE_PERIOD, DELAY_REPORTED_MIN_MS, LINK_DOWN_AFTER,
+    APPEND_DELAY_DIVISOR, BASELINE_PERIOD, DELAY_REPORTED_MIN_MS, LINK_DOWN_AFTER, LOAD_BYTES_MIN,
     PEAK_DECAY_DIVISOR, WINDOW_SAMPLES, WRITE_SAMPLES_MIN,
 };
 use super::report::{Delay, FitnessReport, Link, ms};
@@ -168,6 +168,8 @@ impl Meter {
         let carried = |peer: &Peer| peer.bytes.0.iter().sum::<u64>();
         let most = self.peers.values().map(carried).max().unwrap_or(0);
         self.peak_bytes = most.max(self.peak_bytes - self.peak_bytes / PEAK_DECAY_DIVISOR);
+        self.measured.load_bytes =
+            if most >= LOAD_BYTES_MIN.max(self.peak_bytes / 2) { most } else { 0 };
         let link = |(node, peer): (&NodeId, &Peer)| {
             let (call, append, bytes) = (peer.calls.delay(), peer.appends.delay(), carried(peer));
             let carries_less = bytes < most - most / 4 || bytes < self.peak_bytes / 2;

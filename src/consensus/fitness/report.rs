@@ -30,6 +30,8 @@ pub(crate) struct FitnessReport {
     pub(super) links: BTreeMap<NodeId, Link>,
     /// The nodes whose replicas have lately been catching up with the groups that it leads.
     pub(super) catching_up: BTreeSet<NodeId>,
+    /// The bytes of appends that its busiest link has carried in a window; 0 if they are few, or far fewer than before.
+    pub(super) load_bytes: u64,
 }
 
 /// The state of the connection from one node to another.
