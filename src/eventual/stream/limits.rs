@@ -13,6 +13,15 @@ pub const STREAM_BATCH_BYTES: usize = 128 * 1024;
 /// with 20 ms of network delay and flush.
 pub const STREAM_WINDOW_BYTES: u64 = 2 * 1024 * 1024;
 
+/// The smallest congestion window of a stream.
+pub const STREAM_WINDOW_BYTES_MIN: u64 = 16 * 1024;
+
+/// How long a stream's messages may queue, beyond their base delay.
+pub const STREAM_DELAY_TARGET: Duration = Duration::from_millis(50);
+
+/// How often a stream measures its base delay, which costs it a round trip.
+pub const STREAM_DRAIN_EVERY: Duration = Duration::from_secs(10);
+
 /// Bytes that each message uses of the window beside its own length: limits the number of tiny
 /// messages.
 pub const STREAM_MESSAGE_COST: u64 = 1024;

@@ -45,6 +45,7 @@ mod row_sync;
 mod rpc_channels;
 mod rpc_server;
 mod seed;
+mod send_window;
 mod site_rows;
 mod sites;
 mod source;

@@ -18,12 +18,13 @@ use super::metrics::Kind;
 use super::namespace_sync::NamespaceSync;
 use super::relay::Relay;
 use super::row_sync;
+use super::send_window::SendWindow;
 use super::sites::{Role, StreamProgress};
 use crate::shard::log_trim::LogHold;
 use crate::shard::types::{LogUnavailable, LoggedOp, ReadError};
 use crate::stream::limits::{
-    SITE_RELAYS_END_EVERY, STATE_SYNC_PART_BYTES, STATE_SYNC_STALL_MAX, STREAM_BATCH_BYTES,
-    STREAM_MESSAGE_COST, STREAM_SILENCE_MAX, VECTOR_EVERY,
+    SITE_RELAYS_END_EVERY, STATE_SYNC_PART_BYTES, STATE_SYNC_STALL_MAX, STREAM_MESSAGE_COST,
+    STREAM_SILENCE_MAX, VECTOR_EVERY,
 };
 use tetrarch_model::NodeId;
 use tetrarch_model::codec::CodecError;
@@ -70,8 +71,7 @@ pub(super) struct StreamSource {
     held: Option<LogHold>,
     /// What was sent: the subscriber has it or will receive it.
     pub(super) sent: Vector,
-    /// The bytes that were sent and not yet taken.
-    pub(super) outstanding: u64,
+    window: SendWindow,
     /// The subscriber's last request in a state sync, if it is not answered yet.
     pub(super) request: Option<SubscriberMessage>,
     next_tick: Moment,
@@ -101,12 +101,12 @@ impl StreamSource {
             progress: StreamProgress::new(peer, stream.backlog.clone(), lively_at),
             relays_end_at: lively_at + SITE_RELAYS_END_EVERY,
             skipped: BTreeSet::new(),
+            window: SendWindow::new(options.window),
             options,
             stream,
             cursor: 0,
             held: None,
             sent: Vector::default(),
-            outstanding: 0,
             request: None,
             next_tick,
             reported: Vector::default(),
@@ -140,7 +140,7 @@ impl StreamSource {
                 self.send_state().await?;
                 continue;
             }
-            if self.options.pass && self.cursor > goal && self.outstanding == 0 {
+            if self.options.pass && self.cursor > goal && self.window.is_empty() {
                 return self.push(Kind::Vectors, SourceMessage::Passed.encode()).await;
             }
             if self.must_answer {
@@ -206,7 +206,7 @@ impl StreamSource {
     /// Returns whether ticks are needed: an idle stream has none.
     fn must_tick(&self) -> bool {
         let vector = self.sync.shard.vector();
-        self.outstanding > 0
+        !self.window.is_empty()
             || (self.options.report_vectors && *vector != self.reported)
             || !self.sync.peer_vector(self.peer).includes(&vector)
     }
@@ -262,7 +262,8 @@ impl StreamSource {
     /// Sends operations while there are any and the window has room.
     async fn send_ops(&mut self) -> Result<(), SourceEnd> {
         while self.has_credit() && self.cursor <= self.sync.shard.log_tail() {
-            let part = match self.sync.shard.read_ops(self.cursor, STREAM_BATCH_BYTES) {
+            let bytes = self.window.batch_bytes(self.sync.env.clock.now());
+            let part = match self.sync.shard.read_ops(self.cursor, bytes) {
                 // Checked after the read, so that no operation of the part follows an unnoticed gap.
                 Ok(part) if !self.log_has_gap() => part,
                 Ok(_) | Err(LogUnavailable::Trimmed) => {
@@ -325,7 +326,7 @@ impl StreamSource {
 
     async fn tick(&mut self) -> Result<(), SourceEnd> {
         let silence = self.sync.env.clock.now().since(self.lively_at);
-        if self.outstanding > 0 && silence > STREAM_SILENCE_MAX {
+        if !self.window.is_empty() && silence > STREAM_SILENCE_MAX {
             return Err(SourceEnd::Silent);
         }
         if self.log_has_gap() {
@@ -363,7 +364,7 @@ impl StreamSource {
     }
 
     pub(super) fn has_credit(&self) -> bool {
-        self.outstanding < self.options.window.max(1)
+        self.window.has_room(self.sync.env.clock.now())
     }
 
     /// Handles a message of the subscriber.
@@ -371,10 +372,10 @@ impl StreamSource {
         self.lively_at = self.sync.env.clock.now();
         match SubscriberMessage::decode(&request.ok_or(SourceEnd::Gone)?)? {
             SubscriberMessage::Credit { bytes, reached, pruned } => {
-                self.outstanding = self.outstanding.saturating_sub(bytes);
+                self.window.record_credit(self.lively_at, bytes);
                 if bytes > 0 {
                     *self.progress.waits_since.lock() =
-                        (self.outstanding > 0).then_some(self.lively_at);
+                        (!self.window.is_empty()).then_some(self.lively_at);
                 }
                 self.sync.record_peer_vector(self.peer, &Vector(reached.into_iter().collect()));
                 for actor in pruned {
@@ -404,7 +405,7 @@ impl StreamSource {
         message: SourceMessage,
     ) -> Result<(), SourceEnd> {
         let bytes = message.encode();
-        self.outstanding += cost(&bytes);
+        self.window.record_sent(self.sync.env.clock.now(), cost(&bytes));
         self.push(kind, bytes).await
     }
 
@@ -416,7 +417,7 @@ impl StreamSource {
     ) -> Result<(), SourceEnd> {
         let whole = message.encode();
         if whole.len() <= STATE_SYNC_PART_BYTES {
-            self.outstanding += cost(&whole);
+            self.window.record_sent(self.sync.env.clock.now(), cost(&whole));
             return self.push(kind, whole).await;
         }
         let starts = (0..whole.len()).step_by(STATE_SYNC_PART_BYTES);
@@ -434,7 +435,7 @@ impl StreamSource {
     /// Sends a message at the link's rate.
     pub(super) async fn push(&mut self, kind: Kind, bytes: Bytes) -> Result<(), SourceEnd> {
         self.sync.metrics.sent(kind, bytes.len());
-        if self.outstanding > 0 {
+        if !self.window.is_empty() {
             self.progress.waits_since.lock().get_or_insert(self.sync.env.clock.now());
         }
         loop {
