@@ -26,6 +26,7 @@
 //! # Ok(()) }
 //! ```
 
+mod failed_keys;
 mod missing;
 
 use std::collections::{BTreeSet, HashSet};
@@ -47,6 +48,7 @@ use super::session::Session;
 use super::txn::key_of;
 use super::{Client, ClientError};
 use crate::limits;
+use failed_keys::FailedKeys;
 use missing::Missing;
 use tetrarch_wire::{BatchEnd, NDJSON, Outcome};
 
@@ -103,7 +105,7 @@ impl Client {
     }
 
     /// Executes a batch under a given idempotency key, for an application that restarts with the same
-    /// operations.
+    /// operations. It ends with an error before an operation on a key whose earlier one may succeed in the next run.
     pub fn batch_with(
         &self,
         ns: &str,
@@ -114,7 +116,7 @@ impl Client {
         try_stream! {
             let mut ops = Box::pin(ops);
             let mut request = BatchRequest::default();
-            let mut done = 0;
+            let (mut done, mut failed) = (0, FailedKeys::default());
             let mut requests = 0_u64;
             loop {
                 let next = ops.next().await;
@@ -129,7 +131,12 @@ impl Client {
                         other => other.repeat(&client.inner.env),
                     };
                     let count = u64::try_from(full.ops.len()).unwrap_or(u64::MAX);
-                    for result in client.batch_part(&ns, &full.ops, repeat).await? {
+                    failed.check(&full.keys)?;
+                    let results = client.batch_part(&ns, &full.ops, repeat).await?;
+                    if matches!(idempotency, Idempotency::Key(_)) {
+                        failed.record(&full.ops, &results);
+                    }
+                    for result in results {
                         yield BatchResult { n: done + result.n, ..result };
                     }
                     done += count;

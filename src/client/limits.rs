@@ -94,6 +94,9 @@ pub const CLIENT_BATCH_OPS_MAX: usize = 1_024;
 /// Bytes of keys and values after which the client sends a batch request.
 pub const CLIENT_BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Keys with a failed operation at which a batch with the application's idempotency key ends.
+pub const CLIENT_BATCH_FAILED_KEYS_MAX: usize = 1 << 16;
+
 /// Remaining time below which the failed operations of a batch are not sent again; at most a tenth of the timeout.
 pub const CLIENT_BATCH_TRY_MIN: Duration = Duration::from_millis(500);
 

@@ -107,7 +107,7 @@ pub(super) async fn batch(
     let context = request_ctx.context_with_idempotency(idempotency_key.clone());
     lines.inherited = state.service.inherited_lines(&namespace, &context)?;
     let run = BatchRun {
-        refused_keys: Default::default(),
+        blocked_keys: Default::default(),
         clock: Arc::clone(&env.clock),
         request_ctx: request_ctx.clone(),
         idempotency_key,

@@ -93,7 +93,7 @@ pub use cut::Cut;
 pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
 pub use eventual::LocalShards;
 pub use history::{HISTORY_PAGE_VERSIONS_MAX, HISTORY_READ_BYTES, Version, VersionAt, VersionPage};
-pub use keys::batch::Batch;
+pub use keys::batch::{Batch, BlockedKeys};
 pub use local_groups::{LocalGroups, LocalRow};
 pub use locks::lease::KeyCount;
 pub use locks::lease_keys::{Dependent, DependentPage};

@@ -1,5 +1,7 @@
 //! Tests of the retry budget, of `Retry-After`, and of the throttle.
 
+use futures_util::{StreamExt, stream};
+
 use super::*;
 use crate::limits::{CLIENT_RETRY_BUDGET, CLIENT_SUCCESSES_PER_RETRY, CLIENT_THROTTLE_BYTES_MIN};
 
@@ -71,6 +73,18 @@ async fn throttled_batch_shrinks_and_outlasts_its_timeout() {
     assert!(client.wait_for_turn().await.is_some());
     (0..30).for_each(|_| client.speed_up());
     assert!(client.wait_for_turn().await.is_none());
+}
+
+#[tokio::test]
+async fn repeatable_batch_ends_before_it_overtakes_a_failed_operation() {
+    let (url, script) = serve(vec![results(&[], &[1]), results(&[1], &[])]).await;
+    let (client, clock) = client_with_clock(&[&url]);
+    let ops = [b"1", b"2"].map(|value| BatchOp { op: ops::put(b"k", value), ..BatchOp::default() });
+    let batch = client.batch_with("e", stream::iter(ops), Idempotency::Key("run".into()));
+    let is_sent = || !script.seen.lock().is_empty();
+    let done = with_deadline_when(&clock, is_sent, batch.collect::<Vec<_>>()).await;
+    assert!(matches!(&done[..], [Ok(first), Err(_)] if first.status >= 503), "{done:?}");
+    assert_eq!(script.bodies.lock().len(), 1);
 }
 
 #[test]

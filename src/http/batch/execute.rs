@@ -10,14 +10,14 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
+use xxhash_rust::xxh3::xxh3_64;
 
 use tetrarch_model::eventual::DataType;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::Clock;
 use tetrarch_service::eventual::{EventualBatchOp, EventualBatchResult, EventualNamespace};
 use tetrarch_service::memory::{MemoryBudget, Purpose, ReadAllowance, Reservation};
-use tetrarch_service::overload::RefusedKeys;
-use tetrarch_service::{Batch, BatchOp, Context, IdempotencyKey};
+use tetrarch_service::{Batch, BatchOp, BlockedKeys, Context, ErrorKind, IdempotencyKey};
 use tetrarch_wire::BatchResult;
 
 use super::chunk::BatchChunk;
@@ -41,7 +41,7 @@ pub(super) struct BatchRun {
     pub(super) backend: BatchBackend,
     pub(super) session: BatchSession,
     /// Only for an eventual namespace; a linearizable batch has its own.
-    pub(super) refused_keys: RefusedKeys,
+    pub(super) blocked_keys: BlockedKeys,
     pub(super) budget: MemoryBudget,
     pub(super) results: Arc<Results>,
     pub(super) traces: TraceRecorder,
@@ -113,7 +113,16 @@ impl BatchRun {
 
     /// Refuses all lines that are not refused yet; returns an empty reservation for their results.
     fn refuse(&self, lines: &mut [ParsedLine], detail: &str) -> Reservation {
-        for line in lines.iter_mut().filter(|line| line.step.is_ok()) {
+        let blocked_keys = match &self.backend {
+            BatchBackend::Linearizable(batch) => batch.blocked_keys(),
+            BatchBackend::Eventual(_) => &self.blocked_keys,
+        };
+        let error = ErrorKind::Overloaded { reason: detail.to_owned() }.into();
+        for line in lines {
+            let Ok(op) = &line.step else { continue };
+            if self.idempotency_key.is_some() {
+                blocked_keys.record_failure(xxh3_64(op.key()), &error);
+            }
             line.step = Err(HttpError::overloaded(detail));
         }
         self.budget.charge_for(Purpose::Batch, 0)
@@ -249,7 +258,7 @@ async fn run_linearizable(
 
 async fn run_eventual(
     namespace: &EventualNamespace,
-    BatchRun { session, refused_keys, .. }: &BatchRun,
+    BatchRun { session, blocked_keys, .. }: &BatchRun,
     lines: Vec<ParsedLine>,
     allowance: &ReadAllowance,
     memory: &mut Reservation,
@@ -262,7 +271,7 @@ async fn run_eventual(
     let mut done = if ops.is_empty() {
         Vec::new()
     } else {
-        namespace.run(ops, allowance, refused_keys, &context).await
+        namespace.run(ops, allowance, blocked_keys, &context).await
     };
     session.note_eventual(namespace, &done);
     // The text of large sets and maps stays in the part of the budget that they have reserved.

@@ -299,7 +299,7 @@ async fn unread_results_limit_stops_execution() {
     };
     let backend = BatchBackend::Linearizable(service.batch("default"));
     let run = BatchRun {
-        refused_keys: Default::default(),
+        blocked_keys: Default::default(),
         clock: Arc::clone(&env.clock),
         request_ctx,
         idempotency_key: None,

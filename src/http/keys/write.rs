@@ -18,6 +18,7 @@ use futures_util::FutureExt;
 use tetrarch_model::{KeyExpiry, KeyReply, ReturnRow, Row, WriteOp};
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::result_bytes;
+use tetrarch_service::overload::check_before_body;
 use tetrarch_service::{EntityTag, KeyRequest, WriteResult};
 use tetrarch_wire::{Changed, IDEMPOTENCY_KEY, KV_LEASE};
 
@@ -81,16 +82,8 @@ pub(crate) fn put_key(
         let preference = ReturnPreference::of(&query, special, Accept::of(&parts.headers))?;
         let limits = state.service.check_key_and_limits(&namespace, &key)?;
         let long = MEMORY_UNRESERVED_BYTES as u64..=limits.value_bytes_max;
-        if long.contains(&body.size_hint().lower())
-            && let Some(leader) =
-                state.service.route(&namespace, &key).ok().and_then(|it| it.leader)
-            && let Some(id) = state.service.namespace_id(&namespace)
-        {
-            state.service.admission_control().check_before_body(
-                leader,
-                id,
-                request_ctx.deadline,
-            )?;
+        if long.contains(&body.size_hint().lower()) {
+            check_before_body(&state.service, &namespace, &key, request_ctx.deadline)?;
         }
         let value = read_body(&parts, body, limits.value_bytes_max, request_ctx, state).await?;
         let idempotency_key =

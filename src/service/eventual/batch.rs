@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::BlockedKeys;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::BATCH_PORTION;
 use crate::memory::{ReadAllowance, Reservation, view_bytes};
-use crate::overload::RefusedKeys;
 use crate::request::Context;
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_model::eventual::KeyChange;
@@ -67,7 +67,7 @@ impl EventualBatchResult {
 /// What the operations of a portion share.
 struct Portion<'a> {
     allowance: &'a ReadAllowance,
-    refused_keys: &'a RefusedKeys,
+    blocked_keys: &'a BlockedKeys,
     context: &'a Context,
     /// Whether one of them has asked for the memory of a large key.
     has_large_key: AtomicBool,
@@ -81,7 +81,7 @@ impl EventualNamespace {
         &self,
         ops: Vec<EventualBatchOp>,
         allowance: &ReadAllowance,
-        refused_keys: &RefusedKeys,
+        blocked_keys: &BlockedKeys,
         context: &Context,
     ) -> Vec<Result<EventualBatchResult, ServiceError>> {
         if ops.len() > BATCH_PORTION {
@@ -90,7 +90,7 @@ impl EventualNamespace {
             return ops.iter().map(|_| Err(error.clone())).collect();
         }
         let portion =
-            Portion { allowance, refused_keys, context, has_large_key: AtomicBool::new(false) };
+            Portion { allowance, blocked_keys, context, has_large_key: AtomicBool::new(false) };
         let mut results = Vec::with_capacity(ops.len());
         let mut stage: Vec<EventualBatchOp> = Vec::new();
         let mut keys: BTreeSet<Bytes> = BTreeSet::new();
@@ -113,10 +113,13 @@ impl EventualNamespace {
     ) -> Vec<Result<EventualBatchResult, ServiceError>> {
         let run = |op: EventualBatchOp| async move {
             let hash = portion.context.idempotency_key.as_ref().map(|_| xxh3_64(&op.key));
-            hash.map_or(Ok(()), |hash| portion.refused_keys.check(hash))?;
+            hash.map_or(Ok(()), |hash| portion.blocked_keys.check(hash))?;
+            let number = op.number;
             let result = self.run_op(op, portion).await;
-            if let (Some(hash), Err(error)) = (hash, &result) {
-                portion.refused_keys.note(hash, error);
+            if let (Some(hash), Err(error)) = (hash, &result)
+                && !portion.allowance.is_dropped(number)
+            {
+                portion.blocked_keys.record_failure(hash, error);
             }
             result
         };

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{SMALL_KEY_BYTES, USER_KEYS_LOOKUP};
 use crate::memory::{Reservation, view_bytes};
-use crate::overload::{ReadKind, Resource, Sample};
+use crate::overload::{REFUSAL, ReadKind, Resource, Sample};
 use crate::request::{Context, IdempotencyKey};
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_eventual::{ReadError, ShardWriteResult, WriteError, WriteRequest, change_bytes};
@@ -157,15 +157,15 @@ impl EventualNamespace {
             (&self.coordinator.admission_control, key.len() + change_bytes(&write.change));
         let can_be_acked =
             || write.ack > 1 && !self.has_custom_links && self.reachable_members() >= write.ack;
-        let admit = |resource| control.admit(resource, self.id, bytes, context.deadline);
+        let admit = |resource| control.enter(resource, self.id, bytes, context.deadline);
         let mut expects_acks = can_be_acked();
         let resource = if expects_acks { Resource::Acks(write.ack) } else { Resource::Shards };
         let mut permit = admit(resource).await;
-        if permit.is_err() && expects_acks && !can_be_acked() {
+        if permit.is_none() && expects_acks && !can_be_acked() {
             // A partition has begun meanwhile, in which the write is still made here.
             (permit, expects_acks) = (admit(Resource::Shards).await, false);
         }
-        let permit = permit?;
+        let permit = permit.ok_or_else(|| control.refuse(self.id, REFUSAL))?;
         if permit.has_waited || write.ack > 1 {
             self.coordinator.check_admission(&context.admission)?;
         }

@@ -162,22 +162,21 @@ fn disconnected(facts: &Facts) -> Vec<Problem> {
             }
         }
     }
-    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| {
-        Problem {
+    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| Problem {
         code: "nodes_disconnected",
         severity: Severity::Warning,
         subject: one.into(),
         title: format!("Nodes {one} and {other} do not reach each other"),
         since_ms: age.map(|age| facts.at(age)),
         effect:
-            "Both run and reach other nodes, so requests and replication go through a third node, and take \
-                 longer. If none reaches both, or during an upgrade, groups may lack a copy that counts."
+            "Both run and reach other nodes, so requests and replication go through a third node, \
+             and take longer. If none reaches both, or during an upgrade, groups may lack a copy \
+             that counts."
                 .to_owned(),
         remedy: "Check the network and the firewalls between the two, and their logs: a node says \
              there why it refuses another one."
             .to_owned(),
         command: None,
-    }
     };
     pairs.into_iter().map(problem).collect()
 }

@@ -12,6 +12,7 @@
 //! of the request and its number, so a repetition may be divided differently. Does not promise:
 //! anything between operations on different keys. Relies on the group to apply each entry.
 
+mod blocked_keys;
 mod entries;
 
 use std::collections::BTreeMap;
@@ -20,23 +21,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::limits::{
-    BATCH_ENTRY_OPS_MAX, BATCH_PORTION, BATCH_SINGLES_PARALLEL_MAX, BATCH_UNCERTAIN_KEY_MAX,
-};
+use crate::limits::{BATCH_ENTRY_OPS_MAX, BATCH_PORTION, BATCH_SINGLES_PARALLEL_MAX};
 use tetrarch_model::{
     Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
     Slot, WriteOp,
 };
 use tetrarch_placement::{Feature, Layout, NamespaceEntry, slot_of};
-use tetrarch_runtime::clock::Moment;
 
+pub use self::blocked_keys::BlockedKeys;
 use self::entries::returns_value;
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::memory::ReadAllowance;
-use crate::overload::{RefusedKeys, Resource, Sample};
+use crate::overload::{Resource, Sample};
 use crate::request::{BatchOp, Context, IdempotencyKey, KeyRequest, ReadMode, Step};
 use crate::response::{BatchOpResult, BatchResult, ReadResult};
 use crate::routing::full_disk::FullDiskWaits;
@@ -48,16 +46,10 @@ use crate::{Service, check_key};
 pub struct Batch {
     service: Service,
     namespace: String,
-    uncertain_keys: UncertainKeys,
-    refused_keys: Arc<RefusedKeys>,
+    blocked_keys: Arc<BlockedKeys>,
     allowance: Arc<ReadAllowance>,
     full_disks: Arc<FullDiskWaits>,
 }
-
-/// Hashes of the keys with a write that may still take effect, and the moment after which it
-/// cannot. Their number is bounded, since a portion ends only after each of its writes has an
-/// outcome, even if that is unknown.
-type UncertainKeys = Arc<Mutex<BTreeMap<u64, Moment>>>;
 
 impl Service {
     /// Creates a batch in a namespace.
@@ -65,8 +57,7 @@ impl Service {
         Batch {
             service: self.clone(),
             namespace: namespace.to_owned(),
-            uncertain_keys: UncertainKeys::default(),
-            refused_keys: Arc::default(),
+            blocked_keys: Arc::default(),
             allowance: Arc::default(),
             full_disks: Arc::default(),
         }
@@ -98,6 +89,11 @@ impl Batch {
         Self { allowance, ..self.clone() }
     }
 
+    /// Returns the keys on which the batch starts no more operations.
+    pub fn blocked_keys(&self) -> &BlockedKeys {
+        &self.blocked_keys
+    }
+
     /// Executes a portion of at most [`BATCH_PORTION`] operations; returns the results in their
     /// order. Dropping the future does not cancel operations that were started.
     pub async fn run(&self, ops: Vec<BatchOp>, context: Context) -> Vec<BatchResult> {
@@ -113,11 +109,15 @@ impl Batch {
             .await
         {
             Ok(routes) => routes,
-            Err(error) => return vec![Err(error); count],
+            Err(error) => {
+                return ops.iter().map(|op| self.fail(op, error.clone(), &context)).collect();
+            }
         };
         let entry = match routes.namespace(&self.namespace) {
             Ok(entry) => entry,
-            Err(error) => return vec![Err(error); count],
+            Err(error) => {
+                return ops.iter().map(|op| self.fail(op, error.clone(), &context)).collect();
+            }
         };
         let mut results: Vec<Option<BatchResult>> = vec![None; count];
         let mut groups: BTreeMap<GroupId, Vec<IndexedOp>> = BTreeMap::new();
@@ -128,7 +128,7 @@ impl Batch {
                 Ok(group) => groups.entry(group).or_insert_with(list).push(IndexedOp::new(at, op)),
                 Err(error) => {
                     if let Some(result) = results.get_mut(at) {
-                        *result = Some(Err(error));
+                        *result = Some(self.fail(&op, error, &context));
                     }
                 }
             }
@@ -164,28 +164,20 @@ impl Batch {
         let mut results = Vec::new();
         let all = if self.is_ordered(routes) { short_stages(ops) } else { stages(ops) };
         for mut stage in all {
-            let held = self.take_blocked(&mut stage);
-            results.extend(held.into_iter().map(|op| (op.at, Err(blocked_by_unknown_outcome()))));
-            let may_be_retried = context.idempotency_key.is_some();
-            if may_be_retried {
+            if self.blocked_keys.expire(self.service.env().clock.now()) {
+                let check = |op: &IndexedOp| self.blocked_keys.check(op.key_hash);
                 stage.retain(|op| {
-                    self.refused_keys
-                        .check(op.key_hash)
-                        .map_err(|error| results.push((op.at, Err(error))))
-                        .is_ok()
+                    check(op).map_err(|error| results.push((op.at, Err(error)))).is_ok()
                 });
             }
-            let keys: Vec<(usize, u64)> = stage.iter().map(|op| (op.at, op.key_hash)).collect();
+            let keys: Vec<_> = stage.iter().map(|op| (op.at, op.op.number, op.key_hash)).collect();
             let done = self.run_stage(stage, routes, context).await;
             for (at, result) in &done {
-                let Err(error) = result else { continue };
-                let Some((_, key)) = keys.iter().find(|(known, _)| known == at) else { continue };
-                if may_be_retried {
-                    self.refused_keys.note(*key, error);
-                }
-                if error.outcome() == Outcome::Unknown {
-                    let until = self.service.coordinator.env.clock.now() + BATCH_UNCERTAIN_KEY_MAX;
-                    self.uncertain_keys.lock().insert(*key, until);
+                if let Err(error) = result
+                    && let Some((_, number, key)) = keys.iter().find(|(known, ..)| known == at)
+                    && !self.allowance.is_dropped(*number)
+                {
+                    self.record_failure(*key, error, context);
                 }
             }
             append(&mut results, done);
@@ -193,15 +185,18 @@ impl Batch {
         results
     }
 
-    /// Removes and returns the operations on keys with a write that may still take effect.
-    fn take_blocked(&self, stage: &mut Vec<IndexedOp>) -> Vec<IndexedOp> {
-        let mut uncertain_keys = self.uncertain_keys.lock();
-        if uncertain_keys.is_empty() {
-            return Vec::new();
+    /// Returns the result of an operation that has reached no group.
+    fn fail(&self, op: &BatchOp, error: ServiceError, context: &Context) -> BatchResult {
+        self.record_failure(xxh3_64(&op.step.key), &error, context);
+        Err(error)
+    }
+
+    fn record_failure(&self, key_hash: u64, error: &ServiceError, context: &Context) {
+        if context.idempotency_key.is_some() {
+            self.blocked_keys.record_failure(key_hash, error);
+        } else if error.outcome() == Outcome::Unknown {
+            self.blocked_keys.record_unknown(key_hash, self.service.env().clock.now());
         }
-        let now = self.service.coordinator.env.clock.now();
-        uncertain_keys.retain(|_, until| *until > now);
-        stage.extract_if(.., |op| uncertain_keys.contains_key(&op.key_hash)).collect()
     }
 
     async fn run_stage(
@@ -269,12 +264,17 @@ impl Batch {
             return self.write_each(writes, context).await;
         };
         let node = &self.service.coordinator;
-        let leader = group_of(routes, entry, &first.key).ok().and_then(|it| node.leaders.known(it));
+        let group = group_of(routes, entry, &first.key).ok();
+        let leader =
+            group.filter(|it| !node.lacks_leader(*it)).and_then(|it| node.leaders.known(it));
         let resource = leader.map_or(Resource::Leaderless, Resource::Leader);
         let bytes = writes.iter().map(|write| write.key.len() + write.request.op.bytes()).sum();
-        match node.admission_control.admit(resource, entry.id, bytes, context.deadline).await {
-            Err(error) => writes.iter().map(|write| (write.at, Err(error.clone()))).collect(),
-            Ok(permit) => {
+        match node.admission_control.enter(resource, entry.id, bytes, context.deadline).await {
+            None => {
+                let error = node.not_admitted(entry.id, group);
+                writes.iter().map(|write| (write.at, Err(error.clone()))).collect()
+            }
+            Some(permit) => {
                 let results = self
                     .write_each(writes, &Context { skips_queue: true, ..context.clone() })
                     .await;
@@ -347,11 +347,6 @@ impl IndexedWrite {
             of_request.idempotency_key.as_ref().map(|key| self.idempotency_key(key));
         Context { idempotency_key, ..of_request.clone() }
     }
-}
-
-fn blocked_by_unknown_outcome() -> ServiceError {
-    let reason = "not started: an earlier operation on the key has an unknown outcome".to_owned();
-    ErrorKind::Unavailable { reason }.into()
 }
 
 /// Returns an operation as bytes, which do not depend on the catalog.

@@ -145,6 +145,11 @@ impl ReadAllowance {
         Err(self.state.lock().drop_value(number, 0))
     }
 
+    /// Returns whether the caller will repeat this read.
+    pub(crate) fn is_dropped(&self, number: u64) -> bool {
+        self.state.lock().dropped.contains(&number)
+    }
+
     /// Returns the numbers of the operations whose values were dropped, or not read.
     pub fn take_dropped(&self) -> BTreeSet<u64> {
         std::mem::take(&mut self.state.lock().dropped)

@@ -90,9 +90,6 @@ pub(super) const COUNTED_KEY_COST: usize = 32;
 /// How long the next portion of a streamed scan may be queued.
 pub const STREAM_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Most hashes of refused keys that a batch remembers.
-pub(super) const REFUSED_KEYS_MAX: u64 = 1 << 16;
-
 /// Most namespaces whose result sizes or refusals are remembered.
 pub(super) const NAMESPACES_KEPT_MAX: usize = 1024;
 

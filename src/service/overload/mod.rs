@@ -18,7 +18,6 @@ mod limits;
 mod queue;
 mod reads;
 mod refusals;
-mod refused_keys;
 mod service_time;
 #[cfg(test)]
 mod tests;
@@ -38,18 +37,17 @@ use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
 use crate::routing::forward::describe;
-use crate::{Coordinator, ErrorKind, ServiceError};
+use crate::{Coordinator, ErrorKind, Service, ServiceError};
 pub use limits::STREAM_WAIT_MAX;
 use limits::{DISTANCE_INTERVAL, READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
 use queue::{Arrival, FairQueue, Ticket};
 pub(crate) use reads::{ReadKind, ReadPermit, count_cost};
 pub use refusals::SustainedRefusals;
-pub use refused_keys::RefusedKeys;
 pub(crate) use service_time::ServiceTime;
 use window::Flight;
 pub(crate) use window::Sample;
 
-const REFUSAL: &str = "more requests wait at this node than can finish before this one's deadline: retry after a \
+pub(crate) const REFUSAL: &str = "more requests wait at this node than can finish before this one's deadline: retry after a \
                        pause, send less at a time, or raise the timeout; `tetrarch kv top` shows the busiest keys";
 
 /// What requests compete for. Each has its own window, so that a slow node delays no request to another one.
@@ -82,6 +80,26 @@ impl Coordinator {
         ServiceError::from(ErrorKind::Unavailable { reason: describe(group, None) })
             .with_group(group, None)
     }
+}
+
+/// Refuses a long write before its body is read, if the queue for its leader would refuse it afterwards.
+///
+/// # Errors
+///
+/// `Overloaded`, or `Unavailable` without a quorum.
+pub fn check_before_body(
+    service: &Service,
+    namespace: &str,
+    key: &[u8],
+    deadline: Moment,
+) -> Result<(), ServiceError> {
+    if let Ok(route) = service.route(namespace, key)
+        && let Some((leader, id)) = route.leader.zip(service.namespace_id(namespace))
+        && service.admission_control().sheds(leader, id, deadline)
+    {
+        return Err(service.coordinator.not_admitted(id, [route.group]));
+    }
+    Ok(())
 }
 
 /// Returns whether a proposal needs admission. The steps of a transaction across groups hold locks, and etcd's
@@ -186,21 +204,11 @@ impl AdmissionControl {
         Some(Permit { control: self, resource, flight: Some(flight?), has_waited })
     }
 
-    /// Refuses a long write before its body is read, if the queue for its leader would refuse it afterwards.
-    ///
-    /// # Errors
-    ///
-    /// `Overloaded`.
-    pub fn check_before_body(
-        &self,
-        leader: NodeId,
-        namespace: NamespaceId,
-        deadline: Moment,
-    ) -> Result<(), ServiceError> {
-        let is_refused = self.with_queue(Resource::Leader(leader), |queue, now| {
+    /// Returns whether the queue for a leader would refuse a write on arrival.
+    fn sheds(&self, leader: NodeId, namespace: NamespaceId, deadline: Moment) -> bool {
+        self.with_queue(Resource::Leader(leader), |queue, now| {
             queue.sheds(now, namespace, deadline)
-        });
-        if is_refused { Err(self.refuse(namespace, REFUSAL)) } else { Ok(()) }
+        })
     }
 
     /// Counts a request that is refused for overload.

@@ -102,7 +102,7 @@ async fn only_a_write_without_a_chance_is_refused_before_its_body() {
     let link = Link::new(ms(1));
     let passes = |leader, namespace, timeout| {
         let deadline = link.env.clock.now() + ms(timeout);
-        link.nodes[0].check_before_body(NodeId(leader), NamespaceId(namespace), deadline).is_ok()
+        !link.nodes[0].sheds(NodeId(leader), NamespaceId(namespace), deadline)
     };
     tokio::join!(link.offer(LOAD, 3_000, ms(10_000)), async {
         sleep(ms(8_000)).await;

@@ -138,3 +138,24 @@ async fn portions_share_one_wait_for_a_full_disk() {
     }
     assert!(service.env().clock.now() < half, "the paused clock counts only the waits");
 }
+
+#[tokio::test(start_paused = true)]
+async fn retry_after_any_transient_failure_keeps_the_order_of_a_key() {
+    for link in [LinkState::Closed, LinkState::NoResponse] {
+        let world = World::new();
+        let (_leader, service) = (world.service(1, true), world.service(2, true));
+        let delete =
+            |line, key| vec![BatchOp::new(line, step(key, Step::Write(WriteOp::Delete.into())))];
+        let batch = service.batch("default");
+        world.set_link(1, link);
+        batch.run(puts(0..1, 1), keyed(&service, "load")).await.remove(0).unwrap_err();
+        world.set_link(1, LinkState::Open);
+        tokio::time::sleep(limits::BATCH_UNCERTAIN_KEY_MAX * 2).await;
+
+        let held = batch.run(delete(1, "0{k}"), keyed(&service, "load")).await.remove(0);
+        assert_eq!(held.unwrap_err().outcome(), Outcome::NotApplied);
+        batch.run(delete(2, "1{k}"), keyed(&service, "load")).await.remove(0).unwrap();
+        let retried = run(&service, [puts(0..1, 1), delete(1, "0{k}")].concat()).await;
+        assert!(!replays(retried)[1]);
+    }
+}
