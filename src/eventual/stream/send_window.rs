@@ -79,7 +79,8 @@ impl SendWindow {
 
     pub(super) fn record_credit(&mut self, now: Moment, bytes: u64) {
         self.credited = self.credited.saturating_add(bytes).min(self.sent);
-        while let Some(sent) = self.in_flight.pop_front_if(|sent| sent.end <= self.credited) {
+        let taken = self.in_flight.partition_point(|sent| sent.end <= self.credited);
+        for sent in self.in_flight.drain(..taken) {
             let delay = now.since(sent.at);
             self.base_delay = self.base_delay.min(delay);
             let allowed = 2 * self.base_delay + STREAM_DELAY_TARGET;
