@@ -33,13 +33,15 @@ async fn restore_value_older_than_history(browser: &Browser, cluster: &Cluster) 
     send(cluster, Method::PATCH, &format!("{spaces}/config"), r#"{"history":"1h"}"#).await;
     browser.open(&format!("{url}/ui#/keys/config?k=YQ")).await;
     browser.wait_text(css(".history"), "current").await;
-    send(cluster, Method::PUT, &key, "same\r\nmistake\r\n").await;
+    send(cluster, Method::PUT, &key, "same\r\n<b>mistake</b>\r\n").await;
     let versions = browser.wait_text(css(".history"), "mistake").await;
     assert!(versions.contains("<b>good</b>"), "{versions}");
-    browser.wait_value(role("textbox", "Value"), "same\nmistake\n").await;
+    browser.wait_value(role("textbox", "Value"), "same\n<b>mistake</b>\n").await;
 
     browser.click(role("button", "Diff")).await;
-    assert_eq!(browser.wait_text(css(".diff del"), "mistake").await, "- mistake");
+    assert_eq!(browser.wait_text(css(".diff del"), "mistake").await, "- <b>mistake</b>");
+    assert_eq!(browser.wait_text(css(".diff del mark"), "mistake").await, "mistake");
+    assert_eq!(browser.wait_text(css(".diff ins mark"), "good").await, "good");
     assert_eq!(browser.wait_text(css(".diff ins"), "good").await, "+ <b>good</b>");
     browser.screenshot("diff").await;
     browser.click(role("button", "Restore")).await;

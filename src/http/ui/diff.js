@@ -1,4 +1,4 @@
-// The difference between two values, by lines. JSON is compared as text, since parsing would round long numbers.
+// The difference between two values, by lines and within them by words. JSON is compared as text, since parsing would round long numbers.
 // @ts-check
 
 /** The most pairs of lines that are compared. Beyond it, the differing parts of both values are shown whole. */
@@ -57,6 +57,21 @@ function shortestDiff(before, after) {
 }
 
 /**
+ * Returns the text of removed or added lines, with a mark around each word that the lines in their place lack.
+ * @param {string} before
+ * @param {string} after
+ * @param {DiffRun["sign"]} sign
+ */
+function markedWords(before, after, sign) {
+  const wordsOf = (/** @type {string} */ text) => Array.from(text.match(/[\p{L}\p{M}\p{N}_]+|\n|[^\S\n]+|./gu) ?? []);
+  const own = diffRuns(wordsOf(before), wordsOf(after)).filter((run) => run.sign === " " || run.sign === sign);
+  return own.map((run) => {
+    const text = run.lines.join("").replaceAll("\n", `\n${sign} `);
+    return run.sign === " " ? text : el("mark", {}, text);
+  });
+}
+
+/**
  * Shows what changes if a version replaces the current value.
  * @param {KeyRow | null} current
  * @param {KeyRow} version
@@ -74,12 +89,18 @@ function valueDiff(current, version) {
   // Lines that differ only in their endings would look equal.
   const showsCr = before.includes("\r") !== after.includes("\r") || isMixed(before) || isMixed(after);
   if (before && before.endsWith("\n") !== after.endsWith("\n")) notes.push(note(`Only ${after.endsWith("\n") ? "this version" : "the current value"} ends with a line break.`));
-  const block = (/** @type {DiffRun} */ { sign, lines: all }) => {
-    const texts = all.map((line) => `${sign} ${line.replace("\n", "").replaceAll("\r", showsCr ? "␍" : "")}`);
+  const runs = diffRuns(linesOf(before), linesOf(after));
+  const shown = (/** @type {DiffRun} */ run) => run.lines.map((line) => line.replace("\n", "").replaceAll("\r", showsCr ? "␍" : ""));
+  const block = (/** @type {DiffRun} */ run, /** @type {number} */ at) => {
+    const { sign } = run;
+    const tag = { " ": "span", "-": "del", "+": "ins" }[sign];
+    const [removed, added] = sign === "-" ? [run, runs[at + 1]] : [runs[at - 1], run];
+    if (removed?.sign === "-" && added?.sign === "+") return el(tag, {}, `${sign} `, markedWords(shown(removed).join("\n"), shown(added).join("\n"), sign));
+    const texts = shown(run).map((line) => `${sign} ${line}`);
     const hidden = texts.length - 2 * DIFF_CONTEXT_LINES;
     if (sign === " " && hidden > 1) texts.splice(DIFF_CONTEXT_LINES, hidden, `… ${plural(hidden, "unchanged line")}`);
-    return el({ " ": "span", "-": "del", "+": "ins" }[sign], {}, texts.join("\n"));
+    return el(tag, {}, texts.join("\n"));
   };
   return [...notes, note("Restoring this version removes the lines with - and adds those with +."),
-    el("pre.value.whole", { tabindex: 0 }, diffRuns(linesOf(before), linesOf(after)).map(block))];
+    el("pre.value.whole", { tabindex: 0 }, runs.map(block))];
 }

@@ -170,7 +170,7 @@ function namespaces(doc) {
     const limit = space.quota && el("meter", { min: 0, max: space.quota, high: space.quota * 0.9, value: space.bytes, title: `quota: ${bytes(space.quota)}` });
     const { eventual } = space;
     const state = eventual
-      ? [convergence(doc, space), " · ", el("a", { href: address("lost", space.name) }, plural(eventual.lost, "lost write"))]
+      ? [`${space.mode} · `, convergence(doc, space), " · ", el("a", { href: address("lost", space.name) }, plural(eventual.lost, "lost write"))]
       : space.mode;
     return el("tr", { key: `n${space.name}` },
       el("td", {}, el("a", { href: address("keys", space.name) }, space.name)), el("td", {}, state),
