@@ -40,7 +40,7 @@ pub(super) async fn run(client: &Client, as_json: bool) -> Result<(), CommandErr
         (Err(reason), true) => print::json(&json!({"health": health, "reason": reason})),
         (Ok(overview), false) => {
             let (node, problems) =
-                (overview.status.view.answered_by, problems::draw(overview, width()));
+                (overview.status.view.answered_by, problems::draw_all(overview, width()));
             print::coloured(&format!("{health}, as node {node} sees it\n{problems}"));
         }
         (Err(reason), false) => print::lines(format!("{health}: {reason}")),

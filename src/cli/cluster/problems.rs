@@ -12,7 +12,11 @@ use tetrarch_wire::{ClusterOverview, ProblemView};
 const INDENT: &str = "  ";
 
 fn style(problem: &ProblemView) -> Style {
-    let colour = if problem.severity == "critical" { AnsiColor::Red } else { AnsiColor::Yellow };
+    let colour = match &*problem.severity {
+        "critical" => AnsiColor::Red,
+        "notice" => AnsiColor::Blue,
+        _ => AnsiColor::Yellow,
+    };
     colour.on_default().bold()
 }
 
@@ -22,6 +26,11 @@ pub(super) fn draw(overview: &ClusterOverview, width: usize) -> String {
     let shown =
         overview.problems.iter().filter(|it| it.severity != "notice" || it.code == "node_drained");
     shown.map(|problem| of_one(problem, overview.wall_ms, width)).collect()
+}
+
+/// Renders the notices too.
+pub(super) fn draw_all(overview: &ClusterOverview, width: usize) -> String {
+    overview.problems.iter().map(|problem| of_one(problem, overview.wall_ms, width)).collect()
 }
 
 fn of_one(problem: &ProblemView, now_ms: u64, width: usize) -> String {
