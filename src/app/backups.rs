@@ -81,9 +81,10 @@ impl Backups {
         let is_chosen =
             move || groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
         let state = node.groups.state().clone();
-        let service = node.service.clone();
+        let (service, same) = (node.service.clone(), node.service.clone());
         let host = Host {
-            last_backup: Box::new(move || service.last_backup()),
+            last_backup: Box::new(move || tetrarch_service::BackupRecords(&service).last_backup()),
+            lineage: Box::new(move || tetrarch_http::local_lineage(&same)),
             data_dir: config.data_dir.clone(),
             lacks_room: Box::new(move || state.disk_budget().available_for_copies() == 0),
             cluster: Box::new(cluster),

@@ -28,7 +28,9 @@ pub(super) async fn check(config: Config) -> Findings {
             config.node,
             &*env.clock,
         ) {
-            Ok(certificate) => warnings.extend(missing_names(&config, &certificate)),
+            Ok(certificate) => {
+                warnings.extend(certificate.missing_hosts(&super::security::hosts(&config)));
+            }
             Err(error) => errors.push(causes(&error)),
         }
     }
@@ -44,7 +46,10 @@ pub(super) async fn check(config: Config) -> Findings {
     if let Some(file) = config.backup.as_ref().and_then(|backup| backup.token_file.as_ref()) {
         errors.extend(failure(read_token(file, "backup-token-file")));
     }
-    errors.extend(unwritable("data-dir", &config.data_dir, usize::MAX));
+    errors.extend(
+        unwritable("data-dir", &config.data_dir, usize::MAX)
+            .or_else(|| failure(super::security::check_owner(&config.data_dir))),
+    );
     // The node creates its data directory, but no other one for the audit log.
     let audit = security.audit.iter().filter(|it| it.file.parent() != Some(&config.data_dir));
     errors.extend(audit.filter_map(|audit| unwritable("audit-log", &audit.file, 1)));
@@ -63,20 +68,6 @@ pub(super) async fn check(config: Config) -> Findings {
 
 fn failure<T>(result: Result<T, impl std::error::Error + 'static>) -> Option<String> {
     result.err().map(|error| causes(&error))
-}
-
-/// Returns a warning for each name of the node that its certificate lacks. Other nodes would not notice that.
-fn missing_names(config: &Config, certificate: &NodeTls) -> Vec<String> {
-    let advertised = config.advertise.iter().filter_map(|it| Some(it.rsplit_once(':')?.0));
-    let others = config.security.host_names.iter().cloned();
-    let missing = advertised
-        .map(str::to_owned)
-        .chain(others)
-        .filter(|it| !certificate.covers(&it.replace('*', "any")));
-    let warning = |host| {
-        format!("clients cannot connect to {host}: create a certificate with `--host {host}` too")
-    };
-    missing.map(warning).collect()
 }
 
 /// Returns why this user cannot write a path, of which the node creates at most the last `created` parts.

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use tetrarch_consensus::membership::bootstrap::BootstrapError;
 use tetrarch_consensus::membership::identity::IdentityError;
@@ -85,6 +86,18 @@ pub enum AppError {
         /// The cause.
         #[source]
         source: io::Error,
+    },
+    /// A file of the node belongs to another user.
+    #[error(
+        "this user may not use {path}, for example because the node once ran as root: run `sudo chown -R {user} {root}`"
+    )]
+    Owner {
+        /// The file.
+        path: PathBuf,
+        /// The data directory.
+        root: PathBuf,
+        /// The id of this user.
+        user: u32,
     },
     /// The data directory belongs to another node, or is damaged.
     #[error(transparent)]

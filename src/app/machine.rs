@@ -6,8 +6,11 @@ use std::sync::Arc;
 use super::backups::Backups;
 use tetrarch_backup::ScheduleStatus;
 use tetrarch_consensus::Groups;
+use tetrarch_consensus::membership::peer_verifier::PeerVerifier;
 use tetrarch_runtime::machine::{disk_space, memory_bytes};
-use tetrarch_service::health::{BackupPlace, BackupReport, DescribeMachine, MachineReport};
+use tetrarch_service::health::{
+    BackupPlace, BackupReport, DescribeMachine, MachineReport, RefusedPeer,
+};
 use tetrarch_tls::NodeTls;
 
 /// Returns the function that describes this node. `root` is the data directory; without one, nothing is
@@ -17,17 +20,29 @@ pub(super) fn describe(
     certificate: Option<NodeTls>,
     backups: Option<&Backups>,
     groups: &Arc<Groups>,
+    verifier: &Arc<PeerVerifier>,
 ) -> DescribeMachine {
     let (backups, groups) = (backups.map(|backups| backups.status().clone()), Arc::clone(groups));
+    let verifier = Arc::clone(verifier);
     Box::new(move || {
-        let space = root.as_deref().and_then(disk_space);
-        let usage = groups.disk_usage();
+        let space = root
+            .as_deref()
+            .and_then(|root| Some(super::disk_quota::limit(disk_space(root)?, root)));
+        let (usage, now) = (groups.disk_usage(), groups.env().clock.now());
+        let refused = verifier.refused_peers().into_iter().map(|it| RefusedPeer {
+            node: it.node,
+            address: it.address,
+            rejection: it.rejection,
+            age_ms: u64::try_from(now.since(it.at).as_millis()).unwrap_or(u64::MAX),
+        });
         MachineReport {
             memory_bytes: memory_bytes().filter(|_| root.is_some()),
             data_bytes: Some(usage.files().iter().map(|(_, bytes)| bytes).sum()),
             disk_usage: Some(usage),
             disk_free_bytes: space.map(|space| space.free_bytes),
             disk_total_bytes: space.map(|space| space.total_bytes),
+            inodes: space.and_then(|space| space.inodes),
+            refused_peers: refused.collect(),
             disk_trouble: disk_trouble(&groups),
             log_failure: groups.log().poisoned(),
             certificate_ends_ms: certificate.as_ref().map(|tls| tls.end().0),

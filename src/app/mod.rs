@@ -14,6 +14,7 @@ mod administrator;
 mod backups;
 mod check;
 mod damage;
+mod disk_quota;
 mod error;
 mod etcd;
 mod from_config;
@@ -42,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 use crate::app::limits::{STOP_ANSWERS_MAX, STOP_LEADER_TRANSFER_MAX, STOP_MAX, STOP_REQUESTS_MAX};
 use tetrarch_cli::config::Config;
 use tetrarch_consensus::maintenance::{self, RemoteLeaseOwners, log_gc};
+use tetrarch_consensus::membership::identity::IdentityError;
 use tetrarch_consensus::membership::{leader_balancer, learners, local_replicas, placement_driver};
 use tetrarch_consensus::quiesce;
 use tetrarch_consensus::raft::{check_quorum, rebuild};
@@ -102,7 +104,15 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     let etcd = etcd::EtcdListeners::bind(&config)?;
     let security = security::load(&config, &env)?;
     let server_tls = security::server(&security);
-    let platform = Platform::real(&config, listen, security, lab)?;
+    let blame_owner = |error| match error {
+        AppError::Directory { .. }
+        | AppError::Storage(_)
+        | AppError::Identity(IdentityError::Storage(_)) => {
+            security::check_owner(&config.data_dir).err().unwrap_or(error)
+        }
+        error => error,
+    };
+    let platform = Platform::real(&config, listen, security, lab).map_err(blame_owner)?;
     let server = HttpServer::open(listener, server_tls, &env);
     let data_dir = config.data_dir.display();
     let page = security::web_page(&config, listen);
@@ -115,7 +125,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
         // to close.
         () = &mut stop_signal => return Ok(()),
     };
-    let node = built?;
+    let node = built.map_err(blame_owner)?;
     watch_for_panics(&env);
     abort_if_stop_hangs(&env);
     server.listeners.connections.report_to(&node.service);
@@ -278,7 +288,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     }
     // A final rejection must end the node even while its address cannot be announced.
     tokio::select! {
-        ended = node.wait_for_rejection() => ended,
+        ended = node.bootstrap.wait_until_rejected(&*node.peers) => Ok(ended?),
         never = async { node.announce_address().await; std::future::pending().await } => never,
     }
 }

@@ -18,11 +18,12 @@ use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_cli::config::limits::SEGMENT_MIB_MIN;
 use tetrarch_cli::config::{ClusterEntry, Config};
 use tetrarch_consensus::limits::{CATALOG_PROPOSE_MAX, COMMAND_BYTES_MAX, ENTRY_HEAD_BYTES_MAX};
-use tetrarch_consensus::membership::bootstrap::{Bootstrap, BootstrapError, BootstrapPlan};
+use tetrarch_consensus::membership::bootstrap::{Bootstrap, BootstrapPlan};
 use tetrarch_consensus::membership::identity::{BootstrapRecord, Identity};
 use tetrarch_consensus::membership::own_cluster::{Standing, examine};
 use tetrarch_consensus::membership::peer_verifier::{PeerVerifier, VerifierInputs};
 use tetrarch_consensus::membership::rollback_detector::RollbackDetector;
+use tetrarch_consensus::membership::starts::record_start;
 use tetrarch_consensus::metrics::ConsensusMetrics;
 use tetrarch_consensus::raft::state_machine::CatalogSender;
 use tetrarch_consensus::rpc_server::ConsensusRpcServer;
@@ -31,17 +32,18 @@ use tetrarch_eventual::metrics::ShardCollector;
 use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetrics, Streams};
 use tetrarch_http as http;
 use tetrarch_model::{self as model, GroupId};
-use tetrarch_peer::{HandshakeRejection, PeerMetrics, PeerPool, Transport};
+use tetrarch_peer::handshake::hello::FlushedBatch;
+use tetrarch_peer::{PeerMetrics, PeerPool, Transport};
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{DirectoryLock, Env, causes};
 use tetrarch_service::timeline::Recorder;
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
-use tetrarch_storage::StorageError;
 use tetrarch_storage::limits::HEADROOM_SEGMENTS;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions, segment_bytes_for};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
+use tetrarch_storage::{Disk, StorageError};
 
 /// A node that is ready to join its cluster.
 #[derive(Debug)]
@@ -88,7 +90,7 @@ impl Node {
         let (platform, node_storage) = NodeStorage::open(config, platform, env, &metrics).await?;
         let Platform { disk, address, admin_token, security, build_peer_pool, .. } = platform;
         let rollback_detector = Arc::new(RollbackDetector::open(node_storage.log.clone()));
-        let inputs = verifier_inputs(&node_storage, &rollback_detector, env);
+        let inputs = verifier_inputs(&node_storage, &*disk, &rollback_detector, env)?;
         let shards = shards(config, &node_storage, &rollback_detector, env, &metrics);
         let BootstrapPlan { founders, groups: count, .. } = plan(config);
         let verifier =
@@ -120,7 +122,7 @@ impl Node {
             transport,
             metrics: ServiceMetrics::new(&metrics),
             health: Box::new(move || node_storage.log.poisoned()),
-            machine: machine::describe(root, certificate, backups.as_ref(), &groups),
+            machine: machine::describe(root, certificate, backups.as_ref(), &groups, &verifier),
         });
         size_memory_budget(service.memory(), config);
         let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
@@ -193,13 +195,7 @@ impl Node {
             self.bootstrap.distribute(&record, &*self.peers).await?;
         }
         self.peers.set_peers(&self.verifier.other_members());
-        let accepted = self.bootstrap.wait_until_accepted(&*self.peers).await;
-        if let Err(BootstrapError::Rejected { rejection, .. }) = &accepted
-            && matches!(rejection, HandshakeRejection::RolledBack { .. })
-        {
-            self.bootstrap.mark_rejected(&rejection.to_string())?;
-        }
-        accepted?;
+        self.bootstrap.wait_until_accepted(&*self.peers).await?;
         self.groups.log().set_provisional(false);
         Ok(record)
     }
@@ -270,23 +266,6 @@ impl Node {
                     }
                 }
             }
-        }
-    }
-
-    /// Waits until a peer reports that this node no longer belongs to the cluster.
-    pub(super) async fn wait_for_rejection(&self) -> Result<(), AppError> {
-        let mut rejected = self.verifier.final_rejections();
-        match rejected.wait_for(Option::is_some).await {
-            Ok(rejection) => match &*rejection {
-                Some((by, rejection)) => {
-                    if matches!(rejection, HandshakeRejection::RolledBack { .. }) {
-                        self.bootstrap.mark_rejected(&rejection.to_string())?;
-                    }
-                    Err(BootstrapError::Rejected { by: *by, rejection: rejection.clone() }.into())
-                }
-                None => Ok(()),
-            },
-            Err(_closed) => Ok(()),
         }
     }
 
@@ -421,18 +400,24 @@ async fn close_files(log: Log, state: State, env: &Env) -> Result<(), StorageErr
     closed
 }
 
-/// Returns what the check of other nodes relies on.
+/// Records the start of this process, and returns what the check of other nodes relies on.
 fn verifier_inputs(
     node_storage: &NodeStorage,
+    disk: &dyn Disk,
     rollback_detector: &Arc<RollbackDetector>,
     env: &Env,
-) -> VerifierInputs {
-    VerifierInputs {
+) -> Result<VerifierInputs, StorageError> {
+    let start = FlushedBatch { process_id: env.rng.next(), lsn: node_storage.log.recovered_lsn() };
+    let may_create =
+        node_storage.catalog.borrow().as_ref().is_some_and(|it| it.allows(Feature::Lineage));
+    Ok(VerifierInputs {
         log: node_storage.log.clone(),
         rollback_detector: Arc::clone(rollback_detector),
         catalog: node_storage.catalog.subscribe(),
-        run: env.rng.next(),
-    }
+        run: start.process_id,
+        starts: record_start(disk, node_storage.identity.incarnation, start, may_create)?,
+        clock: Arc::clone(&env.clock),
+    })
 }
 
 /// Creates the shards of the eventual namespaces from the stored state.

@@ -1,7 +1,10 @@
 //! Loads the certificates and the secret of a node, warns if it has none, and protects its files.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use super::error::AppError;
 use tetrarch_cli::config::Config;
@@ -24,7 +27,7 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
         None => None,
     };
     if let Some(tls) = &tls {
-        tls.follow_files(env);
+        tls.follow_files(env, hosts(config));
     }
     let secret = settings.secret.as_ref().map(|secret| ClusterSecret::load(&secret.file));
     Ok(PeerSecurity {
@@ -35,11 +38,18 @@ pub(super) fn load(config: &Config, env: &Env) -> Result<PeerSecurity, AppError>
     })
 }
 
+/// Returns the names by which clients reach the node.
+pub(super) fn hosts(config: &Config) -> Vec<String> {
+    let advertised = config.advertise.iter().filter_map(|it| Some(it.rsplit_once(':')?.0));
+    advertised.map(str::to_owned).chain(config.security.host_names.iter().cloned()).collect()
+}
+
 /// What a node keeps in its data directory, which may also have files of others.
-pub(super) const DATA: [&str; 12] = [
+pub(super) const DATA: [&str; 13] = [
     "LOCK",
     "identity",
     "founded",
+    "starts",
     "divergence",
     super::missing_files::END_MARK,
     "state.clean",
@@ -50,6 +60,27 @@ pub(super) const DATA: [&str; 12] = [
     tetrarch_storage::state::HISTORY_INDEX_DIR,
     super::platform::TIMELINE_DIR,
 ];
+
+/// Fails if this user may not use the node's data, as after a start as root. Most files are only read and replaced.
+pub(super) fn check_owner(root: &Path) -> Result<(), AppError> {
+    let mut paths: Vec<PathBuf> = DATA.iter().map(|name| root.join(name)).collect();
+    while let Some(path) = paths.pop() {
+        let needed =
+            if path.is_dir() { Access::READ_OK | Access::WRITE_OK } else { Access::READ_OK };
+        if access(&path, needed) == Err(Errno::ACCESS) {
+            let user = rustix::process::getuid().as_raw();
+            return Err(AppError::Owner { path, root: root.to_owned(), user });
+        }
+        // `log` may be a disk of its own, with a `lost+found` of root.
+        let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+        paths.extend(
+            entries
+                .map(|it| it.path())
+                .filter(|it| !it.is_symlink() && !it.ends_with("lost+found")),
+        );
+    }
+    Ok(())
+}
 
 /// Keeps other users from the data that an earlier release has written, or that was copied.
 pub(super) fn restrict_data(root: &Path) {

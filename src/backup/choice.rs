@@ -18,7 +18,9 @@ use std::collections::BTreeMap;
 
 pub use error::{ChoiceError, ClusterSummary};
 
+use super::branches::Position;
 use super::limits::CLOCK_ERROR_S;
+use tetrarch_wire::Lineage;
 
 /// What the user asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +35,8 @@ pub struct Wanted {
     pub one_moment: bool,
     /// The present time in milliseconds since 1970.
     pub now_ms: u64,
+    /// The lineage of the cluster that is restored into, with a new mark.
+    pub target: Option<Lineage>,
 }
 
 /// What the choice needs to know of a backup. Times are in milliseconds since 1970.
@@ -40,6 +44,7 @@ pub struct Wanted {
 pub(super) struct Stored {
     pub id: String,
     pub cluster: Option<String>,
+    pub position: Position,
     pub began_ms: Option<u64>,
     pub moment_ms: Option<u64>,
     pub complete_ms: u64,
@@ -121,6 +126,11 @@ impl<'a> Candidates<'a> {
         // A user who names a backup takes it, whatever its date.
         let present_ms = if wanted.id.is_some() { u64::MAX } else { present_end_ms(wanted.now_ms) };
         Ok(Self { readable, damaged, wanted, present_ms })
+    }
+
+    /// Returns the last state of each readable backup up to the wanted time.
+    pub(super) fn states(&self) -> Vec<State<'a>> {
+        self.readable.iter().filter_map(|one| self.state(one, self.until_ms())).collect()
     }
 
     /// Returns the newest state up to the wanted time.

@@ -166,6 +166,7 @@ async fn read_all(
         eventual,
         late_leases,
         access: SavedAccess::read_patiently(reader.client(), env).await?,
+        lineage: reader.nodes.mark(env).await?,
         gaps: std::mem::take(&mut reader.gaps),
         began_ms: Some(began_ms),
         moment_ms: moment.as_ref().map(|moment| moment.wall_ms),

@@ -149,6 +149,16 @@ pub enum BackupError {
     /// The place has no clear source for a restore.
     #[error(transparent)]
     Choice(#[from] super::choice::ChoiceError),
+    /// The cluster is no longer the one that was read.
+    #[error(
+        "the cluster went back to a snapshot meanwhile, or the endpoints lead to different copies of it: check them, and run the command again"
+    )]
+    OtherHistory,
+    /// The cluster cannot add a mark to its lineage.
+    #[error(
+        "no restore point was made, since the system group takes no writes: `tetrarch cluster health` says why"
+    )]
+    Unmarked,
     /// Namespaces change all the time.
     #[error("namespaces were created, changed or deleted meanwhile: run the command again")]
     Changing,

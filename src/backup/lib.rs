@@ -13,6 +13,7 @@
 
 mod access;
 mod apply;
+mod branches;
 mod bucket_lock;
 mod buckets;
 mod changes;
@@ -44,6 +45,7 @@ mod uploads;
 mod waits;
 
 pub use access::{AccessError, AccessPlan, LeftOut, SavedAccess};
+pub use branches::Branch;
 pub use choice::{ChoiceError, ClusterSummary, Wanted};
 pub use create::{CutPolicy, Source, create};
 pub use error::BackupError;
@@ -56,7 +58,7 @@ pub use manifest::{Chunk, EventualExport, GroupChanges, GroupRows, LateLease, Ma
 pub use place::{Bucket, Place, Protocol};
 pub use points::{Archive, Archived};
 pub use prune::{Planned, PruneError, PrunePlan, Pruned};
-pub use record::{NotRecorded, record_backup};
+pub use record::{NotRecorded, Recorder};
 pub use repository::{Change, Repository, sha256_hex};
 pub use restore::capacity::check_capacity;
 pub use restore::{Counts, Restored, Selection, restore, restore_warning, unfinished, verify};

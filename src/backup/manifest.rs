@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
 use super::changes::settings;
@@ -56,6 +56,9 @@ pub struct Manifest {
     /// What the backup is known to lack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gaps: Vec<Gap>,
+    /// The lineage of the cluster after all was read; `None` if the client or the cluster is of a release up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
 }
 
 /// The changes of one group between two indexes.
@@ -96,6 +99,9 @@ pub(super) struct Point {
     /// The users and roles, if they have changed since the moment before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<SavedAccess>,
+    /// As [`Manifest::lineage`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Lineage>,
 }
 
 impl Point {
@@ -170,7 +176,7 @@ impl Manifest {
         rows.chain(self.changes.iter().map(|changes| (changes.group, changes.last))).collect()
     }
 
-    /// Brings the backup to a later moment. An idle point changes nothing, not even the moment.
+    /// Brings the backup to a later moment. An idle point changes only the lineage, and not the moment.
     ///
     /// # Errors
     ///
@@ -180,6 +186,11 @@ impl Manifest {
         point: Point,
         indexes: &mut BTreeMap<u64, u64>,
     ) -> Result<(), &'static str> {
+        if matches!((&point.lineage, &self.lineage), (Some(new), Some(old)) if !new.continues(old))
+        {
+            return Err("it is of another history than the restore point before it");
+        }
+        self.lineage.clone_from(&point.lineage);
         if point.is_idle(self) {
             return Ok(());
         }

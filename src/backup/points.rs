@@ -8,7 +8,7 @@
 //! Promises: each point is one moment of all groups, as the backup itself. A restore never skips a point: if one
 //! is missing or damaged, the restore fails. Relies on: the histories of the nodes. If the cluster no longer has
 //! a change that is needed, or the backup was removed or has lost a part (`parts`), the next moment is a new
-//! backup. An archive continues only a backup of its own cluster. While nothing changes it keeps one idle point
+//! backup. An archive continues only a backup of its own history. While nothing changes it keeps one idle point
 //! (`moments`) up to date.
 
 mod parts;
@@ -16,7 +16,7 @@ mod parts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tetrarch_wire::NamespaceDetails;
+use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
 use super::changes::settings;
@@ -29,12 +29,15 @@ use super::listing::is_lost;
 use super::manifest::{FORMAT, Manifest, Point};
 use super::repository::{Repository, damaged};
 use parts::Parts;
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, causes};
 
 /// What an archive has stored last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Archive {
     cluster: Option<String>,
+    /// That of the last point, or of the backup.
+    lineage: Option<Lineage>,
     backup: String,
     /// The last point with a change, or the backup itself.
     moment_ms: u64,
@@ -64,13 +67,28 @@ impl Archive {
         let (moment_ms, indexes) = (backup.moment_ms?, backup.indexes());
         let mut parts = Parts::default();
         parts.add_chunks(backup.chunks());
-        let Manifest { cluster, id, namespaces, access, .. } = backup;
-        Some(Self { cluster, backup: id, moment_ms, idle, indexes, namespaces, access, parts })
+        let Manifest { cluster, lineage, id, namespaces, access, .. } = backup;
+        Some(Self {
+            cluster,
+            lineage,
+            backup: id,
+            moment_ms,
+            idle,
+            indexes,
+            namespaces,
+            access,
+            parts,
+        })
     }
 
     /// Returns the id of the cluster.
     pub fn cluster(&self) -> Option<&str> {
         self.cluster.as_deref()
+    }
+
+    /// Returns whether the last point has a lineage.
+    pub const fn has_lineage(&self) -> bool {
+        self.lineage.is_some()
     }
 
     /// Returns the age of the backup that the archive continues.
@@ -244,6 +262,7 @@ impl Archive {
             changes: Vec::new(),
             late_leases: Vec::new(),
             access: None,
+            lineage: self.lineage.clone(),
         }
     }
 
@@ -254,7 +273,12 @@ impl Archive {
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
         let mut reader = BackupReader::open(repository, source, env).await?;
-        if reader.nodes.view.cluster != self.cluster {
+        let is_continued = match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
+            _ if planted::active(Bug::ArchiveIgnoresLineage) => true,
+            (Some(now), Some(last)) => last.is_current && now.continues(last),
+            (now, last) => now == *last,
+        };
+        if reader.nodes.view.cluster != self.cluster || !is_continued {
             return Err(BackupError::Gone(Vec::new()));
         }
         let moment = reader.moment(&self.indexes).await?;
@@ -267,6 +291,7 @@ impl Archive {
         let access = SavedAccess::read(reader.client())
             .await?
             .filter(|new| self.access.as_ref() != Some(new));
+        self.lineage = marked(reader.nodes.mark(env).await?)?;
         if moment.changes.is_empty()
             && access.is_none()
             && settings(&namespaces) == settings(&self.namespaces)
@@ -293,6 +318,15 @@ impl Archive {
         self.namespaces = point.namespaces;
         self.access = point.access.or(self.access);
         Ok((self, Archived::Changes(bytes)))
+    }
+}
+
+/// Refuses a lineage without a new mark: nothing could continue its point.
+fn marked(lineage: Option<Lineage>) -> Result<Option<Lineage>, BackupError> {
+    if lineage.as_ref().is_none_or(|it| it.is_current) {
+        Ok(lineage)
+    } else {
+        Err(BackupError::Unmarked)
     }
 }
 

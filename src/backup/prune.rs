@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 
 use object_store::path::Path;
 
+use super::branches::Position;
 use super::error::BackupError;
+use super::id::time_of;
+use super::limits::BEFORE_MOVE_KEPT_FOR;
 use super::listing::{Object, on_disk};
 use super::names::{BACKUPS, POINTS, backup_id};
 use super::place::Place;
@@ -95,6 +98,21 @@ impl PrunePlan {
         for backup in &mut self.backups {
             if restores.iter().any(|restore| restore.backup == backup.id) {
                 backup.reason.get_or_insert(KeptFor::Restore);
+            }
+        }
+    }
+
+    /// Keeps the backups that a cluster cannot prove to be its own.
+    pub(super) fn keep_foreign(&mut self, cluster: &Position, now_ms: u64) {
+        for (backup, planned) in self.survey.backups.iter().zip(&mut self.backups) {
+            let age_s =
+                (now_ms / 1_000).saturating_sub(time_of(&backup.id).unwrap_or(0).unsigned_abs());
+            let has_moved = matches!((&cluster.lineage, &backup.position.lineage),
+                (Some(now), Some(then)) if now.addresses.is_disjoint(&then.addresses));
+            if !cluster.continues(&backup.position) {
+                planned.reason.get_or_insert(KeptFor::OtherHistory);
+            } else if has_moved && age_s < BEFORE_MOVE_KEPT_FOR.as_secs() {
+                planned.reason.get_or_insert(KeptFor::BeforeMove);
             }
         }
     }

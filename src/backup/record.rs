@@ -6,9 +6,12 @@
 use std::time::Duration;
 
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
-use tetrarch_wire::{BackupMade, public_place};
+use tetrarch_wire::{BackupReport, public_place};
 
+use super::error::BackupError;
 use super::place::Place;
+use super::repository::Repository;
+use tetrarch_runtime::{Env, causes};
 
 /// Why the cluster does not know of a good backup.
 #[derive(Debug, thiserror::Error)]
@@ -24,17 +27,67 @@ pub enum NotRecorded {
     Failed(#[source] ClientError),
 }
 
-/// Records in the cluster with this id that a backup of it is complete. `every` is the time after which the next
-/// one is expected.
-///
-/// # Errors
-///
-/// When the cluster does not confirm it.
-pub async fn record_backup(
+/// Reports the backups in one location to their cluster.
+#[derive(Debug, Default)]
+pub struct Recorder {
+    /// The ids of all backups when the location was last examined.
+    ids: Vec<String>,
+    is_forked: bool,
+}
+
+impl Recorder {
+    /// Returns whether the location had several histories of the cluster at the last report.
+    pub const fn is_forked(&self) -> bool {
+        self.is_forked
+    }
+
+    /// Records that a backup is complete. `of` is the id of its cluster, and whether it has a lineage. `every` is the
+    /// time after which the next one is expected.
+    ///
+    /// # Errors
+    ///
+    /// When the cluster does not confirm it.
+    pub async fn record(
+        &mut self,
+        client: &Client,
+        of: (Option<&str>, bool),
+        place: &Place,
+        every: Option<Duration>,
+        env: &Env,
+    ) -> Result<(), NotRecorded> {
+        let (cluster, has_lineage) = (of.0.unwrap_or_default(), of.1);
+        if has_lineage && let Err(error) = self.examine(cluster, place, env).await {
+            tracing::warn!(
+                error = causes(&error),
+                "cannot look for backups of a copy of the cluster"
+            );
+        }
+        report(client, cluster, place, every, has_lineage.then_some(self.is_forked)).await
+    }
+
+    /// A history begins with a full backup, so restore points need no new look.
+    async fn examine(
+        &mut self,
+        cluster: &str,
+        place: &Place,
+        env: &Env,
+    ) -> Result<(), BackupError> {
+        let repository = Repository::open(place)?;
+        let ids = repository.ids().await?;
+        if ids != self.ids {
+            self.is_forked = repository.branches(cluster, env.clock.wall_ms()).await?.len() > 1;
+            self.ids = ids;
+        }
+        Ok(())
+    }
+}
+
+async fn report(
     client: &Client,
-    cluster: Option<&str>,
+    cluster: &str,
     place: &Place,
     every: Option<Duration>,
+    forked: Option<bool>,
 ) -> Result<(), NotRecorded> {
     let place = match place {
         // The reader of the record does not know the working directory.
@@ -43,13 +96,14 @@ pub async fn record_backup(
         }
         Place::Bucket(_) => place.clone(),
     };
-    let made = BackupMade {
-        cluster: cluster.unwrap_or_default().to_owned(),
+    let made = BackupReport {
+        forked,
+        cluster: cluster.to_owned(),
         place: public_place(&place.to_string()),
         every_s: every.map(|every| every.as_secs().max(1)),
     };
     let client = client.clone().expecting(ExpectedCluster::new(&made.cluster));
-    match client.record_backup(&made).await {
+    match client.report_backup(&made).await {
         Ok(_) => Ok(()),
         Err(error) if error.code() == Some("not_found") => Err(NotRecorded::OldRelease),
         Err(error) => Err(NotRecorded::Failed(error)),

@@ -1,12 +1,13 @@
 //! Decides which backups a clean-up removes.
 //!
-//! Promises: unless the order names it, a backup goes only if a backup of the same cluster stays that has all
+//! Promises: unless the order names it, a backup goes only if each history that continues it keeps one that has all
 //! groups as late, and that was read back. For each gap of the newest backup, the last one without it stays.
 //! No order removes the last backup of a place that can be restored.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::branches::tips;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::id::is_of_future;
@@ -55,6 +56,10 @@ pub enum KeptFor {
     FillsGap,
     /// An unfinished restore reads it.
     Restore,
+    /// It is of a copy of the cluster, or has writes that a rollback of all disks has undone.
+    OtherHistory,
+    /// All nodes have had new addresses since, so the cluster may be a copy.
+    BeforeMove,
 }
 
 impl fmt::Display for KeptFor {
@@ -69,6 +74,8 @@ impl fmt::Display for KeptFor {
             Self::UnknownCluster => "its cluster is not known",
             Self::NotSelected => "it is not selected",
             Self::FillsGap => "it is the last one with data that the newest backup may lack",
+            Self::OtherHistory => "it is of another history of this cluster",
+            Self::BeforeMove => "all nodes have new addresses, so it may belong to their originals",
             Self::Restore => "an unfinished restore reads it",
         })
     }
@@ -98,7 +105,7 @@ impl Repository {
                     decisions.extend(all(Some(KeptFor::UnknownCluster)));
                 }
                 Removal::Superseded { keep, .. } => {
-                    decisions.extend(self.supersede(&own, *keep, now_ms).await?);
+                    decisions.extend(self.supersede_in_branches(&own, *keep, now_ms).await?);
                 }
                 Removal::Cluster(id) => {
                     let is_named = cluster.as_ref() == Some(id);
@@ -123,7 +130,31 @@ impl Repository {
         Ok(decisions)
     }
 
-    /// Decides about the backups of one cluster.
+    /// Decides about the backups of one cluster. One stays if any of its histories keeps it.
+    async fn supersede_in_branches<'a>(
+        &self,
+        backups: &[&'a Stored],
+        keep: usize,
+        now_ms: u64,
+    ) -> Result<Vec<Decision<'a>>, BackupError> {
+        let present = backups.iter().rev().filter(|one| !is_of_future(&one.id, now_ms));
+        let tips = tips(present.map(|one| &one.position));
+        if tips.len() < 2 {
+            return self.supersede(backups, keep, now_ms).await;
+        }
+        let mut verdicts = Vec::new();
+        for tip in tips {
+            let own = backups.iter().copied().filter(|one| tip.continues(&one.position));
+            verdicts.extend(self.supersede(&Vec::from_iter(own), keep, now_ms).await?);
+        }
+        let decide = |backup: &&'a Stored| {
+            let own = verdicts.iter().filter(|(one, _)| one.id == backup.id).map(|it| it.1);
+            (*backup, own.reduce(Option::or).unwrap_or(Some(KeptFor::OtherHistory)))
+        };
+        Ok(backups.iter().map(decide).collect())
+    }
+
+    /// Decides about the backups of one history.
     async fn supersede<'a>(
         &self,
         backups: &[&'a Stored],
@@ -171,7 +202,7 @@ fn going<'a>(decisions: &[Decision<'a>]) -> Vec<&'a Stored> {
     going.filter(|backup| backup.condition != Condition::Damaged).collect()
 }
 
-/// Decides about the backups of one cluster; returns the newest first.
+/// Decides about the backups of one history; returns the newest first.
 fn by_date<'a>(
     backups: &[&'a Stored],
     keep: usize,

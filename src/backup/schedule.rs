@@ -3,7 +3,7 @@
 //! Every node looks at the place of the backups and reports the time of the newest one. So the time is
 //! right also after a restart. One node makes the backups.
 //!
-//! Promises: only the backups of the node's own cluster are counted and removed. A node that is no longer the one
+//! Promises: only the backups of the cluster's own history are counted and removed. A node that is no longer the one
 //! to make them gives up the backup that it makes. Whatever the place does, the node goes on and reports it
 //! (`thread`). Relies on: a place that all nodes share, which each of them checks (`sharing`).
 
@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Unit;
 
+use super::branches::Position;
 use super::create::{CutPolicy, Source, create};
 use super::error::BackupError;
 use super::id::time_of;
@@ -27,7 +28,7 @@ use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_
 use super::manifest::Manifest;
 use super::place::Place;
 use super::prune::{Planned, Pruned};
-use super::record::{NotRecorded, record_backup};
+use super::record::{NotRecorded, Recorder};
 use super::repository::{Change, Repository};
 use super::restore::unfinished;
 use super::retention::{KeptFor, Removal};
@@ -37,6 +38,7 @@ use tetrarch_client::{Client, ClientError};
 use tetrarch_model::LastBackup;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
 use tetrarch_runtime::{Env, Moment, causes};
+use tetrarch_wire::Lineage;
 
 /// When backups are made, and where they are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +66,8 @@ pub struct Host {
     pub client: NewClient,
     /// Returns the last backup that the cluster has recorded.
     pub last_backup: Box<dyn Fn() -> Option<LastBackup> + Send + Sync>,
+    /// Returns the lineage of the cluster.
+    pub lineage: Box<dyn Fn() -> Option<Lineage> + Send + Sync>,
     /// The data directory of the node.
     pub data_dir: PathBuf,
 }
@@ -269,7 +273,7 @@ impl Schedule {
         status: &ScheduleStatus,
         env: &Env,
     ) -> Result<(), BackupError> {
-        let newest = self.newest(cluster, known, env).await?;
+        let newest = self.newest(cluster, known, host, env).await?;
         status.found(newest);
         status.lacks_backup.set(recorded.is_missing(newest).into());
         let is_on_data_disk = is_on_disk_of(&self.place, &host.data_dir);
@@ -279,7 +283,9 @@ impl Schedule {
         if !(host.is_chosen)() {
             return Ok(());
         }
-        if now.saturating_sub(newest) < every {
+        // Until this cluster makes a backup, that of a copy looks like its continuation.
+        let must_answer = known.has_newer_copy && !known.has_answered_copy;
+        if now.saturating_sub(newest) < every && !must_answer {
             // The backups of `archive` or `create` may postpone the schedule's own for ever.
             let pruned_at = *status.last_check.lock().pruned_at.get_or_insert(env.clock.now());
             if env.clock.now().since(pruned_at) < self.every {
@@ -300,9 +306,8 @@ impl Schedule {
         }
         let Some(made) = made? else { return Ok(()) };
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
-        known.add_own(&made.id);
         status.found(time_of(&made.id).unwrap_or(now));
-        self.record(cluster, host).await;
+        known.has_answered_copy = self.record(&made, host, env).await || known.has_newer_copy;
         self.apply_retention(cluster, host, status, env).await
     }
 
@@ -327,14 +332,18 @@ impl Schedule {
     }
 
     /// Records a backup in the cluster, which then knows of it also while the place does not answer.
-    async fn record(&self, cluster: &str, host: &Host) {
+    /// Returns whether the place has several histories.
+    async fn record(&self, made: &Manifest, host: &Host, env: &Env) -> bool {
+        let (mut recorder, of) =
+            (Recorder::default(), (made.cluster.as_deref(), made.lineage.is_some()));
         let recorded = match (host.client)() {
-            Ok(client) => record_backup(&client, Some(cluster), &self.place, None).await,
+            Ok(client) => recorder.record(&client, of, &self.place, None, env).await,
             Err(error) => Err(NotRecorded::Failed(error)),
         };
         if let Err(error) = recorded {
             tracing::warn!(error = causes(&error), "a scheduled backup was not recorded");
         }
+        recorder.is_forked()
     }
 
     /// Removes old backups of the cluster, but none that an unfinished restore into the cluster reads.
@@ -352,8 +361,11 @@ impl Schedule {
             let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
             // After the plan, which takes long: a restore may have begun meanwhile.
             plan.keep_sources(&unfinished(&client).await?);
+            plan.keep_foreign(&Position::of_cluster((host.lineage)()), env.clock.wall_ms());
             for Planned { id, reason, .. } in plan.backups() {
-                if let Some(reason @ (KeptFor::FillsGap | KeptFor::Restore)) = reason {
+                if let Some(reason @ (KeptFor::FillsGap | KeptFor::Restore | KeptFor::BeforeMove)) =
+                    reason
+                {
                     tracing::info!(id, %reason, "an old backup stays");
                 }
             }
@@ -371,13 +383,14 @@ impl Schedule {
         &self,
         cluster: &str,
         known: &mut Known,
+        host: &Host,
         env: &Env,
     ) -> Result<i64, BackupError> {
         let is_missing = |directory: &std::path::Path| matches!(directory.try_exists(), Ok(false));
         if matches!(&self.place, Place::Directory(directory) if is_missing(directory)) {
             return Ok(0);
         }
-        known.newest(&Repository::open(&self.place)?, cluster, env.clock.wall_ms()).await
+        known.newest(&Repository::open(&self.place)?, cluster, host, env.clock.wall_ms()).await
     }
 
     /// Makes a backup; returns `None` if the node stops, or another one makes them now.

@@ -9,6 +9,7 @@ mod tests;
 use tetrarch_runtime::causes;
 use tetrarch_wire::NamespaceDetails;
 
+use super::branches::Position;
 use super::choice::{Candidates, ChoiceError, State, Stored, Wanted, is_ahead};
 use super::create::is_recorded;
 use super::error::BackupError;
@@ -187,7 +188,12 @@ impl Repository {
         let cluster = begun.first().map(|one| cluster_name(one.backup).to_owned());
         let wanted =
             Wanted { cluster: cluster.or_else(|| wanted.cluster.clone()), ..wanted.clone() };
-        let candidates = Candidates::new(&all, &wanted)?;
+        let abandoned = match wanted.id {
+            Some(_) => Vec::new(),
+            None => self.histories(&all, &wanted).await?.abandoned(wanted.target.as_ref())?,
+        };
+        let kept = Vec::from_iter(all.iter().filter(|one| !abandoned.contains(&one.id)).cloned());
+        let candidates = Candidates::new(&kept, &wanted)?;
         let led = begun.iter().filter(|one| is_in_points(&one.namespace));
         let mut lead = match led.map(Begun::state).max_by_key(State::start_ms) {
             Some(lead) => lead,
@@ -236,6 +242,9 @@ impl Repository {
             return Err(ChoiceError::NoNamespace { name: name.clone(), last }.into());
         }
         choice.warnings = warnings(&choice, &candidates, &wanted);
+        choice.warnings.extend(abandoned.iter().map(|id| {
+            format!("the backup {id} is left out: the cluster has not continued its history")
+        }));
         Ok(choice)
     }
 
@@ -247,7 +256,8 @@ impl Repository {
             match self.manifest(&name).await {
                 Ok(backup) => {
                     stored.rows = backup.groups.iter().map(|group| group.rows).sum();
-                    stored.indexes = backup.indexes();
+                    (stored.indexes, stored.position) =
+                        (backup.indexes(), Position::of_backup(&backup));
                     let namespaces = backup.namespaces.into_iter();
                     stored.namespaces = namespaces.map(|one| (one.id, one.name)).collect();
                     (stored.began_ms, stored.moment_ms) = (backup.began_ms, backup.moment_ms);

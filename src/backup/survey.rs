@@ -6,6 +6,7 @@ use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore};
 
+use super::branches::Position;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::limits::{OBJECT_BYTES_MAX, READ_PARALLEL_MAX};
@@ -29,6 +30,8 @@ pub(super) struct Stored {
     pub id: String,
     pub manifest: Object,
     pub cluster: Option<String>,
+    /// That of the last point, or of the manifest.
+    pub position: Position,
     pub condition: Condition,
     /// The chunks that the manifest and the points name.
     pub chunks: BTreeMap<Path, Chunk>,
@@ -95,6 +98,7 @@ impl Repository {
                 id,
                 manifest,
                 cluster: None,
+                position: Position::default(),
                 condition: Condition::Whole,
                 chunks: BTreeMap::new(),
                 first: BTreeMap::new(),
@@ -130,6 +134,7 @@ impl Repository {
         backup.cluster.clone_from(&manifest.cluster);
         backup.namespaces = manifest.namespaces.iter().map(|one| one.name.clone()).collect();
         backup.gaps.clone_from(&manifest.gaps);
+        backup.position = Position::of_backup(&manifest);
         backup.first = manifest.indexes();
         backup.last = manifest.indexes();
         let read = |point: Object| async move { (self.record::<Point>(&point.name).await, point) };
@@ -137,6 +142,7 @@ impl Repository {
         while let Some((point, Object { name, is_linked })) = points.next().await {
             let continues = match point {
                 Ok(point) => {
+                    backup.position = Position::at(point.lineage.clone(), point.moment_ms);
                     backup.add_chunks(point.changes.iter().flat_map(|changes| &changes.chunks));
                     manifest.advance(point, &mut backup.last).is_ok()
                 }

@@ -16,7 +16,7 @@ use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use tetrarch_backup::limits::{ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX};
 use tetrarch_backup::{
-    Archive, Archived, BackupError, Change, CutPolicy, Place, Repository, Source, record_backup,
+    Archive, Archived, BackupError, Change, CutPolicy, Place, Recorder, Repository, Source,
 };
 use tetrarch_client::Client;
 use tetrarch_runtime::{Env, Moment, causes};
@@ -40,6 +40,7 @@ pub(super) struct ArchiveArgs {
 /// What the next step needs.
 struct Progress {
     client: Client,
+    recorder: Recorder,
     /// What the last step has returned.
     last: Option<Archive>,
     /// When the next backup is due.
@@ -63,7 +64,13 @@ pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError
 async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
     let place = Place::parse(&args.place).map_err(usage_error)?;
     let client = args.cluster.connection.client(env)?;
-    let mut progress = Progress { client, last: None, backup_due: None, has_warned: false };
+    let mut progress = Progress {
+        client,
+        recorder: Recorder::default(),
+        last: None,
+        backup_due: None,
+        has_warned: false,
+    };
     let mut has_worked = false;
     let mut stop = std::pin::pin!(super::stopped());
     loop {
@@ -86,7 +93,7 @@ async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
                     Some(Ok(archived)) => {
                         print_archived(&args, &archived);
                         tokio::select! {
-                            () = record(&args, &place, &mut progress) => {}
+                            () = record(&args, &place, &mut progress, env) => {}
                             () = &mut stop => return Ok(()),
                         }
                         None
@@ -147,10 +154,10 @@ async fn step(
 }
 
 /// Tells the cluster that the archive is up to date, also if nothing has changed.
-async fn record(args: &ArchiveArgs, place: &Place, progress: &mut Progress) {
-    let cluster = progress.last.as_ref().and_then(Archive::cluster);
+async fn record(args: &ArchiveArgs, place: &Place, progress: &mut Progress, env: &Env) {
+    let of = progress.last.as_ref().map(|it| (it.cluster(), it.has_lineage())).unwrap_or_default();
     let every = args.every.max(ARCHIVE_EXPECTED_EVERY_MIN);
-    let recorded = record_backup(&progress.client, cluster, place, Some(every)).await;
+    let recorded = progress.recorder.record(&progress.client, of, place, Some(every), env).await;
     if let Some(error) = recorded.as_ref().err().filter(|_| !progress.has_warned) {
         print::note(format!("warning: {}", causes(error)));
     }

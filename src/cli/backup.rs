@@ -23,8 +23,7 @@ use super::{CommandError, advice, print};
 use crate::limits::BACKUP_LOCK_RETRY_EVERY;
 use crate::units::{MIB, MS, duration_in, duration_or_zero, size_in};
 use tetrarch_backup::{
-    BackupError, Change, Choice, CutPolicy, Manifest, Place, Repository, Source, Waits,
-    record_backup,
+    BackupError, Change, Choice, CutPolicy, Manifest, Place, Recorder, Repository, Source, Waits,
 };
 use tetrarch_runtime::{Env, causes};
 
@@ -163,8 +162,10 @@ async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandErro
             close(repository).await;
             progress.end();
             let manifest = manifest.map_err(failed)?;
-            let id = manifest.cluster.as_deref();
-            if let Err(error) = record_backup(&client, id, &place, expect_every).await {
+            let of = (manifest.cluster.as_deref(), manifest.lineage.is_some());
+            if let Err(error) =
+                Recorder::default().record(&client, of, &place, expect_every, env).await
+            {
                 print::note(format!("warning: {}", causes(&error)));
             }
             if cluster.json {

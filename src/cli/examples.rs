@@ -210,6 +210,8 @@ tetrarch inspect /var/lib/tetrarch
 tetrarch inspect --ns orders --json /var/lib/tetrarch > orders.ndjson
 # Build a new cluster from the only surviving node
 tetrarch recover --from /var/lib/tetrarch --data-dir /var/lib/tetrarch-new
+# Undo a refusal that a copy of the cluster has caused
+tetrarch readmit /var/lib/tetrarch
 # Turn on authentication, and save the administrator's token
 tetrarch auth require --out admin.token
 # Turn off authentication

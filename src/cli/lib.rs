@@ -51,6 +51,7 @@ mod other_stores;
 mod output;
 mod print;
 mod quote;
+mod readmit;
 mod records;
 mod recover;
 mod rollback;
@@ -142,6 +143,8 @@ enum Command {
     /// It first reports which writes may be missing, and asks for confirmation. The old directories are
     /// never changed.
     Recover(recover::RecoverArgs),
+    /// Lets a node that was wrongly refused as an old copy start again. Its peers check it anew.
+    Readmit(readmit::ReadmitArgs),
     /// Manages authentication: users, roles, permissions and tokens.
     #[command(subcommand)]
     Auth(auth::AuthCommand),
@@ -292,6 +295,7 @@ async fn run_client(command: Command, env: &Env) -> Result<(), CommandError> {
         Command::Etcd(command) => etcd::run(command, env).await,
         Command::Backup(command) => backup::run(command, env).await,
         Command::Inspect(args) => inspect::run(args, env).await,
+        Command::Readmit(args) => readmit::run(&args),
         Command::Recover(args) => recover::run(args, env).await,
         Command::Auth(command) => auth::run(command, env).await,
         Command::Bench(command) => bench::run(command, env).await,

@@ -56,12 +56,9 @@ struct Envelope {
 impl Envelope {
     /// Returns whether this node is connected to the process that the sender means.
     fn is_right_process(&self, groups: &Groups) -> bool {
-        self.process.is_none() || self.process == process_of(groups.rollback_detector(), self.to)
+        self.process.is_none()
+            || self.process == groups.rollback_detector().accepted_process(self.to)
     }
-}
-
-fn process_of(detector: &RollbackDetector, node: NodeId) -> Option<u64> {
-    detector.accepted_claim(node).map(|(claim, _)| claim.run)
 }
 
 /// A message that counts for the memory of the relay until it is dropped.
@@ -138,8 +135,8 @@ impl Detours {
         match is_proven {
             // A handshake of this node's own may be newer.
             _ if self.direct.is_connected(node) => Some(()),
-            true => detector.verify_claim(node, claim).ok(),
-            false => detector.verify_unproven_claim(node, claim).ok(),
+            true => detector.verify_claim(node, claim).ok().map(drop),
+            false => detector.verify_unproven_claim(node, claim).ok().map(drop),
         }
     }
 
@@ -151,8 +148,9 @@ impl Detours {
         timeout: Duration,
         body: &[u8],
     ) -> Result<Bytes, PeerError> {
-        let verified =
-            |it| process_of(it, to).ok_or_else(|| PeerError::not_sent("the node is not verified"));
+        let verified = |it: &RollbackDetector| {
+            it.accepted_process(to).ok_or_else(|| PeerError::not_sent("the node is not verified"))
+        };
         let process = self.detector.as_deref().map(verified).transpose()?;
         Ok(codec::seal(&Envelope { to, process, channel: channel.0, priority, timeout }, &[body]))
     }

@@ -113,7 +113,12 @@ impl Groups {
             history: sizes.history_disk_bytes + sizes.history_index_bytes,
             log: self.log().disk_bytes(),
             reserved: budget.reserved(),
-            available: budget.available(),
+            // A file system without inodes, or with a quota, refuses writes although it has free bytes.
+            available: if self.disk_pressure() < DiskPressure::Full {
+                budget.available()
+            } else {
+                0
+            },
             ..DiskUsage::default()
         };
         let operation = catalog.as_ref().and_then(|it| it.resharding.operation.as_ref());

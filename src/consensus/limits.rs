@@ -367,6 +367,18 @@ pub const QUIESCE_RENEW_MAX: Duration = Duration::from_secs(1);
 /// Quiesced leaders of one node that renew their leases at the same time.
 pub const QUIESCE_RENEWALS_MAX: usize = 64;
 
+/// The earlier processes that a data directory remembers.
+pub const STARTS_KEPT_MAX: usize = 64;
+
+/// For how long a rejection counts as present. A node that is rejected tries each of its addresses again sooner.
+pub const REFUSAL_REPEATED_WITHIN: Duration = Duration::from_secs(10);
+
+/// For how long a node that has moved looks for the nodes that have moved with it only at their new addresses.
+pub const NEW_ADDRESSES_ONLY_FOR: Duration = Duration::from_secs(10);
+
+/// The longest address of a rejected node that is remembered, in characters.
+pub const REFUSED_ADDRESS_CHARS_MAX: usize = 256;
+
 /// Rejected nodes that are remembered, so that the rejections of each are logged at a falling rate.
 pub const REFUSALS_KEPT_MAX: usize = 256;
 

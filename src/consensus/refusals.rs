@@ -11,27 +11,57 @@ use std::mem::discriminant;
 
 use parking_lot::Mutex;
 
-use crate::limits::REFUSALS_KEPT_MAX;
+use crate::limits::{REFUSALS_KEPT_MAX, REFUSED_ADDRESS_CHARS_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_peer::HandshakeRejection;
+use tetrarch_runtime::Moment;
+
+/// A rejection of or by another node.
+#[derive(Clone, Debug)]
+pub struct Refusal {
+    /// The other node.
+    pub node: NodeId,
+    /// The address that it has advertised; empty if it has sent none.
+    pub address: String,
+    /// The reason.
+    pub rejection: HandshakeRejection,
+    /// The time.
+    pub at: Moment,
+}
+
+impl Refusal {
+    pub(crate) fn new(
+        node: NodeId,
+        address: &str,
+        rejection: HandshakeRejection,
+        at: Moment,
+    ) -> Self {
+        Self {
+            node,
+            address: address.chars().take(REFUSED_ADDRESS_CHARS_MAX).collect(),
+            rejection,
+            at,
+        }
+    }
+}
 
 /// The last rejection of each node.
 #[derive(Debug, Default)]
-pub struct Refusals(Mutex<BTreeMap<NodeId, (HandshakeRejection, u64)>>);
+pub struct Refusals(Mutex<BTreeMap<NodeId, (Refusal, u64)>>);
 
 impl Refusals {
     /// Records a rejection. Returns how often it was repeated in a row if this one should be
     /// logged.
-    pub fn note(&self, node: NodeId, rejection: &HandshakeRejection) -> Option<u64> {
-        let mut all = self.0.lock();
+    pub fn note(&self, refusal: Refusal) -> Option<u64> {
+        let (mut all, node) = (self.0.lock(), refusal.node);
         if all.len() >= REFUSALS_KEPT_MAX && !all.contains_key(&node) {
             all.clear();
         }
-        let (last, times) = all.entry(node).or_insert_with(|| (rejection.clone(), 0));
-        if discriminant(last) != discriminant(rejection) {
+        let (last, times) = all.entry(node).or_insert_with(|| (refusal.clone(), 0));
+        if discriminant(&last.rejection) != discriminant(&refusal.rejection) {
             *times = 0;
         }
-        *last = rejection.clone();
+        *last = refusal;
         *times += 1;
         times.is_power_of_two().then_some(*times)
     }
@@ -42,8 +72,8 @@ impl Refusals {
     }
 
     /// Returns all rejections, by node.
-    pub fn all(&self) -> Vec<(NodeId, HandshakeRejection)> {
-        self.0.lock().iter().map(|(node, (rejection, _))| (*node, rejection.clone())).collect()
+    pub fn all(&self) -> Vec<Refusal> {
+        self.0.lock().values().map(|(refusal, _)| refusal.clone()).collect()
     }
 }
 
@@ -54,15 +84,16 @@ mod tests {
     #[test]
     fn repeated_rejection_is_logged_ever_less() {
         let refusals = Refusals::default();
-        let logged =
-            (0..1_000).filter(|_| refusals.note(NodeId(4), &HandshakeRejection::Unknown).is_some());
+        let note =
+            |node, rejection| refusals.note(Refusal::new(NodeId(node), "", rejection, Moment(0)));
+        let logged = (0..1_000).filter(|_| note(4, HandshakeRejection::Unknown).is_some());
         assert_eq!(logged.count(), 10);
-        assert_eq!(refusals.note(NodeId(4), &HandshakeRejection::NotReady), Some(1));
-        assert_eq!(refusals.all(), [(NodeId(4), HandshakeRejection::NotReady)]);
+        assert_eq!(note(4, HandshakeRejection::NotReady), Some(1));
+        assert_eq!(refusals.all()[0].rejection, HandshakeRejection::NotReady);
         refusals.forget(NodeId(4));
-        assert_eq!(refusals.note(NodeId(4), &HandshakeRejection::NotReady), Some(1));
+        assert_eq!(note(4, HandshakeRejection::NotReady), Some(1));
         for node in 0..10 * REFUSALS_KEPT_MAX as u64 {
-            refusals.note(NodeId(node), &HandshakeRejection::Unknown);
+            note(node, HandshakeRejection::Unknown);
             assert!(refusals.all().len() <= REFUSALS_KEPT_MAX);
         }
     }

@@ -28,10 +28,10 @@ use super::reads::commit_reports;
 use super::rpc_channels::{
     ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
     DIGEST_VALUES, DIGEST_VERDICT, FLUSH_NOTICES, FOUNDING_FORMAT, Flushed, MEMBER_LIST,
-    NAMESPACE_USAGE, NODE_REPORT, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE, RAFT_APPEND,
-    RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT, REBUILD_REQUEST,
-    REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS,
-    RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
+    NAMESPACE_USAGE, NODE_REPORT, OUTDATE_COPIES, PLACEMENT_VIEW, PURGED_NAMESPACES, QUIESCE,
+    RAFT_APPEND, RAFT_PRE_VOTE, RAFT_STREAM, RAFT_TRANSFER, RAFT_VOTE, REBUILD_CHECKPOINT,
+    REBUILD_REQUEST, REMOTE_LEASES, REPLICA_CHANGE, REPLICA_MOVE, REPLICA_READY, RESHARD_COPY,
+    RESHARD_PROGRESS, RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
 use super::{detour, disk_space, follower_commit, quiesce, resharding, takeover};
 use tetrarch_model::{GroupId, NodeId};
@@ -89,6 +89,14 @@ impl ConsensusRpcServer {
     fn flushed<T>(&self, result: Result<T, impl Error>) -> Result<Flushed<T>, Rejected> {
         let reply = result.map_err(failed)?;
         Ok(Flushed { lsn: self.groups()?.log().flushed_lsn(), reply })
+    }
+
+    /// Writes a batch to the log, and returns the flushed LSN.
+    async fn write_batch(&self) -> Result<u64, Rejected> {
+        let groups = self.groups()?;
+        groups.rollback_detector().store();
+        groups.flush_log().await;
+        Ok(groups.log().flushed_lsn())
     }
 
     /// Stores the bytes of a checkpoint, and checks them.
@@ -237,6 +245,7 @@ impl PeerRequestHandler for ConsensusRpcServer {
             REPLICA_MOVE((group, from, to)) =>
                 replica_moves::step(groups()?, &ReplicaMove { group, from, to }).await,
             ACCEPTED_CLAIM(node) => groups()?.rollback_detector().accepted_claim(node),
+            OUTDATE_COPIES(()) => self.write_batch().await?,
             NODE_REPORT(()) => node_report::here(groups()?),
             REPLICA_READY((id, epoch)) => node_report::answer_prepared(groups()?, id, epoch),
             REPLICA_CHANGE((id, change)) => replica_change::step(groups()?, id, change).await,

@@ -79,6 +79,8 @@ pub(super) fn test_node_on(
         rollback_detector: Arc::clone(&rollback_detector),
         catalog: catalog.subscribe(),
         run: node.0,
+        starts: Vec::new(),
+        clock: Arc::clone(&env.clock),
     };
     let identity = Identity {
         node,

@@ -11,10 +11,9 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-use tetrarch_service::Access;
-use tetrarch_service::health::BackupTimes;
 use tetrarch_service::overview::Overview;
-use tetrarch_wire::{BackupMade, BackupRecorded, BackupView, public_place};
+use tetrarch_service::{Access, BackupRecords, BackupTimes};
+use tetrarch_wire::{BackupRecorded, BackupReport, BackupView, public_place};
 
 use super::admin::answer;
 use super::server::body::read_json;
@@ -26,14 +25,14 @@ use crate::limits::{ADMIN_BODY_BYTES_MAX, BACKUP_EVERY_S_MAX};
 ///
 /// The overview and the metrics show the time at which the node got this request.
 #[utoipa::path(put, path = "/v1/cluster/last-backup", operation_id = "record_backup",
-    tag = "cluster", request_body = BackupMade,
+    tag = "cluster", request_body = BackupReport,
     responses((status = 200, description = "The backup is recorded", body = BackupRecorded)))]
 pub(super) async fn record(
     state: &ApiState,
     request_ctx: &RequestContext,
     request: Request,
 ) -> Result<Response, HttpError> {
-    let BackupMade { cluster, place, every_s } =
+    let BackupReport { cluster, place, every_s, forked } =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
     let place = public_place(&place);
     request_ctx.audit.detail("place", &place);
@@ -42,7 +41,9 @@ pub(super) async fn record(
         return Err(HttpError::invalid(detail));
     }
     let context = request_ctx.context();
-    let last_success_ms = state.service.record_backup(&cluster, place, every_s, &context).await?;
+    let last_success_ms = BackupRecords(&state.service)
+        .record_backup(&cluster, place, every_s, forked, &context)
+        .await?;
     Ok(answer(state, request_ctx, BackupRecorded { last_success_ms }))
 }
 

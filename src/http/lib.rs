@@ -36,6 +36,7 @@ mod leases;
 mod limited;
 pub mod limits;
 mod limits_endpoint;
+mod lineage;
 mod lists;
 mod locks;
 mod members;
@@ -81,6 +82,7 @@ use tetrarch_service::Service;
 pub use audit::{AuditLog, AuditedTokenFile};
 pub use auth::is_token;
 pub use limited::Starting;
+pub use lineage::local_lineage;
 pub use metrics::HttpMetrics;
 pub use other_api::{OtherApi, OtherAudit, OtherRequest, Refused};
 pub use server::accept::{

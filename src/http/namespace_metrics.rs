@@ -25,13 +25,19 @@ pub(super) struct NamespaceCollector(Service, NamesShown);
 
 type MachineGauge = (&'static str, &'static str, fn(&MachineReport) -> Option<u64>);
 
-const MACHINE: [MachineGauge; 5] = [
+const MACHINE: [MachineGauge; 7] = [
     (
         "disk_available_bytes",
         "Free bytes of the disk beyond its reserve, which writes may take",
         |m| Some(m.disk_usage?.available),
     ),
     ("disk_free_bytes", "Bytes that can still be written to the disk", |m| m.disk_free_bytes),
+    ("disk_free_inodes", "Files that can still be created on the disk", |m| {
+        Some(m.inodes.unwrap_or_default().0)
+    }),
+    ("disk_total_inodes", "Inodes of the disk; 0 if it has no such limit", |m| {
+        Some(m.inodes.unwrap_or_default().1)
+    }),
     ("disk_total_bytes", "Size of the disk", |m| m.disk_total_bytes),
     ("data_bytes", "Bytes of the node's files", |m| m.data_bytes),
     ("memory_bytes", "Resident memory of the process", |m| m.memory_bytes),
@@ -72,7 +78,9 @@ impl Collector for NamespaceCollector {
                 ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(encoder)?;
             }
         }
-        if let Some(times) = self.0.backup_times(machine.backups.as_ref()) {
+        if let Some(times) =
+            tetrarch_service::BackupRecords(&self.0).backup_times(machine.backups.as_ref())
+        {
             super::last_backup::encode_metrics(times, &mut encoder)?;
         }
         if let Some(tolerance) = self.0.local_fault_tolerance() {

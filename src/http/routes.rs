@@ -15,9 +15,9 @@ use utoipa::OpenApi;
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::{
     AUTH_PATH, CANCEL_REMOVAL_PATH, CLUSTER_PATH, CUT_PATH, DIGEST_PATH, FINALIZE_PATH,
-    LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, MEMBERS_PATH, MOVE_PATH, NAMESPACES_PATH,
-    NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH, RESTORES_PATH, ROUTE_PATH,
-    SETTINGS_PATH, TIMELINE_PATH, VERIFY_PATH,
+    LAST_BACKUP_PATH, LEASES_PATH, LIMITS_PATH, LINEAGE_PATH, MEMBERS_PATH, MOVE_PATH,
+    NAMESPACES_PATH, NODES_PATH, OPENAPI_PATH, OVERVIEW_PATH, REMOVE_PATH, REPLACE_PATH,
+    RESTORES_PATH, ROUTE_PATH, SETTINGS_PATH, TIMELINE_PATH, VERIFY_PATH,
 };
 
 use tetrarch_placement::Right;
@@ -32,8 +32,8 @@ use super::server::concurrency_limits::LimitClass;
 use super::server::error::{HttpError, rendered};
 use super::{
     ApiState, RequestContext, admin, auth, batch, group_rows, history, last_backup, leases,
-    limits_endpoint, lists, locks, openapi, overview, placement, probes, resharding, restores,
-    rollback, scan, timeline, trace, txn, ui, verify, watch,
+    limits_endpoint, lineage, lists, locks, openapi, overview, placement, probes, resharding,
+    restores, rollback, scan, timeline, trace, txn, ui, verify, watch,
 };
 
 /// The route of a key in the path.
@@ -364,6 +364,10 @@ table! {
     CUT_PATH => Request { post group_rows::cut => Need::Backup, [GROUP]; }
     LAST_BACKUP_PATH => Request {
         put last_backup::record => Need::Backup, [GROUP, BODY, CATALOG];
+    }
+    LINEAGE_PATH => Request {
+        get lineage::show => Need::Backup, [GROUP, CATALOG];
+        post lineage::mark => Need::Backup, [GROUP, CATALOG];
     }
     ROUTE_PATH => Request { get admin::route => Need::Body, [NAMESPACE, KEY]; }
     AUTH_PATH => Request { get auth::show => Need::Backup, [GROUP]; }

@@ -9,7 +9,7 @@ use axum::response::Response;
 
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::NodeState;
-use tetrarch_service::timeline::{Event, TimedEvent, Window};
+use tetrarch_service::timeline::{Event, NamespaceChange, TimedEvent, Window};
 use tetrarch_wire::{ClusterEvent, LoadPoint, TimelineView};
 
 use super::admin::answer;
@@ -39,13 +39,18 @@ pub(super) async fn timeline(
         p99_seconds: rates.p99,
     });
     let Window { from_ms, to_ms, step_ms } = timeline.window;
+    let shown = timeline.events.iter().filter(|(one, _)| match &one.event {
+        Event::Namespace(name, _) => request_ctx.access.knows_namespace(name),
+        Event::Access => request_ctx.access.allows_cluster(),
+        _ => true,
+    });
     let view = TimelineView {
         from_ms,
         to_ms,
         step_ms,
         missing_nodes: timeline.missing.iter().map(|node| node.0).collect(),
         load: load.collect(),
-        events: timeline.events.iter().map(|(one, seen_by)| event(one, seen_by)).collect(),
+        events: shown.map(|(one, seen_by)| event(one, seen_by)).collect(),
     };
     Ok(answer(state, request_ctx, view))
 }
@@ -75,6 +80,14 @@ fn event(timed: &TimedEvent, seen_by: &BTreeSet<NodeId>) -> ClusterEvent {
         }
         Event::Resharding(groups) => resharding("resharding_started", groups, "started"),
         Event::Resharded(groups) => resharding("resharding_finished", groups, "finished"),
+        Event::Backup => ("backup_finished", None, None, "a backup is complete".to_owned()),
+        Event::Access => {
+            ("access_changed", None, None, "users, roles or tokens were changed".to_owned())
+        }
+        Event::Namespace(ref name, change) => {
+            let (kind, what) = namespace_change(change);
+            (kind, None, None, format!("namespace {name} {what}"))
+        }
     };
     let previous = timed.previous.map(|NodeId(id)| format!(" (was node {id})"));
     ClusterEvent {
@@ -84,6 +97,17 @@ fn event(timed: &TimedEvent, seen_by: &BTreeSet<NodeId>) -> ClusterEvent {
         group,
         text: text + previous.as_deref().unwrap_or_default(),
         seen_by: seen_by.iter().map(|node| node.0).collect(),
+    }
+}
+
+const fn namespace_change(change: NamespaceChange) -> (&'static str, &'static str) {
+    match change {
+        NamespaceChange::Created => ("namespace_created", "was created"),
+        NamespaceChange::Changed => ("namespace_changed", "has new settings"),
+        NamespaceChange::Deleted => ("namespace_deleted", "was deleted"),
+        NamespaceChange::RestoreStarted => ("restore_started", "is being restored"),
+        NamespaceChange::Restored => ("restore_finished", "was restored"),
+        NamespaceChange::RestoreAborted => ("restore_aborted", "is no longer being restored"),
     }
 }
 

@@ -220,6 +220,7 @@ pub fn apply(
         Command::Inherited(change) => inherited::apply(view, change),
         Command::HistoryGap => Ok(load::note_gap(index)),
         Command::LastBackup(last) => Ok(last.store()),
+        Command::Lineage(change) => change.apply(view, index),
         Command::Catalog(_) => Err(ApplyError::NotHere),
     }
 }

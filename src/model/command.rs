@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::apply::inherited::InheritedChange;
+use super::backup_lineage::LineageChange;
 use super::codec::{self, CodecError, IntoShared};
 use super::etcd::EtcdRequest;
 use super::id::{NamespaceId, Slot, SlotRange};
@@ -65,6 +66,8 @@ pub enum Command<B = Bytes> {
     HistoryGap,
     /// Background work, with the wall clock in milliseconds for the keys that expire. Needs catalog format 4.
     TimedMaintenance(Maintenance, u64),
+    /// Changes the lineage of the backups (group 0 only). Needs catalog format 5.
+    Lineage(LineageChange),
 }
 
 /// The slots that a group owns, as `SetOwnership` stores them in a row.
@@ -263,6 +266,7 @@ impl Command {
             | Self::Maintenance(_)
             | Self::TimedMaintenance(..)
             | Self::LastBackup(_)
+            | Self::Lineage(_)
             | Self::HistoryGap
             | Self::Inherited(InheritedChange::Remove { .. })
             | Self::Reshard(Reshard::Unseal { .. } | Reshard::Purge(_)) => true,
@@ -332,7 +336,7 @@ impl Command {
     /// Estimates the encoded length, so that the buffer is allocated once.
     fn bytes(&self) -> usize {
         match self {
-            Self::SetOwnership { .. } | Self::HistoryGap | Self::Settle(_) => 0,
+            Self::SetOwnership { .. } | Self::HistoryGap | Self::Settle(_) | Self::Lineage(_) => 0,
             Self::LeaseClock(record) => 8 * record.unused_marks.len(),
             Self::IndexTtls(asked) => 20 * asked.starts.len(),
             Self::Inherited(change) => change.bytes(),
@@ -364,6 +368,7 @@ impl Command {
             Command::Inherited(change) => Self::Inherited(change),
             Command::HistoryGap => Self::HistoryGap,
             Command::LastBackup(last) => Self::LastBackup(last),
+            Command::Lineage(change) => Self::Lineage(change),
             Command::Settle(asked) => Self::Settle(asked),
             Command::Reshard(step) => Self::Reshard(step),
             Command::RequestV2(asked) => Self::RequestV2(RequestV2 {

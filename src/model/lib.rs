@@ -10,6 +10,7 @@
 //! Relies on the caller to apply every log entry once, in order.
 
 pub mod apply;
+mod backup_lineage;
 pub mod change_time;
 pub mod codec;
 pub mod command;
@@ -47,6 +48,7 @@ pub use apply::{
     ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT, MetadataCache, Outcome, View, ViewError,
     apply, idempotency, inherited, leases, records, rows_to_prefetch,
 };
+pub use backup_lineage::{BackupLineage, LineageChange};
 pub use codec::CodecError;
 pub use command::{
     Action, Command, Maintenance, Ownership, Request, RequestRules, RequestV2,

@@ -189,3 +189,6 @@ pub const BLOCK_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Most rows of such a block.
 pub const BLOCK_ROWS_MAX: usize = 16_384;
+
+/// The processes whose marks the lineage of the backups keeps. Each backup and restore point has a copy.
+pub const LINEAGE_MARKS_MAX: usize = 256;

@@ -23,6 +23,7 @@ impl Command {
             Self::Settle(Settle::Finish { outcome, .. }) if outcome.decided_at.is_some() => 4,
             Self::LeaseClock(_) | Self::Inherited(_) | Self::LastBackup(_) | Self::Settle(_) => 3,
             Self::IndexTtls(_) | Self::HistoryGap | Self::TimedMaintenance(..) => 4,
+            Self::Lineage(_) => 5,
             Self::Reshard(step) => step.min_format(),
         }
     }

@@ -235,7 +235,9 @@ groups:
           runbook: docs/guides/troubleshooting.md#tetrarchdiskintrouble
 
       - alert: TetrarchDiskNearlyFull
-        expr: (tetrarch_disk_available_bytes or tetrarch_disk_free_bytes) / tetrarch_disk_total_bytes < 0.1
+        expr: >-
+          (tetrarch_disk_available_bytes or tetrarch_disk_free_bytes) / tetrarch_disk_total_bytes < 0.1
+          or tetrarch_disk_free_inodes / tetrarch_disk_total_inodes < 0.1
         for: 10m
         labels:
           severity: warning

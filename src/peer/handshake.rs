@@ -26,7 +26,7 @@ use tokio_rustls::rustls::{self, CertificateError};
 use super::frame::{Frame, FrameError, FrameReader, Kind, ReadHalf, WriteHalf};
 use super::security::PeerIdentity;
 use super::{HandshakePolicy, NetworkFaults, PeerOptions, Priority};
-use hello::{FlushedBatch, HandshakeRejection, Hello, HelloError, PROTOCOL};
+use hello::{Admission, FlushedBatch, HandshakeRejection, Hello, HelloError, PROTOCOL};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Tasks};
 use tetrarch_tls::CertificateEnd;
@@ -155,6 +155,8 @@ pub(super) struct UpgradedConnection {
     pub(super) writer: WriteHalf,
     /// The time at which it must close; `None` if it relies on no certificate.
     pub(super) end: Option<CertificateEnd>,
+    /// A bulk transfer has none, since it may outlast a dead node by minutes.
+    pub(super) admission: Option<Admission>,
 }
 
 impl UpgradedConnection {
@@ -167,7 +169,7 @@ impl UpgradedConnection {
         crate::limit_unsent_bytes(&stream);
         let (read, write) = stream.into_split();
         let reader = FrameReader::new(Box::new(read) as ReadHalf, already_read);
-        Self { reader, writer: Box::new(write), end: None }
+        Self { reader, writer: Box::new(write), end: None, admission: None }
     }
 
     /// Takes the TCP socket back from hyper; any other I/O object is used as it is.
@@ -181,7 +183,7 @@ impl UpgradedConnection {
             Err(upgraded) => {
                 let (read, write) = tokio::io::split(TokioIo::new(upgraded));
                 let reader = FrameReader::new(Box::new(read) as ReadHalf, &[]);
-                Self { reader, writer: Box::new(write), end: None }
+                Self { reader, writer: Box::new(write), end: None, admission: None }
             }
         }
     }
@@ -213,6 +215,20 @@ impl UpgradedConnection {
             .map_err(ConnectError::Write)
     }
 
+    /// Tells the other node if it is not admitted.
+    async fn conclude(
+        &mut self,
+        admitted: Result<Admission, HandshakeRejection>,
+        kind: ConnectionKind,
+    ) -> Result<(), ConnectError> {
+        if let Err(rejection) = admitted {
+            self.client_handshake(Kind::Refusal, rejection.encode()).await?;
+            return Err(ConnectError::NotAdmitted(rejection));
+        }
+        self.admission = admitted.ok().filter(|_| kind == ConnectionKind::Frames);
+        Ok(())
+    }
+
     async fn server_handshake(&mut self) -> Result<Frame, ConnectError> {
         let frame = self.reader.next().await?;
         match frame {
@@ -227,7 +243,7 @@ fn check_hello(
     theirs: &Hello,
     is_trusted: bool,
     before: Option<FlushedBatch>,
-) -> Result<(), HandshakeRejection> {
+) -> Result<Admission, HandshakeRejection> {
     if theirs.protocol != PROTOCOL {
         return Err(HandshakeRejection::Version { ours: PROTOCOL, theirs: theirs.protocol });
     }
@@ -285,10 +301,7 @@ pub(super) async fn connect_to_process(
     if theirs.node != to {
         return Err(ConnectError::WrongNode { wanted: to, found: theirs.node });
     }
-    if let Err(rejection) = check_hello(&**policy, &theirs, is_trusted, before) {
-        upgraded.client_handshake(Kind::Refusal, rejection.encode()).await?;
-        return Err(ConnectError::NotAdmitted(rejection));
-    }
+    upgraded.conclude(check_hello(&**policy, &theirs, is_trusted, before), kind).await?;
     options.dialer.record_handshake(to, position);
     Ok((upgraded, theirs.process_id))
 }
@@ -296,6 +309,7 @@ pub(super) async fn connect_to_process(
 /// Does the handshake on a connection that another node made. The caller limits the time.
 pub(super) async fn accept_upgrade(
     upgraded: &mut UpgradedConnection,
+    kind: ConnectionKind,
     policy: &dyn HandshakePolicy,
     identity: &PeerIdentity,
     is_trusted: bool,
@@ -318,10 +332,7 @@ pub(super) async fn accept_upgrade(
         Some(wanted) => Err(HandshakeRejection::WrongNode { ours, wanted }),
         None => check_hello(policy, &theirs, is_trusted, None),
     };
-    if let Err(rejection) = admitted {
-        upgraded.client_handshake(Kind::Refusal, rejection.encode()).await?;
-        return Err(ConnectError::NotAdmitted(rejection));
-    }
+    upgraded.conclude(admitted, kind).await?;
     upgraded.client_handshake(Kind::Hello, policy.hello().encode()).await?;
     Ok(theirs.node)
 }

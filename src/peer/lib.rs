@@ -67,7 +67,7 @@ pub use channels::{BulkChannel, CallChannel, Encoded, Encoding, StreamChannel, U
 pub use dial::{Dialer, Resolver};
 pub use fault_injection::{LAB_PATH, NetworkFaults};
 pub use handshake::PEER_PATH;
-pub use handshake::hello::{HandshakePolicy, HandshakeRejection, Hello};
+pub use handshake::hello::{Admission, HandshakePolicy, HandshakeRejection, Hello};
 pub use link::LinkStatus;
 pub use memory::{MemoryNetwork, MemoryPeerPool, MemoryTransport};
 pub use metrics::PeerMetrics;

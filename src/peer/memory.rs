@@ -21,7 +21,7 @@ mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::handshake::hello::{HandshakePolicy, HandshakeRejection, Hello, PROTOCOL};
+use super::handshake::hello::{Admission, HandshakePolicy, HandshakeRejection, Hello, PROTOCOL};
 use super::{PeerError, PeerRequestHandler};
 use crate::limits::PEER_SILENCE_MAX;
 use tetrarch_model::{Incarnation, NodeId};
@@ -57,11 +57,12 @@ impl HandshakePolicy for AcceptAllPeers {
             flushed_lsn: 0,
             process_id: 0,
             wanted: None,
+            lineage: Default::default(),
         }
     }
 
-    fn admit(&self, _theirs: &Hello) -> Result<(), HandshakeRejection> {
-        Ok(())
+    fn admit(&self, _theirs: &Hello) -> Result<Admission, HandshakeRejection> {
+        Ok(Admission::default())
     }
 
     fn refused(&self, _by: NodeId, _refusal: &HandshakeRejection) {}
@@ -86,10 +87,22 @@ struct MemoryConnection {
     broken: CancellationToken,
 }
 
+/// A connection while it is up.
+#[derive(Debug)]
+struct OpenConnection {
+    connection: MemoryConnection,
+    theirs: MemoryNode,
+    /// Whether that node is on the neighbouring network.
+    is_foreign: bool,
+    _admissions: [Admission; 2],
+}
+
 #[derive(Debug, Default)]
 struct Inner {
+    /// A network with copies of these nodes, or with their originals.
+    neighbour: Weak<Mutex<Self>>,
     members: BTreeMap<NodeId, MemoryNode>,
-    connections: BTreeMap<(NodeId, NodeId), MemoryConnection>,
+    connections: BTreeMap<(NodeId, NodeId), OpenConnection>,
     cut: BTreeSet<(NodeId, NodeId)>,
     closed_channels: Vec<crate::Channel>,
     /// Since when the first node cannot connect to the second.
@@ -99,6 +112,18 @@ struct Inner {
     lost_per_million: u64,
     links: bandwidth::Links,
     suspicions: suspects::Suspicions,
+}
+
+impl Inner {
+    fn break_where(&mut self, which: impl Fn((NodeId, NodeId), bool) -> bool) {
+        self.connections.retain(|pair, open| {
+            let is_broken = which(*pair, open.is_foreign);
+            if is_broken {
+                open.connection.broken.cancel();
+            }
+            !is_broken
+        });
+    }
 }
 
 /// The outcome of sending a message.
@@ -147,11 +172,29 @@ impl MemoryNetwork {
     /// Removes a node: its connections break at once.
     pub fn detach(&self, node: NodeId) {
         let left = self.inner.lock().members.remove(&node);
-        self.break_all(|(from, to)| from == node || to == node);
+        self.inner
+            .lock()
+            .break_where(|(from, to), is_foreign| from == node || (to == node && !is_foreign));
+        let neighbour = self.inner.lock().neighbour.upgrade();
+        if let Some(neighbour) = neighbour {
+            neighbour.lock().break_where(|(_, to), is_foreign| to == node && is_foreign);
+        }
         if left.is_some() {
             self.inner.lock().suspicions.gone.insert(node);
             self.update_suspects();
         }
+    }
+
+    /// Lets the nodes of two networks reach each other. From now on the address decides which of two nodes with one id
+    /// answers.
+    pub fn bridge(&self, other: &Self) {
+        self.inner.lock().neighbour = Arc::downgrade(&other.inner);
+        other.inner.lock().neighbour = Arc::downgrade(&self.inner);
+    }
+
+    /// Returns whether a node has made a connection to the neighbouring network.
+    pub fn has_foreign_connection(&self) -> bool {
+        self.inner.lock().connections.values().any(|open| open.is_foreign)
     }
 
     /// Cuts the link from one node to another. The opposite direction works until the nodes notice
@@ -239,20 +282,15 @@ impl MemoryNetwork {
     }
 
     fn break_all(&self, which: impl Fn((NodeId, NodeId)) -> bool) {
-        let mut inner = self.inner.lock();
-        inner.connections.retain(|pair, connection| {
-            let broken = which(*pair);
-            if broken {
-                connection.broken.cancel();
-            }
-            !broken
-        });
+        self.inner.lock().break_where(|pair, _| which(pair));
     }
 
     fn break_after_silence(&self, pair: (NodeId, NodeId)) {
         let (tasks, broken) = {
             let inner = self.inner.lock();
-            let Some(connection) = inner.connections.get(&pair) else { return };
+            let Some(OpenConnection { connection, .. }) = inner.connections.get(&pair) else {
+                return;
+            };
             let Some(member) = inner.members.get(&pair.0) else { return };
             (member.env.tasks.clone(), connection.broken.clone())
         };
@@ -269,7 +307,11 @@ impl MemoryNetwork {
         let mut inner = self.inner.lock();
         if inner.cut.contains(&(from, to)) || inner.cut.contains(&(to, from)) {
             broken.cancel();
-            if inner.connections.get(&(from, to)).is_some_and(|w| w.broken.is_cancelled()) {
+            if inner
+                .connections
+                .get(&(from, to))
+                .is_some_and(|w| w.connection.broken.is_cancelled())
+            {
                 inner.connections.remove(&(from, to));
             }
         }
@@ -281,15 +323,11 @@ impl MemoryNetwork {
         from: NodeId,
         to: NodeId,
     ) -> Result<(MemoryConnection, MemoryNode), PeerError> {
-        let (ours, theirs) = {
+        let gone = |node: NodeId| PeerError::not_sent(format!("node {node} is not on the network"));
+        let (ours, theirs, neighbour) = {
             let inner = self.inner.lock();
-            let member = |node: NodeId| {
-                let gone = || PeerError::not_sent(format!("node {node} is not on the network"));
-                inner.members.get(&node).cloned().ok_or_else(gone)
-            };
-            let (ours, theirs) = (member(from)?, member(to)?);
-            if let Some(connection) = inner.connections.get(&(from, to)) {
-                return Ok((connection.clone(), theirs));
+            if let Some(open) = inner.connections.get(&(from, to)) {
+                return Ok((open.connection.clone(), open.theirs.clone()));
             }
             if inner.cut.contains(&(from, to)) || inner.cut.contains(&(to, from)) {
                 return Err(PeerError::not_sent("no connection: the link is cut"));
@@ -297,18 +335,30 @@ impl MemoryNetwork {
             if inner.blocked.contains_key(&(from, to)) {
                 return Err(PeerError::not_sent("no connection: it is blocked"));
             }
-            (ours, theirs)
+            let ours = inner.members.get(&from).cloned().ok_or_else(|| gone(from))?;
+            (ours, inner.members.get(&to).cloned(), inner.neighbour.upgrade())
         };
         // Outside the lock: a handshake policy may call the network.
-        handshake(from, to, &ours, &theirs)?;
+        let address = ours
+            .policy
+            .address(to)
+            .ok_or_else(|| PeerError::not_sent("the node's address is not known"))?;
+        let answers = |it: &MemoryNode| neighbour.is_none() || it.policy.hello().address == address;
+        let foreign =
+            neighbour.as_ref().and_then(|it| it.lock().members.get(&to).cloned()).filter(answers);
+        let is_foreign = foreign.is_some();
+        let theirs = foreign.or(theirs.filter(answers)).ok_or_else(|| gone(to))?;
+        let admissions = handshake(from, to, &ours, &theirs)?;
         let fresh =
             MemoryConnection { since: ours.env.clock.now(), broken: CancellationToken::new() };
         let mut inner = self.inner.lock();
-        if !inner.members.contains_key(&from) || !inner.members.contains_key(&to) {
+        if !inner.members.contains_key(&from) || !(is_foreign || inner.members.contains_key(&to)) {
             return Err(PeerError::not_sent("a node left while connecting"));
         }
-        let connection = inner.connections.entry((from, to)).or_insert(fresh).clone();
-        Ok((connection, theirs))
+        let open =
+            OpenConnection { connection: fresh, theirs, is_foreign, _admissions: admissions };
+        let open = inner.connections.entry((from, to)).or_insert(open);
+        Ok((open.connection.clone(), open.theirs.clone()))
     }
 
     /// Waits until the next message can be sent, and returns its delay; `None` if it never arrives.
@@ -355,20 +405,17 @@ fn handshake(
     to: NodeId,
     ours: &MemoryNode,
     theirs: &MemoryNode,
-) -> Result<(), PeerError> {
-    if ours.policy.address(to).is_none() {
-        return Err(PeerError::not_sent("the node's address is not known"));
-    }
-    if let Err(rejection) = theirs.policy.admit(&ours.policy.hello()) {
+) -> Result<[Admission; 2], PeerError> {
+    let there = theirs.policy.admit(&ours.policy.hello()).map_err(|rejection| {
         ours.policy.refused(to, &rejection);
-        return Err(PeerError::not_sent(format!("refused by the peer: {rejection}")));
-    }
+        PeerError::not_sent(format!("refused by the peer: {rejection}"))
+    })?;
     let before = ours.policy.last_flushed(to);
-    if let Err(rejection) = ours.policy.admit_reply(&theirs.policy.hello(), before) {
+    let here = ours.policy.admit_reply(&theirs.policy.hello(), before).map_err(|rejection| {
         theirs.policy.refused(from, &rejection);
-        return Err(PeerError::not_sent(format!("the peer is not admitted: {rejection}")));
-    }
-    Ok(())
+        PeerError::not_sent(format!("the peer is not admitted: {rejection}"))
+    })?;
+    Ok([here, there])
 }
 
 #[cfg(test)]

@@ -208,6 +208,7 @@ impl TcpPeerPool {
                     |node| peers.inner.served.lock().get(&node).is_some_and(|s| s.is_trusted);
                 let accepted = handshake::accept_upgrade(
                     &mut upgraded,
+                    kind,
                     &**policy,
                     &identity,
                     is_trusted,

@@ -39,7 +39,7 @@ pub(super) async fn ended(end: Option<CertificateEnd>, clock: &dyn Clock) {
 /// Transfers frames until the connection or its certificates end; returns the reason.
 pub(super) async fn run_until_end(
     connection: Arc<Connection>,
-    UpgradedConnection { reader, writer, end }: UpgradedConnection,
+    UpgradedConnection { reader, writer, end, admission: _held }: UpgradedConnection,
     server: Option<RequestServer>,
 ) -> String {
     let closed = async {

@@ -108,6 +108,10 @@ pub enum Feature {
     ZoneTopology,
     /// Drained nodes, and another preferred leader for a retired group.
     Drain,
+    /// The lineage of backups, and the earlier starts of a data directory.
+    Lineage,
+    /// The events of backups, namespaces and users.
+    AdminEvents,
 }
 
 impl Feature {
@@ -156,7 +160,7 @@ impl Feature {
             | Self::FirstPages
             | Self::RestoreBlocks
             | Self::TrackedRemovals => 4,
-            Self::Drain => 5,
+            Self::Drain | Self::Lineage | Self::AdminEvents => 5,
         }
     }
 }

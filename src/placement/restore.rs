@@ -202,6 +202,11 @@ pub fn is_restore_alias(name: &str) -> bool {
 }
 
 impl Restores {
+    /// Returns whether a finished restore has filled a namespace.
+    pub fn has_filled(&self, id: NamespaceId) -> bool {
+        self.linearizable.contains(&id) || self.eventual.contains_key(&id)
+    }
+
     /// Returns whether a namespace is closed for the check that it has no keys.
     pub fn is_closed(&self, namespace: NamespaceId) -> bool {
         self.closed.contains(&namespace)

@@ -233,7 +233,7 @@ pub(super) fn stored_catalog(state: &State) -> Result<Option<Catalog>, RecoveryE
     catalog.map_err(|error| RecoveryError::Catalog(error.to_string()))
 }
 
-fn lock(root: &Path) -> Result<Option<DirectoryLock>, RecoveryError> {
+pub(super) fn lock(root: &Path) -> Result<Option<DirectoryLock>, RecoveryError> {
     DirectoryLock::take_unchanged(root).map_err(|source| match source.kind() {
         ErrorKind::ResourceBusy => RecoveryError::InUse(root.to_owned()),
         _ => RecoveryError::Directory { path: root.to_owned(), source },

@@ -9,6 +9,8 @@ pub struct DiskSpace {
     pub free_bytes: u64,
     /// All bytes.
     pub total_bytes: u64,
+    /// The free inodes, and all of them; `None` if the file system has no such limit.
+    pub inodes: Option<(u64, u64)>,
 }
 
 /// Returns the size of the file system that has a directory; `None` if the system does not say.
@@ -17,6 +19,7 @@ pub fn disk_space(directory: &Path) -> Option<DiskSpace> {
     Some(DiskSpace {
         free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
         total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+        inodes: (stat.f_files > 0).then_some((stat.f_favail, stat.f_files)),
     })
 }
 

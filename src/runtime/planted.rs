@@ -114,6 +114,10 @@ pub enum Bug {
     LeadershipReturnsUnchecked,
     /// Admission control takes every request for tiny.
     AdmissionIgnoresCost,
+    /// Any new process of a node is its successor, if its batch number is high enough.
+    CopyReplacesOriginal,
+    /// Continuous backup goes on whenever no log index has fallen.
+    ArchiveIgnoresLineage,
     /// The voter with the shortest log campaigns in a takeover.
     ShorterLogCampaigns,
     /// A forwarded request goes on waiting for its node although another leader is known.

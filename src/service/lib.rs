@@ -19,6 +19,7 @@
 
 pub mod access;
 mod backup;
+mod backup_records;
 mod catalog_change;
 mod causal_cut;
 mod changes;
@@ -87,6 +88,7 @@ use access::changes::AccessChanges;
 use access::confirmation::AccessConfirmation;
 pub use access::{Access, Admission, Credentials, Unauthenticated, token_hash};
 pub use backup::GroupRows;
+pub use backup_records::{BackupRecords, BackupTimes};
 pub use catalog_change::CatalogChange;
 pub use cluster::ClusterView;
 pub use cut::Cut;

@@ -32,7 +32,7 @@ use crate::health::{
 use crate::limits::{HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT, USAGE_FIRST_MAX};
 use crate::request_counts::NamespaceRequests;
 use crate::rpc_channels::{HEALTH_REPORT, STATUS};
-use crate::{ClusterView, Service};
+use crate::{BackupRecords, ClusterView, Service};
 
 /// The state, the problems and the load of the cluster at one moment.
 #[derive(Debug)]
@@ -165,7 +165,10 @@ impl Service {
                 clock_leads,
                 namespaces: catalog.as_ref().map_or_else(Vec::new, |c| service.sizes(c)),
                 progress: service.coordinator.env.tasks.progress().text(),
-                last_backup: service.last_backup(),
+                last_backup: BackupRecords(&service).last_backup(),
+                backups_forked_ms: BackupRecords(&service)
+                    .lineage()
+                    .and_then(|it| Some(it.forked_place?.1)),
             };
             facts.view.forget_leaders_without_majority(&facts.running());
             let mut problems = problems(&facts);

@@ -49,12 +49,22 @@ pub(crate) struct ProcessClock {
     checked_at: AtomicU64,
     /// For how many nanoseconds the process was frozen before the last checks.
     frozen: AtomicU64,
+    /// When the last freeze ended.
+    thawed_at: AtomicU64,
 }
 
 impl ProcessClock {
     pub(crate) fn now(&self, env: &Env) -> ProcessTime {
         let process = *self.process.get_or_init(|| env.rng.next());
         ProcessTime { process, nanos: env.clock.now().0 }
+    }
+
+    /// Returns a number that changes with the process, after a freeze, and when the wall clock jumps. So a virtual
+    /// machine that is resumed from a snapshot has another one than its original.
+    pub(crate) fn continuity_id(&self, env: &Env) -> u64 {
+        let ProcessTime { process, nanos } = self.now(env);
+        let started_s = env.clock.wall_ms().wrapping_sub(nanos / 1_000_000) / 1_000;
+        process ^ started_s ^ self.thawed_at.load(Ordering::Acquire).rotate_left(32)
     }
 
     /// Returns the moment that another node has named; `None` if it means another process.
@@ -73,6 +83,9 @@ impl ProcessClock {
     fn check(&self, now: Moment, freezes: &mut [Duration; FREEZE_BACKLOG_CHECKS]) {
         freezes.rotate_left(1);
         freezes[0] = freeze_between(Moment(self.checked_at.load(Ordering::Acquire)), now);
+        if !freezes[0].is_zero() {
+            self.thawed_at.store(now.0, Ordering::Release);
+        }
         self.frozen.store((Moment::default() + freezes.iter().sum()).0, Ordering::Release);
         self.checked_at.store(now.0.max(1), Ordering::Release);
     }

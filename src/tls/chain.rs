@@ -18,6 +18,7 @@ use super::end::CertificateEnd;
 use super::error::TlsError;
 use super::files::Contents;
 use super::provider;
+use tetrarch_runtime::Clock;
 
 /// The authorities that a node trusts.
 #[derive(Debug)]
@@ -81,6 +82,16 @@ impl Authorities {
         let parsed = EndEntityCert::try_from(first).ok()?;
         drop(parsed.verify_for_usage(algorithms, roots, rest, now, usage, None, Some(&record)));
         latest.get().min(end_of(first))
+    }
+
+    /// Returns whether authorities are named as issuers in a chain, and all of them have expired.
+    pub(super) fn has_expired_for(&self, chain: &[CertificateDer<'_>], clock: &dyn Clock) -> bool {
+        let parsed: Vec<_> =
+            chain.iter().filter_map(|it| EndEntityCert::try_from(it).ok()).collect();
+        let roots = self.roots.roots.iter().zip(&self.ends);
+        let issuers =
+            roots.filter(|(root, _)| parsed.iter().any(|it| *it.issuer() == *root.subject));
+        issuers.filter_map(|(_, end)| *end).max().is_some_and(|end| end.has_passed(clock))
     }
 
     /// Returns the earliest end of the intermediate certificates and the authority of a path.

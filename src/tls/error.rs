@@ -56,6 +56,15 @@ pub enum TlsError {
         /// The node.
         node: u64,
     },
+    /// The authority of the node's certificate has expired.
+    #[error(
+        "the CA in {path} has expired: create a new one with `tetrarch cert ca`, and with it new certificates for \
+         all nodes and clients"
+    )]
+    ExpiredAuthority {
+        /// The file with the authority.
+        path: PathBuf,
+    },
     /// Neither the user nor the system names an authority to trust.
     #[error("the system has no CA certificates: give the cluster's CA with --ca-file FILE")]
     NoAuthority,

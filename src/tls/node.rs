@@ -207,6 +207,16 @@ impl NodeTls {
         own.zip(name).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
     }
 
+    /// Returns a warning for each of these hosts that the certificate lacks. Other nodes would not notice that.
+    pub fn missing_hosts(&self, hosts: &[String]) -> Vec<String> {
+        let warning = |host| {
+            format!(
+                "clients cannot connect to {host}: create a certificate with `--host {host}` too"
+            )
+        };
+        hosts.iter().filter(|it| !self.covers(&it.replace('*', "any"))).map(warning).collect()
+    }
+
     /// Returns the end of this node's certificate.
     pub fn end(&self) -> CertificateEnd {
         self.0.current.read().configurations.end
@@ -235,8 +245,9 @@ impl NodeTls {
         Arc::clone(&self.0.current.read().configurations.peer)
     }
 
-    /// Reads the files again and again, until the node stops, and uses them when they have changed.
-    pub fn follow_files(&self, env: &Env) {
+    /// Reads the files again and again, until the node stops, and uses them when they have changed. `hosts` are the
+    /// names by which clients reach the node.
+    pub fn follow_files(&self, env: &Env, hosts: Vec<String>) {
         let (this, env) = (self.clone(), env.clone());
         env.clone().tasks.spawn("tls files", async move {
             let mut follower = Follower::default();
@@ -246,6 +257,11 @@ impl NodeTls {
                 tokio::time::sleep(TLS_FILES_CHECK).await;
                 let (reader, clock) = (this.clone(), Arc::clone(&env.clock));
                 let read = env.tasks.blocking(move || reader.read_again(&*clock)).await;
+                if matches!(read, Ok(true)) {
+                    this.missing_hosts(&hosts)
+                        .iter()
+                        .for_each(|warning| tracing::warn!("{warning}"));
+                }
                 follower.report(&this, read);
             }
         });
@@ -366,6 +382,9 @@ fn configure(
     let unfit =
         |reason| TlsError::Unfit { certificate: files.certificate.clone(), reason, node: node.0 };
     let (now, name) = (unix_time(clock), node_name(node));
+    if authorities.has_expired_for(&certified.cert, clock) {
+        return Err(TlsError::ExpiredAuthority { path: files.authority.clone() });
+    }
     check(&certified, &roots, node, now).map_err(|error| unfit(reason(&error, &name)))?;
     let owner = certified.cert.first().and_then(CertificateOwner::of);
     if !owner.is_some_and(|owner| owner.is_node(node)) {

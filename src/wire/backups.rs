@@ -1,6 +1,8 @@
-//! The report of a complete backup.
+//! The report of a complete backup, and the lineage by which a backup names its history.
 //!
 //! Why it exists: clients make backups, so the cluster knows of one only by such a report.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -8,7 +10,57 @@ use serde_with::skip_serializing_none;
 /// The path to which a client reports a complete backup.
 pub const LAST_BACKUP_PATH: &str = "/v1/cluster/last-backup";
 
+/// The path of the lineage.
+pub const LINEAGE_PATH: &str = "/v1/cluster/lineage";
+
+/// Tells the history of a cluster from that of a copy, and from what a rollback of all disks has undone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Lineage {
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The addresses of its nodes.
+    pub addresses: BTreeSet<String>,
+    /// For each process that has added a mark to the log of the system group, the index of its last one.
+    pub marks: BTreeMap<String, u64>,
+    /// The highest index of a mark that is no longer listed.
+    pub forgotten_up_to: u64,
+    /// When the last backup without a lineage was recorded, in milliseconds since 1970.
+    pub unmarked_until_ms: u64,
+    /// Whether one was recorded since the cluster has had a lineage.
+    pub has_unmarked_writer: bool,
+    /// False if the system group did not answer in time: no mark was added, and some may be missing.
+    pub is_current: bool,
+}
+
+impl Lineage {
+    /// Returns whether the history of another lineage of this cluster is a beginning of this one.
+    pub fn continues(&self, other: &Self) -> bool {
+        let has =
+            |(process, index)| index <= self.marks.get(process).unwrap_or(&self.forgotten_up_to);
+        other.marks.iter().all(has)
+    }
+}
+
 /// The report of a backup that is complete and durable. It has no time: the node's clock counts.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = BackupMade))]
+#[serde(deny_unknown_fields)]
+pub struct BackupReport {
+    /// The id of the cluster whose data the backup has. Another cluster refuses the report.
+    pub cluster: String,
+    /// Where the backup is kept. The cluster stores at most 256 bytes, without credentials and query.
+    pub place: String,
+    /// The seconds after which the next backup is expected: 1 to 31,622,400, which are 366 days.
+    #[serde(default)]
+    pub every_s: Option<u64>,
+    /// Only for a backup with a lineage: whether the location has several histories of this cluster.
+    #[serde(default)]
+    pub forked: Option<bool>,
+}
+
+/// A [`BackupReport`] without `forked`, as releases up to 0.4.0 define it.
 #[skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

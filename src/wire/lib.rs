@@ -51,7 +51,9 @@ pub use auth::{
     AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, RoleChange, TokenCreated,
     TokenRequest, UserChange,
 };
-pub use backups::{BackupMade, BackupRecorded, LAST_BACKUP_PATH, public_place};
+pub use backups::{
+    BackupMade, BackupRecorded, BackupReport, LAST_BACKUP_PATH, LINEAGE_PATH, Lineage, public_place,
+};
 pub use batch::{BatchEnd, BatchLine, BatchResult};
 pub use cluster::{
     ChangeReply, ClusterView, CutView, DigestView, GroupDigest, GroupIndex, GroupView, JoinRequest,

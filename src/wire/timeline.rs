@@ -46,7 +46,9 @@ pub struct ClusterEvent {
     /// When a node first saw it.
     pub at_ms: u64,
     /// `node_started`, `node_stopped`, `node_unreachable`, `node_reachable`, `membership_changed`,
-    /// `leader_elected`, `leader_lost`, `resharding_started` or `resharding_finished`. More may be added.
+    /// `leader_elected`, `leader_lost`, `resharding_started`, `resharding_finished`, `backup_finished`,
+    /// `restore_started`, `restore_finished`, `restore_aborted`, `namespace_created`, `namespace_changed`,
+    /// `namespace_deleted` or `access_changed`. More may be added.
     pub kind: String,
     /// The node that it is about.
     pub node: Option<u64>,

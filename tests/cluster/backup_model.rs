@@ -68,7 +68,7 @@ async fn run(place: TestPlace, steps: u32) {
     while step < steps || EVENTS.iter().any(|event| model.lacks(event)) {
         assert!(step < steps + 500, "an event never happened: {:?}", model.events);
         print!("{step}: ");
-        model.step(step >= steps / 2).await;
+        Box::pin(model.step(step >= steps / 2)).await;
         model.place.check_foreign().await;
         model.expected.check(&model.place.reader()).await;
         step += 1;

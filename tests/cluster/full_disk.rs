@@ -318,3 +318,28 @@ async fn scheduled_backup_leaves_the_last_room_to_writes() {
     disk.resize(MIB_AFTER);
     logs("made a scheduled backup").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lack_of_inodes_warns_first_and_is_critical_when_writes_fail() {
+    let started =
+        SmallDisk::start(1, MIB_AFTER, Shape { flags: vec!["--segment-mib", "9"], ..one_group(1) })
+            .await;
+    let Some(SmallDisk { cluster, disk, .. }) = &started else { return };
+    let create = |name: u64| std::fs::File::create(disk.at.join(name.to_string()));
+    let reports = async |health: &str| {
+        wait_for(cluster, "/cluster/overview", |_, all| {
+            all["health"] == health && all.to_string().contains("out of inodes")
+        })
+        .await;
+    };
+    disk.remount("nr_inodes=2000");
+    (0..1_800).for_each(|name| drop(create(name).unwrap()));
+    reports("warning").await;
+    let mut names = 1_800..;
+    while names.any(|name| create(name).is_err()) && put(cluster, "k").await.is_ok() {
+        assert!(names.start < 10_000, "writes need no inode");
+    }
+    reports("critical").await;
+    disk.remount("nr_inodes=9000");
+    wait_until("the node takes writes again", async || put(cluster, "k").await).await;
+}

@@ -77,7 +77,8 @@ async fn restore(dir: &str, at: &str, progress: &dyn Fn(&str)) -> Result<Restore
     let (client, env) = (client(at), Env::system());
     let repository = Repository::open(&Place::parse(OsStr::new(dir)).unwrap()).unwrap();
     let now_ms = env.clock.wall_ms();
-    let wanted = Wanted { id: None, cluster: None, until_ms: None, one_moment: false, now_ms };
+    let wanted =
+        Wanted { id: None, cluster: None, until_ms: None, one_moment: false, now_ms, target: None };
     let begun = tetrarch_backup::unfinished(&client).await.unwrap();
     let choice = repository.choose(&wanted, &Selection::new(), &begun).await.unwrap();
     let progress = |_bytes, what: &str| progress(what);
@@ -139,7 +140,14 @@ async fn archive(at: &str, dir: &str) {
     let newest_moment = async |after_ms: u64| {
         let repository = Repository::open(&Place::parse(OsStr::new(dir)).unwrap()).unwrap();
         let now_ms = Env::system().clock.wall_ms();
-        let wanted = Wanted { id: None, cluster: None, until_ms: None, one_moment: true, now_ms };
+        let wanted = Wanted {
+            id: None,
+            cluster: None,
+            until_ms: None,
+            one_moment: true,
+            now_ms,
+            target: None,
+        };
         match repository.choose(&wanted, &Selection::new(), &[]).await {
             Ok(choice) if choice.moment_ms > Some(after_ms) => Ok(()),
             other => Err(format!("{:?}", other.map(|choice| choice.moment_ms))),

@@ -171,7 +171,16 @@ impl Tmpfs {
 
     /// Changes the size.
     pub fn resize(&self, mib: u64) {
-        let options = format!("remount,size={mib}m");
+        self.remount(&format!("size={mib}m"));
+    }
+
+    /// Changes an option, such as `nr_inodes=100`.
+    ///
+    /// # Panics
+    ///
+    /// When the files need more than it allows.
+    pub fn remount(&self, option: &str) {
+        let options = format!("remount,{option}");
         let resized = plain(&self.at).and_then(|at| tool("mount", &["-o", &options, at]));
         resized.expect("a tmpfs can be resized");
     }

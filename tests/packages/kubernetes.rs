@@ -28,6 +28,27 @@ pub(crate) fn probe_paths() -> Vec<String> {
     probes.map(|probe| container[probe]["httpGet"]["path"].as_str().unwrap().to_owned()).into()
 }
 
+/// Returns the arguments of the job that recovers a cluster. Each path among them is a mounted claim.
+pub(crate) fn recover_args() -> Vec<String> {
+    let documents = serde_yaml_ng::Deserializer::from_str(include_str!(
+        "../../src/packaging/kubernetes-recover.yaml"
+    ));
+    let mut claims: Vec<_> = documents.map(|it| Value::deserialize(it).unwrap()).collect();
+    let pod = claims.pop().unwrap()["spec"]["template"]["spec"].take();
+    let (job, mounts) = (&pod["containers"][0], &pod["containers"][0]["volumeMounts"]);
+    assert_eq!(job["image"], container()["image"]);
+    let args: Vec<String> = serde_json::from_value(job["args"].clone()).unwrap();
+    for (at, path) in args.iter().filter(|arg| arg.starts_with('/')).enumerate() {
+        assert_eq!(mounts[at]["mountPath"], *path);
+        assert_eq!(mounts[at]["name"], pod["volumes"][at]["name"]);
+        assert_eq!(
+            pod["volumes"][at]["persistentVolumeClaim"]["claimName"],
+            claims[at]["metadata"]["name"]
+        );
+    }
+    args
+}
+
 /// The number of pods that create the cluster.
 const FOUNDERS: u64 = 3;
 

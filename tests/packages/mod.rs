@@ -8,7 +8,7 @@
 
 mod contents;
 mod defaults;
-mod kubernetes;
+pub(crate) mod kubernetes;
 mod production;
 mod root;
 mod service;

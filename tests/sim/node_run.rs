@@ -28,7 +28,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::join::join;
-use super::plan::Plan;
 use super::world::World;
 
 /// The wall clock time at the start of every simulation.
@@ -126,8 +125,8 @@ pub fn address(node: u64) -> String {
     format!("node-{node}:7000")
 }
 
-fn config(plan: &Plan, node: u64) -> Config {
-    let members = (1..=plan.nodes).map(|id| (NodeId(id), address(id))).collect();
+fn config(World { plan, moved, .. }: &World, node: u64) -> Config {
+    let members = (1..=plan.nodes).map(|id| (NodeId(id), moved.listed(node, id))).collect();
     let founders = BootstrapSettings {
         members,
         groups: plan.groups,
@@ -141,7 +140,7 @@ fn config(plan: &Plan, node: u64) -> Config {
     Config {
         data_dir: PathBuf::new(),
         listen: ([127, 0, 0, 1], 0).into(),
-        advertise: Some(address(node)),
+        advertise: Some(moved.address(node)),
         node: NodeId(node),
         peer_source: None,
         security: SecuritySettings::default(),
@@ -189,7 +188,7 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
         timeline: world.timeline(node_run.id),
         state: StateOptions { memtable_bytes: world.plan.memtable_bytes, ..Default::default() },
         lock: None,
-        address: address(node_run.id),
+        address: world.moved.address(node_run.id),
         admin_token: None,
         security: tetrarch::peer::PeerSecurity::default(),
         build_peer_pool: Box::new(move |env, policy, _metrics| {
@@ -251,7 +250,7 @@ async fn close(world: &Arc<World>, node_run: &NodeRun) {
 }
 
 async fn run_node(world: &Arc<World>, node_run: &Arc<NodeRun>) -> String {
-    let config = config(&world.plan, node_run.id);
+    let config = config(world, node_run.id);
     let platform = platform(world, node_run);
     if matches!(config.entry, ClusterEntry::Join(_))
         && let Err(error) = join(world, node_run, &platform.disk).await

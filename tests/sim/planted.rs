@@ -57,6 +57,16 @@ const FOUND_BY_SCENARIO: &[Detection] = &[
         message: "availability: ",
     },
     Detection {
+        bug: "copy-replaces-original",
+        scenario: "copies::random_copies_leave_the_original_alone",
+        message: "a copy has joined",
+    },
+    Detection {
+        bug: "archive-ignores-lineage",
+        scenario: "copies::random_rollbacks_of_all_disks_never_mix_two_pasts",
+        message: "the archive has one past",
+    },
+    Detection {
         bug: "admission-ignores-cost",
         scenario: "overload::goodput_stays_and_another_namespace_is_served",
         message: "goodput: ",

@@ -22,6 +22,7 @@ pub mod bank_mirror;
 pub mod call;
 pub mod child;
 pub mod clients;
+pub mod copies;
 pub mod counters;
 pub mod dead_nodes;
 pub mod draw;

@@ -18,6 +18,7 @@ use tetrarch::storage::log::Log;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::copies::Moved;
 use super::members::Members;
 use super::mirror::{Fingerprint, Mirror};
 use super::node_run::{self, NodeRun};
@@ -44,6 +45,8 @@ pub struct World {
     pub activity: Mutex<Activity>,
     /// The disk that has lost durable data.
     pub lost_disk: Mutex<LostDisk>,
+    /// The nodes that have new addresses, in a copy of a cluster.
+    pub moved: Moved,
     machines: BTreeMap<u64, Machine>,
     node_runs: Mutex<BTreeMap<u64, Arc<NodeRun>>>,
     mirrors: Mutex<(BTreeMap<u64, Mirror>, Voters)>,
@@ -97,6 +100,7 @@ impl World {
             over: CancellationToken::new(),
             activity: Mutex::default(),
             lost_disk: Mutex::default(),
+            moved: Moved::default(),
             node_runs: Mutex::default(),
             mirrors: Mutex::default(),
             members: Mutex::default(),

@@ -1,6 +1,7 @@
 //! Why a place has no clear source for a restore.
 
 use super::Stored;
+use crate::branches::Branch;
 use crate::id::time_text;
 
 /// A cluster that has backups in a place.
@@ -38,6 +39,13 @@ pub enum ChoiceError {
         lines(.0)
     )]
     Clusters(Vec<ClusterSummary>),
+    /// The backups are of several histories of one cluster, or of another one than the target has.
+    #[error(
+        "the backup location has backups of a copy of the cluster, or from before its disks went back to a \
+         snapshot: give the id of a backup. Each line is one history, with its newest backup first{}",
+        .0.iter().map(|branch| format!("\n  {branch}")).collect::<String>()
+    )]
+    Forked(Vec<Branch>),
     /// No backup is of the wanted cluster.
     #[error(
         "no backup is of the cluster {wanted}: give --cluster with one of these{}",

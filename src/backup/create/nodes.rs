@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
-use tetrarch_wire::{ClusterStatus, ClusterView, NodeView};
+use tetrarch_runtime::Env;
+use tetrarch_wire::{ClusterStatus, ClusterView, Lineage, NodeView};
 
+use super::patiently;
 use crate::error::BackupError;
 
 /// The first release whose nodes relay, and name their cluster in responses: major and minor version.
@@ -35,6 +37,8 @@ pub(crate) struct Nodes {
     pub(crate) client: Client,
     /// The state of the cluster, as it was last read.
     pub(crate) view: ClusterView,
+    /// The lineage with the last mark of this backup.
+    pub(crate) lineage: Option<Lineage>,
     /// Whether the nodes read from each other for a client.
     relays: bool,
     /// The clients of the nodes whose advertised address works; `None` while a check is due.
@@ -45,7 +49,7 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     /// Reads the state of the cluster, and binds the client to that cluster.
-    pub(crate) async fn open(client: Client) -> Result<Self, BackupError> {
+    pub(crate) async fn open(client: Client, env: &Env) -> Result<Self, BackupError> {
         let failed = |source| {
             let what = "cannot read the cluster's state".to_owned();
             BackupError::Cluster { what, source }
@@ -61,7 +65,24 @@ impl Nodes {
         let mut expected = known.unwrap_or_else(|| ExpectedCluster::new(id));
         expected.is_named_in_responses = relays;
         let (client, view) = (client.expecting(expected), status.view);
-        Ok(Self { client, view, relays, direct: None, failed: BTreeSet::new() })
+        let mut nodes =
+            Self { client, view, lineage: None, relays, direct: None, failed: BTreeSet::new() };
+        nodes.mark(env).await?;
+        Ok(nodes)
+    }
+
+    /// Returns the lineage with a new mark, which stands for all that was read since the first one.
+    pub(crate) async fn mark(&mut self, env: &Env) -> Result<Option<Lineage>, BackupError> {
+        let what = "cannot read the cluster's lineage";
+        let new = patiently(what, env, || self.client.mark_lineage()).await?;
+        self.lineage = match (self.lineage.take(), new) {
+            (Some(old), Some(new)) if !new.is_current => Some(Lineage { is_current: false, ..old }),
+            (Some(old), new) if !new.as_ref().is_some_and(|new| new.continues(&old)) => {
+                return Err(BackupError::OtherHistory);
+            }
+            (_, new) => new,
+        };
+        Ok(self.lineage.clone())
     }
 
     /// Reads the state of the cluster again, if it answers: nodes stop, and replicas move.
@@ -124,7 +145,7 @@ impl Nodes {
         if self.direct.is_none() {
             let mut checks = Vec::new();
             for node in self.members() {
-                checks.push(checked(&self.client, node));
+                checks.push(checked(&self.client, node, self.lineage.as_ref()));
             }
             self.direct = Some(join_all(checks).await.into_iter().flatten().collect());
         }
@@ -171,8 +192,14 @@ impl Nodes {
     }
 }
 
-async fn checked(client: &Client, node: &NodeView) -> Option<(u64, Client)> {
-    Some((node.id, client.at_node(node.id, &node.address).await?))
+/// Returns a client of a node's address. That of a copied node may still lead to its original.
+async fn checked(client: &Client, node: &NodeView, own: Option<&Lineage>) -> Option<(u64, Client)> {
+    let client = client.at_node(node.id, &node.address).await?;
+    let Some(own) = own.filter(|own| own.is_current) else { return Some((node.id, client)) };
+    // A node without a quorum cannot say, and may have the only copy of eventual writes.
+    let is_other =
+        matches!(client.lineage().await, Ok(Some(it)) if it.is_current && !it.continues(own));
+    (!is_other).then_some((node.id, client))
 }
 
 /// Returns whether all nodes relay.

@@ -79,7 +79,7 @@ impl<'a> BackupReader<'a> {
         env: &'a Env,
     ) -> Result<Self, BackupError> {
         Ok(Self {
-            nodes: Nodes::open(source.client.clone()).await?,
+            nodes: Nodes::open(source.client.clone(), env).await?,
             repository,
             uploads: Uploads::default(),
             limiter: RateLimiter::new(source, env),

@@ -1,6 +1,6 @@
 //! `tetrarch backup list`: the backups in a place.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use comfy_table::Table;
 use indicatif::HumanBytes;
@@ -20,6 +20,12 @@ pub(super) async fn run(
     let damaged = backups.iter().filter(|(_, backup)| backup.is_err()).count();
     let readable = backups.iter().filter_map(|(_, backup)| backup.as_ref().ok());
     let clusters: BTreeSet<_> = readable.filter_map(|backup| backup.cluster.as_ref()).collect();
+    let mut forks = BTreeMap::new();
+    for cluster in &clusters {
+        // A manifest that cannot be read is reported below.
+        let branches = repository.branches(cluster, env.clock.wall_ms()).await.unwrap_or_default();
+        forks.extend((branches.len() > 1).then_some((cluster, branches)));
+    }
     if json {
         let mut entries = Vec::new();
         for (id, backup) in &backups {
@@ -30,7 +36,7 @@ pub(super) async fn run(
                 Err(error) => json!({ "id": id, "error": causes(error) }),
             });
         }
-        print::json(&json!({ "backups": entries, "clusters": clusters }));
+        print::json(&json!({ "backups": entries, "clusters": clusters, "histories": forks }));
         return damage(damaged);
     }
     let mut table = Table::new();
@@ -51,6 +57,13 @@ pub(super) async fn run(
     print::lines(table);
     for warning in backups.iter().flat_map(|(_, backup)| backup).flat_map(Manifest::warnings) {
         print::note(format!("warning: {warning}"));
+    }
+    for (cluster, branches) in forks {
+        print::note(format!(
+            "warning: cluster {cluster} has {} histories here, since its disks were copied or rolled back:",
+            branches.len()
+        ));
+        branches.iter().for_each(|branch| print::note(format!("  {branch}")));
     }
     if clusters.len() > 1 {
         let count = clusters.len();

@@ -68,8 +68,28 @@ pub(super) async fn run(args: VerifyArgs, env: &Env) -> Result<(), CommandError>
     if failures.is_empty() { Ok(()) } else { Err(CommandError::failed(failures.join("\n"))) }
 }
 
-/// Checks the sources of a restore, the newest one first, and adds them to those that are whole.
+/// Checks one cluster. Of several histories, it checks the newest backup of each.
 async fn verify(
+    repository: &Repository,
+    wanted: &Wanted,
+    whole: &mut Vec<Verified>,
+) -> Result<(), BackupError> {
+    let branches = match verify_sources(repository, wanted, whole).await {
+        Err(BackupError::Choice(ChoiceError::Forked(branches))) => branches,
+        checked => return checked,
+    };
+    let warning = "the cluster has several histories here, so a restore may need an id: see `tetrarch backup list`";
+    print::note(format!("warning: {warning}"));
+    for branch in branches {
+        let wanted = Wanted { id: branch.backups.first().cloned(), ..wanted.clone() };
+        verify_sources(repository, &wanted, whole).await?;
+        whole.iter_mut().rev().take(1).for_each(|last| last.warnings.push(warning.to_owned()));
+    }
+    Ok(())
+}
+
+/// Checks the sources of a restore, the newest one first, and adds them to those that are whole.
+async fn verify_sources(
     repository: &Repository,
     wanted: &Wanted,
     whole: &mut Vec<Verified>,

@@ -8,7 +8,8 @@
 //!
 //! A node that has a bootstrap record must be accepted by its peers before it opens a group: by all
 //! that answer, and by a majority of the members in any case. The peers reject a data directory
-//! that was wiped or restored from an old copy, and the node stops with an explanation.
+//! that was wiped or restored from an old copy, and the node stops with an explanation. Once it takes part,
+//! it stops only if it is rejected and no majority accepts it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +21,11 @@ use tokio::sync::watch;
 use super::founding_format::FoundingFormatFile;
 use super::identity::{BootstrapRecord, FoundingMember, Identity};
 use super::member_list;
-use super::peer_verifier::{FinalRejection, PeerVerifier};
-use crate::limits::{FOUND_CALL_TIMEOUT, FOUND_RETRY, MEMBER_LIST_PAUSE, PEER_ABSENT_AFTER};
+use super::peer_verifier::PeerVerifier;
+use crate::limits::{
+    FOUND_CALL_TIMEOUT, FOUND_RETRY, MEMBER_LIST_PAUSE, PEER_ABSENT_AFTER, REFUSAL_REPEATED_WITHIN,
+};
+use crate::refusals::Refusal;
 use crate::rpc_channels::BOOTSTRAP;
 use tetrarch_model::{ClusterId, NodeId};
 use tetrarch_peer::{HandshakeRejection, PeerPool, Rejected, Transport};
@@ -137,17 +141,53 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Records durably that this data directory may no longer take part. A later start could
-    /// otherwise meet peers that do not remember why, and try again.
+    /// Fails if there is an objection. An old copy records that durably: a later start could otherwise meet only peers
+    /// that do not know it.
+    fn stop_for(&self, objections: Vec<Refusal>) -> Result<(), BootstrapError> {
+        let Some(Refusal { node: by, rejection, .. }) = objections.into_iter().next() else {
+            return Ok(());
+        };
+        if matches!(rejection, HandshakeRejection::RolledBack { .. }) {
+            let identity =
+                Identity { rejection: Some(rejection.to_string()), ..self.verifier.identity() };
+            identity.save(&*self.disk)?;
+            self.verifier.set_identity(identity);
+        }
+        Err(BootstrapError::Rejected { by, rejection })
+    }
+
+    /// Returns whether this node and the voters that meet a condition are a majority of the system group. A node that
+    /// joined and never started, or one that is being replaced, must not keep the others from starting.
+    fn is_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let (node, members) = (self.verifier.identity().node, self.verifier.members());
+        members.iter().filter(|it| **it == node || counts(**it)).count() * 2 > members.len()
+    }
+
+    fn is_present(&self, refusal: &Refusal) -> bool {
+        self.env.clock.now().since(refusal.at) < REFUSAL_REPEATED_WITHIN
+    }
+
+    /// Waits until this node, which takes part, is rejected while no majority accepts it.
     ///
     /// # Errors
     ///
-    /// When the disk fails.
-    pub fn mark_rejected(&self, reason: &str) -> Result<(), StorageError> {
-        let identity = Identity { rejection: Some(reason.to_owned()), ..self.verifier.identity() };
-        identity.save(&*self.disk)?;
-        self.verifier.set_identity(identity);
-        Ok(())
+    /// Always, with the rejection.
+    pub async fn wait_until_rejected(
+        &self,
+        transport: &dyn Transport,
+    ) -> Result<(), BootstrapError> {
+        loop {
+            tokio::time::sleep(FOUND_RETRY).await;
+            let mut objections = self.verifier.objections(transport);
+            objections.retain(|it| self.is_present(it));
+            let connected = |node| transport.is_connected(node);
+            // The catalog of a removed node may be so old that it is the only voter.
+            let is_alone = objections.iter().any(|it| it.rejection == HandshakeRejection::Removed)
+                && !self.verifier.other_members().into_iter().any(connected);
+            if !objections.is_empty() && (is_alone || !self.is_majority(connected)) {
+                return self.stop_for(objections);
+            }
+        }
     }
 
     /// Waits until this node has a bootstrap record; creates the record if this node is the one to
@@ -163,12 +203,11 @@ impl Bootstrap {
     ) -> Result<BootstrapRecord, BootstrapError> {
         let node = self.verifier.identity().node;
         let mut stored = self.stored_record.subscribe();
-        let mut rejected = self.verifier.final_rejections();
         loop {
             if let Some(record) = stored.borrow_and_update().clone() {
                 return Ok(record);
             }
-            check(&rejected)?;
+            self.stop_for(self.verifier.objections(transport))?;
             if plan.founders.keys().next() == Some(&node)
                 && let Some(members) = self.members(plan, transport)
             {
@@ -180,7 +219,6 @@ impl Bootstrap {
             self.waits_for(plan, transport);
             tokio::select! {
                 changed = stored.changed() => if changed.is_err() { return Err(BootstrapError::Stopping) },
-                changed = rejected.changed() => if changed.is_err() { return Err(BootstrapError::Stopping) },
                 () = tokio::time::sleep(FOUND_RETRY) => {}
                 () = self.env.tasks.stopping() => return Err(BootstrapError::Stopping),
             }
@@ -217,7 +255,7 @@ impl Bootstrap {
 
     /// Returns the reasons why other nodes reject this one, as the end of a sentence.
     fn refusals(&self, addresses: &BTreeMap<NodeId, String>, transport: &dyn Transport) -> String {
-        let refusals = self.verifier.refusals().into_iter();
+        let refusals = self.verifier.refusals().into_iter().map(|it| (it.node, it.rejection));
         let current = refusals.filter(|(by, rejection)| {
             *rejection != HandshakeRejection::NotReady && !transport.is_connected(*by)
         });
@@ -270,7 +308,6 @@ impl Bootstrap {
         let node = self.verifier.identity().node;
         let mut missing: Vec<NodeId> =
             record.members.iter().map(|m| m.node).filter(|other| *other != node).collect();
-        let rejected = self.verifier.final_rejections();
         loop {
             let mut remaining = Vec::new();
             for other in missing {
@@ -292,7 +329,7 @@ impl Bootstrap {
             if remaining.is_empty() {
                 return Ok(());
             }
-            check(&rejected)?;
+            self.stop_for(self.verifier.objections(transport))?;
             missing = remaining;
             tokio::select! {
                 () = tokio::time::sleep(FOUND_RETRY) => {}
@@ -312,9 +349,8 @@ impl Bootstrap {
     ) -> Result<(), BootstrapError> {
         let node = self.verifier.identity().node;
         let started = self.env.clock.now();
-        let (mut rejected, mut asked) = (self.verifier.final_rejections(), started);
+        let mut asked = started;
         loop {
-            check(&rejected)?;
             let others = self.verifier.other_members();
             let connected = others.iter().filter(|peer| transport.is_connected(**peer)).count();
             if connected == others.len() {
@@ -322,20 +358,21 @@ impl Bootstrap {
             }
             let waited = self.env.clock.now().since(started);
             if waited >= PEER_ABSENT_AFTER {
-                // Counted among the voters of the system group: a node that joined and never
-                // started, or one that is being replaced, must not keep the others from starting.
-                let members = self.verifier.members();
-                let present = members
-                    .iter()
-                    .filter(|member| **member == node || transport.is_connected(**member))
-                    .count();
-                if present * 2 > members.len() {
+                // Not earlier: the objection may be that of a copy, whose original is about to connect.
+                self.stop_for(self.verifier.objections(transport))?;
+                let is_second = self.verifier.refusals().iter().any(|it| {
+                    it.rejection == HandshakeRejection::Duplicate
+                        && self.is_present(it)
+                        && !transport.is_connected(it.node)
+                });
+                if !is_second && self.is_majority(|member| transport.is_connected(member)) {
                     return Ok(());
                 }
                 if self.env.clock.now().since(asked) >= MEMBER_LIST_PAUSE {
                     self.ask_all_for_members(transport).await;
                     asked = self.env.clock.now();
                 }
+                let members = self.verifier.members();
                 let absent = members.iter().filter(|m| **m != node && !transport.is_connected(**m));
                 let absent: Vec<(NodeId, Option<String>)> =
                     absent.map(|member| (*member, transport.obstacle(*member))).collect();
@@ -356,14 +393,13 @@ impl Bootstrap {
                 );
                 if self.env.tasks.progress().set(text.clone()) {
                     tracing::warn!(
-                        present,
+                        present = members.len() - absent.len(),
                         members = members.len(),
                         "waiting for a majority: {text}"
                     );
                 }
             }
             tokio::select! {
-                changed = rejected.changed() => if changed.is_err() { return Err(BootstrapError::Stopping) },
                 () = tokio::time::sleep(Duration::from_millis(20)) => {}
                 () = self.env.tasks.stopping() => return Err(BootstrapError::Stopping),
             }
@@ -387,15 +423,6 @@ impl Bootstrap {
             if let Some(members) = member_list::ask(transport, node).await {
                 self.verifier.learn_members(members);
             }
-        }
-    }
-}
-
-fn check(rejected: &watch::Receiver<FinalRejection>) -> Result<(), BootstrapError> {
-    match &*rejected.borrow() {
-        None => Ok(()),
-        Some((by, rejection)) => {
-            Err(BootstrapError::Rejected { by: *by, rejection: rejection.clone() })
         }
     }
 }

@@ -12,8 +12,12 @@ use serde::{Deserialize, Serialize};
 use super::checked_file;
 use crate::raft::codec;
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
+use tetrarch_peer::handshake::hello::OLD_COPY;
 use tetrarch_runtime::Rng;
 use tetrarch_storage::{Disk, StorageError};
+
+const READMIT: &str = ". If it was a copy of the cluster that refused it, stop that copy, run \
+                       `tetrarch readmit DIR`, and start the node again";
 
 const FILE: &str = "identity";
 
@@ -76,7 +80,8 @@ pub enum IdentityError {
         asked: NodeId,
     },
     /// A peer has recognised the directory as an old copy.
-    #[error("this data directory was refused before and stays refused: {reason}")]
+    #[error(
+"this data directory was refused before and stays refused: {reason}{}", if reason.starts_with(OLD_COPY) { READMIT } else { "" })]
     Barred {
         /// The reason that the peer gave.
         reason: String,
@@ -131,6 +136,11 @@ impl Identity {
         } else {
             Err(IdentityError::OtherNode { found: self.node, asked })
         }
+    }
+
+    /// Forgets that a peer has taken the directory for an old copy; returns whether one has.
+    pub fn readmit(&mut self) -> bool {
+        self.rejection.take_if(|reason| reason.starts_with(OLD_COPY)).is_some()
     }
 
     /// Returns whether the node has created its cluster without other nodes.

@@ -18,3 +18,4 @@ pub mod placement_view;
 pub mod replica_change;
 pub mod replica_moves;
 pub mod rollback_detector;
+pub mod starts;

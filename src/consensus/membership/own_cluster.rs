@@ -130,7 +130,7 @@ fn use_by(node: NodeId, command: Option<&Command>) -> Option<&'static str> {
         | Command::TimedMaintenance(..)
         | Command::LeaseClock(_)
         | Command::IndexTtls(_) => None,
-        Command::LastBackup(_) => Some("a backup was made of it"),
+        Command::LastBackup(_) | Command::Lineage(_) => Some("a backup was made of it"),
         _ => Some("keys, leases or locks were written to it"),
     }
 }

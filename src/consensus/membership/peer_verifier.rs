@@ -9,44 +9,24 @@
 //! side of the connection accepts it, and this node opens no group before its peers have accepted
 //! it. Relies on: the catalog, the bootstrap record, `rollback_detector`.
 
+mod policy;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use super::identity::{BootstrapRecord, Identity};
+use super::identity::Identity;
 use super::member_list::MemberList;
-use super::rollback_detector::{PeerLogClaim, RollbackDetector};
-use crate::refusals::Refusals;
+use super::rollback_detector::RollbackDetector;
+use crate::refusals::{Refusal, Refusals};
 use tetrarch_model::{GroupId, Incarnation, NodeId};
-use tetrarch_peer::handshake::hello::{FlushedBatch, PROTOCOL};
-use tetrarch_peer::{HandshakePolicy, HandshakeRejection, Hello};
+use tetrarch_peer::Transport;
+use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_placement::{Catalog, NodeState};
+use tetrarch_runtime::{Clock, Moment};
 use tetrarch_storage::log::Log;
-
-/// Returns whether a rejection stays in force however long the node waits.
-///
-/// A node that belongs to a cluster ignores the rejection of a node that belongs to another one, or
-/// uses another protocol version: an address may have been reassigned, or an upgrade may be in
-/// progress. The other final rejections come only from members of the same cluster, because the
-/// cluster is checked first.
-fn is_final(rejection: &HandshakeRejection, has_cluster: bool) -> bool {
-    match rejection {
-        HandshakeRejection::UnknownDirectory { .. }
-        | HandshakeRejection::RolledBack { .. }
-        | HandshakeRejection::Removed => true,
-        HandshakeRejection::WrongCluster { .. } | HandshakeRejection::Version { .. } => {
-            !has_cluster
-        }
-        HandshakeRejection::Unknown
-        | HandshakeRejection::NotReady
-        | HandshakeRejection::WrongNode { .. } => false,
-    }
-}
-
-/// A rejection that ends this node's part in the cluster, and the node that sent it.
-pub type FinalRejection = Option<(NodeId, HandshakeRejection)>;
 
 /// The addresses of the founding members.
 pub type FounderAddresses = BTreeMap<NodeId, String>;
@@ -62,6 +42,10 @@ pub struct VerifierInputs {
     pub catalog: watch::Receiver<Option<Arc<Catalog>>>,
     /// A random number of this process.
     pub run: u64,
+    /// The earlier processes of the data directory.
+    pub starts: Vec<FlushedBatch>,
+    /// The clock of the node.
+    pub clock: Arc<dyn Clock>,
 }
 
 /// Verifies the peers of this node.
@@ -73,7 +57,11 @@ pub struct PeerVerifier {
     log: Log,
     rollback_detector: Arc<RollbackDetector>,
     catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    rejected: watch::Sender<FinalRejection>,
+    starts: Vec<FlushedBatch>,
+    clock: Arc<dyn Clock>,
+    created_at: Moment,
+    /// The rejections of this node that no waiting ends.
+    objections: Refusals,
     /// Rejections of this node by other nodes.
     received_rejections: Refusals,
     /// Rejections of other nodes by this node.
@@ -104,7 +92,10 @@ impl PeerVerifier {
             log: inputs.log,
             rollback_detector: inputs.rollback_detector,
             catalog: inputs.catalog,
-            rejected: watch::Sender::new(None),
+            starts: inputs.starts,
+            created_at: inputs.clock.now(),
+            clock: inputs.clock,
+            objections: Refusals::default(),
             received_rejections: Refusals::default(),
             sent_rejections: Refusals::default(),
             verified: RwLock::default(),
@@ -130,14 +121,22 @@ impl PeerVerifier {
         *self.identity.write() = identity;
     }
 
-    /// Watches for the first final rejection by a peer.
-    pub fn final_rejections(&self) -> watch::Receiver<FinalRejection> {
-        self.rejected.subscribe()
+    /// Returns the rejections of this node that no waiting ends. One in the name of a connected node came from a copy
+    /// of that node, and is forgotten.
+    pub(super) fn objections(&self, transport: &dyn Transport) -> Vec<Refusal> {
+        let void = self.objections.all().into_iter().filter(|it| transport.is_connected(it.node));
+        void.for_each(|objection| self.objections.forget(objection.node));
+        self.objections.all()
+    }
+
+    /// Returns the last rejection of each node that has not been accepted since.
+    pub fn refused_peers(&self) -> Vec<Refusal> {
+        self.sent_rejections.all()
     }
 
     /// Returns the last rejection by each node that has rejected this one, including those that are
     /// not final.
-    pub fn refusals(&self) -> Vec<(NodeId, HandshakeRejection)> {
+    pub fn refusals(&self) -> Vec<Refusal> {
         self.received_rejections.all()
     }
 
@@ -242,190 +241,9 @@ impl PeerVerifier {
         let member = identity.bootstrap_record.as_ref()?.members.iter().find(|m| m.node == node)?;
         Some(NodeRecord { incarnation: member.incarnation, is_removed: false })
     }
-
-    fn verify(&self, theirs: &Hello, is_proven: bool) -> Result<(), HandshakeRejection> {
-        if theirs.protocol != PROTOCOL {
-            return Err(HandshakeRejection::Version { ours: PROTOCOL, theirs: theirs.protocol });
-        }
-        let ours =
-            self.identity.read().bootstrap_record.as_ref().map(|c: &BootstrapRecord| c.cluster);
-        let claim = PeerLogClaim {
-            incarnation: theirs.incarnation,
-            run: theirs.process_id,
-            recovered_lsn: theirs.recovered_lsn,
-            flushed_lsn: theirs.flushed_lsn,
-        };
-        match (ours, theirs.cluster) {
-            // Before the bootstrap the settings define the members. The state of the peer's log is
-            // recorded all the same, because this connection may carry its acknowledgements later.
-            (None, None) if self.founder_addresses.contains_key(&theirs.node) => {
-                return self.check_log_claim(theirs.node, claim, is_proven);
-            }
-            // The peer belongs to a cluster and this node does not yet: the peer knows whether this
-            // node is a member, and accepts or rejects it.
-            (None, Some(_)) => return self.check_log_claim(theirs.node, claim, is_proven),
-            (None, None) => return Err(HandshakeRejection::Unknown),
-            (Some(ours), Some(theirs)) if ours != theirs => {
-                return Err(HandshakeRejection::WrongCluster { ours, theirs });
-            }
-            (Some(_), _) => {}
-        }
-        let Some(known) = self.known(theirs.node) else {
-            // A node gets the cluster's identifier only when it joins. So this peer joined after the
-            // catalog that this node has, and may be the only one that can send the newer catalog.
-            return match theirs.cluster {
-                Some(_) => self.check_log_claim(theirs.node, claim, is_proven),
-                None => Err(HandshakeRejection::Unknown),
-            };
-        };
-        if known.incarnation != theirs.incarnation {
-            return Err(HandshakeRejection::UnknownDirectory {
-                known: known.incarnation,
-                found: theirs.incarnation,
-            });
-        }
-        if known.is_removed {
-            return Err(HandshakeRejection::Removed);
-        }
-        self.check_log_claim(theirs.node, claim, is_proven)
-    }
-
-    /// Decides whether a peer may take part. `is_proven` is false if the peer could prove which node
-    /// it is, and did not.
-    fn decide(&self, theirs: &Hello, is_proven: bool) -> Result<(), HandshakeRejection> {
-        let result = self.verify(theirs, is_proven);
-        match &result {
-            Ok(()) => {
-                self.sent_rejections.forget(theirs.node);
-                self.verified.write().insert(theirs.node, theirs.incarnation);
-                let is_known = self.known(theirs.node).is_some();
-                let mut peer_addresses = self.peer_addresses.write();
-                // A peer that has proven nothing replaces no address, and is not asked for members.
-                if is_proven || (is_known && !peer_addresses.contains_key(&theirs.node)) {
-                    peer_addresses.insert(theirs.node, theirs.address.clone());
-                }
-            }
-            Err(rejection) => {
-                if let Some(times) = self.sent_rejections.note(theirs.node, rejection) {
-                    let (node, address) = (theirs.node, &theirs.address);
-                    tracing::warn!(%node, address, refusal = %rejection, times, "rejected a peer");
-                }
-            }
-        }
-        result
-    }
-
-    fn check_log_claim(
-        &self,
-        node: NodeId,
-        claim: PeerLogClaim,
-        is_proven: bool,
-    ) -> Result<(), HandshakeRejection> {
-        if is_proven && self.rollback_detector.is_outdated(node, claim) {
-            // It may only be late. The reply to this node's own handshake decides.
-            return Err(HandshakeRejection::NotReady);
-        }
-        let found_lsn = claim.recovered_lsn;
-        let checked = match is_proven {
-            true => self.rollback_detector.verify_claim(node, claim),
-            false => self.rollback_detector.verify_unproven_claim(node, claim),
-        };
-        checked.map_err(|seen_lsn| HandshakeRejection::RolledBack { seen_lsn, found_lsn })
-    }
 }
 
 struct NodeRecord {
     incarnation: Incarnation,
     is_removed: bool,
-}
-
-impl HandshakePolicy for PeerVerifier {
-    fn hello(&self) -> Hello {
-        let identity = self.identity.read();
-        Hello {
-            protocol: PROTOCOL,
-            cluster: identity.bootstrap_record.as_ref().map(|c| c.cluster),
-            node: identity.node,
-            incarnation: identity.incarnation,
-            address: self.address.clone(),
-            recovered_lsn: self.log.recovered_lsn(),
-            flushed_lsn: self.log.flushed_lsn(),
-            process_id: self.run,
-            wanted: None,
-        }
-    }
-
-    fn admit(&self, theirs: &Hello) -> Result<(), HandshakeRejection> {
-        self.decide(theirs, true)
-    }
-
-    fn admit_unproven(&self, theirs: &Hello) -> Result<(), HandshakeRejection> {
-        self.decide(theirs, false)
-    }
-
-    fn last_flushed(&self, node: NodeId) -> Option<FlushedBatch> {
-        self.rollback_detector.last_flushed(node)
-    }
-
-    fn admit_reply(
-        &self,
-        theirs: &Hello,
-        before: Option<FlushedBatch>,
-    ) -> Result<(), HandshakeRejection> {
-        if let Some(before) = before {
-            let now = FlushedBatch { process_id: theirs.process_id, lsn: theirs.flushed_lsn };
-            self.rollback_detector.compare_reply(theirs.node, before, now);
-        }
-        self.admit(theirs)
-    }
-
-    fn refused(&self, by: NodeId, rejection: &HandshakeRejection) {
-        self.received_rejections.note(by, rejection);
-        let has_cluster = self.identity.read().bootstrap_record.is_some();
-        if is_final(rejection, has_cluster) {
-            self.rejected.send_if_modified(|rejected| {
-                let is_first = rejected.is_none();
-                rejected.get_or_insert_with(|| (by, rejection.clone()));
-                is_first
-            });
-        }
-    }
-
-    fn address(&self, node: NodeId) -> Option<String> {
-        if self.known(node).is_some_and(|known| known.is_removed) {
-            return None;
-        }
-        let known = match &*self.catalog.borrow() {
-            Some(catalog) => catalog.nodes.get(&node).map(|entry| entry.address.clone()),
-            None => None,
-        };
-        let recorded = || {
-            let identity = self.identity.read();
-            let member =
-                identity.bootstrap_record.iter().flat_map(|c| &c.members).find(|m| m.node == node);
-            member.map(|m| m.address.clone())
-        };
-        // When more than half of the nodes have new addresses, the catalog cannot learn them before
-        // the nodes have connected. So the addresses from the settings and from the node itself are
-        // tried in turn with it.
-        let learned_members = self
-            .newer_members()
-            .and_then(|learned_members| learned_members.address(node).map(str::to_owned));
-        let peer_addresses = self.peer_addresses.read().get(&node).cloned();
-        let others = [learned_members, self.founder_addresses.get(&node).cloned(), peer_addresses];
-        let mut candidates: Vec<String> = Vec::new();
-        for address in known.or_else(recorded).into_iter().chain(others.into_iter().flatten()) {
-            if !candidates.contains(&address) {
-                candidates.push(address);
-            }
-        }
-        let turn = {
-            let mut attempts = self.attempts.lock();
-            let attempts = attempts.entry(node).or_default();
-            *attempts += 1;
-            *attempts - 1
-        };
-        let chosen = turn.checked_rem(candidates.len())?;
-        candidates.into_iter().nth(chosen)
-    }
 }

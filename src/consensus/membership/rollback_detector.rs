@@ -6,6 +6,10 @@
 //! has sent to another node before. Every reply to a Raft call carries the LSN. Only leaders make such
 //! calls, so each node also polls its peers. The highest LSN per node is kept in memory and in this node's own log.
 //!
+//! A copy that has run elsewhere may have any LSN. So a directory also names the process that wrote each batch
+//! (`starts`), which must be the one that this node has seen. A copy of an idle node lacks nothing. It waits while the
+//! original is connected, and the original is asked to write a batch, which makes the copy an old one.
+//!
 //! A peer that could prove which node it is, and did not, has a record of its own: what it says never
 //! counts against the node that it names, once that node proves itself.
 //!
@@ -13,8 +17,8 @@
 //! live node has seen a newer LSN (docs/internals/decisions/membership.md describes the consequences).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -22,17 +26,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{ROLLBACK_NOTE_EVERY, ROLLBACK_POLL_EVERY};
 use crate::raft::codec;
-use crate::rpc_channels::CHECK_LEADER;
+use crate::rpc_channels::{CHECK_LEADER, OUTDATE_COPIES};
 use tetrarch_model::{Incarnation, NodeId};
-use tetrarch_peer::Transport;
 use tetrarch_peer::handshake::hello::FlushedBatch;
+use tetrarch_peer::{Admission, HandshakeRejection, Hello, Transport};
+use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::log::{Log, OfflineLog};
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct PeerLogState {
     incarnation: Option<Incarnation>,
     run: Option<u64>,
     lsn: u64,
+    /// The process that wrote this batch, or an earlier one if the directory has forgotten that.
+    writer: u64,
+    /// A process that was resumed from a snapshot of its memory.
+    resumed: Option<u64>,
+    /// Held by the connections with the accepted process.
+    admission: Weak<()>,
+    /// Whether another process has claimed to be this node meanwhile.
+    is_contested: bool,
     /// The LSN at which its process began; 0 if that was before this node's start.
     recovered: u64,
     noted: u64,
@@ -44,9 +57,8 @@ struct PeerLogState {
     claim: Option<PeerLogClaim>,
 }
 
-/// The state of a node that is kept in this node's log: its directory, its process id (`run`), and
-/// how far the log of that process was flushed. Without the process id, a node that has not
-/// restarted since would have to prove that it recovered at its start what it wrote only later.
+/// The state of a node that is kept in this node's log: its directory, the process that wrote its newest known
+/// batch, and the LSN of that batch.
 type PeerLogNote = (Incarnation, u64, u64);
 
 /// Returns how far a stopped node has seen the logs of others, with their data directories. Each of them
@@ -91,11 +103,11 @@ impl RollbackDetector {
                         incarnation,
                         run: Some(run),
                         lsn,
-                        recovered: 0,
+                        writer: run,
                         noted: lsn,
                         polled: lsn,
                         settled: lsn,
-                        claim: None,
+                        ..PeerLogState::default()
                     };
                     earlier_runs.insert(NodeId(node), run);
                     proven.insert(NodeId(node), entry);
@@ -121,6 +133,7 @@ impl RollbackDetector {
         // The sizes of the entries in the log at the last two polls. Notes do not change them.
         let mut sizes = [None, None];
         loop {
+            self.outdate_copies(&*transport).await;
             let own = self.log.as_ref().map(Log::flushed_lsn);
             if std::mem::replace(&mut polled_at, own) != own {
                 let peers: Vec<NodeId> = self.seen.lock().proven.keys().copied().collect();
@@ -150,6 +163,22 @@ impl RollbackDetector {
         }
     }
 
+    /// Lets each node of which a second process has appeared write a batch.
+    async fn outdate_copies(&self, transport: &dyn Transport) {
+        let take = |(node, peer): (&NodeId, &mut PeerLogState)| {
+            std::mem::take(&mut peer.is_contested).then_some(*node)
+        };
+        let contested: Vec<NodeId> = self.seen.lock().proven.iter_mut().filter_map(take).collect();
+        join_all(contested.into_iter().map(|peer| async move {
+            let timeout = ROLLBACK_POLL_EVERY + transport.round_trip(peer).unwrap_or_default();
+            if let Ok(lsn) = OUTDATE_COPIES.call(transport, peer, &(), timeout).await {
+                self.record_flushed(peer, lsn);
+                self.store();
+            }
+        }))
+        .await;
+    }
+
     fn settle(&self) {
         for peer in self.seen.lock().proven.values_mut() {
             if std::mem::replace(&mut peer.polled, peer.lsn) == peer.lsn {
@@ -160,8 +189,32 @@ impl RollbackDetector {
 
     /// Returns the newest batch that a node has reported.
     pub fn last_flushed(&self, node: NodeId) -> Option<FlushedBatch> {
-        let peer = *self.seen.lock().proven.get(&node)?;
+        let seen = self.seen.lock();
+        let peer = seen.proven.get(&node)?;
         Some(FlushedBatch { process_id: peer.run?, lsn: peer.lsn })
+    }
+
+    /// Returns the newest known batch of each directory, with the process that wrote it.
+    pub(super) fn newest_batches(&self) -> BTreeMap<NodeId, (Incarnation, FlushedBatch)> {
+        let seen = self.seen.lock();
+        seen.proven.iter().filter_map(|(node, peer)| Some((*node, peer.newest()?))).collect()
+    }
+
+    /// Returns a connected node of which the sender of a hello has known another copy.
+    pub(super) fn disputed_node(&self, theirs: &Hello) -> Option<NodeId> {
+        let seen = self.seen.lock();
+        let mut connected =
+            seen.proven.iter().filter(|(_, peer)| peer.admission.strong_count() > 0);
+        connected.find_map(|(node, peer)| {
+            peer.claim.as_ref()?.lacks(*theirs.lineage.seen.get(node)?).then_some(*node)
+        })
+    }
+
+    /// Returns the process of [`Self::accepted_claim`].
+    pub(crate) fn accepted_process(&self, node: NodeId) -> Option<u64> {
+        let seen = self.seen.lock();
+        let peer = seen.unproven.get(&node).or_else(|| seen.proven.get(&node))?;
+        peer.claim.as_ref().and(peer.run)
     }
 
     /// Returns the last accepted claim of a node, and whether it has proven that it is that node. The LSNs that
@@ -169,7 +222,7 @@ impl RollbackDetector {
     pub(crate) fn accepted_claim(&self, node: NodeId) -> Option<(PeerLogClaim, bool)> {
         let seen = self.seen.lock();
         let peer = seen.unproven.get(&node).or_else(|| seen.proven.get(&node))?;
-        Some((peer.run.and(peer.claim)?, !seen.unproven.contains_key(&node)))
+        Some((peer.run.and(peer.claim.clone())?, !seen.unproven.contains_key(&node)))
     }
 
     /// Compares a node's reply with what it had reported before the request. A process whose LSN has decreased
@@ -179,23 +232,26 @@ impl RollbackDetector {
             && reply.lsn < before.lsn
             && let Some(peer) = self.seen.lock().proven.get_mut(&node)
         {
-            peer.run.take_if(|run| *run == reply.process_id);
+            peer.resumed = peer.run.take_if(|run| *run == reply.process_id).or(peer.resumed);
         }
     }
 
     /// Returns whether a known process claims less than it had reported at least one poll interval ago.
-    pub fn is_outdated(&self, node: NodeId, claim: PeerLogClaim) -> bool {
-        let peer = self.seen.lock().proven.get(&node).copied();
-        peer.is_some_and(|peer| peer.run == Some(claim.run) && claim.flushed_lsn < peer.settled)
+    pub fn is_outdated(&self, node: NodeId, claim: &PeerLogClaim) -> bool {
+        self.seen
+            .lock()
+            .proven
+            .get(&node)
+            .is_some_and(|peer| peer.run == Some(claim.run) && claim.flushed_lsn < peer.settled)
     }
 
     /// Writes what was seen of the peers to this node's log.
     pub fn store(&self) {
         let Some(log) = &self.log else { return };
         for (node, peer) in &mut self.seen.lock().proven {
-            let (Some(incarnation), Some(run)) = (peer.incarnation, peer.run) else { continue };
+            let Some(incarnation) = peer.incarnation else { continue };
             peer.noted = peer.lsn;
-            let note: PeerLogNote = (incarnation, run, peer.lsn);
+            let note: PeerLogNote = (incarnation, peer.writer, peer.lsn);
             log.note(node.0, codec::encode(&note));
         }
     }
@@ -204,34 +260,56 @@ impl RollbackDetector {
     pub fn record_flushed(&self, node: NodeId, lsn: u64) {
         let mut seen = self.seen.lock();
         if let Some(entry) = seen.unproven.get_mut(&node) {
-            entry.lsn = entry.lsn.max(lsn);
-            return;
+            return entry.advance(lsn);
         }
         let Some(entry) = seen.proven.get_mut(&node) else { return };
-        entry.lsn = entry.lsn.max(lsn);
+        entry.advance(lsn);
     }
 
-    /// Checks and records the state of a node's log when the node connects. `Err` contains the LSN
-    /// that this directory had before and has no longer.
-    ///
-    /// Handshakes of one process may overtake one another, so only the first one of a process is
-    /// checked here: the log that a process recovered must contain everything that earlier processes
-    /// flushed.
-    pub fn verify_claim(&self, node: NodeId, claim: PeerLogClaim) -> Result<(), u64> {
+    /// Checks a claim without accepting it.
+    pub(super) fn check_claim(
+        &self,
+        node: NodeId,
+        claim: &PeerLogClaim,
+    ) -> Result<(), HandshakeRejection> {
         let mut seen = self.seen.lock();
+        let Some(peer) = seen.proven.get_mut(&node) else { return Ok(()) };
+        let (checked, is_noted) = (peer.check(claim), peer.noted == peer.lsn);
+        drop(seen);
+        // The next process of this node must come to the same result.
+        if checked.is_err() && !is_noted {
+            self.store();
+        }
+        checked
+    }
+
+    /// Checks and records the state of a node's log when the node connects.
+    pub fn verify_claim(
+        &self,
+        node: NodeId,
+        claim: PeerLogClaim,
+    ) -> Result<Admission, HandshakeRejection> {
+        let (mut seen, run) = (self.seen.lock(), claim.run);
         seen.unproven.remove(&node);
-        seen.proven.entry(node).or_default().verify(claim)?;
-        if self.earlier_runs.get(&node) == Some(&claim.run) {
+        let admission = seen.proven.entry(node).or_default().verify(claim)?;
+        if self.earlier_runs.get(&node) == Some(&run) {
             self.has_older_peer.store(true, Ordering::Release);
         }
-        Ok(())
+        Ok(admission)
     }
 
     /// Does the same for a peer that has not proven that it is this node.
-    pub fn verify_unproven_claim(&self, node: NodeId, claim: PeerLogClaim) -> Result<(), u64> {
+    pub fn verify_unproven_claim(
+        &self,
+        node: NodeId,
+        claim: PeerLogClaim,
+    ) -> Result<Admission, HandshakeRejection> {
         let mut seen = self.seen.lock();
-        let proven = seen.proven.get(&node).copied().unwrap_or_default();
-        seen.unproven.entry(node).or_insert(proven).verify(claim)
+        let proven = seen.proven.get(&node).cloned().unwrap_or_default();
+        seen.unproven
+            .entry(node)
+            .or_insert(PeerLogState { admission: Weak::new(), ..proven })
+            .verify(claim)
     }
 }
 
@@ -242,26 +320,55 @@ impl PeerLogState {
             || (self.noted..self.lsn).contains(&self.recovered)
     }
 
-    fn verify(&mut self, claim: PeerLogClaim) -> Result<(), u64> {
+    fn newest(&self) -> Option<(Incarnation, FlushedBatch)> {
+        Some((self.incarnation?, FlushedBatch { process_id: self.writer, lsn: self.lsn }))
+    }
+
+    fn advance(&mut self, lsn: u64) {
+        if lsn > self.lsn {
+            self.writer =
+                self.claim.as_ref().and_then(|claim| claim.writer_of(lsn)).unwrap_or(self.writer);
+            self.lsn = lsn;
+        }
+    }
+
+    fn check(&mut self, claim: &PeerLogClaim) -> Result<(), HandshakeRejection> {
+        // Handshakes of one process may overtake one another.
+        if self.incarnation != Some(claim.incarnation) || self.run == Some(claim.run) {
+            return Ok(());
+        }
+        if self.resumed == Some(claim.run) || self.newest().is_some_and(|it| claim.lacks(it)) {
+            return Err(HandshakeRejection::RolledBack {
+                seen_lsn: self.lsn,
+                found_lsn: claim.recovered_lsn,
+            });
+        }
+        if self.admission.strong_count() > 0 && !planted::active(Bug::CopyReplacesOriginal) {
+            self.is_contested = true;
+            return Err(HandshakeRejection::Duplicate);
+        }
+        Ok(())
+    }
+
+    fn verify(&mut self, claim: PeerLogClaim) -> Result<Admission, HandshakeRejection> {
+        self.check(&claim)?;
         if self.incarnation != Some(claim.incarnation) {
             // Another directory for this node id: the catalog decides whether it is accepted at
             // all.
             *self = Self { incarnation: Some(claim.incarnation), ..Self::default() };
         }
         if self.run != Some(claim.run) {
-            if claim.recovered_lsn < self.lsn {
-                return Err(self.lsn);
-            }
             (self.run, self.recovered) = (Some(claim.run), claim.recovered_lsn);
         }
-        self.lsn = self.lsn.max(claim.flushed_lsn);
-        self.claim = Some(claim);
-        Ok(())
+        let (lsn, admission) = (claim.flushed_lsn, self.admission.upgrade().unwrap_or_default());
+        (self.claim, self.admission) = (Some(claim), Arc::downgrade(&admission));
+        self.advance(lsn);
+        Ok(admission)
     }
 }
 
 /// The state of a node's log, as the node reports it.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PeerLogClaim {
     /// The incarnation of its data directory.
     pub incarnation: Incarnation,
@@ -271,98 +378,31 @@ pub struct PeerLogClaim {
     pub recovered_lsn: u64,
     /// The last durable batch now.
     pub flushed_lsn: u64,
+    /// The earlier processes of the directory, each with the last batch that it found.
+    pub starts: Vec<FlushedBatch>,
+}
+
+impl PeerLogClaim {
+    pub(super) fn of(hello: &Hello) -> Self {
+        let Hello { incarnation, recovered_lsn, flushed_lsn, process_id: run, .. } = *hello;
+        Self { incarnation, run, recovered_lsn, flushed_lsn, starts: hello.lineage.starts.clone() }
+    }
+
+    /// Returns the process that has written a batch in this directory, or will; `None` if that is forgotten.
+    fn writer_of(&self, lsn: u64) -> Option<u64> {
+        if lsn > self.recovered_lsn {
+            return Some(self.run);
+        }
+        let start = self.starts.iter().rfind(|start| start.lsn < lsn);
+        start.filter(|_| !planted::active(Bug::CopyReplacesOriginal)).map(|it| it.process_id)
+    }
+
+    /// Returns whether a batch was written in another copy of this directory.
+    pub(super) fn lacks(&self, (incarnation, batch): (Incarnation, FlushedBatch)) -> bool {
+        incarnation == self.incarnation
+            && self.writer_of(batch.lsn).is_some_and(|writer| writer != batch.process_id)
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn claim(run: u64, recovered_lsn: u64, flushed_lsn: u64) -> PeerLogClaim {
-        PeerLogClaim { incarnation: Incarnation(7), run, recovered_lsn, flushed_lsn }
-    }
-
-    #[test]
-    fn rollback_is_detected_but_not_in_late_handshake() {
-        let detector = RollbackDetector::default();
-        let node = NodeId(2);
-        detector.verify_claim(node, claim(1, 10, 20)).unwrap();
-        detector.record_flushed(node, 35);
-        // The same process, with an older handshake that was overtaken.
-        detector.verify_claim(node, claim(1, 10, 30)).unwrap();
-        // The next process has recovered everything.
-        detector.verify_claim(node, claim(2, 35, 36)).unwrap();
-        // A copy that was made before.
-        assert_eq!(detector.verify_claim(node, claim(3, 20, 21)).unwrap_err(), 36);
-        // It is rejected again when it connects again.
-        assert_eq!(detector.verify_claim(node, claim(3, 20, 40)).unwrap_err(), 36);
-        // Another directory is not compared with the old one.
-        let other = PeerLogClaim { incarnation: Incarnation(8), ..claim(4, 0, 0) };
-        detector.verify_claim(node, other).unwrap();
-    }
-
-    #[test]
-    fn process_resumed_from_a_snapshot_is_refused() {
-        let (detector, node) = (RollbackDetector::default(), NodeId(2));
-        detector.verify_claim(node, claim(1, 10, 20)).unwrap();
-        let before = detector.last_flushed(node).unwrap();
-        // Another connection overtakes the reply.
-        detector.record_flushed(node, 35);
-        detector.compare_reply(node, before, FlushedBatch { lsn: 30, ..before });
-        detector.settle();
-        assert!(!detector.is_outdated(node, claim(1, 10, 30)));
-        detector.verify_claim(node, claim(1, 10, 30)).unwrap();
-
-        detector.settle();
-        assert!(detector.is_outdated(node, claim(1, 10, 30)));
-        assert!(!detector.is_outdated(node, claim(1, 10, 35)));
-        let before = detector.last_flushed(node).unwrap();
-        detector.compare_reply(node, before, FlushedBatch { lsn: 30, ..before });
-        for flushed in [30, 90] {
-            assert_eq!(detector.verify_claim(node, claim(1, 10, flushed)), Err(35));
-        }
-    }
-
-    #[test]
-    fn running_peer_is_accepted_after_own_restart() {
-        let noted = PeerLogState {
-            incarnation: Some(Incarnation(7)),
-            run: Some(1),
-            lsn: 516,
-            noted: 516,
-            ..PeerLogState::default()
-        };
-        let detector = RollbackDetector {
-            seen: Mutex::new(SeenLogs {
-                proven: [(NodeId(2), noted)].into(),
-                ..SeenLogs::default()
-            }),
-            ..RollbackDetector::default()
-        };
-        detector.verify_claim(NodeId(2), claim(1, 169, 520)).unwrap();
-        assert_eq!(detector.verify_claim(NodeId(2), claim(2, 400, 401)).unwrap_err(), 520);
-    }
-
-    #[test]
-    fn first_batch_of_a_process_is_noted_at_once() {
-        let mut peer = PeerLogState::default();
-        peer.verify(claim(1, 100, 100)).unwrap();
-        let needs_note = |noted, lsn| PeerLogState { lsn, noted, ..peer }.needs_note();
-        assert!(!needs_note(100, 100) && needs_note(100, 101));
-        assert!(!needs_note(101, 102) && needs_note(101, 101 + ROLLBACK_NOTE_EVERY));
-    }
-
-    #[test]
-    fn unproven_claim_never_affects_proven_node() {
-        let (detector, node) = (RollbackDetector::default(), NodeId(2));
-        detector.verify_claim(node, claim(1, 10, 20)).unwrap();
-        detector.verify_unproven_claim(node, claim(7, 1_000_000, 2_000_000)).unwrap();
-        detector.record_flushed(node, 3_000_000);
-        assert_eq!(detector.verify_unproven_claim(node, claim(2, 20, 30)), Err(3_000_000));
-        detector.verify_claim(node, claim(1, 10, 25)).unwrap();
-        detector.record_flushed(node, 40);
-        detector.verify_claim(node, claim(2, 40, 50)).unwrap();
-        assert_eq!(detector.verify_claim(node, claim(3, 20, 60)), Err(50));
-        // A node that proves nothing yet is still compared with what it wrote before.
-        assert_eq!(detector.verify_unproven_claim(node, claim(4, 20, 60)), Err(50));
-    }
-}
+mod tests;

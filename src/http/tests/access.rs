@@ -104,7 +104,18 @@ const DECISIONS: [(Who, &[&str]); 8] = [
             "export_copy",
         ],
     ),
-    (Who::Backup, &["get_group_rows", "get_group_changes", "cut", "record_backup", "get_auth"]),
+    (
+        Who::Backup,
+        &[
+            "get_group_rows",
+            "get_group_changes",
+            "cut",
+            "record_backup",
+            "get_lineage",
+            "mark_lineage",
+            "get_auth",
+        ],
+    ),
     (Who::Writer, &["grant_lease", "renew_lease", "end_lease"]),
     (
         Who::Nobody,

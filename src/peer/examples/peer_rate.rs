@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::hello::PROTOCOL;
 use tetrarch_peer::{
-    Channel, HandshakePolicy, HandshakeRejection, Hello, PEER_PATH, PeerMetrics,
+    Admission, Channel, HandshakePolicy, HandshakeRejection, Hello, PEER_PATH, PeerMetrics,
     PeerRequestHandler, PeerStream, Priority, Rejected, TcpPeerPool, Transport,
 };
 use tetrarch_runtime::Env;
@@ -42,11 +42,12 @@ impl HandshakePolicy for Policy {
             flushed_lsn: 0,
             process_id: 1,
             wanted: None,
+            lineage: Default::default(),
         }
     }
 
-    fn admit(&self, _theirs: &Hello) -> Result<(), HandshakeRejection> {
-        Ok(())
+    fn admit(&self, _theirs: &Hello) -> Result<Admission, HandshakeRejection> {
+        Ok(Admission::default())
     }
 
     fn refused(&self, _by: NodeId, _refusal: &HandshakeRejection) {}

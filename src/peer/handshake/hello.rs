@@ -9,7 +9,9 @@
 //! admitted each other. Relies on a `HandshakePolicy` from the modules above, which know the
 //! catalog.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -45,10 +47,35 @@ pub struct Hello {
     /// A random number of this process: the hellos of one run may arrive in another order than they
     /// were sent.
     pub process_id: u64,
+    /// It follows the other fields; releases up to 0.4.0 neither send nor read it.
+    #[serde(skip)]
+    pub lineage: NodeLineage,
 }
 
+/// What tells a data directory from a copy of it that has gone its own way.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeLineage {
+    /// The earlier processes of the directory, oldest first, each with the last batch that it found at its start.
+    pub starts: Vec<FlushedBatch>,
+    /// The newest batch that the sender knows of each other node's directory, with the process that wrote it.
+    pub seen: BTreeMap<NodeId, (Incarnation, FlushedBatch)>,
+}
+
+/// A connection holds this until it ends, so that the policy knows which processes are connected.
+pub type Admission = Arc<()>;
+
+/// What to do about a refused directory.
+const REPLACE_OR_RECOVER: &str = "If the other nodes have a quorum, start a node with a new id and a new, empty \
+    --data-dir (`tetrarch serve --node NEW --data-dir DIR --join URL`, or `tetrarch init --add`), then run \
+    `tetrarch cluster replace OLD --with NEW`. If no quorum is left, as after disk snapshots of different times, stop \
+    all nodes and run `tetrarch recover --from DIR_1 --from DIR_2 --from DIR_3 --data-dir NEW_DIR` with each \
+    directory that has data";
+
+/// The beginning of [`HandshakeRejection::RolledBack`] as text, which refused directories of all releases store.
+pub const OLD_COPY: &str = "the node's data directory is an old copy";
+
 /// A durable log batch of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlushedBatch {
     /// The process that has reported it.
     pub process_id: u64,
@@ -73,8 +100,8 @@ pub enum HandshakeRejection {
     /// with it.
     #[error(
         "the node's data directory is not the one that the cluster knows (known {known}, found \
-         {found}): start a node with a new id and a new, empty --data-dir (`tetrarch serve --node NEW \
-         --data-dir DIR --join URL`, or `tetrarch init --add`), then run `tetrarch cluster replace OLD --with NEW`"
+         {found}): check first that its volume is mounted and --data-dir is right. Otherwise the directory is \
+         lost. {REPLACE_OR_RECOVER}"
     )]
     UnknownDirectory {
         /// The data directory that the cluster knows.
@@ -84,9 +111,8 @@ pub enum HandshakeRejection {
     },
     /// Its data directory is an old copy: it lacks data that the node had made durable.
     #[error(
-        "the node's data directory is an old copy (it had written batch {seen_lsn}, now it ends at \
-         {found_lsn}): start a node with a new id and a new, empty --data-dir (`tetrarch serve --node \
-         NEW --data-dir DIR --join URL`, or `tetrarch init --add`), then run `tetrarch cluster replace OLD --with NEW`. \
+        "{OLD_COPY} (the node has written batch {seen_lsn} in another one; this one ends at {found_lsn}). If it is a \
+         clone, give it a cluster id of its own with `tetrarch recover`. {REPLACE_OR_RECOVER}. \
          Keep the directory until you have saved the eventual writes that only it has: for each eventual \
          namespace, run `tetrarch inspect OLD_DIR --ns NAME --export FILE` and `tetrarch ns import NAME FILE`"
     )]
@@ -123,6 +149,23 @@ pub enum HandshakeRejection {
     /// The node that rejects is still starting, and cannot verify others yet.
     #[error("the node is still starting: it will be tried again")]
     NotReady,
+    /// Another process with its id is connected. Releases up to 0.4.0 cannot decode this and the next ones, and retry.
+    #[error("another process with this node's id is still connected: stop the one that is a copy")]
+    Duplicate,
+    /// The two nodes have worked with different copies of a node.
+    #[error(
+        "the two nodes belong to different copies of the cluster, in which node {0} has written different \
+         logs: stop the nodes of one copy"
+    )]
+    Diverged(NodeId),
+    /// The node that rejects lacks a batch of its own that the other one has seen.
+    #[error("the node that answers runs from an old copy of its data directory")]
+    Outdated {
+        /// The batch.
+        seen_lsn: u64,
+        /// The newest durable batch that it had at startup.
+        found_lsn: u64,
+    },
 }
 
 /// Decides which nodes may connect to each other.
@@ -131,11 +174,11 @@ pub trait HandshakePolicy: Send + Sync + Debug {
     fn hello(&self) -> Hello;
 
     /// Decides whether a peer may take part. Called at both ends of every connection.
-    fn admit(&self, theirs: &Hello) -> Result<(), HandshakeRejection>;
+    fn admit(&self, theirs: &Hello) -> Result<Admission, HandshakeRejection>;
 
     /// Decides the same for a peer that could prove which node it is, and did not. What it says must
     /// not affect other peers.
-    fn admit_unproven(&self, theirs: &Hello) -> Result<(), HandshakeRejection> {
+    fn admit_unproven(&self, theirs: &Hello) -> Result<Admission, HandshakeRejection> {
         self.admit(theirs)
     }
 
@@ -150,7 +193,7 @@ pub trait HandshakePolicy: Send + Sync + Debug {
         &self,
         theirs: &Hello,
         _before: Option<FlushedBatch>,
-    ) -> Result<(), HandshakeRejection> {
+    ) -> Result<Admission, HandshakeRejection> {
         self.admit(theirs)
     }
 
@@ -176,12 +219,16 @@ pub enum HelloError {
 impl Hello {
     /// Returns the bytes for the wire.
     pub fn encode(&self) -> Bytes {
-        encode(self)
+        encode(&(self, &self.lineage))
     }
 
     /// Decodes the bytes from a peer.
     pub fn decode(bytes: &[u8]) -> Result<Self, HelloError> {
-        decode(bytes)
+        let (hello, rest) = decode(bytes)?;
+        if rest.is_empty() {
+            return Ok(hello);
+        }
+        Ok(Self { lineage: postcard::from_bytes(rest).map_err(HelloError::Malformed)?, ..hello })
     }
 }
 
@@ -193,7 +240,7 @@ impl HandshakeRejection {
 
     /// Decodes the bytes from a peer.
     pub fn decode(bytes: &[u8]) -> Result<Self, HelloError> {
-        decode(bytes)
+        Ok(decode(bytes)?.0)
     }
 }
 
@@ -203,9 +250,9 @@ fn encode<T: Serialize>(value: &T) -> Bytes {
     Bytes::from(bytes)
 }
 
-fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, HelloError> {
+fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), HelloError> {
     match bytes.split_first() {
-        Some((&FORMAT, rest)) => postcard::from_bytes(rest).map_err(HelloError::Malformed),
+        Some((&FORMAT, rest)) => postcard::take_from_bytes(rest).map_err(HelloError::Malformed),
         other => Err(HelloError::Format(other.map(|(format, _)| *format))),
     }
 }
@@ -226,8 +273,12 @@ mod tests {
             flushed_lsn: 900,
             process_id: 9,
             wanted: None,
+            lineage: NodeLineage { starts: vec![FlushedBatch::default()], seen: BTreeMap::new() },
         };
         assert_eq!(Hello::decode(&hello.encode()).unwrap(), hello);
+        let released = Hello { lineage: NodeLineage::default(), ..hello.clone() };
+        assert_eq!(Hello::decode(&encode(&hello)).unwrap(), released);
+        assert_eq!(postcard::from_bytes(&hello.encode()[1..]), Ok(released));
         let rejection = HandshakeRejection::RolledBack { seen_lsn: 9, found_lsn: 4 };
         assert_eq!(HandshakeRejection::decode(&rejection.encode()).unwrap(), rejection);
         assert!(rejection.to_string().contains("cluster replace"));

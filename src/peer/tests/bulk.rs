@@ -21,6 +21,7 @@ fn upgraded(pipe: DuplexStream) -> UpgradedConnection {
         reader: FrameReader::new(Box::new(read), &[]),
         writer: Box::new(write),
         end: None,
+        admission: None,
     }
 }
 

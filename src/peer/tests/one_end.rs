@@ -144,8 +144,12 @@ async fn stream_protocol_violation_disconnects() {
         let stream = connection.open_stream(ECHO, Priority::Data, Bytes::new()).unwrap();
         let (read, write) = split(theirs);
         let (read, write): (ReadHalf, WriteHalf) = (Box::new(read), Box::new(write));
-        let mut upgraded =
-            UpgradedConnection { reader: FrameReader::new(read, &[]), writer: write, end: None };
+        let mut upgraded = UpgradedConnection {
+            reader: FrameReader::new(read, &[]),
+            writer: write,
+            end: None,
+            admission: None,
+        };
         let mut frame = Frame::bare(kind, Priority::Data, 1);
         frame.arg = 1;
         // Far more messages than fit into the window; none of them is taken.

@@ -35,7 +35,7 @@ async fn connected() -> (Member, Member, CertificateDirectory, TempDir) {
         let env = Env { clock: clock.clone(), ..Env::tokio() };
         let files = directory.create_node(id, &[], DAY).unwrap();
         let tls = NodeTls::load(files.clone(), id, &*clock).unwrap();
-        tls.follow_files(&env);
+        tls.follow_files(&env, Vec::new());
         let security = PeerSecurity { tls: Some(tls.clone()), ..PeerSecurity::default() };
         let node = node_in(env, id, PeerOptions { security, ..PeerOptions::default() }).await;
         Member { node, clock, tls, files }

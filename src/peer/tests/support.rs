@@ -171,12 +171,13 @@ impl HandshakePolicy for TestPolicy {
             flushed_lsn: 0,
             process_id: 1,
             wanted: None,
+            lineage: Default::default(),
         }
     }
 
-    fn admit(&self, _: &Hello) -> Result<(), HandshakeRejection> {
+    fn admit(&self, _: &Hello) -> Result<crate::Admission, HandshakeRejection> {
         self.admissions.fetch_add(1, Ordering::SeqCst);
-        self.result.lock().clone()
+        self.result.lock().clone().map(Arc::new)
     }
 
     fn refused(&self, by: NodeId, rejection: &HandshakeRejection) {

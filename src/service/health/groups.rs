@@ -212,7 +212,7 @@ fn no_majority(facts: &Facts, groups: &[&Assessed<'_>]) -> Option<Problem> {
         since_ms: since(facts, groups),
         effect: effect(facts, groups),
         remedy: format!(
-            "{start} again, or restore the network between the nodes. If their disks are permanently lost, create a \
+            "{start} again, or restore the network between the nodes. If their disks are permanently lost or refused, create a \
              new cluster from what is left: `tetrarch recover`."
         ),
         command: None,

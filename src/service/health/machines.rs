@@ -16,7 +16,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
         let machine = &report.machine;
         found.extend(log(*node, machine));
         found.extend(disk_trouble(facts, *node, machine));
-        found.extend(disk_space(*node, machine));
+        found.extend(inodes(*node, machine).or_else(|| disk_space(*node, machine)));
         found.extend(certificate(facts, *node, machine));
         found
             .extend(report.transactions.and_then(|open| old_intent(facts, *node, open.oldest_ms?)));
@@ -93,13 +93,35 @@ fn old_intent(facts: &Facts, node: NodeId, age: u64) -> Option<Problem> {
     })
 }
 
+fn inodes(node: NodeId, machine: &MachineReport) -> Option<Problem> {
+    let (free, total) = machine.inodes?;
+    is_nearly_full(free, total).then(|| Problem {
+        code: "disk_nearly_full",
+        severity: Severity::Warning,
+        subject: node.into(),
+        title: format!("The disk of node {node} is running out of inodes"),
+        since_ms: None,
+        effect: format!(
+            "{free} of {total} inodes are left. Without any, the node cannot create files, and \
+             refuses writes however many bytes are free."
+        ),
+        remedy:
+            "Remove the small files of other programs (`du --inodes` finds them), or raise the \
+                 quota. Deleting keys frees hardly any inodes. No restart is needed."
+                .to_owned(),
+        command: None,
+    })
+}
+
+fn is_nearly_full(free: u64, total: u64) -> bool {
+    u128::from(free) * 100 / u128::from(total.max(1)) < u128::from(HEALTH_DISK_FREE_PERCENT)
+}
+
 fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
     let (free, total) = machine.disk_free_bytes.zip(machine.disk_total_bytes)?;
     // The reserve counts as used. A released node reports none.
-    let available = machine.disk_usage.map_or(free, |usage| usage.available);
-    if u128::from(available) * 100 / u128::from(total.max(1))
-        >= u128::from(HEALTH_DISK_FREE_PERCENT)
-    {
+    let available = machine.disk_usage.map_or(free, |usage| usage.available.min(free));
+    if !is_nearly_full(available, total) {
         return None;
     }
     let used = machine.disk_usage.map(|usage| {
@@ -125,7 +147,7 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
             used.unwrap_or_default()
         ),
         remedy:
-            "Delete keys or namespaces, shorten histories, or enlarge the disk. No restart is needed."
+            "Delete keys or namespaces, shorten histories, or enlarge the disk or its quota. No restart is needed."
                 .to_owned(),
         command: None,
     })
@@ -166,7 +188,8 @@ fn full_disks(facts: &Facts) -> Option<Problem> {
             "Groups without a majority of nodes with free space accept only reads, deletions and renewals."
                 .to_owned(),
         remedy:
-            "Delete keys or namespaces, or enlarge the disks. Writes then resume automatically."
+            "Delete keys or namespaces, or enlarge the disks. If bytes are free, the file systems \
+             lack inodes or have a quota. Writes resume automatically."
                 .to_owned(),
         command: Some("tetrarch cluster status".to_owned()),
     })

@@ -9,11 +9,11 @@
 //! exists.
 
 mod backup_place;
-mod backup_record;
 mod changes;
 mod clocks;
 mod divergence;
 mod drains;
+mod forks;
 mod groups;
 mod last_backup;
 mod machines;
@@ -37,7 +37,7 @@ use tetrarch_placement::{Layout, Mode};
 use crate::ClusterView;
 use crate::cluster::NodeInfo;
 pub use backup_place::BackupPlace;
-pub use backup_record::BackupTimes;
+pub use forks::RefusedPeer;
 pub use machines::BACKUP_LATE;
 pub(crate) use machines::{lack_room, schedule};
 pub(crate) use namespaces::{eventual, listed_links};
@@ -154,6 +154,8 @@ pub struct Facts {
     pub progress: Option<String>,
     /// The last backup that the cluster has recorded.
     pub last_backup: Option<LastBackup>,
+    /// When a backup last found another history of this cluster in its location, unless a later one found none.
+    pub backups_forked_ms: Option<u64>,
 }
 
 impl Facts {
@@ -213,6 +215,7 @@ impl Facts {
 pub fn problems(facts: &Facts) -> Vec<Problem> {
     let groups = groups::Assessment::of(facts);
     let mut found = divergence::problems(facts);
+    found.extend(forks::problems(facts, &groups));
     found.extend(groups::problems(facts, &groups));
     found.extend(nodes::problems(facts, &groups));
     found.extend(sick::problems(facts));

@@ -118,6 +118,9 @@ fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<
         }
         NodeState::Active | NodeState::Joining | NodeState::Removed => {}
     }
+    if super::forks::explains(facts, id) {
+        return (format!("See the problem \"Node {id} is refused\"."), None);
+    }
     let start = format!("Start the node at {address} again, with the same command as before.");
     if is_critical {
         // Without a majority, no replica can move.

@@ -65,7 +65,7 @@ pub struct HealthReport {
     /// The end and the id of the first token that is in use here and about to expire. It follows the limits.
     #[serde(skip)]
     pub expiring_token: Option<(u64, String)>,
-    /// The namespaces whose requests it keeps refusing. They come last, after a version byte; release 0.4.0 sends none.
+    /// The namespaces whose requests it keeps refusing. They come after a version byte; release 0.4.0 sends none.
     #[serde(skip)]
     pub refusals: Vec<SustainedRefusals>,
 }
@@ -103,6 +103,12 @@ pub struct MachineReport {
     pub certificate_ends_ms: Option<u64>,
     /// The backups that it makes at intervals.
     pub backups: Option<BackupReport>,
+    /// The free inodes of its disk, and all of them; `None` if there is no limit. They follow the refused requests.
+    #[serde(skip)]
+    pub inodes: Option<(u64, u64)>,
+    /// The peers that it has refused, which follow the inodes.
+    #[serde(skip)]
+    pub refused_peers: Vec<super::RefusedPeer>,
 }
 
 /// The backups that the nodes make at intervals.
@@ -159,7 +165,10 @@ impl HealthReport {
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
         let warnings = codec::seal(
             &(&self.findings, &self.limits, &self.expiring_token, place, self.machine.disk_usage),
-            &[&codec::seal(&self.refusals, &[])],
+            &[&codec::seal(
+                &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
+                &[],
+            )],
         );
         codec::seal(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
@@ -176,8 +185,10 @@ impl HealthReport {
         if let Some(backups) = &mut report.machine.backups {
             backups.found = place;
         }
+        let (refusals, inodes, refused_peers) =
+            if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)?.0 };
         Ok(Self {
-            refusals: if rest.is_empty() { Vec::new() } else { codec::open(WHAT, &rest)?.0 },
+            refusals,
             findings,
             limits,
             expiring_token,
@@ -185,7 +196,7 @@ impl HealthReport {
             not_handed_over,
             transactions,
             members,
-            machine: MachineReport { disk_usage, ..report.machine },
+            machine: MachineReport { disk_usage, inodes, refused_peers, ..report.machine },
             ..report
         })
     }

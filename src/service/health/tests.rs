@@ -110,6 +110,7 @@ pub(super) fn healthy() -> Facts {
         }],
         progress: None,
         last_backup: None,
+        backups_forked_ms: None,
     }
 }
 

@@ -35,3 +35,6 @@ pub const SAME_EVENT_WITHIN_MS: u64 = 10_000;
 
 /// The age beyond which a node's knowledge is outdated, so that it cannot tell when a change happened.
 pub const KNOWLEDGE_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// Reports of continuous backup that follow each other within so many milliseconds are no events.
+pub const RESTORE_POINTS_WITHIN_MS: u64 = 10 * 60_000;

@@ -36,7 +36,7 @@ use limits::{
 };
 pub use recorder::Recorder;
 pub(crate) use records::NodeTimeline;
-pub use records::{Event, TimedEvent, Window};
+pub use records::{Event, NamespaceChange, TimedEvent, Window};
 use records::{Load, Records};
 
 /// How far a graph goes back.
@@ -150,7 +150,7 @@ fn merge(window: Window, reports: &[(NodeId, Option<NodeTimeline>)]) -> Timeline
             missing.push(*node);
             continue;
         };
-        events.extend(report.events.iter().map(|event| (*event, *node)));
+        events.extend(report.events.iter().map(|event| (event.clone(), *node)));
         report.load.iter().for_each(|(at_ms, load)| steps.entry(*at_ms).or_default().push(load));
     }
     let load = steps.into_iter().map(|(at_ms, nodes)| (at_ms, rates(&nodes))).collect();
@@ -185,7 +185,7 @@ fn merge_events(mut observed: Vec<(TimedEvent, NodeId)>) -> Vec<(TimedEvent, BTr
         let same = recent
             .take_while(|(first, _)| one.at_ms - first.at_ms <= SAME_EVENT_WITHIN_MS)
             // The order in which this node saw the changes of a group or a connection is kept.
-            .take_while(|(it, nodes)| !(one.event.supersedes(it.event) && nodes.contains(&node)))
+            .take_while(|(it, nodes)| !(one.event.supersedes(&it.event) && nodes.contains(&node)))
             .find(|(first, _)| first.event == one.event);
         match same {
             Some((first, nodes)) if !nodes.contains(&node) => {
@@ -195,10 +195,10 @@ fn merge_events(mut observed: Vec<(TimedEvent, NodeId)>) -> Vec<(TimedEvent, BTr
             _ => merged.push((one, [node].into())),
         }
     }
-    let (mut leaders, mut others) = (0, 0);
+    let mut counts = BTreeMap::new();
     merged.reverse();
     merged.retain(|(one, _)| {
-        let count = if matches!(one.event, Event::Leader(..)) { &mut leaders } else { &mut others };
+        let count = counts.entry(one.event.class()).or_insert(0);
         *count += 1;
         *count <= EVENTS_MAX
     });

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_placement::Catalog;
+use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
+use tetrarch_placement::{Catalog, Feature, NamespaceEntry};
 use tetrarch_runtime::Moment;
 
-use super::limits::KNOWLEDGE_AGE_MAX;
-use super::records::{Event, Load, TimedEvent};
-use crate::Coordinator;
+use super::limits::{KNOWLEDGE_AGE_MAX, RESTORE_POINTS_WITHIN_MS};
+use super::records::{Event, Load, NamespaceChange, TimedEvent};
 use crate::request_counts::{NamespaceRequests, RequestTimes};
+use crate::{BackupRecords, Coordinator, Service};
 
 /// The counters of each namespace; `None` has those that namespaces share.
 pub(super) type Counters = BTreeMap<Option<NamespaceId>, NamespaceRequests>;
@@ -28,12 +28,13 @@ pub(super) struct Observer {
     leaders: BTreeMap<GroupId, (NodeId, bool)>,
     /// `None` if the catalog was outdated.
     catalog: Option<Arc<Catalog>>,
+    last_backup: Option<LastBackup>,
 }
 
 impl Observer {
     pub(super) fn new(at: Moment) -> Self {
         let (counters, lost, leaders) = (Counters::new(), BTreeSet::new(), BTreeMap::new());
-        Self { at, counters, lost, leaders, catalog: None }
+        Self { at, counters, lost, leaders, catalog: None, last_backup: None }
     }
 
     /// Returns the load since the last call.
@@ -52,8 +53,8 @@ impl Observer {
     }
 
     /// Returns the events since the last call.
-    pub(super) fn events(&mut self, node: &Coordinator, catalog: &Arc<Catalog>) -> Vec<TimedEvent> {
-        let mut events = Vec::new();
+    pub(super) fn events(&mut self, service: &Service, catalog: &Arc<Catalog>) -> Vec<TimedEvent> {
+        let (node, mut events) = (&*service.coordinator, Vec::new());
         for (other, _) in catalog.present_nodes().filter(|(other, _)| *other != node.node) {
             if node.transport.is_connected(other) {
                 events.extend(self.lost.remove(&other).then_some(Event::Reachable(other)));
@@ -63,6 +64,16 @@ impl Observer {
         }
         if let Some(before) = self.catalog.as_ref().filter(|it| it.epoch != catalog.epoch) {
             events.extend(changes(before, catalog));
+        }
+        let last_backup =
+            std::mem::replace(&mut self.last_backup, BackupRecords(service).last_backup());
+        if let Some(before) = self.catalog.as_ref().filter(|it| it.allows(Feature::AdminEvents)) {
+            let is_new = self.last_backup.as_ref().is_some_and(|now| is_backup(last_backup, now));
+            events.extend(is_new.then_some(Event::Backup));
+            if before.epoch != catalog.epoch {
+                events.extend(namespace_changes(before, catalog));
+                events.extend((before.access != catalog.access).then_some(Event::Access));
+            }
         }
         let age = node.groups.staleness(GroupId::SYSTEM);
         self.catalog = age.filter(|age| *age < KNOWLEDGE_AGE_MAX).map(|_| Arc::clone(catalog));
@@ -114,6 +125,41 @@ pub(super) fn growth(before: &Counters, now: &Counters) -> Load {
         }
     }
     sum
+}
+
+/// Returns whether a record is new, and not merely that of the next restore point.
+fn is_backup(before: Option<LastBackup>, now: &LastBackup) -> bool {
+    let quiet_ms = if now.every_s.is_some() { RESTORE_POINTS_WITHIN_MS } else { 0 };
+    before.is_none_or(|before| before.at_ms.abs_diff(now.at_ms) > quiet_ms)
+}
+
+fn namespace_changes(before: &Catalog, now: &Catalog) -> Vec<Event> {
+    let change = |name: &String| {
+        let [old, new] = [before, now].map(|it| it.namespaces.get(name));
+        let [was_restoring, is_restoring] =
+            [before, now].map(|it| it.restores.unfinished.contains_key(name));
+        let settings =
+            |it: &NamespaceEntry| (it.id, it.limits, it.quota, it.history_ms, it.topology.clone());
+        let is_new = was_restoring || old.map(|it| it.id) != new.map(|it| it.id);
+        Some(match (old, new) {
+            _ if is_restoring => {
+                return (!was_restoring).then_some(NamespaceChange::RestoreStarted);
+            }
+            (_, Some(new)) if is_new && now.restores.has_filled(new.id) => {
+                NamespaceChange::Restored
+            }
+            _ if was_restoring => NamespaceChange::RestoreAborted,
+            (None, _) => NamespaceChange::Created,
+            (_, None) => NamespaceChange::Deleted,
+            (Some(old), Some(new)) if settings(old) == settings(new) => return None,
+            _ => NamespaceChange::Changed,
+        })
+    };
+    let names: BTreeSet<_> = before.namespaces.keys().chain(now.namespaces.keys()).collect();
+    names
+        .into_iter()
+        .filter_map(|name| change(name).map(|it| Event::Namespace(name.clone(), it)))
+        .collect()
 }
 
 /// Returns the changes of the members and of the number of groups.

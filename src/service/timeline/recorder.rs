@@ -70,7 +70,7 @@ impl Recorder {
             sleep(OBSERVE_EVERY).await;
             self.observe_load();
             let Some(catalog) = self.service.catalog() else { continue };
-            let events = self.observer.lock().events(&self.service.coordinator, &catalog);
+            let events = self.observer.lock().events(&self.service, &catalog);
             events.into_iter().for_each(|event| self.add(event));
         }
     }

@@ -16,8 +16,8 @@ use super::limits::{
     COARSE_SAMPLES_MAX, COARSE_STEP_MS, EVENTS_MAX, FINE_SAMPLES_MAX, FINE_STEP_MS,
 };
 
-/// Something that a node has observed. No event names a namespace, since every user may read them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Something that a node has observed. Those after `Resharded` need catalog format 5.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     /// The node has started.
     Started(NodeId),
@@ -35,11 +35,50 @@ pub enum Event {
     Resharding(u64),
     /// A resharding has ended with this number of groups.
     Resharded(u64),
+    /// A backup is complete.
+    Backup,
+    /// The namespace with this name has changed. Only users who know it may see that.
+    Namespace(String, NamespaceChange),
+    /// Users, roles or tokens have changed.
+    Access,
+}
+
+/// What has happened to a namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NamespaceChange {
+    /// It was created.
+    Created,
+    /// It has other settings, or another mode.
+    Changed,
+    /// It was deleted.
+    Deleted,
+    /// Its restore has begun.
+    RestoreStarted,
+    /// Its restore is complete.
+    Restored,
+    /// Its restore was given up.
+    RestoreAborted,
+}
+
+/// The events that share a limit, so that frequent ones displace no others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum EventClass {
+    Members,
+    Leaders,
+    Administration,
 }
 
 impl Event {
+    pub(super) const fn class(&self) -> EventClass {
+        match self {
+            Self::Leader(..) => EventClass::Leaders,
+            Self::Backup | Self::Namespace(..) | Self::Access => EventClass::Administration,
+            _ => EventClass::Members,
+        }
+    }
+
     /// Returns whether both are about the leader of one group, or about the connection to one node.
-    pub(super) fn supersedes(self, earlier: Self) -> bool {
+    pub(super) fn supersedes(&self, earlier: &Self) -> bool {
         match (self, earlier) {
             (Self::Leader(group, _), Self::Leader(other, _)) => group == other,
             (Self::Reachable(node), Self::Unreachable(other))
@@ -50,7 +89,7 @@ impl Event {
 }
 
 /// An event with its time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimedEvent {
     /// The wall clock of the observer, in milliseconds since 1970.
     pub at_ms: u64,
@@ -152,6 +191,7 @@ impl<const TAG: u8, const MAX: usize> Series<(u64, Load), TAG, MAX> {
 pub(super) struct Records {
     events: Series<TimedEvent, b'e', EVENTS_MAX>,
     leaders: Series<TimedEvent, b'l', EVENTS_MAX>,
+    administration: Series<TimedEvent, b'a', EVENTS_MAX>,
     fine: Series<(u64, Load), b'f', FINE_SAMPLES_MAX>,
     coarse: Series<(u64, Load), b'c', COARSE_SAMPLES_MAX>,
 }
@@ -161,6 +201,7 @@ impl Records {
         Self {
             events: Series::from_rows(rows),
             leaders: Series::from_rows(rows),
+            administration: Series::from_rows(rows),
             fine: Series::from_rows(rows),
             coarse: Series::from_rows(rows),
         }
@@ -170,15 +211,17 @@ impl Records {
         let mut rows = SideRows::new();
         self.events.write(&mut rows);
         self.leaders.write(&mut rows);
+        self.administration.write(&mut rows);
         self.fine.write(&mut rows);
         self.coarse.write(&mut rows);
         rows
     }
 
     pub(super) fn add_event(&mut self, event: TimedEvent) {
-        match event.event {
-            Event::Leader(..) => self.leaders.push(event),
-            _ => self.events.push(event),
+        match event.event.class() {
+            EventClass::Members => self.events.push(event),
+            EventClass::Leaders => self.leaders.push(event),
+            EventClass::Administration => self.administration.push(event),
         }
     }
 
@@ -195,7 +238,14 @@ impl Records {
                 load.entry(at_ms - at_ms % window.step_ms.max(1)).or_default().add(sample);
             }
         }
-        let events = self.events.0.values().chain(self.leaders.0.values()).copied().collect();
+        let events = self
+            .events
+            .0
+            .values()
+            .chain(self.leaders.0.values())
+            .chain(self.administration.0.values())
+            .cloned()
+            .collect();
         NodeTimeline { events, load }
     }
 }

@@ -103,7 +103,7 @@ fn nodes_add_their_rates_and_share_their_events() {
 #[test]
 fn late_observer_leaves_no_group_without_its_leader() {
     let [led, lost] = [Some(NodeId(1)), None].map(|leader| Event::Leader(GroupId(1), leader));
-    let seen = [(0, led, 1), (1, lost, 2), (2, led, 2)];
+    let seen = [(0, led.clone(), 1), (1, lost, 2), (2, led.clone(), 2)];
     let merged = merge_events(seen.map(|(at, event, by)| (timed(at, event), NodeId(by))).into());
     assert_eq!(merged[0].0.event, led);
 }
@@ -113,10 +113,10 @@ fn failover_of_many_groups_displaces_no_other_event() {
     let (window, cause) = (TimeRange::Hour.window(0), timed(0, Event::Unreachable(NodeId(3))));
     let reports = [1, 2].map(NodeId).map(|node| {
         let mut records = Records::default();
-        records.add_event(cause);
+        records.add_event(cause.clone());
         (1..600).for_each(|id| records.add_event(timed(1, Event::Leader(GroupId(id), Some(node)))));
         (node, Some(records.report(window)))
     });
     let events = merge(window, &reports).events;
-    assert_eq!((events.len(), events[EVENTS_MAX].0), (EVENTS_MAX + 1, cause));
+    assert_eq!((events.len(), &events[EVENTS_MAX].0), (EVENTS_MAX + 1, &cause));
 }

@@ -29,7 +29,7 @@ impl RealDisk {
     }
 
     /// Uses an existing directory as the root, and creates nothing.
-    pub(super) fn existing(root: PathBuf) -> Self {
+    pub fn existing(root: PathBuf) -> Self {
         Self { root }
     }
 }

@@ -81,7 +81,7 @@ fn unfit_kinds_of_certificates_are_refused_with_their_cause() {
     for (node, text) in [
         (&node("*.tetrarch.internal", &root), "a wildcard or another spelling"),
         (&node("NODE-1.tetrarch.internal", &root), "a wildcard or another spelling"),
-        (&node(NODE, &ended), "it has expired, or its CA"),
+        (&node(NODE, &ended), "has expired: create a new one with `tetrarch cert ca`"),
         (&root, "it is a CA certificate"),
     ] {
         let error = loaded(&[node], &[&root, &ended]).unwrap_err().to_string();

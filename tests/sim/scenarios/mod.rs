@@ -19,6 +19,7 @@
 //! its own repeats a run exactly.
 
 mod cluster;
+mod copies;
 mod disks;
 mod divergence;
 mod drain;

@@ -27,6 +27,7 @@ const DRAWN_LAST: &[&str] = &[
     features::siblings::NAME,
     features::DRAINS,
     features::OVERLOAD,
+    features::COPIES,
     SITES,
     HOT_KEYS,
     ETCD_LARGE,
@@ -138,6 +139,7 @@ fn add_companions(plan: &mut Plan) {
     for (feature, companion) in [
         ("verify", features::DRAINS),
         ("locks", features::OVERLOAD),
+        ("exports", features::COPIES),
         ("scans", features::HISTORY),
         ("watches", features::feeds::NAME),
         ("eventual", features::siblings::NAME),

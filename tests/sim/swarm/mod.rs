@@ -11,7 +11,7 @@ pub mod features;
 mod ledger;
 pub mod lost_disks;
 mod transport;
-mod user;
+pub mod user;
 
 use std::rc::Rc;
 use std::sync::Arc;

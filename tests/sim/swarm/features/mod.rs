@@ -3,6 +3,7 @@
 pub mod access;
 mod backups;
 mod batches;
+mod copies;
 mod drains;
 mod etcd;
 mod etcd_large;
@@ -42,6 +43,9 @@ pub const HOT_KEYS: &str = "hot_keys";
 pub const EVENTUAL_TTLS: &str = "eventual_ttls";
 /// The feature with versions and rollbacks.
 pub const HISTORY: &str = "history";
+/// The feature that starts copies of the cluster.
+pub const COPIES: &str = "copies";
+
 /// The feature that drains nodes.
 pub const DRAINS: &str = "drains";
 
@@ -95,7 +99,8 @@ pub const ALL: &[(&str, SetUp)] = features![
     large_keys,
     siblings,
     drains,
-    overload
+    overload,
+    copies
 ];
 
 /// A client that uses one feature. An error of its methods is a violated guarantee.

@@ -1,0 +1,180 @@
+//! Tells the histories of one cluster id apart, by the lineage in each backup and restore point.
+//!
+//! ```text
+//!   A --- B --- C --- D        the original; or what was undone when all disks went back to B
+//!          '--- E --- F        a copy of the disks at B; or the cluster after that rollback
+//! ```
+//!
+//! D and F are the tips of two *branches*, and A and B belong to both. A backup of a release up to 0.4.0 has no
+//! lineage. It belongs to each history that has recorded it, or a later one of its kind.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use tetrarch_wire::Lineage;
+
+use super::choice::{Candidates, ChoiceError, State, Stored, Wanted};
+use super::error::BackupError;
+use super::id::{time_of, time_text};
+use super::limits::{CLOCK_ERROR_S, NODE_CLOCKS_DIFFER_MS};
+use super::listing::is_lost;
+use super::manifest::{Manifest, Point};
+use super::repository::Repository;
+
+/// The place of a backup, a restore point or a cluster in a history.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    pub lineage: Option<Lineage>,
+    /// The earliest time at which its cluster can have recorded it.
+    recorded_ms: u64,
+}
+
+impl Position {
+    pub(super) const fn of_cluster(lineage: Option<Lineage>) -> Self {
+        Self { lineage, recorded_ms: 0 }
+    }
+
+    pub(super) fn of_backup(backup: &Manifest) -> Self {
+        // The id has the time of the client's clock.
+        let by_id =
+            || u64::try_from(time_of(&backup.id)? - CLOCK_ERROR_S).ok().map(|it| it * 1_000);
+        Self::at(backup.lineage.clone(), backup.moment_ms.or_else(by_id).unwrap_or(0))
+    }
+
+    pub(super) const fn at(lineage: Option<Lineage>, moment_ms: u64) -> Self {
+        Self { lineage, recorded_ms: moment_ms.saturating_sub(NODE_CLOCKS_DIFFER_MS) }
+    }
+
+    /// Returns whether another position is in the past of this one. Two without a lineage cannot be told apart.
+    pub(super) fn continues(&self, other: &Self) -> bool {
+        match (&self.lineage, &other.lineage) {
+            (Some(own), Some(other)) => own.continues(other),
+            (Some(own), None) => other.recorded_ms <= own.unmarked_until_ms,
+            (None, Some(other)) => {
+                other.has_unmarked_writer && self.recorded_ms > other.unmarked_until_ms
+            }
+            (None, None) => true,
+        }
+    }
+}
+
+/// Returns the last position of each branch. The positions are given from the newest on.
+pub(super) fn tips<'a>(positions: impl Iterator<Item = &'a Position>) -> Vec<&'a Position> {
+    let mut tips: Vec<&Position> = Vec::new();
+    for position in positions {
+        if !tips.iter().any(|tip| tip.continues(position)) {
+            tips.retain(|tip| !position.continues(tip));
+            tips.push(position);
+        }
+    }
+    tips
+}
+
+/// One history of a cluster in a backup location.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Branch {
+    /// The ids of the backups that no other branch continues, the one with the newest data first.
+    pub backups: Vec<String>,
+    /// The time of its newest data, in milliseconds since 1970.
+    pub last_ms: u64,
+    /// The addresses of its nodes then; empty for a release up to 0.4.0.
+    pub addresses: BTreeSet<String>,
+}
+
+impl fmt::Display for Branch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses = Vec::from_iter(self.addresses.iter().map(String::as_str)).join(", ");
+        let from = if addresses.is_empty() { "an older release" } else { &addresses };
+        write!(f, "up to {}, from {from}: {}", time_text(self.last_ms), self.backups.join(" "))
+    }
+}
+
+/// The last state of each backup of one cluster up to some time, the newest first.
+pub(super) struct Histories<'a>(Vec<(State<'a>, Position)>);
+
+impl Histories<'_> {
+    fn branches(&self) -> Vec<Branch> {
+        let tips = tips(self.0.iter().map(|(_, position)| position));
+        let branch = |tip: &&Position| {
+            let is_own = |position| tips.iter().all(|it| it.continues(position) == (it == tip));
+            let own = self.0.iter().filter(|(_, position)| is_own(position)).map(|it| it.0);
+            Branch {
+                last_ms: own.clone().next().map_or(0, |state| state.end_ms()),
+                backups: own.map(|state| state.backup.id.clone()).collect(),
+                addresses: tip.lineage.iter().flat_map(|it| it.addresses.clone()).collect(),
+            }
+        };
+        tips.iter().map(branch).collect()
+    }
+
+    /// Returns the backups that a restore leaves out, because its target is their cluster and has left their history
+    /// for good. `target` has a new mark. Fails if the user must choose.
+    pub(super) fn abandoned(&self, target: Option<&Lineage>) -> Result<Vec<String>, ChoiceError> {
+        let branches = self.branches();
+        let cluster = self.0.first().and_then(|(state, _)| state.backup.cluster.as_ref());
+        let target = target.filter(|it| it.is_current && Some(&it.cluster) == cluster).cloned();
+        let (own, foreign): (Vec<_>, Vec<_>) = match Position::of_cluster(target) {
+            Position { lineage: None, .. } if branches.len() > 1 => {
+                return Err(ChoiceError::Forked(branches));
+            }
+            Position { lineage: None, .. } => return Ok(Vec::new()),
+            target => {
+                self.0.iter().partition(|(_, it)| target.continues(it) || it.continues(&target))
+            }
+        };
+        if foreign.is_empty()
+            || (branches.len() == 1 && foreign.iter().all(|(_, it)| it.lineage.is_none()))
+        {
+            return Ok(Vec::new());
+        }
+        // After the last rollback, only the target has written. Two writers would have taken turns.
+        let has_ended = |(other, position): &&(State<'_>, Position)| {
+            let unshared = own.iter().filter(|(_, it)| !position.continues(it));
+            unshared.map(|(state, _)| state.backup.end_ms()).min() > Some(other.end_ms())
+        };
+        match foreign.iter().all(has_ended) {
+            true => Ok(foreign.iter().map(|(state, _)| state.backup.id.clone()).collect()),
+            false => Err(ChoiceError::Forked(branches)),
+        }
+    }
+}
+
+impl Repository {
+    /// Returns the histories that the location has of a cluster.
+    ///
+    /// # Errors
+    ///
+    /// When the location cannot be read, or has no backup of that cluster.
+    pub async fn branches(&self, cluster: &str, now_ms: u64) -> Result<Vec<Branch>, BackupError> {
+        let wanted = Wanted { cluster: Some(cluster.to_owned()), now_ms, ..Wanted::default() };
+        Ok(self.histories(&self.stored().await?, &wanted).await?.branches())
+    }
+
+    pub(super) async fn histories<'a>(
+        &self,
+        all: &'a [Stored],
+        wanted: &'a Wanted,
+    ) -> Result<Histories<'a>, BackupError> {
+        let mut found = Vec::new();
+        for state in Candidates::new(all, wanted)?.states() {
+            found.push((state, self.position(state).await?));
+        }
+        found.sort_by_key(|(state, _)| std::cmp::Reverse(state.end_ms()));
+        Ok(Histories(found))
+    }
+
+    async fn position(&self, state: State<'_>) -> Result<Position, BackupError> {
+        if let Some(point_ms) = state.point_ms {
+            for (_, name) in self.points(&state.backup.id).await?.range(..=point_ms).rev() {
+                match self.record::<Point>(name).await {
+                    Err(error) if is_lost(&error) => {}
+                    point => return point.map(|it| Position::at(it.lineage, it.moment_ms)),
+                }
+            }
+        }
+        Ok(state.backup.position.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests;
