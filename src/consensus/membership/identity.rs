@@ -81,7 +81,9 @@ pub enum IdentityError {
     },
     /// A peer has recognised the directory as an old copy.
     #[error(
-"this data directory was refused before and stays refused: {reason}{}", if reason.starts_with(OLD_COPY) { READMIT } else { "" })]
+        "this data directory was refused before and stays refused: {reason}{}",
+        if reason.starts_with(OLD_COPY) { READMIT } else { "" }
+    )]
     Barred {
         /// The reason that the peer gave.
         reason: String,

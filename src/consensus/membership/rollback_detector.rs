@@ -210,6 +210,22 @@ impl RollbackDetector {
         })
     }
 
+    /// Returns whether a directory that lacks a known batch has written others in its place. An old disk has not, since
+    /// its batches stay provisional until a majority accepts it.
+    pub(super) fn has_forked(&self, node: NodeId, claim: &PeerLogClaim) -> bool {
+        let seen = self.seen.lock();
+        let Some(peer) = seen.proven.get(&node) else { return false };
+        let (lsn, is_resumed) = (claim.flushed_lsn, peer.resumed == Some(claim.run));
+        let newest = claim.writer_of(lsn).map(|process_id| FlushedBatch { process_id, lsn });
+        let is_other =
+            |(known, newest): (&PeerLogClaim, _)| known.lacks((claim.incarnation, newest));
+        !is_resumed
+            && claim.run != peer.writer
+            && (lsn > claim.recovered_lsn
+                || lsn >= peer.lsn
+                || peer.claim.as_ref().zip(newest).is_some_and(is_other))
+    }
+
     /// Returns the process of [`Self::accepted_claim`].
     pub(crate) fn accepted_process(&self, node: NodeId) -> Option<u64> {
         let seen = self.seen.lock();
@@ -337,7 +353,10 @@ impl PeerLogState {
         if self.incarnation != Some(claim.incarnation) || self.run == Some(claim.run) {
             return Ok(());
         }
-        if self.resumed == Some(claim.run) || self.newest().is_some_and(|it| claim.lacks(it)) {
+        if self.resumed == Some(claim.run)
+            || claim.flushed_lsn < self.lsn
+            || self.newest().is_some_and(|it| claim.lacks(it))
+        {
             return Err(HandshakeRejection::RolledBack {
                 seen_lsn: self.lsn,
                 found_lsn: claim.recovered_lsn,

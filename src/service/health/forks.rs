@@ -90,10 +90,24 @@ fn refusal(facts: &Facts, by: NodeId, peer: &RefusedPeer, has_quorum: bool) -> O
     if !is_own_directory(facts, peer) {
         return (peer.age_ms < ms(COPY_SHOWN_FOR)).then_some(copy);
     }
-    let is_fork = matches!(
+    if matches!(
         peer.rejection,
         HandshakeRejection::Diverged(_) | HandshakeRejection::Outdated { .. }
-    );
+    ) && has_quorum
+    {
+        return Some(Problem {
+            severity: Severity::Critical,
+            title: format!("Node {node} is refused"),
+            remedy: format!(
+                "If that process is a copy, stop it and start the original. Otherwise node {node} \
+                 may have acknowledged writes that the cluster lacks, because it has run with a \
+                 copy, or another disk went back to a snapshot. Stop it, and build a separate \
+                 cluster from its directory to export them. Only then replace the node."
+            ),
+            command: Some(format!("tetrarch recover --from DIR_OF_NODE_{node} --data-dir NEW_DIR")),
+            ..copy
+        });
+    }
     let (remedy, command) = if has_quorum {
         let order = if facts.has_eventual() { " --drop-writes" } else { "" };
         (
@@ -111,7 +125,7 @@ fn refusal(facts: &Facts, by: NodeId, peer: &RefusedPeer, has_quorum: bool) -> O
         )
     };
     Some(Problem {
-        severity: if has_quorum && !is_fork { Severity::Warning } else { Severity::Critical },
+        severity: if has_quorum { Severity::Warning } else { Severity::Critical },
         title: format!("Node {node} is refused"),
         remedy: format!(
             "If the node's right volume is not mounted, mount it and start the node. {remedy}"

@@ -106,6 +106,38 @@ fn copy_of_a_stopped_node_does_not_join_two_clusters() {
     });
 }
 
+#[test]
+fn member_that_has_joined_the_copies_ends_no_original() {
+    run(async |cluster| {
+        let (world, moved) =
+            (&cluster.world, Moved { nodes: [1, 2].into(), know_each_other: true });
+        stop_cleanly(world, 3).await;
+        sleep(seconds(8)).await;
+        let copy = Snapshots::take(world).start_copy(world, &moved);
+        use_copy(world, &copy, 12).await;
+        cluster.decide_at(1, &Call::put(&key_path("production"), "1")).await;
+        // Node 3 gets the disk of a member of the copy, which knows the copies of nodes 1 and 2.
+        kill_all(&copy);
+        let mut all = moved.clone();
+        all.nodes.insert(3);
+        let copy = Snapshots::take(&copy).start_copy(world, &all);
+        use_copy(world, &copy, 12).await;
+        kill_all(&copy);
+        world.disk(3).copy_from(copy.disk(3));
+        world.start_node(3);
+        for node in [1, 2] {
+            sleep(seconds(4)).await;
+            world.crash(node, CrashKind::Kill);
+            sleep(seconds(4)).await;
+            world.start_node(node);
+        }
+        cluster.decide_at(1, &Call::put(&key_path("production"), "2")).await;
+        assert!(problems(cluster, 1).await.iter().any(|it| it == "Node 3 is refused"));
+        world.crash(3, CrashKind::Kill);
+        world.kill_for_good(3);
+    });
+}
+
 /// Writes some keys, and then makes a step of continuous backup.
 async fn write_and_archive(
     user: &User,

@@ -11,6 +11,7 @@ use crate::refusals::Refusal;
 use tetrarch_model::NodeId;
 use tetrarch_peer::handshake::hello::{FlushedBatch, NodeLineage, PROTOCOL};
 use tetrarch_peer::{Admission, HandshakePolicy, HandshakeRejection, Hello};
+use tetrarch_placement::Feature;
 
 /// Returns whether a rejection stays in force however long the node waits.
 ///
@@ -120,17 +121,25 @@ impl PeerVerifier {
         let ours = self.hello();
         let lacked =
             theirs.lineage.seen.get(&ours.node).filter(|it| PeerLogClaim::of(&ours).lacks(**it));
+        let has_provisional_batches =
+            self.catalog.borrow().as_ref().is_some_and(|it| it.allows(Feature::LogMarks));
         match (detector.check_claim(node, &claim), lacked) {
-            // Neither node is merely older than the other, so neither may end it.
-            (Err(HandshakeRejection::RolledBack { .. }), Some(_)) => {
+            // The peer is not merely older, and this node may be the one that has worked with a copy.
+            (Err(HandshakeRejection::RolledBack { .. }), _)
+                if lacked.is_some()
+                    || (has_provisional_batches && detector.has_forked(node, &claim)) =>
+            {
                 Err(HandshakeRejection::Diverged(node))
             }
             (Err(rejection), _) => Err(rejection),
-            (Ok(()), Some((_, batch))) => {
-                let (seen_lsn, found_lsn) = (batch.lsn, ours.recovered_lsn);
-                self.refused(node, &HandshakeRejection::RolledBack { seen_lsn, found_lsn });
-                Err(HandshakeRejection::Outdated { seen_lsn, found_lsn })
+            (Ok(()), Some(_)) if ours.flushed_lsn > ours.recovered_lsn => {
+                Err(HandshakeRejection::Diverged(ours.node))
             }
+            // The peer decides about this node when it gets its hello.
+            (Ok(()), Some((_, batch))) => Err(HandshakeRejection::Outdated {
+                seen_lsn: batch.lsn,
+                found_lsn: ours.recovered_lsn,
+            }),
             (Ok(()), None) => match detector.disputed_node(theirs) {
                 Some(third) => Err(HandshakeRejection::Diverged(third)),
                 None => detector.verify_claim(node, claim),

@@ -131,3 +131,23 @@ fn copy_that_has_written_more_than_the_original_is_refused() {
     // This directory has forgotten its earlier starts.
     detector.verify_claim(node, after(&[(5, 950), (6, 990)])).unwrap();
 }
+
+#[test]
+fn old_disk_is_told_from_a_directory_that_went_its_own_way() {
+    let (detector, node) = (RollbackDetector::default(), NodeId(2));
+    detector.verify_claim(node, after(&[(1, 0), (2, 10)])).unwrap();
+    detector.record_flushed(node, 30);
+    let has_forked = |starts| detector.has_forked(node, &after(starts));
+    assert!(!has_forked(&[(1, 0), (7, 5)]) && !has_forked(&[(1, 0), (2, 10), (7, 20)]));
+    assert!(has_forked(&[(1, 0), (7, 15)]) && has_forked(&[(1, 0), (7, 10), (8, 900)]));
+    assert!(detector.has_forked(node, &claim(7, 5, 6)));
+}
+
+#[test]
+fn earlier_process_resumed_after_a_restart_is_refused() {
+    let (detector, node) = (RollbackDetector::default(), NodeId(2));
+    detector.verify_claim(node, claim(1, 10, 50)).unwrap();
+    detector.verify_claim(node, claim(2, 50, 50)).unwrap();
+    assert_eq!(seen_lsn(&detector.verify_claim(node, claim(1, 10, 30))), 50);
+    assert!(!detector.has_forked(node, &claim(1, 10, 30)));
+}
