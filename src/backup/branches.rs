@@ -45,6 +45,11 @@ impl Position {
         Self { lineage, recorded_ms: moment_ms.saturating_sub(NODE_CLOCKS_DIFFER_MS) }
     }
 
+    /// Returns the addresses of the nodes; none without a lineage.
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &String> + Clone {
+        self.lineage.iter().flat_map(|it| &it.addresses)
+    }
+
     /// Returns whether another position is in the past of this one. Two without a lineage cannot be told apart.
     pub(super) fn continues(&self, other: &Self) -> bool {
         match (&self.lineage, &other.lineage) {
@@ -58,16 +63,49 @@ impl Position {
     }
 }
 
-/// Returns the last position of each branch. The positions are given from the newest on.
-pub(super) fn tips<'a>(positions: impl Iterator<Item = &'a Position>) -> Vec<&'a Position> {
-    let mut tips: Vec<&Position> = Vec::new();
-    for position in positions {
-        if !tips.iter().any(|tip| tip.continues(position)) {
-            tips.retain(|tip| !position.continues(tip));
-            tips.push(position);
+/// A position, and those in its past. A lineage forgets its oldest marks, so a newer backup may have to vouch for one.
+#[derive(Debug)]
+pub(super) struct Ancestry<'a>(Vec<&'a Position>);
+
+impl<'a> Ancestry<'a> {
+    /// Selects the past of a position. The others are given from the newest on.
+    pub(super) fn of(tip: &'a Position, others: impl Iterator<Item = &'a Position>) -> Self {
+        let mut ancestry = Self(vec![tip]);
+        for other in others {
+            let mut marked = ancestry.0.iter().rev().filter(|it| it.lineage.is_some()).peekable();
+            // A position without a lineage knows of others only their dates.
+            let trusts_tip = marked.peek().is_none() || other.lineage.is_none();
+            if marked.any(|it| it.continues(other)) || (trusts_tip && tip.continues(other)) {
+                ancestry.0.push(other);
+            }
         }
+        ancestry
     }
-    tips
+
+    /// Returns one for each branch. The positions are given from the newest on.
+    pub(super) fn all(positions: &[&'a Position]) -> Vec<Self> {
+        let mut all: Vec<Self> = Vec::new();
+        for (at, position) in positions.iter().enumerate() {
+            if !all.iter().any(|branch| branch.contains(position)) {
+                // Clocks may have dated a backup before one that it continues.
+                let (newer, older) = positions.split_at(at);
+                let newer = newer.iter().filter(|it| it.lineage.is_some());
+                let newer = newer.filter(|_| position.lineage.is_some());
+                let branch = Self::of(position, newer.chain(older).copied());
+                all.retain(|other| !branch.contains(other.tip()));
+                all.push(branch);
+            }
+        }
+        all
+    }
+
+    pub(super) fn tip(&self) -> &'a Position {
+        self.0.first().expect("it begins with its tip")
+    }
+
+    pub(super) fn contains(&self, position: &Position) -> bool {
+        self.0.iter().any(|it| std::ptr::eq(*it, position))
+    }
 }
 
 /// One history of a cluster in a backup location.
@@ -94,17 +132,24 @@ pub(super) struct Histories<'a>(Vec<(State<'a>, Position)>);
 
 impl Histories<'_> {
     fn branches(&self) -> Vec<Branch> {
-        let tips = tips(self.0.iter().map(|(_, position)| position));
-        let branch = |tip: &&Position| {
-            let is_own = |position| tips.iter().all(|it| it.continues(position) == (it == tip));
+        let all = Ancestry::all(&self.positions());
+        let branch = |ancestry: &Ancestry<'_>| {
+            let is_own = |position| {
+                ancestry.contains(position)
+                    && all.iter().filter(|it| it.contains(position)).count() == 1
+            };
             let own = self.0.iter().filter(|(_, position)| is_own(position)).map(|it| it.0);
             Branch {
                 last_ms: own.clone().next().map_or(0, |state| state.end_ms()),
                 backups: own.map(|state| state.backup.id.clone()).collect(),
-                addresses: tip.lineage.iter().flat_map(|it| it.addresses.clone()).collect(),
+                addresses: ancestry.tip().addresses().cloned().collect(),
             }
         };
-        tips.iter().map(branch).collect()
+        all.iter().map(branch).collect()
+    }
+
+    fn positions(&self) -> Vec<&Position> {
+        self.0.iter().map(|(_, position)| position).collect()
     }
 
     /// Returns the backups that a restore leaves out, because its target is their cluster and has left their history
@@ -119,7 +164,8 @@ impl Histories<'_> {
             }
             Position { lineage: None, .. } => return Ok(Vec::new()),
             target => {
-                self.0.iter().partition(|(_, it)| target.continues(it) || it.continues(&target))
+                let past = Ancestry::of(&target, self.positions().into_iter());
+                self.0.iter().partition(|(_, it)| past.contains(it) || it.continues(&target))
             }
         };
         if foreign.is_empty()

@@ -285,7 +285,11 @@ impl Archive {
         let namespaces = moment.namespaces;
         // After a point from a clock that was ahead, all further points would be dated in the future.
         let is_of_future = self.last_ms() > present_end_ms(moment.wall_ms);
-        if is_of_future || !continues(&self.namespaces, &namespaces) {
+        // Without a lineage, only a node that has run since the last point shows that the disks did not go back.
+        let uptime_ms = reader.nodes.view.nodes.iter().filter_map(|node| node.uptime_ms).max();
+        let may_be_rolled_back = self.lineage.is_none()
+            && uptime_ms.is_none_or(|ms| moment.wall_ms.saturating_sub(ms) > self.last_ms());
+        if is_of_future || may_be_rolled_back || !continues(&self.namespaces, &namespaces) {
             return Err(BackupError::Gone(Vec::new()));
         }
         let access = SavedAccess::read(reader.client())

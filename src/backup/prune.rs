@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use object_store::path::Path;
 
-use super::branches::Position;
+use super::branches::{Ancestry, Position};
 use super::error::BackupError;
 use super::id::time_of;
 use super::limits::BEFORE_MOVE_KEPT_FOR;
@@ -102,17 +102,37 @@ impl PrunePlan {
         }
     }
 
-    /// Keeps the backups that a cluster cannot prove to be its own.
-    pub(super) fn keep_foreign(&mut self, cluster: &Position, now_ms: u64) {
-        for (backup, planned) in self.survey.backups.iter().zip(&mut self.backups) {
-            let age_s =
-                (now_ms / 1_000).saturating_sub(time_of(&backup.id).unwrap_or(0).unsigned_abs());
-            let has_moved = matches!((&cluster.lineage, &backup.position.lineage),
-                (Some(now), Some(then)) if now.addresses.is_disjoint(&then.addresses));
-            if !cluster.continues(&backup.position) {
-                planned.reason.get_or_insert(KeptFor::OtherHistory);
-            } else if has_moved && age_s < BEFORE_MOVE_KEPT_FOR.as_secs() {
-                planned.reason.get_or_insert(KeptFor::BeforeMove);
+    /// Keeps the backups that a cluster cannot prove to be only its own. A copy learns of its original when that
+    /// answers its first backup, so the first clean-up of a process removes no more than the original would.
+    pub(super) fn keep_foreign(&mut self, cluster: &Position, is_first: bool, now_ms: u64) {
+        let all = self.survey.backups.iter().zip(&mut self.backups).rev();
+        let mut selected: Vec<_> =
+            all.filter(|(_, planned)| planned.reason != Some(KeptFor::NotSelected)).collect();
+        let positions: Vec<&Position> = selected.iter().map(|it| &it.0.position).collect();
+        let own = Ancestry::of(cluster, positions.iter().copied());
+        let mut others = Ancestry::all(&positions);
+        others.retain(|branch| !own.contains(branch.tip()));
+        // A copy needs a quorum, so most of its nodes have new addresses unless its network is isolated.
+        let is_before_move = |backup: &Stored| {
+            let (kept, left): (Vec<_>, Vec<_>) = backup
+                .position
+                .addresses()
+                .partition(|old| cluster.addresses().any(|it| it == *old));
+            left.len() > kept.len()
+        };
+        let moved_s =
+            selected.iter().find(|it| is_before_move(it.0)).and_then(|it| time_of(&it.0.id));
+        let has_just_moved = moved_s
+            .is_some_and(|at| at.unsigned_abs() + BEFORE_MOVE_KEPT_FOR.as_secs() > now_ms / 1_000);
+        let mut has_removed = false;
+        for (backup, planned) in selected.iter_mut().rev().filter(|it| it.1.reason.is_none()) {
+            let position = &backup.position;
+            if !own.contains(position) || others.iter().any(|it| it.contains(position)) {
+                planned.reason = Some(KeptFor::OtherHistory);
+            } else if (has_just_moved && is_before_move(backup)) || (is_first && has_removed) {
+                planned.reason = Some(KeptFor::PossibleOriginal);
+            } else {
+                has_removed = true;
             }
         }
     }

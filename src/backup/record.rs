@@ -36,11 +36,6 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Returns whether the location had several histories of the cluster at the last report.
-    pub const fn is_forked(&self) -> bool {
-        self.is_forked
-    }
-
     /// Records that a backup is complete. `of` is the id of its cluster, and whether it has a lineage. `every` is the
     /// time after which the next one is expected.
     ///

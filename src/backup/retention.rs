@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::branches::tips;
+use super::branches::Ancestry;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::id::is_of_future;
@@ -58,8 +58,8 @@ pub enum KeptFor {
     Restore,
     /// It is of a copy of the cluster, or has writes that a rollback of all disks has undone.
     OtherHistory,
-    /// All nodes have had new addresses since, so the cluster may be a copy.
-    BeforeMove,
+    /// The cluster may be a copy, whose original has not shown itself yet.
+    PossibleOriginal,
 }
 
 impl fmt::Display for KeptFor {
@@ -74,8 +74,8 @@ impl fmt::Display for KeptFor {
             Self::UnknownCluster => "its cluster is not known",
             Self::NotSelected => "it is not selected",
             Self::FillsGap => "it is the last one with data that the newest backup may lack",
-            Self::OtherHistory => "it is of another history of this cluster",
-            Self::BeforeMove => "all nodes have new addresses, so it may belong to their originals",
+            Self::OtherHistory => "another history of this cluster has it",
+            Self::PossibleOriginal => "this cluster may be a copy, and its original may need it",
             Self::Restore => "an unfinished restore reads it",
         })
     }
@@ -138,13 +138,13 @@ impl Repository {
         now_ms: u64,
     ) -> Result<Vec<Decision<'a>>, BackupError> {
         let present = backups.iter().rev().filter(|one| !is_of_future(&one.id, now_ms));
-        let tips = tips(present.map(|one| &one.position));
-        if tips.len() < 2 {
+        let branches = Ancestry::all(&Vec::from_iter(present.map(|one| &one.position)));
+        if branches.len() < 2 {
             return self.supersede(backups, keep, now_ms).await;
         }
         let mut verdicts = Vec::new();
-        for tip in tips {
-            let own = backups.iter().copied().filter(|one| tip.continues(&one.position));
+        for branch in branches {
+            let own = backups.iter().copied().filter(|one| branch.contains(&one.position));
             verdicts.extend(self.supersede(&Vec::from_iter(own), keep, now_ms).await?);
         }
         let decide = |backup: &&'a Stored| {

@@ -108,6 +108,7 @@ struct LastCheck {
     prune_failure: Option<String>,
     /// When this node last ran a clean-up, or else when it was first its turn.
     pruned_at: Option<Moment>,
+    has_pruned: bool,
     /// Whether a call on the place has not returned for too long.
     hangs: bool,
     is_on_data_disk: bool,
@@ -284,8 +285,7 @@ impl Schedule {
             return Ok(());
         }
         // Until this cluster makes a backup, that of a copy looks like its continuation.
-        let must_answer = known.has_newer_copy && !known.has_answered_copy;
-        if now.saturating_sub(newest) < every && !must_answer {
+        if now.saturating_sub(newest) < every && !known.is_continued_by_copy {
             // The backups of `archive` or `create` may postpone the schedule's own for ever.
             let pruned_at = *status.last_check.lock().pruned_at.get_or_insert(env.clock.now());
             if env.clock.now().since(pruned_at) < self.every {
@@ -300,14 +300,14 @@ impl Schedule {
                 drop(std::fs::create_dir(directory.join(super::names::BACKUPS)));
             }
             // Removes the chunks of this attempt, and no backup.
-            if let Err(error) = self.prune(None, usize::MAX, host, env).await {
+            if let Err(error) = self.prune(None, usize::MAX, false, host, env).await {
                 tracing::warn!(error = causes(&error), "the chunks of a failed backup stay");
             }
         }
         let Some(made) = made? else { return Ok(()) };
         tracing::info!(id = made.id, bytes = made.bytes(), "made a scheduled backup");
         status.found(time_of(&made.id).unwrap_or(now));
-        known.has_answered_copy = self.record(&made, host, env).await || known.has_newer_copy;
+        self.record(&made, host, env).await;
         self.apply_retention(cluster, host, status, env).await
     }
 
@@ -320,11 +320,12 @@ impl Schedule {
         env: &Env,
     ) -> Result<(), BackupError> {
         let Some(keep) = self.keep else { return Ok(()) };
-        let pruned = self.prune(Some(cluster), keep, host, env).await;
+        let is_first = !status.last_check.lock().has_pruned;
+        let pruned = self.prune(Some(cluster), keep, is_first, host, env).await;
         let failure = pruned.as_ref().err().filter(|error| !error.is_locked());
         let mut last = status.last_check.lock();
         if !pruned.as_ref().is_err_and(BackupError::is_locked) {
-            last.pruned_at = Some(env.clock.now());
+            (last.pruned_at, last.has_pruned) = (Some(env.clock.now()), true);
         }
         last.prune_failure =
             failure.map(|error| format!("old backups were not removed: {}", causes(error)));
@@ -332,18 +333,15 @@ impl Schedule {
     }
 
     /// Records a backup in the cluster, which then knows of it also while the place does not answer.
-    /// Returns whether the place has several histories.
-    async fn record(&self, made: &Manifest, host: &Host, env: &Env) -> bool {
-        let (mut recorder, of) =
-            (Recorder::default(), (made.cluster.as_deref(), made.lineage.is_some()));
+    async fn record(&self, made: &Manifest, host: &Host, env: &Env) {
+        let of = (made.cluster.as_deref(), made.lineage.is_some());
         let recorded = match (host.client)() {
-            Ok(client) => recorder.record(&client, of, &self.place, None, env).await,
+            Ok(client) => Recorder::default().record(&client, of, &self.place, None, env).await,
             Err(error) => Err(NotRecorded::Failed(error)),
         };
         if let Err(error) = recorded {
             tracing::warn!(error = causes(&error), "a scheduled backup was not recorded");
         }
-        recorder.is_forked()
     }
 
     /// Removes old backups of the cluster, but none that an unfinished restore into the cluster reads.
@@ -351,6 +349,7 @@ impl Schedule {
         &self,
         cluster: Option<&str>,
         keep: usize,
+        is_first: bool,
         host: &Host,
         env: &Env,
     ) -> Result<(), BackupError> {
@@ -361,10 +360,15 @@ impl Schedule {
             let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
             // After the plan, which takes long: a restore may have begun meanwhile.
             plan.keep_sources(&unfinished(&client).await?);
-            plan.keep_foreign(&Position::of_cluster((host.lineage)()), env.clock.wall_ms());
+            plan.keep_foreign(
+                &Position::of_cluster((host.lineage)()),
+                is_first,
+                env.clock.wall_ms(),
+            );
             for Planned { id, reason, .. } in plan.backups() {
-                if let Some(reason @ (KeptFor::FillsGap | KeptFor::Restore | KeptFor::BeforeMove)) =
-                    reason
+                if let Some(
+                    reason @ (KeptFor::FillsGap | KeptFor::Restore | KeptFor::PossibleOriginal),
+                ) = reason
                 {
                     tracing::info!(id, %reason, "an old backup stays");
                 }

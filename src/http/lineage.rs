@@ -58,7 +58,6 @@ pub fn local_lineage(service: &Service) -> Option<Lineage> {
         cluster: catalog.cluster.to_string(),
         addresses: catalog.present_nodes().map(|(_, node)| node.address.clone()).collect(),
         marks: stored.marks.iter().map(|(process, at)| (format!("{process:016x}"), *at)).collect(),
-        forgotten_up_to: stored.forgotten_up_to,
         unmarked_until_ms: stored.unmarked_until_ms,
         has_unmarked_writer: stored.has_unmarked_writer,
         is_current: false,

@@ -28,8 +28,6 @@ pub struct BackupLineage {
     cluster: ClusterId,
     /// The index of the last mark of each process.
     pub marks: BTreeMap<u64, u64>,
-    /// The highest index of a mark that was dropped for room.
-    pub forgotten_up_to: u64,
     /// When the last backup without a mark was recorded, as releases up to 0.4.0 make them.
     pub unmarked_until_ms: u64,
     /// Whether such a release has recorded one since the cluster has had a lineage.
@@ -68,7 +66,6 @@ impl BackupLineage {
         Ok(stored.filter(|it| it.cluster == cluster).unwrap_or(Self {
             cluster,
             marks: BTreeMap::new(),
-            forgotten_up_to: 0,
             unmarked_until_ms: last.map_or(now_ms, |last| last.at_ms),
             has_unmarked_writer: false,
             forked_place: None,
@@ -78,8 +75,8 @@ impl BackupLineage {
     fn mark(&mut self, process: u64, index: u64) {
         self.marks.insert(process, index);
         if self.marks.len() > LINEAGE_MARKS_MAX {
-            self.forgotten_up_to = self.marks.values().copied().min().unwrap_or(0);
-            self.marks.retain(|_, index| *index > self.forgotten_up_to);
+            let oldest = self.marks.values().copied().min();
+            self.marks.retain(|_, index| Some(*index) > oldest);
         }
     }
 
@@ -125,7 +122,10 @@ mod tests {
     fn marks_are_bounded_and_a_recovered_cluster_has_none() {
         let mut lineage = BackupLineage::of(None, None, ClusterId(1), 5).unwrap();
         (1..=LINEAGE_MARKS_MAX as u64 + 2).for_each(|index| lineage.mark(!index, index));
-        assert_eq!((lineage.marks.len(), lineage.forgotten_up_to), (LINEAGE_MARKS_MAX, 2));
+        assert_eq!(
+            (lineage.marks.len(), lineage.marks.values().min()),
+            (LINEAGE_MARKS_MAX, Some(&3))
+        );
         let read = |id| {
             BackupLineage::of(Some(&codec::seal(&lineage, &[])), None, ClusterId(id), 9).unwrap()
         };

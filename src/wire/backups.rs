@@ -23,8 +23,6 @@ pub struct Lineage {
     pub addresses: BTreeSet<String>,
     /// For each process that has added a mark to the log of the system group, the index of its last one.
     pub marks: BTreeMap<String, u64>,
-    /// The highest index of a mark that is no longer listed.
-    pub forgotten_up_to: u64,
     /// When the last backup without a lineage was recorded, in milliseconds since 1970.
     pub unmarked_until_ms: u64,
     /// Whether one was recorded since the cluster has had a lineage.
@@ -34,11 +32,11 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// Returns whether the history of another lineage of this cluster is a beginning of this one.
+    /// Returns whether the history of another lineage of this cluster is proven to be a beginning of this one: this one
+    /// has its newest mark, and so all before it.
     pub fn continues(&self, other: &Self) -> bool {
-        let has =
-            |(process, index)| index <= self.marks.get(process).unwrap_or(&self.forgotten_up_to);
-        other.marks.iter().all(has)
+        let newest = other.marks.iter().max_by_key(|(_, index)| **index);
+        newest.is_none_or(|(process, index)| self.marks.get(process) >= Some(index))
     }
 }
 

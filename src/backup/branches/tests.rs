@@ -60,3 +60,28 @@ fn nobody_chooses_between_two_writers() {
     // The original still runs release 0.4.0.
     assert_eq!(abandoned(&["", "", "", "x"], ""), Err("4 3".into()));
 }
+
+#[test]
+fn backups_vouch_for_marks_that_a_lineage_has_forgotten() {
+    let position = |marks: &str, forgotten: usize| {
+        let mut lineage = lineage(marks).unwrap();
+        lineage.marks.retain(|_, index| *index > forgotten as u64);
+        Position::at(Some(lineage), 0)
+    };
+    let [last, between, first, copy] =
+        [position("abcd", 2), position("abc", 0), position("a", 0), position("ax", 0)];
+    let past = Ancestry::of(&last, [&between, &copy, &first].into_iter());
+    assert!(past.contains(&first) && !past.contains(&copy));
+}
+
+#[test]
+fn released_client_beside_a_schedule_is_no_fork() {
+    let marked = |marks, minute: u64, has_unmarked_writer| {
+        let unmarked_until_ms = (minute - 1) * MINUTE_MS;
+        let own = lineage(marks).map(|it| Lineage { has_unmarked_writer, unmarked_until_ms, ..it });
+        Position::at(own, minute * MINUTE_MS)
+    };
+    let unmarked = |minute: u64| Position::at(None, minute * MINUTE_MS);
+    let all = [unmarked(4), marked("ab", 3, true), unmarked(2), marked("a", 1, false)];
+    assert_eq!(Ancestry::all(&all.each_ref()).len(), 1);
+}

@@ -296,3 +296,35 @@ async fn the_last_backup_with_the_writes_of_a_silent_node_stays() {
     place.prune(&keep(1)).await.unwrap();
     assert_eq!(place.days().await, [7]);
 }
+
+/// Returns the days that a schedule removes to keep one backup. Each history is given by its marks and addresses.
+async fn removed_by_schedule(
+    all: &[(&str, &str)],
+    cluster: (&str, &str),
+    is_first: bool,
+) -> Vec<u64> {
+    let lineage = |(marks, addresses): (&str, &str)| tetrarch_wire::Lineage {
+        marks: marks.chars().map(String::from).zip(1..).collect(),
+        addresses: addresses.chars().map(String::from).collect(),
+        ..Default::default()
+    };
+    let fixture = Fixture::with(&[]).await;
+    for (day, one) in (1..).zip(all) {
+        let manifest = fixture.manifest(day, Some("a"), day).await;
+        let manifest = Manifest { lineage: Some(lineage(*one)), ..manifest };
+        fixture.repository.put_manifest(&manifest).await.unwrap();
+    }
+    let mut plan = fixture.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
+    plan.keep_foreign(&Position::of_cluster(Some(lineage(cluster))), is_first, NOW_MS);
+    (1..).zip(plan.backups()).filter(|(_, it)| it.reason.is_none()).map(|(day, _)| day).collect()
+}
+
+#[tokio::test]
+async fn schedule_of_a_copy_leaves_the_original_its_backups() {
+    let before = |copy| [("a", "123"), ("ab", "123"), ("abc", "123"), ("abcx", copy)];
+    assert_eq!(removed_by_schedule(&before("123"), ("abcx", "123"), true).await, [1]);
+    assert_eq!(removed_by_schedule(&before("123"), ("abcx", "123"), false).await, [1, 2, 3]);
+    assert!(removed_by_schedule(&before("783"), ("abcx", "783"), false).await.is_empty());
+    let answered = [&before("123")[..], &[("abcd", "123"), ("abcxy", "123")]].concat();
+    assert_eq!(removed_by_schedule(&answered, ("abcxy", "123"), false).await, [4]);
+}

@@ -20,10 +20,8 @@ use crate::repository::Repository;
 pub(super) struct Known {
     /// By id; `None` for a backup of another cluster.
     positions: BTreeMap<String, Option<Position>>,
-    /// Whether a copy of the cluster has made a backup since its own newest one.
-    pub(super) has_newer_copy: bool,
-    /// Whether this node has made a backup since it first saw that, and the location may still have the other history.
-    pub(super) has_answered_copy: bool,
+    /// Whether a copy of the cluster has continued its newest backup.
+    pub(super) is_continued_by_copy: bool,
 }
 
 impl Known {
@@ -39,7 +37,8 @@ impl Known {
         // After the listing, so that it has the marks of all its own backups in that.
         let own = Position::of_cluster((host.lineage)());
         self.positions.retain(|id, _| names.contains_key(id));
-        self.has_newer_copy = false;
+        self.is_continued_by_copy = false;
+        let mut newer: Vec<Position> = Vec::new();
         // A node whose clock was wrong may have made a backup of the future, which must not stop all others.
         for (id, name) in names.iter().rev().filter(|(id, _)| !is_of_future(id, now_ms)) {
             if !self.positions.contains_key(id) {
@@ -47,9 +46,10 @@ impl Known {
             }
             let Some(Some(position)) = self.positions.get(id) else { continue };
             if own.continues(position) {
+                self.is_continued_by_copy = newer.iter().any(|it| it.continues(position));
                 return Ok(time_of(id).unwrap_or(0));
             }
-            self.has_newer_copy = true;
+            newer.push(position.clone());
         }
         Ok(0)
     }
