@@ -69,6 +69,7 @@ const PURPOSES: &[(&str, Purpose)] = &[
     ("backup restore", Purpose::Change),
     ("etcd copy", Purpose::Change),
     ("inspect", Purpose::Stream),
+    ("readmit", Purpose::Change),
     ("recover", Purpose::Change),
     ("lease grant", Purpose::Change),
     ("lease list", Purpose::Stream),

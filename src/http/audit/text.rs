@@ -25,6 +25,7 @@ pub(super) const BODY_FIELDS: &[&str] = &[
     "drop_writes",
     "etcd_revisions_above",
     "every_s",
+    "forked",
     "from",
     "group",
     "groups",
