@@ -346,6 +346,13 @@ pub const HISTORY_INDEX_QUEUE_FILES: usize = 64;
 /// Rows that a lookup first reads from the history index. Each further scan reads twice as many.
 pub const HISTORY_INDEX_LOOKUP_ROWS: usize = 16;
 
+/// Consecutive files that must lack a key before a lookup reads the history index on disk. A key that most files
+/// have is found sooner without its many rows. Tests have few files.
+pub const HISTORY_INDEX_MISSES_MIN: usize = if cfg!(test) { 2 } else { 8 };
+
+/// Files that must then be left to search. Reading the index costs about as much as searching half as many.
+pub const HISTORY_INDEX_FILES_MIN: usize = if cfg!(test) { 4 } else { 16 };
+
 /// Rows of removed files above which the history index is rebuilt, if they are also most of its rows.
 pub const HISTORY_INDEX_GARBAGE_ROWS_MIN: u64 = if cfg!(test) { 16 } else { 256 * 1024 };
 

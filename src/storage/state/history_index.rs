@@ -26,7 +26,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::build::Builder;
 use crate::checkpoint::HistoryFile;
 use crate::engine::{Engine, Keyspace, tolerate_panic};
-use crate::limits::HISTORY_INDEX_LOOKUP_ROWS;
+use crate::limits::{HISTORY_INDEX_FILES_MIN, HISTORY_INDEX_LOOKUP_ROWS, HISTORY_INDEX_MISSES_MIN};
 use crate::window::key_head;
 use crate::{GroupId, StorageError};
 
@@ -101,6 +101,15 @@ impl HistoryIndex {
         self.unindexed_files.load(Ordering::Relaxed)
     }
 
+    /// Returns whether the index probably costs less than a search of the remaining files, after so many consecutive
+    /// files without the key. Rows in memory cost no read.
+    pub(super) const fn is_worth_reading(&self, misses: usize, remaining: usize) -> bool {
+        match self.dir {
+            Some(_) => misses >= HISTORY_INDEX_MISSES_MIN && remaining >= HISTORY_INDEX_FILES_MIN,
+            None => remaining > 1,
+        }
+    }
+
     /// Removes from a list the files that are known to have no change of a key.
     pub(super) fn retain_candidates<T>(
         &self,
@@ -110,8 +119,9 @@ impl HistoryIndex {
     ) {
         // Under this lock no file becomes complete, whose row the scan might have missed.
         let database = self.database.read();
-        let is_useful = files.len() > 1 && self.failure.lock().is_none();
-        let Some(database) = database.as_ref().filter(|_| is_useful) else { return };
+        let Some(database) = database.as_ref().filter(|_| self.failure.lock().is_none()) else {
+            return;
+        };
         match tolerate_panic(|| database.files_with(key_hash(group, key))) {
             Ok(numbers) => files.retain(|(file, _)| {
                 numbers.binary_search(&file.number).is_ok()

@@ -169,26 +169,32 @@ impl VersionPage<'_> {
     ) -> Result<(), StorageError> {
         let mut files = history.files();
         files.truncate(files.partition_point(|(_, last)| last + 1 < self.query.below) + 1);
-        let all = files.len();
-        inner.history_index.retain_candidates(group, &self.query.key, &mut files);
-        inner.metrics.history_files.skipped.inc_by((all - files.len()) as u64);
-        for (searched, (file, last)) in files.into_iter().rev().enumerate() {
+        let (index, metrics) = (&inner.history_index, &inner.metrics.history_files);
+        let (mut searched, mut misses, mut is_index_read) = (0, 0, false);
+        while self.found.next.is_none() {
+            let remaining = files.len();
+            if !is_index_read && index.is_worth_reading(misses, remaining) {
+                index.retain_candidates(group, &self.query.key, &mut files);
+                metrics.skipped.inc_by((remaining - files.len()) as u64);
+                is_index_read = true;
+            }
+            let Some((file, last)) = files.pop() else { break };
             if searched == KEY_CHANGES_FILES_MAX {
                 self.found.next = Some(last + 1);
             } else {
-                inner.metrics.history_files.searched.inc();
-                self.add_file(file, inner.options.time_of)?;
-            }
-            if self.found.next.is_some() {
-                break;
+                searched += 1;
+                metrics.searched.inc();
+                let has_key = self.add_file(file, inner.options.time_of)?;
+                misses = if has_key { 0 } else { misses + 1 };
             }
         }
         Ok(())
     }
 
-    fn add_file(&mut self, file: &Arc<HistoryFile>, time_of: TimeOf) -> Result<(), StorageError> {
+    /// Adds the versions in a file; returns whether it has the key.
+    fn add_file(&mut self, file: &Arc<HistoryFile>, time_of: TimeOf) -> Result<bool, StorageError> {
         let table = file.table()?;
-        let Some(row) = table.get(&self.query.key)? else { return Ok(()) };
+        let Some(row) = table.get(&self.query.key)? else { return Ok(false) };
         let (all, _) = row.as_chunks::<12>();
         let below = |index: u64| all.partition_point(|it| position(it).0 < index);
         let wanted = all.get(below(self.found.floor + 1)..below(self.query.below));
@@ -201,7 +207,7 @@ impl VersionPage<'_> {
             let (version, before) = stored_version(&table, first, last, time_of)?;
             self.add(version, before);
         }
-        Ok(())
+        Ok(true)
     }
 }
 

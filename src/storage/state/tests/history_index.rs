@@ -9,14 +9,15 @@ use super::key_changes::{all_pages, key, open_with_clock, options, query, write}
 use super::retention::{LONG, SHORT, Times};
 use crate::disk::SimDisk;
 use crate::engine::tests::{Breakable, Fault};
-use crate::limits::HISTORY_INDEX_RETRY;
-use crate::state::{HISTORY_INDEX_DIR, State, StateOptions};
+use crate::limits::{HISTORY_INDEX_FILES_MIN, HISTORY_INDEX_MISSES_MIN, HISTORY_INDEX_RETRY};
+use crate::state::{HISTORY_INDEX_DIR, KeyChangesQuery, State, StateOptions};
 
 /// Writes files with one entry each, whose time is its index. Every fourth has the key 1, from the first on.
+/// Every second has the key 21.
 fn fill(state: &State, partition: &str, files: u64) {
     state.allow_history_times();
     for index in 1..=files {
-        let keys = [index % 4, 10, 11, 12, 13, 14];
+        let keys = [index % 4, 20 + index % 2, 10, 11, 12, 13];
         write(state, &keys.map(|number| (key(partition, number), true)), index);
         state.checkpoint(1).unwrap();
     }
@@ -137,14 +138,42 @@ fn wait_until(what: &str, is_done: impl Fn() -> bool) {
     }
 }
 
-#[test]
-fn index_on_disk_is_reused_only_with_its_marker_and_all_its_rows() {
+/// Returns a state with eight files, all of which are in an index on disk.
+fn indexed_on_disk() -> (Fixture, State) {
     let fixture = Fixture::on_sled();
     let state = fixture.open();
     state.allow_increments();
+    fill(&state, LONG, 8);
     state.set_retention(Arc::new(Times));
-    fill(&state, LONG, 4);
-    wait_until("the index is built", || lookup(&state, LONG) == 1);
+    build(&state);
+    (fixture, state)
+}
+
+/// Returns the number of the versions of a key below an index, and of the files that were searched for them.
+fn cost(state: &State, number: u64, below: u64) -> (usize, u64) {
+    let before = searched(state);
+    let found = all_pages(state, KeyChangesQuery { below, ..query(key(LONG, number)) });
+    (found.versions.len(), searched(state) - before)
+}
+
+#[test]
+fn index_on_disk_is_read_only_if_enough_files_are_left() {
+    let (_fixture, state) = indexed_on_disk();
+    let files = (HISTORY_INDEX_MISSES_MIN + HISTORY_INDEX_FILES_MIN) as u64;
+    assert_eq!(cost(&state, 99, files), (0, files - 1));
+    assert_eq!(cost(&state, 99, files + 1), (0, HISTORY_INDEX_MISSES_MIN as u64));
+}
+
+#[test]
+fn index_on_disk_is_read_only_after_consecutive_files_without_the_key() {
+    let (_fixture, state) = indexed_on_disk();
+    assert_eq!(cost(&state, 21, u64::MAX), (4, 8));
+    assert_eq!(cost(&state, 0, u64::MAX), (2, 2 + HISTORY_INDEX_MISSES_MIN as u64));
+}
+
+#[test]
+fn index_on_disk_is_reused_only_with_its_marker_and_all_its_rows() {
+    let (fixture, state) = indexed_on_disk();
     state.trim_history_older(1, 1, 77);
     state.close().unwrap();
     drop(state);
@@ -154,11 +183,11 @@ fn index_on_disk_is_reused_only_with_its_marker_and_all_its_rows() {
         fs::remove_file(dir.join(lost)).unwrap();
         let state = copy.open();
         wait_until("the index is removed", || !dir.exists());
-        assert_eq!(lookup(&state, LONG), 3);
+        assert_eq!(lookup(&state, LONG), 7);
     }
     // Without a retention, no file is indexed anew.
     let state = fixture.open();
-    wait_until("the index is reused", || lookup(&state, LONG) == 0);
+    wait_until("the index is reused", || lookup(&state, LONG) == 3);
     let found = all_pages(&state, query(key(LONG, 10)));
-    assert_eq!((found.versions.len(), found.floor_ms), (3, 77));
+    assert_eq!((found.versions.len(), found.floor_ms), (7, 77));
 }
