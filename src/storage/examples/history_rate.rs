@@ -1,38 +1,41 @@
-//! Measures what the versions of a key cost in a short and in a long history, with and without the history index.
+//! Measures what the versions of a key cost in histories of up to 1,000 files, with and without the history index.
 //!
-//! `cargo run --release -p tetrarch-storage --example history_rate -- [directory] [changes] [other keys]` needs about
-//! 5 GB there. It writes 100,000 changes of 100 bytes to 10,000 random keys of one group. Then it spreads as many over
-//! 10 million changes, whose rest goes to 30,000 other keys. The size of the index and the time to build it grow with
-//! these. Each figure is of 1,000 keys: at their first lookup, which may read the disk, and at their second.
+//! `cargo run --release -p tetrarch-storage --example history_rate -- [directory]` needs about 1 GB there.
+//! Each history is a group, and each of its files has 1,000 changes of 100 bytes. A lookup asks for the newest ten
+//! versions of a key. On Linux, the files leave the page cache before the first lookup of each key.
 
 #![allow(clippy::print_stdout, clippy::disallowed_methods, reason = "a measuring tool")]
 #![allow(missing_docs, reason = "a measuring tool")]
 
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use tetrarch_runtime::Env;
-use tetrarch_runtime::metrics::Metrics;
+use rustix::time::{ClockId::ProcessCPUTime, ClockId::ThreadCPUTime, clock_gettime};
+use tetrarch_runtime::{Env, clock::ManualClock, metrics::Metrics};
 use tetrarch_storage::disk::RealDisk;
-use tetrarch_storage::state::{KeyChangesQuery, Retention, State, StateMetrics, StateOptions};
-use tetrarch_storage::{Applied, Effect, Recorded};
+use tetrarch_storage::state::{
+    HISTORY_INDEX_DIR, KeyChangesQuery, Retention, State, StateMetrics, StateOptions,
+};
+use tetrarch_storage::{Applied, Disk, Effect, OpenMode, Recorded};
 
-const LOOKUPS: usize = 1000;
-/// The keys that are looked up, and their changes in a history of any length.
-const KEYS: u64 = 10_000;
-const KEY_CHANGES: u64 = 100_000;
+/// The number of files of each history, which is also its group.
+const FILES: [u64; 3] = [16, 64, 1000];
+/// The kinds of keys: one in so many files has a key, and a file has so many of them.
+const KEYS: [(u64, u64); 3] = [(100, 900), (10, 50), (1, 50)];
+const LOOKUPS: usize = 21;
 
+type Cost = (Duration, Duration, u64);
 type Failure = Box<dyn std::error::Error>;
 
+/// Knows only one partition. A file that also has another one is never merged, however small it is.
 #[derive(Debug)]
 struct OneDay;
 
 impl Retention for OneDay {
-    fn promised_ms(&self, _partition: &[u8]) -> Option<u64> {
-        Some(24 * 3_600_000)
+    fn promised_ms(&self, partition: &[u8]) -> Option<u64> {
+        (partition == b"partition").then_some(24 * 3_600_000)
     }
 
     fn least_ms(&self) -> u64 {
@@ -42,117 +45,117 @@ impl Retention for OneDay {
 
 fn main() -> Result<(), Failure> {
     let dir = std::env::args().nth(1).unwrap_or_else(|| "history-rate-data".to_owned());
-    let long = std::env::args().nth(2).map_or(Ok(10_000_000), |text| text.parse::<u64>())?;
-    let others = std::env::args().nth(3).map_or(Ok(30_000), |text| text.parse::<u64>())?;
     let root = Path::new(&dir);
-    if root.exists() {
-        return Err(format!("{dir} exists: name a directory that does not").into());
-    }
-    for changes in [KEY_CHANGES, long.max(KEY_CHANGES)] {
-        std::fs::create_dir_all(root)?;
-        let measured = measure(root, changes, others.max(1));
-        std::fs::remove_dir_all(root)?;
-        measured?;
-    }
-    Ok(())
+    std::fs::create_dir(root).map_err(|error| format!("cannot create {dir}: {error}"))?;
+    let both = |()| [true, false].into_iter().try_for_each(|has_index| lookups(root, has_index));
+    let measured = prepare(root).and_then(both);
+    std::fs::remove_dir_all(root)?;
+    measured
 }
 
-fn measure(root: &Path, changes: u64, others: u64) -> Result<(), Failure> {
-    let options = StateOptions {
-        time_of: |_, _, _, after| after?.first_chunk().copied().map(u64::from_be_bytes),
-        ..StateOptions::default()
-    };
-    let (disk, metrics) = (Arc::new(RealDisk::new(root)?), StateMetrics::new(&Metrics::default()));
-    let state = State::open(disk, Some(root.into()), options, &Env::tokio(), metrics, &|_| {})?;
+fn open(root: &Path) -> Result<(State, Metrics), Failure> {
+    // With a clock that stands still, the thread of the index does not pause between its steps.
+    let env = Env { clock: Arc::new(ManualClock::default()), ..Env::tokio() };
+    let (disk, metrics) = (Arc::new(RealDisk::new(root)?), Metrics::default());
+    let (options, own) = (StateOptions::default(), StateMetrics::new(&metrics));
+    Ok((State::open(disk, Some(root.into()), options, &env, own, &|_| {})?, metrics))
+}
+
+fn key(period: u64, file: u64, number: u64) -> Bytes {
+    // The hash mixes all kinds of keys in the files.
+    let name = format!("{period}/{}/{number}", file % period);
+    format!("partition/key/{:016x}", xxhash_rust::xxh3::xxh3_64(name.as_bytes())).into()
+}
+
+/// Writes the histories, and builds their index.
+fn prepare(root: &Path) -> Result<(), Failure> {
+    let (state, _) = open(root)?;
     state.allow_increments();
     state.allow_history_times();
-    let mut rng = fastrand::Rng::with_seed(1);
-    let mut next_key = || {
-        let numbers = if rng.u64(..changes) < KEY_CHANGES { 0..KEYS } else { KEYS..KEYS + others };
-        key(rng.u64(numbers))
-    };
-    let unread = &mut (0..KEYS);
-    println!("{changes} changes: {KEY_CHANGES} of {KEYS} keys, any more of {others} others");
-    write(&state, "no index", changes, &mut next_key)?;
-    lookups(&state, "no index, newest changes in memory", unread)?;
-    state.checkpoint(1)?;
-    lookups(&state, "no index, all in files", unread)?;
-    let started = Instant::now();
-    // Only a retention makes the files worth an index.
-    state.set_retention(Arc::new(OneDay));
+    for (group, file) in FILES.into_iter().flat_map(|files| (0..files).map(move |it| (files, it))) {
+        let keys = KEYS.map(|(period, count)| (0..count).map(move |it| key(period, file, it)));
+        let keys = keys.into_iter().flatten().chain([Bytes::from("unknown partition")]);
+        for (key, index) in keys.zip(state.applied_index(group) + 1..) {
+            state.apply(group, |applying| {
+                let history = Some(Recorded { before: applying.get(&key)?, change_kind: 0 });
+                let value = Some(Bytes::from_static(&[b'v'; 100]));
+                applying.put_effects(index, [Effect { key, value, history }]);
+                applying.set_applied(Applied { index, metadata: Bytes::new() });
+                Ok(())
+            })?;
+        }
+        state.checkpoint(group)?;
+    }
+    let before = clock_gettime(ProcessCPUTime);
     wait_for_index(&state)?;
-    println!("  index built in {:.1?}: {:?}", started.elapsed(), state.stats());
-    lookups(&state, "index, all in files", unread)?;
-    let started = Instant::now();
-    state.index_at(1, b"partition", changes / 2)?;
-    println!("  search by time: {:.1?}", started.elapsed());
-    write(&state, "index", changes / 10, &mut next_key)?;
-    wait_for_index(&state)?;
-    lookups(&state, "index, a tenth more changes, the newest in memory", unread)?;
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    println!("  {}", status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default());
+    let cpu = Duration::try_from(clock_gettime(ProcessCPUTime) - before)?;
+    println!("index built with {cpu:.1?} of CPU: {:?}", state.stats());
     Ok(state.close()?)
 }
 
 fn wait_for_index(state: &State) -> Result<(), Failure> {
-    // Each wait is longer than the tick at which new files are noticed.
-    for _ in 0..3600 {
-        std::thread::sleep(Duration::from_secs(2));
+    // Only a retention makes the files worth an index.
+    state.set_retention(Arc::new(OneDay));
+    for _ in 0..1200 {
+        // Each wait is longer than the tick at which new files are noticed.
+        std::thread::sleep(Duration::from_secs(3));
         if state.stats().history_unindexed_files == 0 {
             return Ok(());
         }
     }
-    Err("the index is not complete after two hours: check the free disk space".into())
+    Err("the index is not complete after an hour: check the free disk space".into())
 }
 
-fn key(number: u64) -> Bytes {
-    // The hash mixes both kinds of keys in the files.
-    format!("partition/key/{:016x}", xxhash_rust::xxh3::xxh3_64(&number.to_be_bytes())).into()
-}
-
-/// Applies one entry for each change, whose time is its index.
-fn write(
-    state: &State,
-    name: &str,
-    changes: u64,
-    next_key: &mut impl FnMut() -> Bytes,
-) -> Result<(), Failure> {
-    let (started, first) = (Instant::now(), state.applied_index(1) + 1);
-    for index in first..first + changes {
-        let (key, mut value) = (next_key(), index.to_be_bytes().to_vec());
-        value.resize(100, b'v');
-        state.apply(1, |applying| {
-            let history = Some(Recorded { before: applying.get(&key)?, change_kind: 0 });
-            applying.put_effects(index, [Effect { key, value: Some(value.into()), history }]);
-            applying.set_applied(Applied { index, metadata: Bytes::new() });
-            Ok(())
-        })?;
+/// Opens the state, and prints the cost of the lookups with the median time.
+fn lookups(root: &Path, has_index: bool) -> Result<(), Failure> {
+    if !has_index {
+        std::fs::remove_dir_all(root.join(HISTORY_INDEX_DIR))?;
     }
-    println!("  {name}: {:.0} changes/s", changes as f64 / started.elapsed().as_secs_f64());
-    Ok(())
+    let (state, metrics) = open(root)?;
+    if has_index {
+        wait_for_index(&state)?;
+    }
+    println!("index: {has_index}; (time, CPU, files searched)");
+    for (group, period) in FILES.into_iter().flat_map(|files| KEYS.map(|it| (files, it.0))) {
+        let mut costs = [Vec::new(), Vec::new()];
+        for number in 0..LOOKUPS as u64 {
+            forget(root)?;
+            for pass in &mut costs {
+                pass.push(lookup(&state, &metrics, group, &key(period, number % group, number))?);
+            }
+        }
+        let [first, second] = costs.map(|mut it| *it.select_nth_unstable(LOOKUPS / 2).1);
+        println!("  {group} files, key in 1 of {period}: first {first:.2?}, second {second:.2?}");
+    }
+    Ok(state.close()?)
 }
 
-fn lookups(state: &State, name: &str, unread: &mut Range<u64>) -> Result<(), Failure> {
-    let chosen: Vec<Bytes> = unread.take(LOOKUPS).map(key).collect();
-    for pass in ["first", "second"] {
-        let (mut times, mut versions) = (Vec::new(), 0);
-        for key in &chosen {
-            let (started, mut next) = (Instant::now(), Some(u64::MAX));
-            while let Some(below) = next {
-                let (key, bytes_max) = (key.clone(), 1 << 20);
-                let query = KeyChangesQuery { key, below, limit: 100, bytes_max, until_ms: None };
-                let page = state.key_changes(1, &query)?;
-                versions += page.versions.len();
-                next = page.next;
-            }
-            times.push(started.elapsed());
+fn lookup(state: &State, metrics: &Metrics, group: u64, key: &Bytes) -> Result<Cost, Failure> {
+    let (files, cpu) = (searched(metrics)?, clock_gettime(ThreadCPUTime));
+    let (started, mut limit, mut next) = (Instant::now(), 10, Some(u64::MAX));
+    while let Some(below) = next.filter(|_| limit > 0) {
+        let (key, bytes_max) = (key.clone(), 1 << 20);
+        let query = KeyChangesQuery { key, below, limit, bytes_max, until_ms: None };
+        let page = state.key_changes(group, &query)?;
+        (limit, next) = (limit - page.versions.len(), page.next);
+    }
+    let (time, cpu) = (started.elapsed(), clock_gettime(ThreadCPUTime) - cpu);
+    Ok((time, cpu.try_into()?, searched(metrics)? - files))
+}
+
+fn searched(metrics: &Metrics) -> Result<u64, Failure> {
+    let (text, name) = (metrics.text(true), "tetrarch_state_history_searched_files_total ");
+    Ok(text.lines().find_map(|line| line.strip_prefix(name)).ok_or("no count of files")?.parse()?)
+}
+
+/// Drops the files under a directory from the page cache.
+fn forget(dir: &Path) -> Result<(), Failure> {
+    let disk = RealDisk::new(dir)?;
+    for name in disk.list(Path::new(""))? {
+        match dir.join(&name) {
+            path if path.is_dir() => forget(&path)?,
+            _ => disk.open(&name, OpenMode::Read)?.forget()?,
         }
-        times.sort_unstable();
-        let [median, p99] =
-            [LOOKUPS / 2, LOOKUPS / 100 * 99].map(|at| times.get(at).copied().unwrap_or_default());
-        println!(
-            "  {name}, {pass} lookup: median {median:.1?}, p99 {p99:.1?}, {versions} versions"
-        );
     }
     Ok(())
 }
