@@ -325,6 +325,9 @@ pub const ROLLBACK_POLL_EVERY: Duration = Duration::from_secs(1);
 /// them is a batch too, so with 1 the nodes would never become idle.
 pub const ROLLBACK_NOTE_EVERY: u64 = 8;
 
+/// The earlier starts of a peer that such a note has.
+pub const PEER_STARTS_KEPT_MAX: usize = 8;
+
 /// Maximum number of namespaces of a group whose usage is read at once; no group can have more.
 pub const NAMESPACE_USAGES_MAX: usize = 16_384;
 

@@ -16,6 +16,7 @@ use super::readable::{Readable, readable};
 use super::salvage::ranges::KeyRange;
 use super::salvage::{Context, GroupRows};
 use tetrarch_consensus::membership::identity::Identity;
+use tetrarch_consensus::membership::rollback_detector::has_noted_a_fork;
 use tetrarch_eventual::{OfflineShard, member_in, short_incarnation, storage_group_id};
 use tetrarch_model::eventual::Member;
 use tetrarch_model::{CATALOG_KEY, GroupId, NodeId};
@@ -84,6 +85,14 @@ impl NodeDirectory {
     /// When one has: what was read may be a mixture of two states.
     pub fn check_unused(&self) -> Result<(), RecoveryError> {
         if self.lock.is_none() { lock(&self.root).map(drop) } else { Ok(()) }
+    }
+
+    /// Returns whether another node has worked with a copy of this directory, while this one went its own way.
+    pub(super) fn is_fork_of(&self, other: &Self) -> bool {
+        let disk = OfflineDisk::new(&self.root, BTreeSet::new(), None);
+        self.identity
+            .as_ref()
+            .is_some_and(|own| has_noted_a_fork(&other.log, own.node, &disk, self.log.lsn()))
     }
 
     fn read(root: &Path, env: &Env, lock: Option<DirectoryLock>) -> Result<Self, RecoveryError> {

@@ -38,6 +38,13 @@ pub enum RecoveryError {
     /// The directories belong to different clusters.
     #[error("{} and {} belong to different clusters; name only directories of one cluster", .0.display(), .1.display())]
     OtherCluster(PathBuf, PathBuf),
+    /// The directories belong to two continuations of one cluster.
+    #[error(
+        "{} and {} belong to different histories of one cluster, as after a copy or a rollback of disks, and their \
+         mix would be a state that never existed; recover each history into a cluster of its own",
+        .0.display(), .1.display()
+    )]
+    Forked(PathBuf, PathBuf),
     /// Two directories belong to the same node.
     #[error("{} and {} both belong to node {node}; name only the newer one", one.display(), other.display())]
     SameNode {

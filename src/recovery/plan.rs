@@ -208,12 +208,16 @@ fn check_one_cluster(directories: &[NodeDirectory]) -> Result<(), RecoveryError>
             return Err(unusable("its node never was part of a cluster"));
         };
         for (other, node, cluster) in &known {
+            let is_fork = directory.is_fork_of(other) || other.is_fork_of(directory);
             let (one, other) = (other.root.clone(), directory.root.clone());
             if cluster.cluster != record.cluster {
                 return Err(RecoveryError::OtherCluster(one, other));
             }
             if *node == identity.node {
                 return Err(RecoveryError::SameNode { node: *node, one, other });
+            }
+            if is_fork {
+                return Err(RecoveryError::Forked(one, other));
             }
         }
         known.push((directory, identity.node, record));

@@ -121,6 +121,43 @@ async fn snapshots_of_different_times_are_recovered_as_advised() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn recover_does_not_mix_two_histories() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let mut cluster = Cluster::start(&Shape { groups: Some(1), ..Shape::default() }).await;
+    let mut histories = [Vec::new(), Vec::new()];
+    for id in cluster.ids() {
+        cluster.terminate(id).await;
+        histories[0].push(cluster.node(id).data_dir.clone());
+        histories[1].push(snapshot(&cluster, id, root.path()));
+    }
+    for dirs in &histories {
+        for (id, dir) in (1..).zip(dirs) {
+            cluster.node_mut(id).data_dir.clone_from(dir);
+            cluster.restart(id);
+        }
+        for id in cluster.ids() {
+            cluster.wait_leaders_home(id).await;
+            cluster.api.put_surely(&cluster.url(id), b"k", "v".into()).await;
+        }
+        for id in cluster.ids() {
+            cluster.terminate(id).await;
+        }
+    }
+    for (history, is_mixed) in [(1, true), (0, false)] {
+        let dirs = [&histories[0][0], &histories[history][1], &root.path().join("new")];
+        let [one, other, new] = dirs.map(|dir| dir.to_str().unwrap());
+        let ran =
+            tetrarch(&["recover", "--from", one, "--from", other, "--data-dir", new, "--yes"])
+                .await;
+        assert_eq!(
+            (!ran.success, ran.stderr.contains("different histories")),
+            (is_mixed, is_mixed),
+            "{ran:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn copy_neither_counts_nor_deletes_the_backups_of_its_original() {
     let root = TempDir::with_prefix("tetrarch-test-").unwrap();
     let place = &*root.path().join("backups").display().to_string().leak();

@@ -24,13 +24,15 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{ROLLBACK_NOTE_EVERY, ROLLBACK_POLL_EVERY};
+use super::starts::{read_starts, writer_of};
+use crate::limits::{PEER_STARTS_KEPT_MAX, ROLLBACK_NOTE_EVERY, ROLLBACK_POLL_EVERY};
 use crate::raft::codec;
 use crate::rpc_channels::{CHECK_LEADER, OUTDATE_COPIES};
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Admission, HandshakeRejection, Hello, Transport};
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_storage::Disk;
 use tetrarch_storage::log::{Log, OfflineLog};
 
 #[derive(Clone, Debug, Default)]
@@ -55,10 +57,12 @@ struct PeerLogState {
     settled: u64,
     /// The last claim that was accepted.
     claim: Option<PeerLogClaim>,
+    /// The last processes of its directory, the accepted one included.
+    starts: Vec<FlushedBatch>,
 }
 
 /// The state of a node that is kept in this node's log: its directory, the process that wrote its newest known
-/// batch, and the LSN of that batch.
+/// batch, and the LSN of that batch. Its last starts follow, which releases up to 0.4.0 ignore.
 type PeerLogNote = (Incarnation, u64, u64);
 
 /// Returns how far a stopped node has seen the logs of others, with their data directories. Each of them
@@ -69,6 +73,19 @@ pub fn noted_lsns(log: &OfflineLog) -> BTreeMap<NodeId, (Incarnation, u64)> {
         note.ok().map(|(incarnation, _run, lsn)| (NodeId(node), (incarnation, lsn)))
     });
     notes.collect()
+}
+
+/// Returns whether a stopped node has known another copy of a node's directory, which has written other batches.
+pub fn has_noted_a_fork(log: &OfflineLog, node: NodeId, disk: &dyn Disk, found_lsn: u64) -> bool {
+    let differs = || {
+        let note = log.notes().remove(&node.0)?;
+        let ((noted, _, lsn), theirs) =
+            codec::decode::<(PeerLogNote, Vec<_>)>("starts of a peer", &note).ok()?;
+        let (_, own) = read_starts(disk).ok()?.filter(|(incarnation, _)| *incarnation == noted)?;
+        let shared = lsn.min(found_lsn);
+        Some(writer_of(&theirs, shared)? != writer_of(&own, shared)?)
+    };
+    differs() == Some(true)
 }
 
 /// Detects rolled-back logs of other nodes.
@@ -99,7 +116,9 @@ impl RollbackDetector {
             match codec::decode::<PeerLogNote>("note about a peer's log", &bytes) {
                 Ok((incarnation, run, lsn)) => {
                     let incarnation = Some(incarnation);
+                    let starts = codec::decode::<(PeerLogNote, _)>("starts of a peer", &bytes);
                     let entry = PeerLogState {
+                        starts: starts.map(|(_, starts)| starts).unwrap_or_default(),
                         incarnation,
                         run: Some(run),
                         lsn,
@@ -216,14 +235,15 @@ impl RollbackDetector {
         let seen = self.seen.lock();
         let Some(peer) = seen.proven.get(&node) else { return false };
         let (lsn, is_resumed) = (claim.flushed_lsn, peer.resumed == Some(claim.run));
-        let newest = claim.writer_of(lsn).map(|process_id| FlushedBatch { process_id, lsn });
-        let is_other =
-            |(known, newest): (&PeerLogClaim, _)| known.lacks((claim.incarnation, newest));
+        // A directory that has a batch of a process also names that process.
+        let known_writer = writer_of(&peer.starts, lsn);
         !is_resumed
             && claim.run != peer.writer
             && (lsn > claim.recovered_lsn
                 || lsn >= peer.lsn
-                || peer.claim.as_ref().zip(newest).is_some_and(is_other))
+                || known_writer.is_some_and(|writer| {
+                    claim.writer_of(lsn) != Some(writer) && peer.starts.len() > 1
+                }))
     }
 
     /// Returns the process of [`Self::accepted_claim`].
@@ -268,7 +288,7 @@ impl RollbackDetector {
             let Some(incarnation) = peer.incarnation else { continue };
             peer.noted = peer.lsn;
             let note: PeerLogNote = (incarnation, peer.writer, peer.lsn);
-            log.note(node.0, codec::encode(&note));
+            log.note(node.0, codec::encode(&(note, &peer.starts)));
         }
     }
 
@@ -378,6 +398,12 @@ impl PeerLogState {
         }
         if self.run != Some(claim.run) {
             (self.run, self.recovered) = (Some(claim.run), claim.recovered_lsn);
+            let earlier =
+                claim.starts.iter().skip(claim.starts.len().saturating_sub(PEER_STARTS_KEPT_MAX));
+            self.starts = earlier
+                .copied()
+                .chain([FlushedBatch { process_id: claim.run, lsn: claim.recovered_lsn }])
+                .collect();
         }
         let (lsn, admission) = (claim.flushed_lsn, self.admission.upgrade().unwrap_or_default());
         (self.claim, self.admission) = (Some(claim), Arc::downgrade(&admission));
@@ -412,8 +438,7 @@ impl PeerLogClaim {
         if lsn > self.recovered_lsn {
             return Some(self.run);
         }
-        let start = self.starts.iter().rfind(|start| start.lsn < lsn);
-        start.filter(|_| !planted::active(Bug::CopyReplacesOriginal)).map(|it| it.process_id)
+        writer_of(&self.starts, lsn).filter(|_| !planted::active(Bug::CopyReplacesOriginal))
     }
 
     /// Returns whether a batch was written in another copy of this directory.

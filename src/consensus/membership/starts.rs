@@ -14,6 +14,22 @@ use tetrarch_storage::{Disk, StorageError};
 
 const FILE: &str = "starts";
 
+/// Returns the contents of the file; `None` if it is missing or damaged.
+///
+/// # Errors
+///
+/// When it cannot be read.
+pub fn read_starts(
+    disk: &dyn Disk,
+) -> Result<Option<(Incarnation, Vec<FlushedBatch>)>, StorageError> {
+    Ok(checked_file::read(disk, FILE)?.and_then(|bytes| checked_file::decode(FILE, &bytes).ok()))
+}
+
+/// Returns the process that has written a batch, if the list reaches back to it.
+pub(super) fn writer_of(starts: &[FlushedBatch], lsn: u64) -> Option<u64> {
+    starts.iter().rfind(|start| start.lsn < lsn).map(|start| start.process_id)
+}
+
 /// Adds this process to the file, or creates the file if that is allowed. Returns the earlier processes.
 ///
 /// # Errors
@@ -25,11 +41,7 @@ pub fn record_start(
     start: FlushedBatch,
     may_create: bool,
 ) -> Result<Vec<FlushedBatch>, StorageError> {
-    let stored = checked_file::read(disk, FILE)?;
-    let stored = stored.and_then(|bytes| {
-        checked_file::decode::<(Incarnation, Vec<FlushedBatch>)>(FILE, &bytes).ok()
-    });
-    let mut starts = match stored {
+    let mut starts = match read_starts(disk)? {
         Some((own, starts)) if own == incarnation => starts,
         _ if may_create => Vec::new(),
         _ => return Ok(Vec::new()),

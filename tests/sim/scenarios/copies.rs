@@ -108,7 +108,8 @@ fn copy_of_a_stopped_node_does_not_join_two_clusters() {
 
 #[test]
 fn member_that_has_joined_the_copies_ends_no_original() {
-    run(async |cluster| {
+    // The log of node 3 then contradicts those of the others.
+    super::run_checking(plan(), None, async |cluster| {
         let (world, moved) =
             (&cluster.world, Moved { nodes: [1, 2].into(), know_each_other: true });
         stop_cleanly(world, 3).await;
