@@ -58,7 +58,7 @@ pub struct Node {
     pub(super) shards: Arc<Shards>,
     pub(super) streams: Arc<Streams>,
     pub(super) bootstrap: Arc<Bootstrap>,
-    verifier: Arc<PeerVerifier>,
+    pub(super) verifier: Arc<PeerVerifier>,
     pub(super) peers: Arc<dyn PeerPool>,
     pub(super) address: String,
     pub(super) admin_token: Option<AdminToken>,

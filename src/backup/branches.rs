@@ -27,11 +27,17 @@ pub(super) struct Position {
     pub lineage: Option<Lineage>,
     /// The earliest time at which its cluster can have recorded it.
     recorded_ms: u64,
+    /// The addresses of the nodes, if there is no lineage and they are known.
+    addresses: BTreeSet<String>,
 }
 
 impl Position {
     pub(super) const fn of_cluster(lineage: Option<Lineage>) -> Self {
-        Self { lineage, recorded_ms: 0 }
+        Self::at(lineage, 0)
+    }
+
+    pub(super) fn with_addresses(self, addresses: BTreeSet<String>) -> Self {
+        Self { addresses, ..self }
     }
 
     pub(super) fn of_backup(backup: &Manifest) -> Self {
@@ -39,18 +45,30 @@ impl Position {
         let by_id =
             || u64::try_from(time_of(&backup.id)? - CLOCK_ERROR_S).ok().map(|it| it * 1_000);
         Self::at(backup.lineage.clone(), backup.moment_ms.or_else(by_id).unwrap_or(0))
+            .with_addresses(backup.addresses.clone())
     }
 
     pub(super) const fn at(lineage: Option<Lineage>, moment_ms: u64) -> Self {
-        Self { lineage, recorded_ms: moment_ms.saturating_sub(NODE_CLOCKS_DIFFER_MS) }
+        Self {
+            lineage,
+            recorded_ms: moment_ms.saturating_sub(NODE_CLOCKS_DIFFER_MS),
+            addresses: BTreeSet::new(),
+        }
     }
 
-    /// Returns the addresses of the nodes; none without a lineage.
-    pub(super) fn addresses(&self) -> impl Iterator<Item = &String> + Clone {
-        self.lineage.iter().flat_map(|it| &it.addresses)
+    /// Returns the addresses of the nodes; none for a backup of a release up to 0.4.0.
+    pub(super) fn addresses(&self) -> &BTreeSet<String> {
+        self.lineage.as_ref().map_or(&self.addresses, |it| &it.addresses)
     }
 
-    /// Returns whether another position is in the past of this one. Two without a lineage cannot be told apart.
+    /// Returns whether most of these addresses are not those of this position. A copy needs a quorum, so that holds
+    /// for it unless its network is isolated.
+    pub(super) fn has_left(&self, addresses: &BTreeSet<String>) -> bool {
+        let own = self.addresses();
+        !own.is_empty() && 2 * addresses.difference(own).count() > addresses.len()
+    }
+
+    /// Returns whether another position is in the past of this one. Without lineages, only addresses tell.
     pub(super) fn continues(&self, other: &Self) -> bool {
         match (&self.lineage, &other.lineage) {
             (Some(own), Some(other)) => own.continues(other),
@@ -58,7 +76,7 @@ impl Position {
             (None, Some(other)) => {
                 other.has_unmarked_writer && self.recorded_ms > other.unmarked_until_ms
             }
-            (None, None) => true,
+            (None, None) => !self.has_left(&other.addresses),
         }
     }
 }
@@ -142,7 +160,7 @@ impl Histories<'_> {
             Branch {
                 last_ms: own.clone().next().map_or(0, |state| state.end_ms()),
                 backups: own.map(|state| state.backup.id.clone()).collect(),
-                addresses: ancestry.tip().addresses().cloned().collect(),
+                addresses: ancestry.tip().addresses().clone(),
             }
         };
         all.iter().map(branch).collect()

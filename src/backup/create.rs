@@ -98,6 +98,10 @@ pub async fn create(
     }
 }
 
+fn addresses_of(nodes: &[tetrarch_wire::NodeView]) -> std::collections::BTreeSet<String> {
+    nodes.iter().filter(|it| it.state != "removed").map(|it| it.address.clone()).collect()
+}
+
 /// Stores the data of the groups that the reader knows, and returns the manifest.
 async fn read_all(
     reader: &mut BackupReader<'_>,
@@ -159,6 +163,7 @@ async fn read_all(
         format: FORMAT,
         id: new_id(env),
         release: env!("CARGO_PKG_VERSION").to_owned(),
+        addresses: addresses_of(&cluster.nodes),
         cluster: cluster.cluster,
         keys: Some(reader.keys_of(&namespaces)),
         namespaces,

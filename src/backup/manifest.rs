@@ -59,6 +59,9 @@ pub struct Manifest {
     /// The lineage of the cluster after all was read; `None` if the client or the cluster is of a release up to 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
+    /// The addresses of the nodes, which tell most copies apart until there is a lineage. Releases up to 0.4.0 omit them.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
+    pub addresses: std::collections::BTreeSet<String>,
 }
 
 /// The changes of one group between two indexes.

@@ -103,8 +103,15 @@ impl PrunePlan {
     }
 
     /// Keeps the backups that a cluster cannot prove to be only its own. A copy learns of its original when that
-    /// answers its first backup, so the first clean-up of a process removes no more than the original would.
-    pub(super) fn keep_foreign(&mut self, cluster: &Position, is_first: bool, now_ms: u64) {
+    /// answers its first backup, so the first clean-up of a process removes no more than the original would. A backup
+    /// without addresses counts as one from the addresses of the `founders`.
+    pub(super) fn keep_foreign(
+        &mut self,
+        cluster: &Position,
+        founders: &BTreeSet<String>,
+        is_first: bool,
+        now_ms: u64,
+    ) {
         let all = self.survey.backups.iter().zip(&mut self.backups).rev();
         let mut selected: Vec<_> =
             all.filter(|(_, planned)| planned.reason != Some(KeptFor::NotSelected)).collect();
@@ -112,24 +119,23 @@ impl PrunePlan {
         let own = Ancestry::of(cluster, positions.iter().copied());
         let mut others = Ancestry::all(&positions);
         others.retain(|branch| !own.contains(branch.tip()));
-        // A copy needs a quorum, so most of its nodes have new addresses unless its network is isolated.
-        let is_before_move = |backup: &Stored| {
-            let (kept, left): (Vec<_>, Vec<_>) = backup
-                .position
-                .addresses()
-                .partition(|old| cluster.addresses().any(|it| it == *old));
-            left.len() > kept.len()
+        let is_recent = |backup: &Stored| {
+            time_of(&backup.id).is_some_and(|at| {
+                at.unsigned_abs() + BEFORE_MOVE_KEPT_FOR.as_secs() > now_ms / 1_000
+            })
         };
-        let moved_s =
-            selected.iter().find(|it| is_before_move(it.0)).and_then(|it| time_of(&it.0.id));
-        let has_just_moved = moved_s
-            .is_some_and(|at| at.unsigned_abs() + BEFORE_MOVE_KEPT_FOR.as_secs() > now_ms / 1_000);
+        let is_before_move = |backup: &Stored| cluster.has_left(backup.position.addresses());
+        let has_just_moved = selected.iter().any(|it| is_before_move(it.0) && is_recent(it.0));
+        let may_be_shared = |backup: &Stored| match backup.position.addresses().is_empty() {
+            true => cluster.has_left(founders) && is_recent(backup),
+            false => has_just_moved && is_before_move(backup),
+        };
         let mut has_removed = false;
         for (backup, planned) in selected.iter_mut().rev().filter(|it| it.1.reason.is_none()) {
             let position = &backup.position;
             if !own.contains(position) || others.iter().any(|it| it.contains(position)) {
                 planned.reason = Some(KeptFor::OtherHistory);
-            } else if (has_just_moved && is_before_move(backup)) || (is_first && has_removed) {
+            } else if may_be_shared(backup) || (is_first && has_removed) {
                 planned.reason = Some(KeptFor::PossibleOriginal);
             } else {
                 has_removed = true;

@@ -11,6 +11,7 @@ mod newest;
 mod sharing;
 mod thread;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -68,11 +69,19 @@ pub struct Host {
     pub last_backup: Box<dyn Fn() -> Option<LastBackup> + Send + Sync>,
     /// Returns the lineage of the cluster.
     pub lineage: Box<dyn Fn() -> Option<Lineage> + Send + Sync>,
+    /// Returns the addresses of its nodes.
+    pub addresses: Box<dyn Fn() -> BTreeSet<String> + Send + Sync>,
+    /// Returns the addresses with which it was founded.
+    pub founders: Box<dyn Fn() -> BTreeSet<String> + Send + Sync>,
     /// The data directory of the node.
     pub data_dir: PathBuf,
 }
 
 impl Host {
+    fn position(&self) -> Position {
+        Position::of_cluster((self.lineage)()).with_addresses((self.addresses)())
+    }
+
     fn new_client(&self) -> Result<Client, BackupError> {
         (self.client)().map_err(|source| {
             let what = "cannot create a client for the backup".to_owned();
@@ -360,11 +369,7 @@ impl Schedule {
             let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
             // After the plan, which takes long: a restore may have begun meanwhile.
             plan.keep_sources(&unfinished(&client).await?);
-            plan.keep_foreign(
-                &Position::of_cluster((host.lineage)()),
-                is_first,
-                env.clock.wall_ms(),
-            );
+            plan.keep_foreign(&host.position(), &(host.founders)(), is_first, env.clock.wall_ms());
             for Planned { id, reason, .. } in plan.backups() {
                 if let Some(
                     reason @ (KeptFor::FillsGap | KeptFor::Restore | KeptFor::PossibleOriginal),

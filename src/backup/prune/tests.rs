@@ -303,19 +303,28 @@ async fn removed_by_schedule(
     cluster: (&str, &str),
     is_first: bool,
 ) -> Vec<u64> {
-    let lineage = |(marks, addresses): (&str, &str)| tetrarch_wire::Lineage {
-        marks: marks.chars().map(String::from).zip(1..).collect(),
-        addresses: addresses.chars().map(String::from).collect(),
-        ..Default::default()
+    let set = |addresses: &str| addresses.chars().map(String::from).collect::<BTreeSet<_>>();
+    let lineage = |(marks, addresses): (&str, &str)| {
+        (!marks.is_empty()).then(|| tetrarch_wire::Lineage {
+            marks: marks.chars().map(String::from).zip(1..).collect(),
+            addresses: set(addresses),
+            unmarked_until_ms: u64::MAX,
+            ..Default::default()
+        })
     };
     let fixture = Fixture::with(&[]).await;
     for (day, one) in (1..).zip(all) {
         let manifest = fixture.manifest(day, Some("a"), day).await;
-        let manifest = Manifest { lineage: Some(lineage(*one)), ..manifest };
+        let manifest = Manifest { lineage: lineage(*one), addresses: set(one.1), ..manifest };
         fixture.repository.put_manifest(&manifest).await.unwrap();
     }
     let mut plan = fixture.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
-    plan.keep_foreign(&Position::of_cluster(Some(lineage(cluster))), is_first, NOW_MS);
+    plan.keep_foreign(
+        &Position::of_cluster(lineage(cluster)).with_addresses(set(cluster.1)),
+        &set("123"),
+        is_first,
+        NOW_MS,
+    );
     (1..).zip(plan.backups()).filter(|(_, it)| it.reason.is_none()).map(|(day, _)| day).collect()
 }
 
@@ -327,4 +336,13 @@ async fn schedule_of_a_copy_leaves_the_original_its_backups() {
     assert!(removed_by_schedule(&before("783"), ("abcx", "783"), false).await.is_empty());
     let answered = [&before("123")[..], &[("abcd", "123"), ("abcxy", "123")]].concat();
     assert_eq!(removed_by_schedule(&answered, ("abcxy", "123"), false).await, [4]);
+}
+
+#[tokio::test]
+async fn copy_leaves_the_original_its_backups_without_a_lineage() {
+    for marks in ["", "a"] {
+        let all = |now| [("", ""), ("", "123"), (marks, now), (marks, now)];
+        assert_eq!(removed_by_schedule(&all("123"), (marks, "123"), false).await, [1, 2, 3]);
+        assert_eq!(removed_by_schedule(&all("789"), (marks, "789"), false).await, [3]);
+    }
 }
