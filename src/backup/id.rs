@@ -40,17 +40,6 @@ pub(super) fn is_of_future(id: &str, now_ms: u64) -> bool {
     time_of(id).is_some_and(|time| time > now.saturating_add(CLOCK_ERROR_S))
 }
 
-/// Reads a time such as `2026-12-24T06:15:00Z`; returns milliseconds since 1970.
-///
-/// # Errors
-///
-/// When the text is no such time.
-pub fn parse_time(text: &str) -> Result<u64, String> {
-    let form = "give a time such as 2026-12-24T06:15:00Z or 2026-12-24T08:15:00.500+02:00";
-    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_unknown| form.to_owned())?;
-    u64::try_from(time.unix_timestamp_nanos() / 1_000_000).map_err(|_before| form.to_owned())
-}
-
 /// Returns the text of a time in milliseconds since 1970.
 pub fn time_text(ms: u64) -> String {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000);
@@ -73,14 +62,9 @@ mod tests {
             assert_eq!(time_of(wrong), None, "{wrong}");
         }
     }
+
     #[test]
-    fn a_time_is_read_in_any_zone() {
-        for text in ["2026-12-24T06:15:04.5Z", "2026-12-24T08:15:04.500+02:00"] {
-            assert_eq!(parse_time(text), Ok(1_798_092_904_500), "{text}");
-        }
+    fn a_time_is_written_in_utc() {
         assert_eq!(time_text(1_798_092_904_500), "2026-12-24T06:15:04.5Z");
-        for wrong in ["2026-12-24", "06:15", "1960-01-01T00:00:00Z", "now"] {
-            assert!(parse_time(wrong).is_err(), "{wrong}");
-        }
     }
 }

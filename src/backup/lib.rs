@@ -53,7 +53,7 @@ pub use etcd_copy::back::{EtcdExport, EtcdExportError, EtcdExported};
 pub use etcd_copy::check::{EtcdChecked, check_etcd_copy};
 pub use etcd_copy::{EtcdCopied, EtcdCopyError, copy_etcd};
 pub use gaps::Gap;
-pub use id::{parse_time, time_text};
+pub use id::time_text;
 pub use manifest::{Chunk, EventualExport, GroupChanges, GroupRows, LateLease, Manifest};
 pub use place::{Bucket, Place, Protocol};
 pub use points::{Archive, Archived};

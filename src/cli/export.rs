@@ -1,14 +1,15 @@
 //! `tetrarch kv export` and `kv verify`: reading many keys.
 //!
 //! Promises: export writes the listed keys in their order, or the whole namespace as one snapshot.
-//! It counts and reports what a format cannot carry. Verify reads every key of a file or journal
+//! It counts and reports what a format cannot carry, and each key that is not as in the snapshot.
+//! Verify reads every key of a file or journal
 //! at **every** endpoint, without routing to leaders, and fails on any difference.
 
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use super::import::progress;
@@ -19,7 +20,7 @@ use super::records::{Format, OCTETS, Record, bytes_of, record_json};
 use super::source::{self, SourceArgs};
 use super::{CommandError, ConnectionArgs, journal, print, quote, tsv};
 use crate::limits;
-use tetrarch_client::{Client, ClientError, GetResponse, Item, ReadMode, Row, ScanRequest};
+use tetrarch_client::{Client, ClientError, Exported, Item, ReadMode, ScanRequest};
 use tetrarch_runtime::Env;
 use tetrarch_wire::Sibling;
 
@@ -80,12 +81,24 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
     if args.format == Format::Deb822 {
         return Err(CommandError::usage("export supports only the formats ndjson and tsv"));
     }
-    let source = Source { client: args.connection.client(env)?, env, args: &args };
+    let source = Source { client: args.connection.client(env)?, args: &args };
     let mut output = ExportOutput::default();
-    let missing = match &args.keys {
+    match &args.keys {
         Some(path) => source.export_named(path, &mut output).await?,
-        None => source.export_all(&mut output).await.map(|()| 0)?,
-    };
+        None => source.export_all(&mut output).await?,
+    }
+    let ExportOutput { newer, missing, unread, .. } = output;
+    if newer > 0 {
+        print::note(format!(
+            "{newer} keys got another TTL or lease during the export, and have their newer value: the deadline of \
+             the older one was no longer known"
+        ));
+    }
+    if missing > 0 && args.keys.is_none() {
+        print::note(format!(
+            "{missing} keys were left out, since they expired or were deleted during the export"
+        ));
+    }
     if output.types + output.expiries > 0 {
         let ExportOutput { types, expiries, .. } = output;
         print::note(format!(
@@ -101,7 +114,13 @@ pub(super) async fn export(args: ExportArgs, env: &Env) -> Result<(), CommandErr
         );
         return Err(CommandError::failed(text));
     }
-    if missing > 0 {
+    if unread > 0 {
+        let text = format!(
+            "{unread} keys were left out, since their TTLs changed too fast: export them with --keys"
+        );
+        return Err(CommandError::failed(text));
+    }
+    if missing > 0 && args.keys.is_some() {
         return Err(CommandError::not_found(format!("{missing} keys do not exist")));
     }
     Ok(())
@@ -117,9 +136,43 @@ struct ExportOutput {
     types: u64,
     /// Keys whose expiry was left out.
     expiries: u64,
+    /// Keys with a later value than that of the view.
+    newer: u64,
+    missing: u64,
+    /// Keys whose deadline could not be read.
+    unread: u64,
 }
 
 impl ExportOutput {
+    fn add(&mut self, exported: Exported, args: &ExportArgs) -> Result<(), CommandError> {
+        self.newer += u64::from(matches!(exported, Exported::Newer(..)));
+        let (count, key, what) = match exported {
+            Exported::Value(row, expires_at_ms) | Exported::Newer(row, expires_at_ms) => {
+                single(&row.key, row.siblings.as_ref())?;
+                let record = Record {
+                    key: row.key,
+                    value: row.value.unwrap_or_default(),
+                    content_type: row.content_type.filter(|text| text != OCTETS),
+                    expires_at_ms,
+                    is_leased: row.lease.is_some(),
+                    ..Record::default()
+                };
+                self.write(&record, args.format);
+                return Ok(());
+            }
+            Exported::Missing(key) => {
+                (&mut self.missing, args.keys.as_ref().map(|_| key), "does not exist")
+            }
+            Exported::Unread(key) => (&mut self.unread, Some(key), "could not be read"),
+            _ => (&mut self.unread, None, ""),
+        };
+        if let Some(key) = key.filter(|_| *count < limits::IMPORT_FAILURES_SHOWN as u64) {
+            print::note(format!("\"{}\" {what}", quote::key(&key)));
+        }
+        *count += 1;
+        Ok(())
+    }
+
     fn write(&mut self, record: &Record, format: Format) {
         if format == Format::Ndjson {
             return print::json(&record_json(record));
@@ -138,7 +191,6 @@ impl ExportOutput {
 /// The client and namespace from which records are read.
 struct Source<'a> {
     client: Client,
-    env: &'a Env,
     args: &'a ExportArgs,
 }
 
@@ -151,99 +203,51 @@ impl Source<'_> {
         let prefix = self.args.prefix.clone().into();
         let request = ScanRequest { prefix, ..ScanRequest::default() };
         let bar = progress(None);
-        let items = self.client.scan_stream_with_deadlines(&self.args.ns, request);
-        let records =
-            items.map(async |item| match item.map_err(|error| CommandError::read(&error))? {
-                (Item::Row(row), deadline_ms) => self.record(row, deadline_ms).await,
-                (Item::Prefix(_), _) => Ok(None),
-            });
-        let mut records = std::pin::pin!(records.buffered(self.concurrency()));
-        while let Some(record) = records.next().await {
-            if let Some(record) = record? {
-                output.write(&record, self.args.format);
-                bar.inc(1);
+        let keys = match self.args.format {
+            Format::Ndjson => {
+                self.client.export(&self.args.ns, request, self.concurrency()).boxed()
             }
+            // The format has no deadlines, so no lease is read.
+            _ => {
+                let value = async |(item, deadline_ms)| match item {
+                    Item::Row(row) => Ok::<_, ClientError>(Some(Exported::Value(row, deadline_ms))),
+                    Item::Prefix(_) => Ok(None),
+                };
+                self.client
+                    .scan_stream_with_deadlines(&self.args.ns, request)
+                    .try_filter_map(value)
+                    .boxed()
+            }
+        };
+        let mut keys = keys.map_err(|error| CommandError::read(&error));
+        while let Some(exported) = keys.try_next().await? {
+            output.add(exported, self.args)?;
+            bar.inc(1);
         }
         bar.finish_and_clear();
         Ok(())
     }
 
-    /// Exports the keys listed in a file. Returns how many of them do not exist.
+    /// Exports the keys listed in a file.
     async fn export_named(
         &self,
         keys: &Path,
         output: &mut ExportOutput,
-    ) -> Result<u64, CommandError> {
+    ) -> Result<(), CommandError> {
         let lines = text_lines(open(keys)?).map_err(|e| CommandError::file("read", keys, &e))?;
         let lines = lines.filter(|line| !line.as_ref().is_ok_and(|line| tsv::is_blank(line)));
-        let reads = stream::iter(lines).map(async |line| -> Result<_, CommandError> {
+        let reads = stream::iter(lines).map(async |line| {
             let key = key_of(&line.map_err(|e| CommandError::file("read", keys, &e))?)?;
-            let response = self.client.get_with_ttl(&self.args.ns, &key, ReadMode::Usual).await;
-            let Some((response, ttl)) = response.map_err(|error| CommandError::read(&error))?
-            else {
-                return Ok((key, None));
-            };
-            let GetResponse { value, content_type, lease, siblings, .. } = response;
-            let row = Row { key: key.clone(), value: Some(value), ..Row::default() };
-            let ttl_ms = ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok());
-            let deadline_ms = ttl_ms.map(|ms| self.env.clock.wall_ms().saturating_add(ms));
-            Ok((key, self.record(Row { content_type, lease, siblings, ..row }, deadline_ms).await?))
+            self.client
+                .export_key(&self.args.ns, key)
+                .await
+                .map_err(|error| CommandError::read(&error))
         });
         let mut reads = std::pin::pin!(reads.buffered(self.concurrency()));
-        let mut missing = 0_u64;
-        while let Some(read) = reads.next().await {
-            match read? {
-                (_, Some(record)) => output.write(&record, self.args.format),
-                (key, None) => {
-                    if missing < limits::IMPORT_FAILURES_SHOWN as u64 {
-                        print::note(format!("\"{}\" does not exist", quote::key(&key)));
-                    }
-                    missing += 1;
-                }
-            }
+        while let Some(exported) = reads.try_next().await? {
+            output.add(exported, self.args)?;
         }
-        Ok(missing)
-    }
-
-    /// Converts a row to a record; `None` if the key has expired meanwhile.
-    async fn record(
-        &self,
-        row: Row,
-        deadline_ms: Option<u64>,
-    ) -> Result<Option<Record>, CommandError> {
-        single(&row.key, row.siblings.as_ref())?;
-        let expires_at_ms = match &row.lease {
-            Some(lease) if self.args.format == Format::Ndjson => match self.end_of(lease).await {
-                Ok(end) => Some(end),
-                Err(error) if error.is_missing_lease() => return Ok(None),
-                Err(error) => return Err(CommandError::read(&error)),
-            },
-            _ => deadline_ms,
-        };
-        Ok(Some(Record {
-            key: row.key,
-            value: row.value.unwrap_or_default(),
-            content_type: row.content_type.filter(|text| text != OCTETS),
-            expires_at_ms,
-            is_leased: row.lease.is_some(),
-            ..Record::default()
-        }))
-    }
-
-    /// The time at which a lease ends unless it is renewed, in milliseconds since 1970.
-    async fn end_of(&self, id: &str) -> Result<u64, ClientError> {
-        let mut lease = self.client.lease(id).await?;
-        // The remaining time is briefly unknown after a change of the leader; the time to live is
-        // its upper limit.
-        for _ in 1..limits::EXPORT_LEASE_TRIES {
-            if lease.expires_in_ms.is_some() {
-                break;
-            }
-            tokio::time::sleep(limits::EXPORT_LEASE_PAUSE).await;
-            lease = self.client.lease(id).await?;
-        }
-        let remaining = lease.expires_in_ms.unwrap_or(lease.ttl_ms);
-        Ok(self.env.clock.wall_ms().saturating_add(remaining))
+        Ok(())
     }
 }
 

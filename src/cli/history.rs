@@ -24,28 +24,31 @@ pub(super) struct HistoryArgs {
 
 /// Parses a time, or an age with a unit.
 pub(super) fn past(text: &str) -> Result<At, String> {
-    if let Ok(ms) = tetrarch_backup::parse_time(text) {
+    if let Ok(ms) = tetrarch_units::parse_time(text) {
         return Ok(At::Time(UNIX_EPOCH + Duration::from_millis(ms)));
     }
     let age = tetrarch_units::parse_age(text).map(At::Ago);
-    age.ok_or_else(|| "give a time such as 2026-12-24T06:15:00Z, or an age such as 10m".to_owned())
+    age.ok_or_else(|| {
+        "give a time with its zone, such as 2026-12-24T06:15:00Z, or an age such as 10m".to_owned()
+    })
 }
 
 pub(super) async fn list(args: HistoryArgs, env: &Env) -> Result<(), CommandError> {
     let (namespace, key) = (&args.target.namespace, args.target.bytes()?);
     let client = namespace.connection.client(env)?;
-    let (mut cursor, mut shown) = (None::<String>, 0);
+    let (mut cursor, mut shown, mut width) = (None::<String>, 0, 10);
     let earliest = loop {
-        let page = client.history_page(&namespace.ns, &key, cursor.as_deref()).await;
+        let page = client.history_page_details(&namespace.ns, &key, cursor.as_deref()).await;
         let page = page.map_err(|error| failure(&error))?;
         for version in &page.versions {
             if shown == 0 && !namespace.json {
-                print::line(columns("VERSION", "TIME", "CHANGE", "VALUE"));
+                width = width.max(version.version.id.to_string().len());
+                print::line(columns(width, "VERSION", "TIME", "CHANGE", "VALUE"));
             }
             if namespace.json {
                 print::json(&json!(version));
             } else {
-                print::line(line(version));
+                print::line(line(width, &version.version, version.expires_at_ms));
             }
             shown += 1;
             if args.limit == Some(shown) {
@@ -67,19 +70,29 @@ pub(super) async fn list(args: HistoryArgs, env: &Env) -> Result<(), CommandErro
     Ok(())
 }
 
-fn columns(id: &str, time: &str, change: &str, value: &str) -> String {
-    format!("{id:<10}  {time:<24}  {change:<7}  {value}").trim_end().to_owned()
+fn columns(width: usize, id: &str, time: &str, change: &str, value: &str) -> String {
+    format!("{id:<width$}  {time:<24}  {change:<7}  {value}").trim_end().to_owned()
 }
 
-fn line(version: &KeyVersion) -> String {
+fn line(width: usize, version: &KeyVersion, expires_at_ms: Option<u64>) -> String {
     let row = version.row.as_ref();
     let value = row.and_then(|row| from_text(row.value.as_deref(), row.value64.as_deref()));
     let mut text = value.as_deref().map(quote::value).unwrap_or_default();
     if let Some((end, _)) = text.char_indices().nth(HISTORY_VALUE_CHARS_MAX) {
         text.replace_range(end.., &format!("… ({} bytes)", value.unwrap_or_default().len()));
     }
+    text.extend(
+        expires_at_ms
+            .map(|ms| format!("  (until {})", tetrarch_backup::time_text(ms - ms % 1_000))),
+    );
     let change = if version.initial { "initial" } else { version.kind.as_str() };
-    columns(&version.id.to_string(), version.time.as_deref().unwrap_or("unknown"), change, &text)
+    columns(
+        width,
+        &version.id.to_string(),
+        version.time.as_deref().unwrap_or("unknown"),
+        change,
+        &text,
+    )
 }
 
 /// Prints a past value of a key.
@@ -115,6 +128,9 @@ mod tests {
     #[test]
     fn a_long_value_is_shortened() {
         let row = Some(Envelope { value: Some("ä".repeat(100)), ..Envelope::default() });
-        assert!(line(&KeyVersion { row, ..KeyVersion::default() }).ends_with("ä… (200 bytes)"));
+        assert!(
+            line(10, &KeyVersion { row, ..KeyVersion::default() }, None)
+                .ends_with("ä… (200 bytes)")
+        );
     }
 }

@@ -44,12 +44,6 @@ pub const IMPORT_MEMBER_NAME_CHARS: usize = 64;
 /// Invalid lines after which an import stops looking for the first record of another store's export.
 pub const IMPORT_DETECTION_ERRORS_MAX: usize = 16;
 
-/// How often an export reads a lease whose remaining time a new leader does not know yet.
-pub const EXPORT_LEASE_TRIES: u32 = 20;
-
-/// The pause between two such reads.
-pub const EXPORT_LEASE_PAUSE: Duration = Duration::from_millis(100);
-
 /// Maximum number of nodes that `dev` starts.
 pub const DEV_NODES_MAX: u64 = 15;
 
@@ -94,3 +88,6 @@ pub const TOP_ENTRIES_MAX: usize = 16 * 1024;
 
 /// Bytes by which `kv top` tells keys apart: those of the longest key of the native API.
 pub const TOP_KEY_BYTES_MAX: usize = 4 * 1024;
+
+/// The lowest `expires_at_ms` of an import. A lower one is in seconds, or a duration.
+pub(crate) const IMPORT_DEADLINE_MS_MIN: u64 = 100_000_000_000;

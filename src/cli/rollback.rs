@@ -14,7 +14,7 @@ use super::key::{KeyOrPrefixArgs, NamespaceArgs};
 use super::{CommandError, print, quote};
 use tetrarch_client::{At, Client, ClientError, RollbackRequest, from_text};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{Outcome, RollbackChange, RollbackStep};
+use tetrarch_wire::{Outcome, RollbackChangeDetails, RollbackStepDetails};
 
 /// The shortest time between two notes about the progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub(super) struct RollbackArgs {
     /// The time to go back to, such as `2026-03-01T12:00:00Z`, or an age such as `10m`.
     #[arg(long, group = "state", value_name = "TIME", value_parser = super::history::past)]
     to: Option<At>,
-    /// The version of one key to go back to, as `kv history` lists it.
+    /// The id of a version of one key, as `kv history` lists it; not the write counter of `kv get --json`.
     #[arg(long, group = "state", value_name = "ID", conflicts_with = "prefix")]
     version: Option<u64>,
     /// Lists the changes without making them: `+` creates a key, `~` updates it, `-` deletes it.
@@ -57,14 +57,21 @@ struct Summary {
     conflicts: u64,
     expired: u64,
     overwritten: u64,
+    refused: u64,
+    /// The bytes that the writes add to the namespace and its history.
+    bytes: u64,
+    /// What the quota left at the last step.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quota_left: Option<u64>,
     #[serde(skip)]
     start: String,
 }
 
 impl Summary {
-    fn add(&mut self, step: RollbackStep) {
-        for change in &step.changes {
+    fn add(&mut self, step: RollbackStepDetails) {
+        for RollbackChangeDetails { change, refused, .. } in &step.changes {
             *match (change.status.as_str(), change.action.as_str()) {
+                _ if *refused => &mut self.refused,
                 ("conflict", _) => &mut self.conflicts,
                 ("expired", _) => &mut self.expired,
                 (_, "create") => &mut self.created,
@@ -74,6 +81,7 @@ impl Summary {
             self.overwritten += u64::from(change.status == "overwritten");
         }
         self.atomic = step.atomic == Some(true);
+        (self.bytes, self.quota_left) = (self.bytes + step.bytes, step.quota_left);
         (self.at, self.undo_at, self.start) = (step.at, step.undo_at, step.start);
     }
 
@@ -96,6 +104,15 @@ impl Summary {
         }
     }
 
+    /// Returns a warning if the writes would fill the quota.
+    fn quota_warning(&self) -> Option<String> {
+        let (left, bytes) = (self.quota_left.filter(|left| self.bytes > *left)?, self.bytes);
+        Some(format!(
+            "warning: the rollback writes {bytes} bytes, and the quota leaves {left}, since replaced values count on in \
+             the history: raise it first (`tetrarch ns set --quota`), or keys and later writes may be refused"
+        ))
+    }
+
     /// Returns how to finish or undo the rollback. The times are absolute, since an age would move.
     fn remedy(&self) -> String {
         let to = self.at.as_ref().map(|at| format!(" with --to {at}")).unwrap_or_default();
@@ -111,25 +128,40 @@ impl Summary {
         if self.expired > 0 {
             print::note("--keep-expired restores the expired keys, as permanent ones");
         }
+        if self.dry_run && self.refused > 0 {
+            print::note(format!(
+                "{} keys would be refused: `tetrarch ns set` raises the limits",
+                self.refused
+            ));
+        }
+        if self.at.is_some() && self.writes() + self.expired + self.refused + self.conflicts == 0 {
+            print::note(
+                "a change has the time of the node that accepted it: if that clock was behind, `kv history` shows it, \
+                 and an earlier time or --version undoes the change",
+            );
+        }
         if !self.dry_run && self.writes() > 0 {
             print::line(format!("to undo this, roll back with --to {}", self.undo_at));
         }
     }
 }
 
-fn print_change(change: &RollbackChange, is_json: bool) {
+fn print_change(details: &RollbackChangeDetails, is_json: bool) {
     if is_json {
-        print::json(&json!(change));
+        print::json(&json!(details));
         return;
     }
+    let change = &details.change;
     let sign = match (change.status.as_str(), change.action.as_str()) {
+        _ if details.refused => "refused",
         ("planned", "create") => "+",
         ("planned", "delete") => "-",
         ("planned", _) => "~",
         (status, _) => status,
     };
     let key = from_text(change.key.as_deref(), change.key64.as_deref()).unwrap_or_default();
-    print::line(format!("{sign} {}", quote::key(&key)));
+    let detail = details.detail.as_ref().map(|text| format!(" ({text})")).unwrap_or_default();
+    print::line(format!("{sign} {}{detail}", quote::key(&key)));
 }
 
 pub(super) async fn run(args: RollbackArgs, env: &Env) -> Result<(), CommandError> {
@@ -143,13 +175,22 @@ pub(super) async fn run(args: RollbackArgs, env: &Env) -> Result<(), CommandErro
     let request = request.keep_expired(args.keep_expired).ignore_clocks(args.ignore_clocks);
     let client = namespace.connection.client(env)?;
     let mut plan = Summary { dry_run: true, ..Summary::default() };
-    let mut steps = client.rollback(&namespace.ns, request.clone().dry_run()).boxed();
+    let mut steps = client.rollback_details(&namespace.ns, request.clone().dry_run()).boxed();
     while let Some(step) = steps.next().await {
-        let step = step.map_err(|error| CommandError::read(&error))?;
+        let step = step.map_err(|error| {
+            let mut failure = CommandError::read(&error);
+            if args.version.is_some() && error.code() == Some("history_trimmed") {
+                failure.text += "\n--version takes an id of `kv history`, not the write counter of `kv get --json`";
+            }
+            failure
+        })?;
         if args.dry_run {
             step.changes.iter().for_each(|change| print_change(change, namespace.json));
         }
         plan.add(step);
+    }
+    if let Some(warning) = plan.quota_warning() {
+        note(warning, namespace.json);
     }
     if args.dry_run {
         plan.print(namespace.json);
@@ -160,6 +201,13 @@ pub(super) async fn run(args: RollbackArgs, env: &Env) -> Result<(), CommandErro
     }
     let done = write(&client, namespace, request, &plan, env).await?;
     done.print(namespace.json);
+    if done.refused > 0 {
+        return Err(CommandError::failed(format!(
+            "{} keys were refused: raise the limit or the quota with `tetrarch ns set`, then {}",
+            done.refused,
+            plan.remedy()
+        )));
+    }
     if done.conflicts > 0 {
         return Err(CommandError::failed(format!(
             "{} keys have changed during the rollback, and keep their new state: check them, then {}",
@@ -174,6 +222,10 @@ pub(super) async fn run(args: RollbackArgs, env: &Env) -> Result<(), CommandErro
         )));
     }
     Ok(())
+}
+
+fn note(text: String, is_json: bool) {
+    if is_json { print::note(json!({"note": text})) } else { print::note(text) }
 }
 
 /// Asks for confirmation on a terminal; a script must give `--yes`.
@@ -201,10 +253,7 @@ async fn write(
     plan: &Summary,
     env: &Env,
 ) -> Result<Summary, CommandError> {
-    let note = |text: String| match namespace.json {
-        true => print::note(json!({"note": text})),
-        false => print::note(text),
-    };
+    let note = |text| note(text, namespace.json);
     if !plan.atomic {
         note(format!(
             "this rollback is not atomic, since it does not fit into one transaction; if it is interrupted, {}",
@@ -212,10 +261,10 @@ async fn write(
         ));
     }
     let (mut done, mut noted) = (Summary::default(), env.clock.now());
-    let mut steps = client.rollback(&namespace.ns, request.resume(&plan.start)).boxed();
+    let mut steps = client.rollback_details(&namespace.ns, request.resume(&plan.start)).boxed();
     while let Some(step) = steps.next().await {
         let step = step.map_err(|error| interrupted(&error, &done, plan))?;
-        for change in step.changes.iter().filter(|change| change.status != "done") {
+        for change in step.changes.iter().filter(|it| it.change.status != "done") {
             print_change(change, namespace.json);
         }
         done.add(step);

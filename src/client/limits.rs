@@ -148,3 +148,9 @@ pub const CLIENT_NAMESPACES_MAX: usize = 1_024;
 
 /// Pause before the client reads the layout of a namespace again after a failure.
 pub const CLIENT_NAMESPACE_RETRY: Duration = Duration::from_secs(10);
+
+/// How often an export reads a key, or its lease, to learn its deadline.
+pub(crate) const EXPORT_TRIES_MAX: u32 = 20;
+
+/// The pause before an export reads a lease again whose remaining time is not known.
+pub(crate) const EXPORT_LEASE_PAUSE: Duration = Duration::from_millis(100);

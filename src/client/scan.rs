@@ -206,20 +206,35 @@ impl Client {
         ns: &str,
         request: ScanRequest,
     ) -> impl Stream<Item = Result<Item, ClientError>> + Send + 'static {
-        self.scan_stream_with_deadlines(ns, request).map_ok(|(item, _)| item)
+        self.stream_items(ns, request, false).map_ok(|(item, _)| item)
     }
 
-    /// Does the same, and adds to each key of an eventual namespace when it expires, in milliseconds since 1970.
+    /// Does the same, and adds to each value with a TTL when it expires, in milliseconds since 1970. In a linearizable
+    /// namespace that can be unknown, and always is until the upgrade from release 0.4.0 is finalized.
     pub fn scan_stream_with_deadlines(
         &self,
         ns: &str,
         request: ScanRequest,
     ) -> impl Stream<Item = Result<(Item, Option<u64>), ClientError>> + Send + 'static + use<> {
+        self.stream_items(ns, request, true)
+    }
+
+    fn stream_items(
+        &self,
+        ns: &str,
+        request: ScanRequest,
+        deadlines: bool,
+    ) -> impl Stream<Item = Result<(Item, Option<u64>), ClientError>> + Send + 'static + use<> {
         let (client, ns) = (self.clone(), ns.to_owned());
         try_stream! {
             let path = request.path(&client, &ns, request.fields(), request.limit, None);
-            let call = Call::read(path).header("accept", NDJSON).stream();
-            let mut lines = Lines::of(client.call(call).await?)?;
+            let call = |more: &str| Call::read(format!("{path}{more}")).header("accept", NDJSON).stream();
+            let answer = match client.call(call(if deadlines { "&deadlines=1" } else { "" })).await {
+                // Releases up to 0.4.0 do not know the parameter.
+                Err(error) if deadlines && error.code() == Some("invalid") => client.call(call("")).await,
+                answer => answer,
+            };
+            let mut lines = Lines::of(answer?)?;
             let mut seen = 0_u64;
             let count = loop {
                 let line = lines.next().await?;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use tetrarch_service::memory::{Purpose, Reservation};
 use tetrarch_service::{ErrorCode, HISTORY_READ_BYTES, ReadResult, VersionAt};
-use tetrarch_wire::{KeyHistory, KeyVersion};
+use tetrarch_wire::{KeyHistory, KeyHistoryDetails, KeyVersion};
 
 use crate::keys::envelope::{envelope, json};
 use crate::limits::HISTORY_LIMIT_DEFAULT;
@@ -43,18 +43,18 @@ pub(super) async fn history(
         query.get(&CURSOR)?.map(|text| parse_u64(&text).ok_or_else(invalid_cursor)).transpose()?;
     let memory = reserve(state, request_ctx, Purpose::Scan, HISTORY_READ_BYTES).await?;
     let page = state.service.key_history(&namespace, key.clone(), below, limit, context).await?;
-    let versions = page.versions.into_iter().map(|it| KeyVersion {
-        id: it.id,
-        kind: it.kind.name().to_owned(),
-        time: it.at_ms.map(rfc3339),
-        initial: it.is_initial,
-        row: it.row.map(|row| envelope(&key, page.tag_group, &row, true)),
+    let versions = page.versions.into_iter().map(|it| {
+        let version = KeyVersion {
+            id: it.id,
+            kind: it.kind.name().to_owned(),
+            time: it.at_ms.map(rfc3339),
+            initial: it.is_initial,
+            row: it.row.map(|row| envelope(&key, page.tag_group, &row, true)),
+        };
+        (version, it.expires_at_ms)
     });
-    let body = KeyHistory {
-        versions: versions.collect(),
-        next: page.next.map(|id| id.to_string()),
-        earliest: rfc3339(page.earliest_ms),
-    };
+    let next = page.next.map(|id| id.to_string());
+    let body = KeyHistoryDetails::new(versions, next, rfc3339(page.earliest_ms));
     let mut response = hold(state, json(StatusCode::OK, &body), memory);
     KvHeaders::default().insert_headers(response.headers_mut(), state, request_ctx);
     Ok(response)

@@ -115,22 +115,27 @@ fn operation(change: &RollbackChange) -> (&[Right], &[u8]) {
     (rights, &*change.key)
 }
 
-fn step_json(step: &RollbackStep) -> wire::RollbackStep {
-    wire::RollbackStep {
-        at: match step.target() {
-            VersionAt::Id(_) => None,
-            VersionAt::Time(at_ms) => Some(rfc3339(at_ms)),
-        },
-        undoes_from: step.undoes_from_ms().map(rfc3339),
-        undo_at: rfc3339(step.undo_at_ms()),
-        atomic: step.is_atomic,
-        start: step.start.clone(),
-        next: step.next.clone(),
-        changes: step.changes.iter().map(change_json).collect(),
-    }
+fn step_json(step: &RollbackStep) -> wire::RollbackStepDetails {
+    let mut json = wire::RollbackStepDetails::default();
+    json.at = match step.target() {
+        VersionAt::Id(_) => None,
+        VersionAt::Time(at_ms) => Some(rfc3339(at_ms)),
+    };
+    (json.undoes_from, json.undo_at) =
+        (step.undoes_from_ms().map(rfc3339), rfc3339(step.undo_at_ms()));
+    (json.atomic, json.start, json.next) = (step.is_atomic, step.start.clone(), step.next.clone());
+    json.changes = step.changes.iter().map(change_json).collect();
+    // The value that a write replaces stays in the history, and counts on.
+    let is_put = |it: &&RollbackChange| {
+        it.op != WriteOp::Delete
+            && matches!(it.status, RollbackStatus::Planned | RollbackStatus::Done)
+    };
+    json.bytes = step.changes.iter().filter(is_put).map(|it| it.bytes() as u64).sum();
+    json.quota_left = step.quota_left;
+    json
 }
 
-fn change_json(change: &RollbackChange) -> wire::RollbackChange {
+fn change_json(change: &RollbackChange) -> wire::RollbackChangeDetails {
     let action = match (&change.op, change.tag) {
         (WriteOp::Delete, _) => "delete",
         (_, Some(_)) => "update",
@@ -139,10 +144,15 @@ fn change_json(change: &RollbackChange) -> wire::RollbackChange {
     let status = match change.status {
         RollbackStatus::Planned => "planned",
         RollbackStatus::Done => "done",
-        RollbackStatus::Conflict => "conflict",
+        // Released clients would count an unknown status as written.
+        RollbackStatus::Conflict | RollbackStatus::Refused => "conflict",
         RollbackStatus::Expired => "expired",
         RollbackStatus::Overwritten => "overwritten",
     };
     let (key, key64) = text_or_64(&change.key);
-    wire::RollbackChange { key, key64, action: action.to_owned(), status: status.to_owned() }
+    let mut json = wire::RollbackChangeDetails::default();
+    json.change =
+        wire::RollbackChange { key, key64, action: action.to_owned(), status: status.to_owned() };
+    (json.refused, json.detail) = (change.status == RollbackStatus::Refused, change.detail.clone());
+    json
 }

@@ -37,8 +37,8 @@ use super::server::response_head::cursor_room;
 use super::server::response_headers::{KvHeaders, reuse_headers, with_origin};
 use super::{ApiState, RequestContext, eventual};
 use crate::parameters::query::{
-    CURSOR, DELIMITER, END, END64, FIELDS, Fields, LIMIT, PREFIX, PREFIX64, REVERSE, SNAPSHOT,
-    START, START64,
+    CURSOR, DEADLINES, DELIMITER, END, END64, FIELDS, Fields, LIMIT, PREFIX, PREFIX64, REVERSE,
+    SNAPSHOT, START, START64,
 };
 use crate::parameters::sets;
 
@@ -163,8 +163,17 @@ fn parse_scan(parts: &Parts) -> Result<ScanParams, HttpError> {
     if snapshot && read != ReadMode::Linearizable {
         return Err(HttpError::invalid("snapshot=1 is linearizable: leave out read"));
     }
-    let request =
-        ScanRequest { range, prefix_bytes, reverse, fields: show, delimiter, read, snapshot };
+    let deadlines = query.flag(&DEADLINES)?;
+    let request = ScanRequest {
+        range,
+        prefix_bytes,
+        reverse,
+        fields: show,
+        delimiter,
+        read,
+        snapshot,
+        deadlines,
+    };
     Ok(ScanParams { request, fields, limit, cursor: query.get(&CURSOR)? })
 }
 

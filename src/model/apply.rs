@@ -215,7 +215,7 @@ pub fn apply(
         Command::Settle(asked) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = transaction::settle(&mut batch, asked)?;
-            with_ttls(batch.finish(reply), view)
+            finish_with_marks(batch, reply, command)
         }
         Command::Inherited(change) => inherited::apply(view, change),
         Command::HistoryGap => Ok(load::note_gap(index)),
@@ -318,12 +318,19 @@ fn apply_request(
     if request.idempotency_key.is_some() && is_result && !reply.is_over_quota() {
         records::retain(&mut batch, command, &reply)?;
     }
-    with_ttls(with_time(batch.finish(reply), command), view)
+    finish_with_marks(batch, reply, command)
 }
 
-/// Records the deadlines of the TTLs that an entry has removed.
-fn with_ttls(mut outcome: Outcome, view: &dyn View) -> Result<Outcome, ApplyError> {
-    super::ttl_mark::add(view, &mut outcome.effects)?;
+/// Returns the outcome of an entry that writes keys, with its time and the deadlines of the values that it replaces.
+fn finish_with_marks(
+    mut batch: EntryWriteBatch<'_>,
+    reply: Reply,
+    command: &Command,
+) -> Result<Outcome, ApplyError> {
+    let (view, is_format_4) = (batch.view, batch.rules.has_lease_reserve);
+    let ended = std::mem::take(&mut batch.changes.ended_ttls);
+    let mut outcome = with_time(batch.finish(reply), command);
+    super::ttl_mark::add(view, &mut outcome.effects, &ended, is_format_4)?;
     Ok(outcome)
 }
 

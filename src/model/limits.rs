@@ -192,3 +192,6 @@ pub const BLOCK_ROWS_MAX: usize = 16_384;
 
 /// The processes whose marks the lineage of the backups keeps. Each backup and restore point has a copy.
 pub const LINEAGE_MARKS_MAX: usize = 256;
+
+/// By how many milliseconds the stored lease clock can be behind: a twentieth of a TTL, within this range.
+pub const TTL_ESTIMATE_ERROR_MS: std::ops::RangeInclusive<u64> = 2_000..=60_000;

@@ -122,10 +122,12 @@ impl Row {
         Bytes::from(buffer)
     }
 
-    /// Returns the lease of an encoded row, at no cost for a row without one.
+    /// Returns the lease of an encoded row, without decoding the rest.
     pub fn lease_of(bytes: &Bytes) -> Option<LeaseId> {
-        bytes.get(1).filter(|flags| *flags & LEASED != 0)?;
-        Self::decode(bytes).ok()?.lease
+        let flags = bytes.get(1).filter(|flags| *flags & LEASED != 0)?;
+        let numbers = usize::from(flags & REVISED != 0) + 2 * usize::from(flags & OVERWRITTEN != 0);
+        let id = bytes.get(HEADER_BYTES_MIN + 8 * numbers..)?.first_chunk()?;
+        Some(LeaseId(u64::from_be_bytes(*id)))
     }
 
     /// Decodes a row. The value is a slice of `bytes`.
@@ -278,6 +280,7 @@ pub(crate) mod tests {
     proptest! {
         #[test]
         fn a_row_reads_back_as_written(row in any_row()) {
+            prop_assert_eq!(Row::lease_of(&row.encode()), row.lease);
             prop_assert_eq!(Row::decode(&row.encode()), Ok(row));
         }
 

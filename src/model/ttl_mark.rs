@@ -1,8 +1,14 @@
-//! The mark that says when keys would have expired, had an entry not deleted them or removed their TTLs.
+//! The mark in the history that says when values would have expired, had an entry not replaced or deleted them.
 //!
-//! Why it exists: a row names its single-key lease, and the history has no leases. A rollback needs the deadline.
-//! Promises: a deadline is late by at most the age of the lease clock's newest reading. No mark is written before
-//! catalog format 4, and none for a write that replaces one TTL by another.
+//! A row only names its single-key lease, which ends when the key gets another TTL or none. The entry that ends the
+//! lease therefore records its deadline, with all renewals. So each version of a key has a deadline: that of its lease
+//! while this lives, and afterwards the one in the mark, or the time of its `expire` change.
+//!
+//! Promises: a deadline is never early by the wall clock. That of a renewed lease is late by at most the age of the
+//! lease clock's newest reading. No mark is written before catalog format 4, and release 0.4.0 wrote none for a write
+//! that replaced one TTL by another.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,9 +17,10 @@ use crate::apply::{ApplyError, CHANGE_EXPIRE, View};
 use crate::change_time::time_of;
 use crate::codec::{self, CodecError};
 use crate::lease::{LeaseId, LeaseRow};
+use crate::limits::TTL_ESTIMATE_ERROR_MS;
 use crate::mark::mark_key;
 use crate::row::Row;
-use crate::rows::{lease_key, split_data_key};
+use crate::rows::split_data_key;
 use crate::ttl_index::{TtlEntry, TtlSummary};
 use tetrarch_runtime::{Effect, Recorded};
 
@@ -36,15 +43,16 @@ pub fn ttl_lease_of(row: &Bytes) -> Option<LeaseId> {
     Row::lease_of(row).filter(|id| id.is_own())
 }
 
-/// Returns the lease of the TTL that a recorded change takes from its key.
-fn removed_ttl(effect: &Effect) -> Option<LeaseId> {
+/// Returns the lease that a recorded change ends early, and the time of the row that had it.
+fn ended_ttl(effect: &Effect) -> Option<(LeaseId, u64)> {
     let Recorded { before, change_kind } = effect.history.as_ref()?;
     if *change_kind == CHANGE_EXPIRE || effect.is_mark() {
         return None;
     }
     split_data_key(&effect.key)?;
-    let id = ttl_lease_of(before.as_ref()?)?;
-    effect.value.as_ref().and_then(ttl_lease_of).is_none().then_some(id)
+    let (id, written_ms) =
+        before.as_ref().and_then(|row| ttl_lease_of(row).zip(Row::modified_ms_of(row)))?;
+    (effect.value.as_ref().and_then(ttl_lease_of) != Some(id)).then_some((id, written_ms))
 }
 
 fn time_of_effect(effect: &Effect) -> Option<u64> {
@@ -52,24 +60,42 @@ fn time_of_effect(effect: &Effect) -> Option<u64> {
     time_of(*change_kind, &effect.key, before.as_deref(), effect.value.as_deref())
 }
 
-/// Adds the mark to the effects of an entry, before its other mark. `view` has the rows from before the entry.
-pub(crate) fn add(view: &dyn View, effects: &mut Vec<Effect>) -> Result<(), ApplyError> {
+/// Returns the deadline of a lease that has `left_ms` by the lease clock at the time `at_ms`.
+fn deadline_ms(lease: &LeaseRow, written_ms: u64, at_ms: u64, left_ms: u64) -> u64 {
+    let estimate = at_ms.saturating_add(left_ms.min(lease.ttl_ms));
+    // The time of the write is more exact, unless its clock was wrong or the group had no leader.
+    let error =
+        (lease.ttl_ms / 20).clamp(*TTL_ESTIMATE_ERROR_MS.start(), *TTL_ESTIMATE_ERROR_MS.end());
+    let plausible = estimate.saturating_sub(error)..estimate;
+    let stated = written_ms.saturating_add(lease.ttl_ms);
+    if lease.granted == lease.renewed && plausible.contains(&stated) { stated } else { estimate }
+}
+
+/// Adds the mark to the effects of an entry, before its other mark. `view` has the rows from before the entry, and
+/// `ended` the single-key leases that it has ended. A command of catalog format 3 does not state its format.
+pub(crate) fn add(
+    view: &dyn View,
+    effects: &mut Vec<Effect>,
+    ended: &BTreeMap<LeaseId, LeaseRow>,
+    is_format_4: bool,
+) -> Result<(), ApplyError> {
     // Only expiries change several namespaces in one entry.
-    let first = effects.iter().find(|effect| removed_ttl(effect).is_some());
+    let first =
+        ended.first_key_value().and_then(|_| effects.iter().find(|it| ended_ttl(it).is_some()));
     let Some((namespace, _)) = first.and_then(|it| split_data_key(&it.key)) else { return Ok(()) };
     let Some(at_ms) = effects.iter().rev().find_map(time_of_effect) else { return Ok(()) };
     let other_mark = effects.iter().position(Effect::is_mark);
-    let mut deadlines = Vec::new();
-    for id in effects.iter().filter_map(removed_ttl) {
-        let Some(bytes) = view.get(&lease_key(id))? else { continue };
-        let lease = LeaseRow::decode(&bytes)?;
-        // A plain PUT does not state the catalog format, but only format 4 has a TTL index or marks.
-        let left_ms = match TtlEntry::of(id, &lease) {
-            Some(entry) => entry.deadline_ms.saturating_sub(TtlSummary::read(view)?.time_ms),
-            None if other_mark.is_some() => lease.ttl_ms,
+    let (clock_ms, mut deadlines) =
+        (TtlSummary::read(view)?.time_ms, Vec::with_capacity(ended.len()));
+    for (id, written_ms) in effects.iter().filter_map(ended_ttl) {
+        let Some(lease) = ended.get(&id) else { continue };
+        // Only format 4 has a TTL index or other marks.
+        let left_ms = match TtlEntry::of(id, lease) {
+            Some(entry) => entry.deadline_ms.saturating_sub(clock_ms),
+            None if is_format_4 || other_mark.is_some() => lease.ttl_ms,
             None => continue,
         };
-        deadlines.push((id, at_ms.saturating_add(left_ms.min(lease.ttl_ms))));
+        deadlines.push((id, deadline_ms(lease, written_ms, at_ms, left_ms)));
     }
     if !deadlines.is_empty() {
         let before = Some(codec::seal(&TtlMark(deadlines), &[]));
@@ -78,4 +104,17 @@ pub(crate) fn add(view: &dyn View, effects: &mut Vec<Effect>) -> Result<(), Appl
         effects.insert(position, Effect { key: mark_key(namespace), value: None, history });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_of_the_write_counts_unless_it_is_implausible() {
+        let lease = LeaseRow { ttl_ms: 2_000, granted: 7, renewed: 7, remote: false, keys: 1 };
+        assert_eq!(deadline_ms(&lease, 50_000, 51_000, 2_000), 52_000);
+        assert_eq!(deadline_ms(&lease, 9_000, 51_000, 2_000), 53_000);
+        assert_eq!(deadline_ms(&LeaseRow { renewed: 8, ..lease }, 50_000, 51_000, 2_000), 53_000);
+    }
 }

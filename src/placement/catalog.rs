@@ -234,7 +234,7 @@ pub(super) fn wide(bytes: usize) -> u64 {
 
 impl NamespaceEntry {
     /// Returns the namespace that every cluster has from the beginning.
-    pub(super) fn default_at(epoch: u64) -> Self {
+    pub fn default_at(epoch: u64) -> Self {
         Self {
             id: NamespaceId(1),
             mode: Mode::Linearizable,

@@ -16,7 +16,7 @@ use super::departures::Departure;
 use super::etcd_urls::EtcdListeners;
 use super::feature::CATALOG_FORMAT;
 use super::floors::Floor;
-use super::history_times::HistoryTimes;
+use super::history_times::{ErasedIndexes, HistoryTimes};
 use super::placement_state::PlacementState;
 use super::resharding::Resharding;
 use super::restore::Restores;
@@ -59,6 +59,7 @@ struct Format4 {
 struct Format5 {
     format_4: Format4,
     drained: BTreeSet<NodeId>,
+    erased: ErasedIndexes,
 }
 
 impl Format2 {
@@ -117,10 +118,15 @@ impl Format4 {
 
 impl Format5 {
     fn of(mut catalog: Catalog) -> Self {
-        Self { drained: std::mem::take(&mut catalog.drained), format_4: Format4::of(catalog) }
+        Self {
+            erased: std::mem::take(&mut catalog.history_times.erased),
+            drained: std::mem::take(&mut catalog.drained),
+            format_4: Format4::of(catalog),
+        }
     }
 
-    fn into_catalog(self) -> Catalog {
+    fn into_catalog(mut self) -> Catalog {
+        self.format_4.history_times.erased = self.erased;
         Catalog { drained: self.drained, ..self.format_4.into_catalog() }
     }
 }

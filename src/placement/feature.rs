@@ -112,6 +112,8 @@ pub enum Feature {
     Lineage,
     /// The events of backups, namespaces and users.
     AdminEvents,
+    /// Deadlines in scans and histories, ids of versions above a floor, and the time of a namespace's creation.
+    VersionDetails,
 }
 
 impl Feature {
@@ -160,7 +162,7 @@ impl Feature {
             | Self::FirstPages
             | Self::RestoreBlocks
             | Self::TrackedRemovals => 4,
-            Self::Drain | Self::Lineage | Self::AdminEvents => 5,
+            Self::Drain | Self::Lineage | Self::AdminEvents | Self::VersionDetails => 5,
         }
     }
 }

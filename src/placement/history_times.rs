@@ -52,14 +52,20 @@ enum Unmarked {
 /// The times of the events that limit change histories. Empty before format 4.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryTimes {
-    /// The end of the last gap, for the namespaces that have had one.
+    /// The end of the last gap, or from format 5 on the creation of the namespace.
     starts: BTreeMap<NamespaceId, EventTime>,
     /// The commit of each resharding that still has its parents.
     commits: BTreeMap<u64, EventTime>,
     /// The last commit whose parents are dropped.
     dropped: Option<EventTime>,
     unmarked: Unmarked,
+    /// For each namespace whose history was off: an index of each of its groups since then. Part of format 5.
+    #[serde(skip)]
+    pub(super) erased: ErasedIndexes,
 }
+
+/// By namespace and group, the index up to which a history is erased, whatever times its changes carry.
+pub(super) type ErasedIndexes = BTreeMap<NamespaceId, BTreeMap<GroupId, u64>>;
 
 impl HistoryTimes {
     /// Notes that the transactions so far have no marks.
@@ -70,6 +76,7 @@ impl HistoryTimes {
     /// Forgets a namespace that is purged.
     pub(super) fn forget(&mut self, namespace: NamespaceId) {
         self.starts.remove(&namespace);
+        self.erased.remove(&namespace);
     }
 
     /// Notes that the parents of this operation and of earlier ones are dropped.
@@ -102,6 +109,11 @@ impl Catalog {
             Unmarked::UpTo(indexes) if !is_from_format_4 => Some(indexes.clone()),
             _ => self.allows(Feature::Marks).then(BTreeMap::new),
         }
+    }
+
+    /// Returns the indexes up to which the history of a namespace is erased, since it was off.
+    pub fn erased_indexes(&self, namespace: NamespaceId) -> BTreeMap<GroupId, u64> {
+        self.history_times.erased.get(&namespace).cloned().unwrap_or_default()
     }
 
     /// Returns whether [`Self::last_unmarked`] waits for the indexes of a [`CatalogCommand::NoteTime`].
@@ -163,6 +175,15 @@ impl Catalog {
         }
     }
 
+    /// Notes that the namespaces from an id on were created at a time, before which they have no history.
+    pub fn date_new_namespaces(&mut self, first: NamespaceId, at_ms: u64) {
+        if self.allows(Feature::VersionDetails) {
+            for entry in self.namespaces.values().filter(|it| it.id >= first && has_history(it)) {
+                self.history_times.starts.entry(entry.id).or_insert(EventTime::At(at_ms));
+            }
+        }
+    }
+
     /// Notes that no history reaches back before an epoch.
     pub(super) fn begin_all_histories(&mut self, epoch: u64) {
         let pending = EventTime::Pending(epoch);
@@ -172,6 +193,7 @@ impl Catalog {
             commits: self.resharding.lineage.iter().map(|past| (past.id, pending)).collect(),
             dropped: None,
             unmarked: Unmarked::None,
+            erased: BTreeMap::new(),
         };
     }
 
@@ -190,6 +212,14 @@ impl Catalog {
         except: &BTreeSet<NamespaceId>,
         indexes: &BTreeMap<GroupId, u64>,
     ) -> Change {
+        if self.allows(Feature::VersionDetails) {
+            let was_off = self
+                .undated_namespaces()
+                .filter(|(it, since)| it.recorded_since == *since && *since <= epoch);
+            let ids: Vec<_> =
+                was_off.map(|(it, _)| it.id).filter(|id| !except.contains(id)).collect();
+            self.history_times.erased.extend(ids.into_iter().map(|id| (id, indexes.clone())));
+        }
         let change = self.note_time(epoch, at_ms, except);
         if indexes.is_empty() || !self.lacks_last_unmarked() {
             return change;

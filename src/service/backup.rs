@@ -14,13 +14,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use tetrarch_consensus::ReadError;
 use tetrarch_model::etcd::Partition;
 use tetrarch_model::load::history_gap;
 use tetrarch_model::rows::{DATA, ETCD_PARTITION, HISTORY_GAP_KEY, kind_rows, lease_key};
-use tetrarch_model::{GroupId, NodeId, Row};
+use tetrarch_model::ttl_mark::ttl_lease_of;
+use tetrarch_model::{GroupId, LeaseId, LeaseRow, NodeId, Row, split_data_key};
 use tetrarch_placement::RejectionCode;
 use tetrarch_storage::checkpoint::{ChangePage, CheckpointRows, KeyChange, RowStream};
 use tetrarch_storage::state::HistoryTrimmed;
@@ -29,6 +28,7 @@ use super::access::admission::catalog_behind;
 use super::error::{ErrorKind, ExpiredCursor, ServiceError};
 use super::limits::{GROUP_CHANGES_BYTES, SCAN_LIMIT_MAX};
 use super::local_groups::LocalGroups;
+use super::replica_read::ttl_states::{TtlReader, TtlState, TtlVersion, marked_deadlines};
 use super::replica_read::{read_index, scan_error};
 use super::request::Context;
 use super::{Coordinator, Service, internal};
@@ -115,6 +115,7 @@ impl Service {
             ))
         })?;
         self.coordinator.wait_for_min_epoch(self.coordinator.min_epoch(group)).await?;
+        let (deadlines, now_ms) = (marked_deadlines(&found.changes), self.env().clock.wall_ms());
         let changes =
             found.changes.into_iter().filter(|it| !it.is_mark()).map(KeyChange::from).collect();
         let mut page = ChangePage { group: group.0, last: found.upto, changes };
@@ -122,7 +123,8 @@ impl Service {
         // There may be a lease for each change, and rows that are not in memory.
         let complete = move || {
             check_no_gap(&*groups, group, after)?;
-            add_leases(&*groups, &mut page).map(|()| page)
+            check_served(&*groups, &page)?;
+            add_leases(&*groups, &mut page, &deadlines, now_ms).map(|()| page)
         };
         self.env().tasks.blocking(complete).await
     }
@@ -180,36 +182,65 @@ fn check_no_gap(groups: &dyn LocalGroups, group: GroupId, after: u64) -> Result<
     Ok(())
 }
 
-/// Adds the leases of changed keys that the group owns. Without them it is not known how long the keys
-/// live.
-fn add_leases(groups: &dyn LocalGroups, page: &mut ChangePage) -> Result<(), ServiceError> {
+/// Fails if a change has left the history of its namespace.
+fn check_served(groups: &dyn LocalGroups, page: &ChangePage) -> Result<(), ServiceError> {
+    let (group, mut checked) = (GroupId(page.group), std::collections::BTreeSet::new());
+    for KeyChange { index, key, .. } in &page.changes {
+        if split_data_key(key).is_some_and(|(namespace, _)| checked.insert(namespace)) {
+            let end = [key, &[0][..]].concat();
+            let read = groups.changes(group, index.saturating_sub(1), (key, Some(&end)), 1);
+            if read.map_err(|error| internal(group, &error.to_string()))?.is_err() {
+                let reason = format!(
+                    "entry {index} of group {group} has left the history: read all rows again"
+                );
+                return Err(changes_gone(reason));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Adds the leases of changed keys that the group owns. Without them it is not known how long the keys live. A TTL that
+/// has ended is given with the time that it would have left; `deadlines` has those that the page has replaced.
+fn add_leases(
+    groups: &dyn LocalGroups,
+    page: &mut ChangePage,
+    deadlines: &BTreeMap<LeaseId, u64>,
+    now_ms: u64,
+) -> Result<(), ServiceError> {
     let group = GroupId(page.group);
     let unreadable = |error: &dyn fmt::Display| internal(group, &error.to_string());
-    let get = |key: &[u8]| {
-        let row = groups.get(group, key);
-        row.map(|row| row.value).map_err(|error| unreadable(&error))
-    };
-    let lease_of = |value: &Bytes| match Row::decode(value) {
-        Ok(row) => Ok(row.lease),
-        Err(error) => Err(unreadable(&error)),
-    };
+    let get =
+        |key: &[u8]| groups.get(group, key).map(|row| row.value).map_err(|it| unreadable(&it));
     let mut leases = BTreeMap::new();
     for change in &page.changes {
         let Some(value) = &change.value else { continue };
-        if let Some(lease) = lease_of(value)? {
-            leases.insert(lease, change.key.clone());
-        }
+        let row = Row::decode(value).map_err(|error| unreadable(&error))?;
+        leases.extend(row.lease.map(|id| (id, TtlVersion::of(|| change.key.clone(), &row))));
     }
-    for (lease, changed) in leases {
-        let mut row = get(&lease_key(lease))?;
-        // A key that was written again has another lease, as a rule with the same time to live.
-        if row.is_none()
-            && lease.is_own()
-            && let Some(now) = get(&changed)?
-            && let Some(next) = lease_of(&now)?.filter(|next| next.is_own())
-        {
-            row = get(&lease_key(next))?;
-        }
+    let mut reader = TtlReader::new(groups, group);
+    let with_time = |ms: u64| {
+        Some(
+            LeaseRow { ttl_ms: ms.max(1), granted: 0, renewed: 0, remote: false, keys: 1 }.encode(),
+        )
+    };
+    for (lease, version) in leases {
+        let row = match (deadlines.get(&lease), version) {
+            (Some(deadline_ms), _) => with_time(deadline_ms.saturating_sub(now_ms)),
+            (None, None) => get(&lease_key(lease))?,
+            (None, Some(version)) => match reader.state(&version).map_err(|it| unreadable(&it))? {
+                TtlState::Running(left_ms) => {
+                    get(&lease_key(lease))?.or_else(|| with_time(left_ms))
+                }
+                TtlState::Replaced(deadline_ms) => with_time(deadline_ms.saturating_sub(now_ms)),
+                TtlState::Expired(_) => with_time(0),
+                // Before catalog format 4 there are no marks. The next lease has the same TTL as a rule.
+                TtlState::Unrecorded | TtlState::NotFound(_) => {
+                    let next = get(&version.key)?.as_ref().and_then(ttl_lease_of);
+                    next.map(|next| get(&lease_key(next))).transpose()?.flatten()
+                }
+            },
+        };
         if row.is_some() {
             page.changes.push(KeyChange { index: page.last, key: lease_key(lease), value: row });
         }

@@ -1,9 +1,11 @@
 //! Lists the versions of a key, and reads one of them.
 //!
 //! Promises: both are linearizable, and follow the key through reshardings. A state that the history cannot
-//! determine is refused. The id of a version is the log index of its change. Relies on the caller to reserve
-//! [`HISTORY_READ_BYTES`], and on the catalog for the time at which a history begins.
+//! determine is refused. The id of a version is the log index of its change, plus the floor of a restored namespace,
+//! so that no id from before the restore names a version. Relies on the caller to reserve [`HISTORY_READ_BYTES`], and
+//! on the catalog for the time at which a history begins.
 
+pub(crate) mod deadlines;
 pub(crate) mod limits;
 mod walk;
 
@@ -20,11 +22,13 @@ use tetrarch_placement::{Catalog, Feature};
 use tetrarch_storage::state::TimeIndex;
 
 use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::replica_read::ttl_states::TtlVersion;
 use crate::replica_read::{
     DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, scan_error, unexpected_response,
 };
 use crate::resharding::across_resharding;
 use crate::{Context, ErrorCode, ErrorKind, Kind, ReadMode, ReadResult, Service, ServiceError};
+use deadlines::Deadlines;
 use limits::{PARENT_MARGIN_MS, RETRY_MARGIN_MS_MAX};
 use walk::{KeyLog, Source};
 
@@ -52,6 +56,8 @@ pub struct Version {
     pub row: Option<Row>,
     /// Whether the key had this row when its retained history began.
     pub is_initial: bool,
+    /// When its TTL ends, or would have ended; `None` without one, or if that is not known.
+    pub expires_at_ms: Option<u64>,
 }
 
 /// A page of the versions of a key.
@@ -65,6 +71,33 @@ pub struct VersionPage {
     pub earliest_ms: u64,
     /// The group that the key's ETags name.
     pub tag_group: GroupId,
+}
+
+impl VersionPage {
+    async fn add_deadlines(
+        &mut self,
+        key: &Bytes,
+        deadlines: &Deadlines<'_>,
+    ) -> Result<(), ServiceError> {
+        let (mut asked, mut fields) = (Vec::<TtlVersion>::new(), Vec::new());
+        // The next newer version has ended the lease, unless it has kept it.
+        let mut newer_id = u64::MAX;
+        for Version { id, row, expires_at_ms, .. } in &mut self.versions {
+            if let Some(version) = row.as_ref().and_then(|row| TtlVersion::of(|| key.clone(), row))
+            {
+                let below = match asked.last().filter(|newer| newer.lease == version.lease) {
+                    Some(newer) => newer.below,
+                    None => newer_id.saturating_add(1),
+                };
+                asked.push(TtlVersion { below, ..version });
+                fields.push(expires_at_ms);
+            }
+            newer_id = *id;
+        }
+        let found = deadlines.if_finalized(&asked).await?;
+        fields.into_iter().zip(found).for_each(|(field, ms)| *field = ms);
+        Ok(())
+    }
 }
 
 impl Service {
@@ -83,8 +116,16 @@ impl Service {
     ) -> Result<VersionPage, ServiceError> {
         let (key, context) = (&key, &context);
         let limit = limit.clamp(1, HISTORY_PAGE_VERSIONS_MAX);
-        let attempt =
-            || async move { self.key_log(name, key, context).await?.page(below, limit).await };
+        let attempt = || async move {
+            let (log, namespace) = self.key_log(name, key, context).await?;
+            let mut page = log.page(below, limit).await?;
+            let view = &[(log.present.group, log.present.index)].into();
+            let (query_context, until) = (&*self.query_context, context.deadline);
+            let deadlines = Deadlines { query_context, namespace: &namespace, view, until };
+            page.add_deadlines(&log.key, &deadlines).await?;
+            page.versions.iter_mut().for_each(|version| version.id += log.id_base);
+            Ok::<_, ServiceError>(page)
+        };
         across_resharding!(self.coordinator, context, attempt().boxed().await)
     }
 
@@ -101,10 +142,22 @@ impl Service {
         at: VersionAt,
         context: Context,
     ) -> Result<ReadResult, ServiceError> {
-        let (key, context) = (&key, &context);
+        self.read_past(name, &key, at, false, &context).await
+    }
+
+    /// Does the same. If the id must be listed, it refuses a number between two ids.
+    pub(crate) async fn read_past(
+        &self,
+        name: &str,
+        key: &Bytes,
+        at: VersionAt,
+        must_be_listed: bool,
+        context: &Context,
+    ) -> Result<ReadResult, ServiceError> {
         let attempt = || async move {
-            let log = self.key_log(name, key, context).await?;
+            let (log, _) = self.key_log(name, key, context).await?;
             let row = match at {
+                VersionAt::Id(id) if must_be_listed => log.row_of_listed_version(id).await?,
                 VersionAt::Id(id) => log.row_of_version(id).await?,
                 VersionAt::Time(at_ms) => log.row_at_time(at_ms).await?,
             };
@@ -124,22 +177,6 @@ impl Service {
             *earliest_ms = self.env().clock.wall_ms().saturating_sub(age_ms).max(*earliest_ms);
         }
         error
-    }
-
-    /// Returns a past row of a key, or `None` if the key did not exist, and the group that its ETag names.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::read_version`].
-    pub async fn get_version(
-        &self,
-        name: &str,
-        key: Bytes,
-        at: VersionAt,
-        context: Context,
-    ) -> Result<(Option<Row>, GroupId), ServiceError> {
-        let read = self.read_version(name, key, at, context).await?;
-        Ok((read.row, read.tag_group))
     }
 
     /// Returns a namespace whose history can be read, the newest catalog, and the earliest time that this allows.
@@ -196,7 +233,7 @@ impl Service {
         name: &str,
         key: &Bytes,
         context: &Context,
-    ) -> Result<KeyLog, ServiceError> {
+    ) -> Result<(KeyLog, NamespaceGroups), ServiceError> {
         let (namespace, catalog, earliest_ms) = self.history_of(name, context).boxed().await?;
         let present =
             self.get(name, key.clone(), ReadMode::Linearizable, context.clone()).boxed().await?;
@@ -209,16 +246,24 @@ impl Service {
         if is_same != Some(true) || catalog.group_of(slot) != Some(present.group) {
             return Err(ErrorKind::Resharded.into());
         }
-        Ok(KeyLog {
+        let mut sources = sources(&catalog, slot, (present.group, present.index), earliest_ms);
+        if let Some(oldest) = sources.last_mut() {
+            oldest.start = oldest.start.max(catalog.restores.min_index(namespace.id, oldest.group));
+        }
+        let floor =
+            catalog.floors.get(&namespace.id).filter(|_| catalog.allows(Feature::VersionDetails));
+        let log = KeyLog {
+            id_base: floor.map_or(0, |floor| floor.number),
             reader: Arc::clone(&self.query_context.reader),
             deadline: context.deadline,
             key: data_key(namespace.id, key),
-            sources: sources(&catalog, slot, (present.group, present.index), earliest_ms),
+            sources,
             present,
             start_ms: start_ms.unwrap_or(0),
             earliest_ms,
             was_off: namespace.recorded_since > 0,
-        })
+        };
+        Ok((log, namespace))
     }
 }
 

@@ -18,7 +18,7 @@ use crate::routing::epoch_fence::{groups_with_keys, holders_of};
 use crate::{Context, Service, ServiceError};
 use tetrarch_eventual::stream::WALL_CLOCK;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_placement::{Catalog, CatalogCommand, ReshardCommand};
+use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
 
 impl Service {
     /// Maintains the starts of the histories while this node leads the system group, for ever.
@@ -46,7 +46,13 @@ impl Service {
             // A fence of all groups has ended the transactions without marks.
             let all = groups_with_keys(catalog);
             let are_ended = except.is_empty() && groups_to_fence(catalog).keys().eq(&all);
-            let asked = if are_ended && catalog.lacks_last_unmarked() { all } else { Vec::new() };
+            let asked = match catalog.lacks_last_unmarked() {
+                true if are_ended => all,
+                false if catalog.allows(Feature::VersionDetails) => {
+                    groups_to_erase(catalog, &except)
+                }
+                _ => Vec::new(),
+            };
             let indexes = self.indexes(&asked, &self.history_starts_context()).await?;
             // Of two clocks in the middle, the later one is the safe choice.
             let times = self.system_clocks(catalog).await;
@@ -126,6 +132,16 @@ fn groups_to_fence(catalog: &Catalog) -> BTreeMap<GroupId, u64> {
         }
     }
     groups
+}
+
+/// Returns the groups of the namespaces whose history was off and is now fenced.
+fn groups_to_erase(catalog: &Catalog, except: &BTreeSet<NamespaceId>) -> Vec<GroupId> {
+    let was_off = catalog
+        .undated_namespaces()
+        .filter(|(it, _)| it.recorded_since > 0 && !except.contains(&it.id));
+    Vec::from_iter(
+        was_off.flat_map(|(entry, _)| holders_of(catalog, entry)).collect::<BTreeSet<_>>(),
+    )
 }
 
 #[cfg(test)]

@@ -157,6 +157,15 @@ impl Service {
         {
             let groups = holders_of(&routes.catalog, entry);
             self.coordinator.raise_epoch(groups, entry.epoch, &context).await?;
+            if entry.recorded_since == entry.epoch {
+                // Only writes after the recorded start are listed. The change is made even if that is late.
+                let deadline = context
+                    .deadline
+                    .min(self.env().clock.now() + crate::limits::CATALOG_APPLY_WAIT_MAX);
+                drop(
+                    Box::pin(self.history_of(name, &Context { deadline, ..context.clone() })).await,
+                );
+            }
         }
         let result = self.change_result(&routes, name, change, &context).await?;
         Ok(NamespaceChangeResult { created: false, ..result })

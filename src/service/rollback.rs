@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 
 use tetrarch_model::WriteOp;
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, NamespaceLimits};
 
 use self::cursor::{Cursor, Plan};
 use self::limits::{ROLLBACK_KEY_MEMORY_BYTES, ROLLBACK_MEMORY_BYTES};
@@ -84,6 +84,8 @@ pub enum RollbackStatus {
     Expired,
     /// The key has its earlier state, although another client has written and deleted it since the plan.
     Overwritten,
+    /// It is not written, because it exceeds a limit or the quota.
+    Refused,
 }
 
 /// A key that differs from its earlier state.
@@ -97,6 +99,8 @@ pub struct RollbackChange {
     pub op: WriteOp,
     /// What has become of the change.
     pub status: RollbackStatus,
+    /// Why it is not written, where the status does not say it.
+    pub detail: Option<String>,
 }
 
 impl RollbackChange {
@@ -105,8 +109,20 @@ impl RollbackChange {
         self.status == RollbackStatus::Planned
     }
 
-    fn bytes(&self) -> usize {
+    /// Returns the bytes of the key and the value.
+    pub fn bytes(&self) -> usize {
         self.key.len() + self.op.bytes()
+    }
+
+    /// Returns the error of a key or value above a limit that was lowered since it was written.
+    fn exceeded_limit(&self, limits: NamespaceLimits) -> Option<ServiceError> {
+        crate::check_key(&self.key, limits)
+            .and_then(|()| crate::keys::write::check_op(&self.op, limits))
+            .err()
+    }
+
+    fn refuse(&mut self, error: &ServiceError) {
+        (self.status, self.detail) = (RollbackStatus::Refused, Some(error.kind.to_string()));
     }
 }
 
@@ -123,8 +139,12 @@ pub struct RollbackStep {
     pub next: Option<String>,
     /// The session that a read must carry to see the writes.
     pub seen: Session,
+    /// By how many bytes the namespace may grow before this step; `None` without a quota, or while that is unknown.
+    pub quota_left: Option<u64>,
     /// The memory of the changes.
     pub memory: Reservation,
+    /// When the comparison began, from which the TTLs of the changes count at the earliest.
+    compared_at: tetrarch_runtime::Moment,
     plan: Plan,
 }
 
@@ -156,6 +176,7 @@ struct Rollback<'a> {
     namespace: &'a NamespaceGroups,
     catalog: &'a Catalog,
     keys: &'a RollbackKeys,
+    limits: NamespaceLimits,
     context: &'a Context,
 }
 
@@ -201,8 +222,14 @@ impl Service {
                 (whole.of_tag(&catalog, &keys.range()).unwrap_or(whole), ROLLBACK_MEMORY_BYTES)
             }
         };
-        let rollback =
-            Rollback { service: self, namespace: &namespace, catalog: &catalog, keys, context };
+        let rollback = Rollback {
+            service: self,
+            namespace: &namespace,
+            catalog: &catalog,
+            keys,
+            limits,
+            context,
+        };
         let cursor = match start {
             RollbackStart::At(at, options) => {
                 Cursor::start(rollback.plan(*at, *options, earliest_ms).boxed().await?)

@@ -297,6 +297,12 @@ pub const NEGLIGIBLE_SEGMENT_PART: u64 = 16;
 /// What is added to the time of a history when only the wall clock tells the age of its files.
 pub const HISTORY_CLOCK_MARGIN_MS: u64 = 60_000;
 
+/// For how much longer than its history a partition serves cursors and views, which were valid when they were made.
+pub const HISTORY_CURSOR_GRACE_MS: u64 = 60_000;
+
+/// For how long the result of a search for the oldest served change is used: a twentieth of the history, in this range.
+pub const HISTORY_SEARCH_EVERY_MS: std::ops::RangeInclusive<u64> = 250..=60_000;
+
 /// Most bytes of the block indexes of history files in memory: those of about 4 GiB of files.
 pub const HISTORY_INDEX_BYTES_MAX: usize = 32 * 1024 * 1024;
 

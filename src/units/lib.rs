@@ -1,13 +1,17 @@
-//! Parses durations and sizes, with one grammar for all flags, settings and parameters.
+//! Parses durations, times and sizes, with one grammar for all flags, settings and parameters.
 //!
 //! Promises: no text causes a panic. The caller checks the range, and whether it allows zero.
-//! Relies on: humantime, bytesize.
+//! Relies on: humantime, time, bytesize.
+
+mod instant;
 
 use std::time::Duration;
 
 use bytesize::ByteSize;
 
-/// The error of a text that is no duration or no size.
+pub use instant::parse_time;
+
+/// The error of a text that is no duration, time or size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
     /// The text is no duration.
@@ -16,6 +20,11 @@ pub enum UnitError {
     /// The text is no size.
     #[error("not a size; give for example 4096, 512KiB, 100MB or 1GiB")]
     Size,
+    /// The text is no point in time.
+    #[error(
+        "not a time with a zone; give for example 2026-12-24T06:15:00Z or 2026-12-24T08:15+02:00"
+    )]
+    Time,
 }
 
 /// Parses a duration such as `250ms`, `1.5s`, `1h30m` or `30d`. A number without a unit is seconds.

@@ -68,7 +68,7 @@ pub use eventual::{
     KV_RECEIPT, KV_SIBLINGS, KV_VECTOR, LossTotals, PassView, ReceiptView, Restored, Sibling,
     VectorView,
 };
-pub use history::{KeyHistory, KeyVersion};
+pub use history::{KeyHistory, KeyHistoryDetails, KeyVersion, KeyVersionDetails};
 pub use join::NewNode;
 pub use keys::{Changed, Envelope};
 pub use leases::{

@@ -58,7 +58,58 @@ pub struct RollbackChange {
     pub key64: Option<String>,
     /// `create`, `update` or `delete`.
     pub action: String,
-    /// `planned` in a dry run, or `done`. Not written: `conflict` if the key has changed since the plan, `expired` if
-    /// its TTL or lease has. `overwritten`: restored, although another client has just created and deleted it.
+    /// `planned` in a dry run, or `done`. Not written: `conflict` if the key has changed since the plan or is refused,
+    /// `expired` if its TTL or lease has run out. `overwritten`: restored, although another client has just created
+    /// and deleted it.
     pub status: String,
+}
+
+/// A [`RollbackStep`] with the reasons of its changes, and what it needs of the quota.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RollbackStepDetails {
+    /// As [`RollbackStep::at`].
+    pub at: Option<String>,
+    /// As [`RollbackStep::undoes_from`].
+    pub undoes_from: Option<String>,
+    /// As [`RollbackStep::undo_at`].
+    pub undo_at: String,
+    /// As [`RollbackStep::atomic`].
+    pub atomic: Option<bool>,
+    /// As [`RollbackStep::start`].
+    pub start: String,
+    /// As [`RollbackStep::next`].
+    pub next: Option<String>,
+    /// The changes of this step.
+    pub changes: Vec<RollbackChangeDetails>,
+    /// The bytes that its writes add to the namespace and its history.
+    #[serde(default)]
+    pub bytes: u64,
+    /// The bytes that the quota left before this step; missing without a quota, or while the usage is unknown.
+    pub quota_left: Option<u64>,
+}
+
+/// A [`RollbackChange`] with the reason why it is not written.
+#[skip_serializing_none]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RollbackChangeDetails {
+    /// The change.
+    #[serde(flatten)]
+    pub change: RollbackChange,
+    /// Whether the `conflict` is with a limit or the quota, and not with another client.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refused: bool,
+    /// Why the key is left out, where the status does not say it.
+    pub detail: Option<String>,
+}
+
+impl From<RollbackStepDetails> for RollbackStep {
+    fn from(step: RollbackStepDetails) -> Self {
+        let RollbackStepDetails { at, undoes_from, undo_at, atomic, start, next, changes, .. } =
+            step;
+        let changes = changes.into_iter().map(|it| it.change).collect();
+        Self { at, undoes_from, undo_at, atomic, start, next, changes }
+    }
 }

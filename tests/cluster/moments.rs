@@ -10,7 +10,8 @@ use reqwest::Method;
 use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions, LogPosition, ReadMode, WriteOptions};
 use tetrarch::runtime::Env;
-use tetrarch_backup::{parse_time, time_text};
+use tetrarch_backup::time_text;
+use tetrarch_units::parse_time;
 use tokio::task::JoinSet;
 
 use super::support::cluster::{Cluster, Shape};

@@ -102,7 +102,7 @@ mod tests {
         }))
         .unwrap();
         assert_eq!(manifest.highest_revision(), FLOOR_MIN);
-        let (made_ms, day_ms) = (crate::parse_time("2026-12-24T06:15:00Z").unwrap(), 86_400_000);
+        let (made_ms, day_ms) = (1_798_092_900_000, 86_400_000);
         let warning = |floor_ms: u64, now_ms| manifest.floor_warning(floor_ms * 1_000, now_ms);
         assert_eq!(warning(made_ms + day_ms, made_ms + day_ms + 900), None);
         assert!(warning(made_ms - day_ms, made_ms - day_ms).unwrap().contains("before the backup"));

@@ -25,7 +25,7 @@ pub(crate) struct RestoreArgs {
     namespaces: Vec<String>,
     /// Point-in-time recovery: restores the last restore point at or before this time, such as
     /// 2026-12-24T06:15:00Z [default: the latest data].
-    #[arg(long, value_name = "TIME", value_parser = tetrarch_backup::parse_time)]
+    #[arg(long, value_name = "TIME", value_parser = tetrarch_units::parse_time)]
     at: Option<u64>,
     /// Restores the linearizable namespaces from one consistent snapshot, even if another backup is
     /// newer.

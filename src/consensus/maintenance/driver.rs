@@ -14,7 +14,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 use super::group_tasks::{GroupMaintenance, MaintenanceStep, ReplicaFacts};
-use super::history_retention::NamespaceRetention;
+use super::history_retention;
+use super::limits::LATE_ENTRY_LAG;
 use super::namespace_purge;
 use super::remote_leases::LeaseOwner;
 use super::ttl_sweep::TtlPage;
@@ -42,7 +43,7 @@ pub async fn run(groups: Arc<Groups>, owner: Arc<dyn LeaseOwner>) {
         group_states: BTreeMap::new(),
         running: FuturesUnordered::new(),
         collecting: false,
-        retention: None,
+        history_times: None,
     };
     let mut tick = tokio::time::interval(MAINTENANCE_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -100,8 +101,8 @@ struct MaintenanceDriver {
     group_states: BTreeMap<GroupId, GroupMaintenance>,
     running: FuturesUnordered<BoxFuture<'static, FinishedTask>>,
     collecting: bool,
-    /// What the state was last told of the histories.
-    retention: Option<Arc<NamespaceRetention>>,
+    /// The epoch of a catalog, and the times of its histories.
+    history_times: Option<(u64, std::collections::BTreeSet<u64>)>,
 }
 
 impl MaintenanceDriver {
@@ -236,20 +237,21 @@ impl MaintenanceDriver {
     fn trim_history(&mut self, group: &Group, catalog: &Catalog) {
         let now = self.groups.env().clock.now();
         let Some(state) = self.group_states.get_mut(&group.id()) else { return };
-        self.retention.take_if(|known| known.epoch != catalog.epoch);
-        let retention = self.retention.get_or_insert_with(|| {
-            let retention = Arc::new(NamespaceRetention::of(catalog));
-            self.groups.state().set_retention(Arc::clone(&retention) as Arc<_>);
-            retention
-        });
+        self.history_times.take_if(|(epoch, _)| *epoch != catalog.epoch);
+        let (_, times_ms) = self
+            .history_times
+            .get_or_insert_with(|| (catalog.epoch, history_retention::times_ms(catalog)));
         if let Some(floor) = state.history_trim_index(catalog, now) {
             let kept_ms = u64::try_from(catalog.longest_history().as_millis()).unwrap_or(u64::MAX);
             let older_than_ms = self.groups.env().clock.wall_ms().saturating_sub(kept_ms);
             self.groups.state().trim_history_older(group.id().0, floor, older_than_ms);
         }
-        self.groups
-            .state()
-            .expire_history(group.id().0, state.older_than(&retention.times_ms, now));
+        let lag = group.staleness().age(Some(self.groups.state().applied_index(group.id().0)), now);
+        let is_behind = !group.is_leader() && lag.is_none_or(|lag| lag > LATE_ENTRY_LAG);
+        if std::mem::replace(&mut state.was_behind, is_behind) || is_behind {
+            self.groups.state().note_late_entries(group.id().0);
+        }
+        self.groups.state().expire_history(group.id().0, state.older_than(times_ms, now));
         group.set_purged_namespaces(state.purged_namespaces().clone());
     }
 

@@ -92,6 +92,8 @@ pub struct GroupMaintenance {
     sampled: Option<Moment>,
     idempotency_trimmed: Option<Moment>,
     history_trimmed: u64,
+    /// Whether the replica lagged at the last sample.
+    pub(super) was_behind: bool,
     purged: BTreeSet<NamespaceId>,
     step: StepState,
     checking: bool,
@@ -115,6 +117,7 @@ impl GroupMaintenance {
             sampled: None,
             idempotency_trimmed: None,
             history_trimmed: 0,
+            was_behind: false,
             purged: BTreeSet::new(),
             step: StepState::Done,
             checking: false,
@@ -363,7 +366,8 @@ impl GroupMaintenance {
     /// changed.
     pub fn history_trim_index(&mut self, catalog: &Catalog, now: Moment) -> Option<u64> {
         let retention = catalog.longest_history();
-        self.entry_ages.trim(now, retention.max(IDEMPOTENCY_KEEP));
+        let grace = Duration::from_millis(tetrarch_storage::limits::HISTORY_CURSOR_GRACE_MS);
+        self.entry_ages.trim(now, (retention + grace).max(IDEMPOTENCY_KEEP));
         let floor = self.entry_ages.last_index_older_than(now, retention);
         let floor = floor.filter(|floor| *floor > self.history_trimmed)?;
         self.history_trimmed = floor;

@@ -1,30 +1,54 @@
-//! Tells the state how long the history of each namespace is kept, and counts that history for quotas.
+//! Tells the state how long the history of each namespace is kept and served, and counts that history for quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::Catalog;
 use tetrarch_placement::limits::HISTORY_KEPT_MIN_MS;
-use tetrarch_storage::state::{Retention, State};
+use tetrarch_storage::limits::HISTORY_CURSOR_GRACE_MS;
+use tetrarch_storage::state::{Retention, ServedHistory, State};
 
-/// The times of the histories in one catalog.
+/// The times of the histories in the newest catalog.
 #[derive(Debug)]
-pub(super) struct NamespaceRetention {
-    /// The epoch of that catalog.
-    pub(super) epoch: u64,
-    history_ms: BTreeMap<NamespaceId, u64>,
-    /// This namespace and those above it are newer than the catalog.
-    next_namespace: NamespaceId,
-    /// All times for which a history is promised or kept.
-    pub(super) times_ms: BTreeSet<u64>,
+pub(crate) struct NamespaceRetention {
+    catalog: watch::Receiver<Option<Arc<Catalog>>>,
+    /// The epoch of the catalog that was read last, and its times.
+    known: Mutex<(u64, BTreeMap<NamespaceId, NamespaceHistory>)>,
 }
 
+/// What a namespace serves, and the start index in each group.
+type NamespaceHistory = (ServedHistory, BTreeMap<GroupId, u64>);
+
 impl NamespaceRetention {
-    pub(super) fn of(catalog: &Catalog) -> Self {
-        let history_ms: BTreeMap<_, _> =
-            catalog.entries().map(|entry| (entry.id, entry.history_ms)).collect();
-        let times_ms = history_ms.values().copied().chain([0, HISTORY_KEPT_MIN_MS]).collect();
-        Self { epoch: catalog.epoch, history_ms, next_namespace: catalog.next_namespace, times_ms }
+    pub(crate) fn new(catalog: watch::Receiver<Option<Arc<Catalog>>>) -> Self {
+        Self { catalog, known: Mutex::default() }
+    }
+
+    /// Returns `None` for a namespace that is newer than the catalog. A deleted one has no history.
+    fn of(&self, namespace: NamespaceId, group: Option<GroupId>) -> Option<ServedHistory> {
+        let (catalog, mut known) = (self.catalog.borrow().clone()?, self.known.lock());
+        if known.0 < catalog.epoch {
+            let times = catalog.entries().map(|entry| {
+                let was_off = entry.recorded_since > 0 && entry.history_ms > 0;
+                let start_ms = if was_off {
+                    catalog.history_start_ms(entry.id).unwrap_or(u64::MAX)
+                } else {
+                    0
+                };
+                let served = ServedHistory { age_ms: entry.history_ms, start_ms, start_index: 0 };
+                (entry.id, (served, catalog.erased_indexes(entry.id)))
+            });
+            *known = (catalog.epoch, times.collect());
+        }
+        let Some((served, erased)) = known.1.get(&namespace) else {
+            return (namespace < catalog.next_namespace).then(ServedHistory::default);
+        };
+        let start_index = group.and_then(|group| erased.get(&group).copied()).unwrap_or(0);
+        Some(ServedHistory { start_index, ..*served })
     }
 }
 
@@ -32,14 +56,22 @@ impl Retention for NamespaceRetention {
     fn promised_ms(&self, partition: &[u8]) -> Option<u64> {
         let (namespace, _) =
             rows::split_data_key(partition).or_else(|| rows::split_lock_key(partition))?;
-        // A deleted namespace is promised nothing.
-        let deleted = (namespace < self.next_namespace).then_some(0);
-        self.history_ms.get(&namespace).copied().or(deleted)
+        Some(self.of(namespace, None)?.age_ms)
     }
 
     fn least_ms(&self) -> u64 {
         HISTORY_KEPT_MIN_MS
     }
+
+    fn served(&self, group: u64, partition: &[u8]) -> Option<ServedHistory> {
+        self.of(rows::split_data_key(partition)?.0, Some(GroupId(group)))
+    }
+}
+
+/// Returns all times for which a history is promised, kept or served.
+pub(super) fn times_ms(catalog: &Catalog) -> BTreeSet<u64> {
+    let all = catalog.entries().map(|entry| entry.history_ms).chain([0, HISTORY_KEPT_MIN_MS]);
+    all.flat_map(|ms| [ms, ms + HISTORY_CURSOR_GRACE_MS]).collect()
 }
 
 /// Returns the bytes of replaced and deleted values that the promised history of each namespace has in a
@@ -57,16 +89,17 @@ pub(super) fn history_bytes(state: &State, group: GroupId) -> Vec<(NamespaceId, 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tetrarch_placement::NamespaceEntry;
     use tetrarch_storage::limits::HISTORY_PARTITION_BYTES;
 
     #[test]
     fn partition_has_the_time_of_its_namespace() {
-        let retention = NamespaceRetention {
-            epoch: 1,
-            history_ms: BTreeMap::from([(NamespaceId(2), 7)]),
-            next_namespace: NamespaceId(3),
-            times_ms: BTreeSet::new(),
-        };
+        let mut catalog = Catalog::default();
+        let entry =
+            NamespaceEntry { id: NamespaceId(2), history_ms: 7, ..NamespaceEntry::default_at(1) };
+        catalog.namespaces.insert("a".to_owned(), entry);
+        (catalog.epoch, catalog.next_namespace) = (1, NamespaceId(3));
+        let retention = NamespaceRetention::new(watch::channel(Some(Arc::new(catalog))).1);
         for key in [rows::data_key, rows::lock_key] {
             let promised = |id| {
                 retention.promised_ms(&key(NamespaceId(id), b"key")[..HISTORY_PARTITION_BYTES])

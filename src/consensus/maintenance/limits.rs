@@ -104,3 +104,6 @@ pub const PURGE_TICK: Duration = Duration::from_secs(1);
 /// How long a node may take to report its purged namespaces, or the usage of namespaces in its
 /// groups.
 pub const USAGE_CALL_MAX: Duration = Duration::from_secs(1);
+
+/// The staleness of a replica from which the time at which it applies an entry does not tell the entry's age.
+pub(crate) const LATE_ENTRY_LAG: Duration = Duration::from_secs(5);

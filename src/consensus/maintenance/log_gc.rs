@@ -56,6 +56,9 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
         let [allows_manifests, allows_marks] = [Feature::Manifests, Feature::LogMarks]
             .map(|feature| catalog.as_ref().is_some_and(|catalog| catalog.allows(feature)));
         let budget = present_budget(state, budget);
+        if catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::VersionDetails)) {
+            state.allow_skipping_ttl_marks();
+        }
         let now = catalog.map(|catalog| catalog.epoch);
         let system = GroupId::SYSTEM;
         if now != epoch && checkpoint(&groups, system, u64::MAX).await {

@@ -42,7 +42,7 @@ pub mod entry_age;
 mod expiry_window;
 pub(crate) mod group_stats;
 pub mod group_tasks;
-mod history_retention;
+pub(crate) mod history_retention;
 pub mod lease_deadlines;
 pub mod lease_marks;
 pub mod lease_table;

@@ -125,6 +125,8 @@ impl Groups {
             config.timing.quiesce.map(|times| Arc::new(QuiesceService::new(node, run, times)));
         let findings = Findings::open(Arc::clone(&config.disk), config.env.clone());
         let fitness = Fitness::default();
+        let retention = crate::maintenance::history_retention::NamespaceRetention::new;
+        config.state.set_retention(Arc::new(retention(config.catalog.subscribe())));
         let groups = Self {
             detours: Detours::new(Arc::clone(&config.transport), fitness.watch())
                 .verified_by(&config.rollback_detector),

@@ -293,7 +293,7 @@ impl EntryPosition<'_> {
             self.strip_idempotency_key(cache, &BatchRows(applying), &mut command);
         }
         let mut outcome = match (&command, system) {
-            (Command::Catalog(bytes), Some(catalog)) => self.change_catalog(catalog, bytes)?,
+            (Command::Catalog(bytes), Some(system)) => self.change_catalog(system, bytes, None)?,
             (
                 Command::Request(Request { action: Action::Catalog(bytes), .. })
                 | Command::RequestV2(RequestV2 {
@@ -326,7 +326,11 @@ impl EntryPosition<'_> {
         {
             return Ok(Outcome { reply, effects: Vec::new(), leases: Vec::new() });
         }
-        let Outcome { reply, effects, .. } = self.change_catalog(catalog, bytes)?;
+        let at_ms = match command {
+            Command::RequestV2(asked) => Some(asked.request.at_ms),
+            _ => None,
+        };
+        let Outcome { reply, effects, .. } = self.change_catalog(catalog, bytes, at_ms)?;
         let mut outcome = model::records::store(cache, &rows, self.index, command, reply)
             .map_err(|error| self.stop(&error))?;
         outcome.effects.extend(effects);
@@ -337,10 +341,15 @@ impl EntryPosition<'_> {
         &self,
         catalog: &mut Option<Arc<Catalog>>,
         bytes: &Bytes,
+        at_ms: Option<u64>,
     ) -> Result<Outcome, StorageError> {
         let command = CatalogCommand::decode(bytes).map_err(|error| self.stop(&error))?;
         let mut next = catalog.as_deref().cloned().unwrap_or_default();
+        let first_new = next.next_namespace;
         let reply = Reply::Catalog(next.apply(&command).encode());
+        if let Some(at_ms) = at_ms {
+            next.date_new_namespaces(first_new, at_ms);
+        }
         let mut effects = Vec::new();
         if catalog.as_ref().map(|c| c.epoch) != Some(next.epoch) {
             let key = Bytes::from_static(model::CATALOG_KEY);

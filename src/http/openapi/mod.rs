@@ -108,7 +108,7 @@ pub(super) fn document() -> Value {
     one_of(&mut document, "BatchLine", &OP_VERBS);
     one_of(&mut document, "KvOp", &["add", "max", "min", "append"]);
     with_sets(&mut document);
-    with_deadline(&mut document);
+    with_added_fields(&mut document);
     with_eventual_events(&mut document);
     if let Some(fields) = document.pointer_mut("/components/schemas/Problem/properties") {
         let what = "The earliest time of the history, if a request names an older state (`history_trimmed`).";
@@ -130,13 +130,58 @@ fn with_sets(document: &mut Value) {
     }
 }
 
-/// Adds the deadline to the envelope of an eventual key.
-fn with_deadline(document: &mut Value) {
-    if let Some(fields) = document.pointer_mut("/components/schemas/EventualRow/properties") {
-        let what =
-            "When the last of its values expires, in milliseconds since 1970, if all have a TTL.";
-        fields["expires_at_ms"] =
-            json!({ "type": "integer", "format": "int64", "minimum": 0, "description": what });
+/// Adds the fields that the released types of the Rust client lack.
+fn with_added_fields(document: &mut Value) {
+    let number = |what: &str| json!({ "type": "integer", "format": "int64", "minimum": 0, "description": what });
+    let of_type = |name: &str, what: &str| json!({ "type": name, "description": what });
+    for (schema, name, field) in [
+        (
+            "EventualRow",
+            "expires_at_ms",
+            number(
+                "When the last of its values expires, in milliseconds since 1970, if all have a TTL.",
+            ),
+        ),
+        (
+            "Envelope",
+            "expires_at_ms",
+            number(
+                "In a scan with `deadlines=1`: when the TTL of this value ends, in milliseconds since 1970.",
+            ),
+        ),
+        (
+            "KeyVersion",
+            "expires_at_ms",
+            number(
+                "When its TTL ends or would have ended, in milliseconds since 1970, if that is known.",
+            ),
+        ),
+        (
+            "RollbackStep",
+            "bytes",
+            number("The bytes that the writes of this step add to the namespace and its history."),
+        ),
+        (
+            "RollbackStep",
+            "quota_left",
+            number("The bytes that the quota left before this step, if there is one."),
+        ),
+        (
+            "RollbackChange",
+            "refused",
+            of_type("boolean", "Whether the `conflict` is with a limit or the quota."),
+        ),
+        (
+            "RollbackChange",
+            "detail",
+            of_type("string", "Why the key is left out, where the status does not say it."),
+        ),
+    ] {
+        if let Some(fields) =
+            document.pointer_mut(&format!("/components/schemas/{schema}/properties"))
+        {
+            fields[name] = field;
+        }
     }
 }
 

@@ -78,6 +78,9 @@ pub(crate) const SINGLE_GROUP: QueryParameter<bool> = flag("single_group")
 pub(crate) const REVERSE: QueryParameter<bool> = flag("reverse").describe("`1`: in reverse order.");
 pub(crate) const SNAPSHOT: QueryParameter<bool> = flag("snapshot")
     .describe("`1`: shows one state of all groups, with each transaction whole or not at all.");
+pub(crate) const DEADLINES: QueryParameter<bool> = flag("deadlines").describe(
+    "`1`: each value with a TTL has `expires_at_ms`, as it always has in an eventual namespace.",
+);
 pub(crate) const SIBLINGS: QueryParameter<bool> = flag("siblings")
     .describe("Namespaces of the type `mv`, `1`: only keys that have several values.")
     .eventual_only();

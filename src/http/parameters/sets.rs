@@ -71,6 +71,7 @@ sets! {
         query::FIELDS,
         query::DELIMITER,
         query::SNAPSHOT,
+        query::DEADLINES,
         query::SIBLINGS,
         query::CURSOR,
         query::READ

@@ -9,9 +9,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use httpdate::HttpDate;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-use tetrarch_units::{parse_age, parse_duration};
+use tetrarch_units::{parse_age, parse_duration, parse_time};
 
 use super::super::server::error::HttpError;
 
@@ -32,17 +31,16 @@ pub(in super::super) fn duration_of(name: &str, text: &str) -> Result<Duration, 
     })
 }
 
-/// Parses a time that is not in the future into milliseconds since 1970: RFC 3339, or an age with a unit.
+/// Parses a time that is not in the future into milliseconds since 1970: one with a zone, or an age with a unit.
 pub(crate) fn past_time(name: &str, text: &str, now_ms: u64) -> Result<u64, HttpError> {
     if let Some(age) = parse_age(text) {
         return Ok(now_ms.saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
     }
-    let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|_no_time| {
+    let ms = parse_time(text).map_err(|_no_time| {
         HttpError::invalid(format!(
             "{name} is a time such as 2026-12-24T06:15:00Z or an age such as 10m, not {text:?}"
         ))
     })?;
-    let ms = u64::try_from(time.unix_timestamp_nanos() / 1_000_000).unwrap_or(0);
     if ms > now_ms {
         let now = rfc3339(now_ms);
         return Err(HttpError::invalid(format!(

@@ -45,7 +45,7 @@ impl Serialize for JsonItem<'_> {
             Item::Folded { prefix } => text_or_64(&mut map, ["prefix", "prefix64"], prefix)?,
             Item::Key { key, .. } => text_or_64(&mut map, ["key", "key64"], key)?,
         }
-        if let Item::Key { group, row: Some(row), .. } = self.0 {
+        if let Item::Key { group, row: Some(row), expires_at_ms, .. } = self.0 {
             // If only the metadata is requested, the row was read without its value.
             text_or_64(&mut map, ["value", "value64"], &row.value)?;
             map.serialize_entry("etag", &format_args!("\"{group}-{}\"", row.write_index))?;
@@ -56,6 +56,9 @@ impl Serialize for JsonItem<'_> {
             map.serialize_entry("content_type", content_type(row))?;
             if let Some(lease) = row.lease {
                 map.serialize_entry("lease", &format_args!("{lease}"))?;
+            }
+            if let Some(ms) = expires_at_ms {
+                map.serialize_entry("expires_at_ms", ms)?;
             }
         }
         map.end()

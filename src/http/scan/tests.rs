@@ -129,7 +129,7 @@ async fn items_have_the_text_of_envelopes() {
     let (request, context) =
         (super::ScanRequest::default(), tetrarch_service::Context::new(deadline, "test"));
     for item in service.scan("default", request, 10, None, context).await.unwrap().items {
-        let tetrarch_service::Item::Key { key, group, row: Some(row) } = item else {
+        let tetrarch_service::Item::Key { key, group, row: Some(row), .. } = item else {
             panic!("{item:?}")
         };
         envelopes.push(crate::keys::envelope::envelope(&key, group, &row, true));

@@ -32,8 +32,8 @@ async fn versions_of_a_recreated_key_are_listed_and_read() {
     assert_eq!((&old.body[..], old.header("content-type")), (&b"one"[..], "text/plain"));
     assert_eq!(old.header("etag"), first.header("etag"));
     assert!(get(versions[1].id).await.problem().detail.contains("is a deletion"));
-    assert!(get(0).await.problem().detail.contains("no version 0"));
-    assert!(get(999_999).await.problem().detail.contains("no version 999999"));
+    assert!(get(0).await.problem().detail.contains("no version with the id 0"));
+    assert!(get(999_999).await.problem().detail.contains("no version with the id 999999"));
     assert_eq!(api.request("GET", &format!("{KEY}?at=0s"), "").await.body, "two");
     assert_eq!(api.request("GET", &format!("{KEY}?at=4m"), "").await.status, 404);
 

@@ -9,20 +9,22 @@ const ROLLBACK_KEYS_SHOWN_MAX = 200;
 const ROLLBACK_TIMEOUT_MS = 60_000;
 
 /**
- * @typedef {{ key?: string, key64?: string, action: "create" | "update" | "delete", status: "planned" | "done" | "conflict" | "expired" | "overwritten" }} RollbackChange
- * @typedef {{ at: string, undoes_from?: string, undo_at: string, atomic?: boolean, start: string, next?: string, changes: RollbackChange[] }} RollbackStep
+ * @typedef {{ key?: string, key64?: string, action: "create" | "update" | "delete", status: "planned" | "done" | "conflict" | "expired" | "overwritten", refused?: boolean, detail?: string }} RollbackChange
+ * @typedef {{ at: string, undoes_from?: string, undo_at: string, atomic?: boolean, start: string, next?: string, changes: RollbackChange[], bytes?: number, quota_left?: number }} RollbackStep
  */
 
 /** The changes of a dry run, or of the writes. */
 class RollbackStats {
-  counts = { create: 0, update: 0, delete: 0, planned: 0, done: 0, conflict: 0, expired: 0, overwritten: 0 };
+  counts = { create: 0, update: 0, delete: 0, planned: 0, done: 0, conflict: 0, refused: 0, expired: 0, overwritten: 0 };
+  bytes = 0;
   /** @type {RollbackChange[]} The first keys that are not written, or are overwritten. */
   listed = [];
 
-  /** @param {RollbackChange[]} changes */
-  add(changes) {
-    for (const one of changes) {
-      this.counts[one.status] += 1;
+  /** @param {RollbackStep} step */
+  add(step) {
+    this.bytes += step.bytes ?? 0;
+    for (const one of step.changes) {
+      this.counts[one.refused ? "refused" : one.status] += 1;
       if (one.status === "overwritten") this.counts.done += 1;
       if (one.status === "planned") this.counts[one.action] += 1;
       if (one.status !== "done" && this.listed.length < ROLLBACK_KEYS_SHOWN_MAX) this.listed.push(one);
@@ -75,7 +77,7 @@ class Rollback {
         const step = await retried(() => this.#step({ ...from, dry_run: true }, signal));
         if (signal.aborted) return;
         this.plan = step;
-        this.planned.add(step.changes);
+        this.planned.add(step);
         draw();
       } while (this.plan.next);
       this.#next = this.plan.start;
@@ -98,7 +100,7 @@ class Rollback {
       while (this.#next) {
         draw();
         const step = await retried(attempt);
-        this.written.add(step.changes);
+        this.written.add(step);
         this.#next = step.next;
         this.isUnsure = false;
       }
@@ -144,7 +146,7 @@ function openRollback() {
 
 /** Tells in other views that a rollback is unfinished, or has left out keys. */
 function rollbackNotice() {
-  const hasConflicts = rollback?.written.counts.conflict > 0;
+  const hasConflicts = rollback?.written.counts.conflict + rollback?.written.counts.refused > 0;
   if (!(isRollbackUnfinished() || hasConflicts) || isRollbackShown()) return null;
   const text = rollback.phase === "writing" ? "A rollback is running. Keep this tab open. " : "A rollback has not written all its keys. ";
   return el("p.message.warning", { key: "rolling", role: "status" }, text, el("a", { href: address("keys", rollback.ns, { q: rollback.prefix, rollback: "1" }) }, "Show it"));
@@ -191,7 +193,10 @@ function rollbackPreview(/** @type {Rollback} */ job) {
   const isEarlier = Date.parse(plan.undoes_from) < Date.parse(plan.at);
   return el("div.stack", { key: "preview" },
     facts("dl.facts", [["Back to", moment(Date.parse(plan.at))], ["May undo changes since", isEarlier && moment(Date.parse(plan.undoes_from))],
-      ["Create", number(counts.create)], ["Update", number(counts.update)], ["Delete", number(counts.delete)], ["Expired, left out", counts.expired > 0 && number(counts.expired)]]),
+      ["Create", number(counts.create)], ["Update", number(counts.update)], ["Delete", number(counts.delete)], ["Expired, left out", counts.expired > 0 && number(counts.expired)],
+      ["Refused, left out", counts.refused > 0 && number(counts.refused)]]),
+    job.planned.bytes > (plan.quota_left ?? Infinity) && el("p.message.warning", { role: "status" },
+      `This rollback writes ${bytes(job.planned.bytes)}, and the quota leaves ${bytes(plan.quota_left)}. Raise the quota first, or keys and later writes may be refused.`),
     rollbackKeys(job),
     counts.planned === 0 ? el("p.message", { role: "status" }, "There is nothing to roll back.") : [
       el(plan.atomic ? "p.message" : "p.message.warning", { role: "status" }, plan.atomic
@@ -203,9 +208,9 @@ function rollbackPreview(/** @type {Rollback} */ job) {
 /** Lists the keys of the preview, or those that the writes have left out. */
 function rollbackKeys(/** @type {Rollback} */ job) {
   const { listed, counts } = job.phase === "planned" ? job.planned : job.written;
-  const rest = counts.planned + counts.conflict + counts.expired + counts.overwritten - listed.length;
-  const item = (/** @type {RollbackChange} */ one) => el("li", {}, el("span.small.faint", {}, one.status === "planned" ? one.action : one.status),
-    el("a.mono.wrapped", { href: address("keys", job.ns, { q: job.prefix, k: idOf(one) }) }, keyText(idOf(one))));
+  const rest = counts.planned + counts.conflict + counts.refused + counts.expired + counts.overwritten - listed.length;
+  const item = (/** @type {RollbackChange} */ one) => el("li", {}, el("span.small.faint", {}, one.status === "planned" ? one.action : one.refused ? "refused" : one.status),
+    el("div", {}, el("a.mono.wrapped", { href: address("keys", job.ns, { q: job.prefix, k: idOf(one) }) }, keyText(idOf(one))), one.detail && el("div.small.faint", {}, one.detail)));
   return [listed.length > 0 && el("ul.changes.value", { key: "changes" }, listed.map(item)), rest > 0 && el("p.small.faint", {}, `And ${plural(rest, "more key")}.`)];
 }
 
@@ -219,11 +224,12 @@ function rollbackResult(/** @type {Rollback} */ job) {
   };
   return el("div.stack", { key: "result" },
     phase === "writing" && el("progress", { max: total, value: counts.done + counts.conflict, "aria-label": "Progress" }),
-    el(phase === "interrupted" || counts.conflict + counts.expired + counts.overwritten > 0 ? "p.message.warning" : "p.message", { role: "status" },
+    el(phase === "interrupted" || counts.conflict + counts.refused + counts.expired + counts.overwritten > 0 ? "p.message.warning" : "p.message", { role: "status" },
       `Rolled back ${number(counts.done)} of ${plural(total, "key")}.`,
       phase === "writing" && " Keep this tab open.",
       phase === "interrupted" && (isUnsure ? " It is not known whether the last step took effect." : hasWritten ? " The rollback is incomplete." : " Nothing was changed."),
       counts.conflict > 0 && ` Left out ${plural(counts.conflict, "key")} that changed after the preview.`,
+      counts.refused > 0 && ` Left out ${plural(counts.refused, "refused key")}.`,
       counts.overwritten > 0 && ` Restored ${plural(counts.overwritten, "key")} that another client had just deleted.`,
       counts.expired > 0 && ` Left out ${plural(counts.expired, "expired key")}.`),
     rollbackKeys(job),

@@ -60,6 +60,8 @@ pub(super) struct Changes {
     usage: Option<(NamespaceId, NamespaceUsage)>,
     other_usage: BTreeMap<NamespaceId, NamespaceUsage>,
     totals: Option<GroupTotals>,
+    /// The single-key leases whose keys were written or removed, as they were then.
+    pub(super) ended_ttls: BTreeMap<LeaseId, LeaseRow>,
     ttl_summary: Option<TtlSummary>,
     /// The changed rows of the TTL index, which no entry reads: the new TTL by deadline and lease.
     ttl_index: BTreeMap<(u64, LeaseId), Option<u64>>,
@@ -129,7 +131,7 @@ impl<'a> EntryWriteBatch<'a> {
 
     /// Returns the outcome with all changes.
     pub(super) fn finish(self, reply: Reply) -> Outcome {
-        let Changes { effects, leases, usage, other_usage, totals, ttl_summary, ttl_index } =
+        let Changes { effects, leases, usage, other_usage, totals, ttl_summary, ttl_index, .. } =
             self.changes;
         let mut effects = effects.into_vec();
         effects.extend(
@@ -428,6 +430,9 @@ impl<'a> EntryWriteBatch<'a> {
         self.put(attached_key(id, row_key), None);
         let Some(before) = self.lease(id)? else { return Ok(()) };
         let row = LeaseRow { keys: before.keys.saturating_sub(1), ..before };
+        if id.is_own() {
+            self.changes.ended_ttls.insert(id, before);
+        }
         let over = id.is_own() || (row.remote && row.keys == 0);
         self.replace_lease(id, Some(before), (!over).then_some(row))
     }

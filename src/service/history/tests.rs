@@ -97,6 +97,7 @@ fn log_of(writes: &[(u64, u64)], present: u64, floor: u64, all_respond: bool) ->
         start_ms: 0,
         earliest_ms: 20,
         was_off: false,
+        id_base: 0,
     }
 }
 
@@ -170,4 +171,23 @@ async fn versions_end_at_an_unrecorded_write() {
     let log = after_gap(log_of(&[(3, 110)], 120, 0, true));
     assert_versions(&log, &[(200, 120)]).await;
     assert_eq!(log.row_at_time(1_400).await.unwrap(), Some(row(120)));
+}
+
+#[tokio::test]
+async fn rollback_takes_only_listed_ids() {
+    let log = log_of(&WRITES, 120, 100, true);
+    for (id, index) in [(120, 120), (20, 20), (9, 3), (6, 3)] {
+        assert_eq!(log.row_of_listed_version(id).await.unwrap(), Some(row(index)), "{id}");
+    }
+    for id in [19, 21, 119, 150] {
+        let error = log.row_of_listed_version(id).await.unwrap_err();
+        assert!(error.to_string().contains("write counter"), "{id}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn id_from_before_a_restore_names_no_version() {
+    let log = KeyLog { id_base: 1 << 50, ..log_of(&WRITES, 120, 100, true) };
+    assert_eq!(log.row_of_version(110).await, too_old(20));
+    assert_eq!(log.row_of_listed_version((1 << 50) + 110).await.unwrap(), Some(row(110)));
 }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use tetrarch_model::{GroupId, Row};
+use tetrarch_model::floor::FLOOR_MIN;
+use tetrarch_model::{GroupId, Row, data_key, split_data_key};
 use tetrarch_runtime::Moment;
 use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
 
@@ -47,6 +48,8 @@ pub(super) struct KeyLog {
     pub(super) earliest_ms: u64,
     /// Whether the namespace once kept no history.
     pub(super) was_off: bool,
+    /// What the ids of versions have beyond their log indexes.
+    pub(super) id_base: u64,
 }
 
 impl KeyLog {
@@ -100,15 +103,24 @@ impl KeyLog {
         }
     }
 
-    /// Returns the row at an index; `None` only for the index of a deletion. Any other number from before the key's
-    /// creation is an error, or a rollback to a mistyped id would delete the key.
-    pub(super) async fn row_of_version(&self, id: u64) -> Result<Option<Row>, ServiceError> {
-        let unknown = || {
-            let reason = format!("the key has no version {id}: its history lists the ids");
-            ServiceError::from(ErrorKind::Rejected { code: ErrorCode::KeyNotFound, reason })
-        };
+    /// Does what [`Self::row_of_version`] does, but refuses a number between two ids: it may be a write counter. The
+    /// initial version has several, since its id depends on when it was listed.
+    pub(super) async fn row_of_listed_version(&self, id: u64) -> Result<Option<Row>, ServiceError> {
+        let (row, index) = (self.row_of_version(id).await?, id - self.id_base);
+        match self.walk(index, 1).older().await? {
+            Some(change) if change.id != index && change.row == row => Err(no_version(id)),
+            _ => Ok(row),
+        }
+    }
+
+    /// Returns the row of an id; `None` only for that of a deletion. Any other number from before the key's creation is
+    /// an error, or a rollback to a mistyped id would delete the key.
+    pub(super) async fn row_of_version(&self, asked: u64) -> Result<Option<Row>, ServiceError> {
+        let id = asked
+            .checked_sub(self.id_base)
+            .ok_or_else(|| before_history(self.earliest_ms, true))?;
         if id > self.present.index {
-            return Err(unknown());
+            return Err(no_version(asked));
         }
         // An initial version has the index before the oldest change.
         let mut walk = self.walk(id.saturating_add(1), 1);
@@ -124,15 +136,42 @@ impl KeyLog {
             walk = self.walk(u64::MAX, HISTORY_PAGE_VERSIONS_MAX);
             found = walk.find(|it| it.id <= id).await?;
         }
-        let may_be_later =
-            self.was_off && walk.row.as_ref().is_some_and(|row| row.write_index > id);
+        // Above a floor, the number of a write is no log index. A row from a gap is then known only since its end.
+        let may_be_later = walk.row.as_ref().is_some_and(|row| match row.write_index {
+            index if index < FLOOR_MIN => index > id,
+            _ => self.was_off && id <= walk.floor && Some(id) != walk.row_index,
+        });
         let row = match found {
             Some(version) if version.id == id => return Ok(version.row),
             Some(version) => version.row,
             None if id < walk.floor || may_be_later => return Err(walk.too_old()),
-            None => walk.row,
+            None => walk.row.take(),
         };
-        row.map(Some).ok_or_else(unknown)
+        match row {
+            None if self.precedes_namespace(id).await? => Err(walk.too_old()),
+            row => row.map(Some).ok_or_else(|| no_version(asked)),
+        }
+    }
+
+    /// Returns whether an index is before the first change of a namespace that has not always existed.
+    async fn precedes_namespace(&self, index: u64) -> Result<bool, ServiceError> {
+        let (Some(Source { group, end, .. }), Some((namespace, _)), 1..) =
+            (self.sources.last().copied(), split_data_key(&self.key), self.start_ms)
+        else {
+            return Ok(false);
+        };
+        let (partition, at_ms) = (data_key(namespace, b""), self.start_ms - 1);
+        match self
+            .reader
+            .query(group, ReplicaQuery::IndexAt { partition, at_ms, at_least: end }, self.deadline)
+            .await
+        {
+            Ok(ReplicaResponse::TimeIndex(found)) => {
+                Ok(index < found.first_later.unwrap_or(end + 1))
+            }
+            Ok(_) | Err(ReplicaReadError::Gone { .. }) => Ok(false),
+            Err(error) => Err(scan_error(error)),
+        }
     }
 
     /// Returns whether unrecorded writes may have followed a change of this time.
@@ -166,6 +205,14 @@ impl KeyLog {
             have_all_responded: true,
         }
     }
+}
+
+fn no_version(id: u64) -> ServiceError {
+    let reason = format!(
+        "the key has no version with the id {id}: its history lists the ids, which are not the write counter in \
+         `version` and KV-Version"
+    );
+    ErrorKind::Rejected { code: ErrorCode::KeyNotFound, reason }.into()
 }
 
 /// A position in the history of a key.
@@ -222,7 +269,14 @@ impl Walk<'_> {
     fn take_initial(&mut self) -> Option<Version> {
         let (id, row) = (self.row_index?, self.row.take()?);
         let at_ms = Some(row.modified_ms);
-        Some(Version { id, kind: Kind::Put, at_ms, row: Some(row), is_initial: true })
+        Some(Version {
+            id,
+            kind: Kind::Put,
+            at_ms,
+            row: Some(row),
+            is_initial: true,
+            expires_at_ms: None,
+        })
     }
 
     fn earliest_ms(&self) -> u64 {
@@ -290,7 +344,14 @@ impl Walk<'_> {
             let (kind, row) =
                 (Kind::of(change.kind).ok_or_else(unknown)?, decode(change.row.as_ref())?);
             let (id, at_ms) = (change.index, change.at_ms);
-            self.pending.push_back(Version { id, kind, at_ms, row, is_initial: false });
+            self.pending.push_back(Version {
+                id,
+                kind,
+                at_ms,
+                row,
+                is_initial: false,
+                expires_at_ms: None,
+            });
         }
         if let Some((index, row)) = &found.replaced {
             (self.row_index, self.row) = (Some(index.saturating_sub(1)), decode(row.as_ref())?);

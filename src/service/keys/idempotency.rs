@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 use tetrarch_model::limits::RECORD_USERS_MAX;
 use tetrarch_model::{
     Action, Command, GroupId, NamespaceId, Request, RequestRules, RequestV2, ScopedIdempotencyKey,
-    Slot, WriteOp, end_of_prefix, idempotency_row_key, records,
+    Slot, end_of_prefix, idempotency_row_key, records,
 };
 use tetrarch_placement::Feature;
 
@@ -135,14 +135,13 @@ impl Coordinator {
         let floor = routes.catalog.floors.get(&scope).map_or(0, |floor| floor.number);
         let is_history_full = self.usage.full_with_history(scope).is_some();
         let has_lease_reserve = routes.catalog.allows(Feature::LeaseReserve);
-        // Only the rules of version 2 lift the limit of TTLs, and record the time of a deletion.
-        let needs_rules =
-            |op: &WriteOp| has_lease_reserve && (op.sets_expiry() || matches!(op, WriteOp::Delete));
-        // Such a write is shorter in version 1, and means the same.
+        // Such a write is shorter in version 1, and means the same. Only the rules of version 2 lift the limit of TTLs,
+        // and record the time of a deletion and the deadline of a replaced value.
         let is_plain = idempotency_key.is_none()
             && floor == 0
             && !is_history_full
-            && matches!(&action, Action::Key(_, op) if !needs_rules(&op.op));
+            && !has_lease_reserve
+            && matches!(&action, Action::Key(..));
         // Such writes have keys of their own, and take only the user from this one.
         let own_key = idempotency_key.filter(|_| !matches!(action, Action::KeyedMany(..)));
         let queued_for = crate::overload::is_queued(&action).then_some(scope);

@@ -235,7 +235,7 @@ pub(crate) fn check_reply(
     }
 }
 
-fn check_op(op: &WriteOp, limits: NamespaceLimits) -> Result<(), ServiceError> {
+pub(crate) fn check_op(op: &WriteOp, limits: NamespaceLimits) -> Result<(), ServiceError> {
     let limit = limits.value_bytes_max;
     if u64::try_from(op.bytes()).unwrap_or(u64::MAX) > limit {
         return Err(ErrorKind::TooLarge { limit }.into());

@@ -1,16 +1,20 @@
-//! Executes the queries for a key's changes and for the index of a time on the local replica.
+//! Executes the queries for a key's changes, for the index of a time and for the states of TTLs on the local replica.
 //!
 //! Promises: a replica whose history begins too late rejects the query, so that the reader tries the others.
 
 use std::sync::Arc;
 
-use tetrarch_model::GroupId;
+use tetrarch_model::rows::purged_from_parent_key;
+use tetrarch_model::{GroupId, split_data_key};
 use tetrarch_runtime::{Env, Moment};
 use tetrarch_storage::state::KeyChangesQuery;
 
 use super::messages::{ReplicaRejection, ReplicaResponse};
 use super::serve::{rejection, wait_applied};
-use crate::history::limits::{HISTORY_PAGE_BYTES, HISTORY_PAGE_VERSIONS_MAX};
+use super::ttl_states::{TtlReader, TtlState, TtlVersion};
+use crate::history::limits::{
+    DEADLINES_PER_QUERY_MAX, HISTORY_PAGE_BYTES, HISTORY_PAGE_VERSIONS_MAX,
+};
 use crate::limits::REPLICA_READ_LAG_WAIT_MAX;
 use crate::local_groups::LocalGroups;
 
@@ -41,7 +45,8 @@ pub(super) fn key_changes(
     // The limits of another node are not trusted.
     query.limit = query.limit.clamp(1, HISTORY_PAGE_VERSIONS_MAX);
     query.bytes_max = query.bytes_max.min(HISTORY_PAGE_BYTES);
-    let found = groups.key_changes(group, &query).map_err(rejection)?;
+    let mut found = groups.key_changes(group, &query).map_err(rejection)?;
+    found.floor_ms = found.floor_ms.max(purged_until_ms(groups, group, &query.key)?);
     if found.next.is_none() && found.floor_ms > complete_from_ms {
         return Err(ReplicaRejection::Gone { floor: found.floor_ms });
     }
@@ -55,8 +60,42 @@ pub(super) fn index_at(
     at_ms: u64,
 ) -> Served {
     let found = groups.index_at(group, partition, at_ms).map_err(rejection)?;
-    if found.floor_ms > at_ms {
-        return Err(ReplicaRejection::Gone { floor: found.floor_ms });
+    let floor = found.floor_ms.max(purged_until_ms(groups, group, partition)?);
+    if floor > at_ms {
+        return Err(ReplicaRejection::Gone { floor });
     }
     Ok(ReplicaResponse::TimeIndex(found))
+}
+
+/// Returns when a retired parent was replaced, if it has removed the rows of a key's namespace; otherwise 0.
+fn purged_until_ms(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    key: &[u8],
+) -> Result<u64, ReplicaRejection> {
+    let replaced_ms = groups.catalog().borrow().as_ref().and_then(|catalog| {
+        let mut all = catalog.resharding.lineage.iter();
+        catalog.committed_ms(all.find(|past| past.parents.contains_key(&group))?.id)
+    });
+    let Some((ms, (namespace, _))) = replaced_ms.zip(split_data_key(key)) else { return Ok(0) };
+    let purged = groups.get(group, &purged_from_parent_key(namespace)).map_err(rejection)?;
+    Ok(purged.value.map_or(0, |_| ms))
+}
+
+pub(super) fn ttl_states(
+    groups: &dyn LocalGroups,
+    group: GroupId,
+    versions: &[TtlVersion],
+    complete_from_ms: u64,
+) -> Served {
+    let mut reader = TtlReader::new(groups, group);
+    let states = versions.iter().take(DEADLINES_PER_QUERY_MAX).map(|version| {
+        match reader.state(version).map_err(rejection)? {
+            TtlState::NotFound(floor) if floor > complete_from_ms => {
+                Err(ReplicaRejection::Gone { floor })
+            }
+            state => Ok(state),
+        }
+    });
+    states.collect::<Result<_, _>>().map(ReplicaResponse::TtlStates)
 }

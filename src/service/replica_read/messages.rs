@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_storage::state::{Change, KeyChanges, KeyChangesQuery, TimeIndex};
 
+use super::ttl_states::{TtlState, TtlVersion};
+
 /// A query to a replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ReplicaQuery {
@@ -29,6 +31,9 @@ pub(crate) enum ReplicaQuery {
     KeyChanges { query: KeyChangesQuery, at_least: u64, complete_from_ms: u64 },
     /// Returns where a time falls in the history, once the index `at_least` is applied. Needs catalog format 4.
     IndexAt { partition: Bytes, at_ms: u64, at_least: u64 },
+    /// Returns the state of each version's TTL, once the index `at_least` is applied. A replica whose history begins
+    /// after `complete_from_ms` rejects the query if it does not find one. Releases up to 0.4.0 cannot decode it.
+    TtlStates { versions: Vec<TtlVersion>, at_least: u64, complete_from_ms: u64 },
 }
 
 /// A query for rows.
@@ -110,6 +115,8 @@ pub(crate) enum ReplicaResponse {
     KeyChanges(KeyChanges),
     /// The position of a time.
     TimeIndex(TimeIndex),
+    /// The states of TTLs, in the order of the query.
+    TtlStates(Vec<TtlState>),
 }
 
 /// Rows of a range.
@@ -163,7 +170,7 @@ pub(crate) enum ReplicaRejection {
     /// The history of the replica is trimmed too far.
     Gone {
         /// The first retained index - 1: later changes are known to the replica.
-        /// For `KeyChanges` and `IndexAt` it is the time of that index, in milliseconds since 1970.
+        /// For `KeyChanges`, `IndexAt` and `TtlStates` it is the time of that index, in milliseconds since 1970.
         floor: u64,
     },
     /// Another failure.

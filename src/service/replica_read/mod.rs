@@ -21,6 +21,7 @@ pub(super) mod parts;
 mod prefix_grouping;
 pub(super) mod remote;
 pub(super) mod serve;
+pub(super) mod ttl_states;
 
 use std::fmt::Debug;
 
@@ -215,6 +216,7 @@ pub(super) fn unexpected_response(group: GroupId, response: &ReplicaResponse) ->
         ReplicaResponse::ChangesPart(_) => "a part of changes",
         ReplicaResponse::KeyChanges(_) => "changes of a key",
         ReplicaResponse::TimeIndex(_) => "the position of a time",
+        ReplicaResponse::TtlStates(_) => "states of TTLs",
         ReplicaResponse::Rejected(_) => "a rejection",
     };
     ReplicaReadError::Broken { group, reason: format!("the response to the query was {kind}") }

@@ -20,7 +20,7 @@ use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, Ownership, Row};
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, Moment};
 
-use super::history::{index_at, key_changes, when_applied};
+use super::history::{index_at, key_changes, ttl_states, when_applied};
 use super::messages::{
     ChangesQuery, ChangesResponse, PageQuery, PageResponse, ReplicaQuery, ReplicaRejection,
     ReplicaResponse, RowFields,
@@ -63,6 +63,11 @@ pub(crate) async fn serve_query(
         ReplicaQuery::IndexAt { partition, at_ms, at_least } => {
             let local = Arc::clone(groups);
             let read = move || index_at(&*local, group, &partition, at_ms);
+            when_applied(groups, env, (group, at_least), deadline, read).await
+        }
+        ReplicaQuery::TtlStates { versions, at_least, complete_from_ms } => {
+            let local = Arc::clone(groups);
+            let read = move || ttl_states(&*local, group, &versions, complete_from_ms);
             when_applied(groups, env, (group, at_least), deadline, read).await
         }
     };

@@ -62,9 +62,8 @@ impl LocalExecution<'_> {
         };
         let (namespace, _) = split_data_key(&row_read.key).ok_or(refusal)?;
         self.check_stale_rows(namespace, row_read.slot)?;
-        let row = self.coordinator.groups.get(self.group, &row_read.key).map_err(read_rejection)?;
+        let (row, expires_in_ms) = self.row_with_ttl(&row_read.key)?;
         self.check_stale_rows(namespace, row_read.slot)?;
-        let expires_in_ms = row.value.as_ref().and_then(|it| self.expires_in_ms(&row_read.key, it));
         Ok(GroupResponse::Read { index: row.index, row: row.value, age: None, expires_in_ms })
     }
 }

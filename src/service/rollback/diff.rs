@@ -1,6 +1,6 @@
 //! Compares the two states of a plan, key by key.
 //!
-//! Promises: a key with its earlier value, content type and kind of expiry is no change, so a second rollback to the
+//! Promises: a key with its earlier value, content type and deadline is no change, so a second rollback to the
 //! same time finds only what the first has left. Each step compares at least one key.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -9,21 +9,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use tetrarch_model::{GroupId, KeyExpiry, Row, WriteOp, split_data_key};
+use tetrarch_model::{GroupId, KeyExpiry, Row, WriteOp, data_key, split_data_key};
 use tetrarch_runtime::Moment;
 use tetrarch_storage::state::Change;
 
 use super::cursor::{Cursor, Plan, Target, gone, invalid};
-use super::expiry::Expiries;
+use super::expiry::{Leases, PendingTtl};
 use super::limits::{
-    ROLLBACK_HISTORY_READS_MAX, ROLLBACK_LATE_BYTES_MAX, ROLLBACK_READ_BYTES, ROLLBACK_SCAN_BYTES,
-    ROLLBACK_STEP_BYTES,
+    ROLLBACK_LATE_BYTES_MAX, ROLLBACK_READ_BYTES, ROLLBACK_SCAN_BYTES, ROLLBACK_STEP_BYTES,
 };
 use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep};
 use crate::causal_cut::lineage::SlotOwners;
 use crate::cursor::Vector;
+use crate::history::deadlines::Deadlines;
+use crate::history::limits::DEADLINES_PER_QUERY_MAX;
 use crate::limits::{BATCH_PORTION, TXN_BYTES_MAX};
 use crate::memory::Reservation;
+use crate::replica_read::ttl_states::TtlVersion;
 use crate::replica_read::{ChangesQuery, RowFields, read_changes, scan_error};
 use crate::scan::item;
 use crate::scan::merge::{MergePlan, MergeScan, ScanStart};
@@ -69,7 +71,8 @@ impl<'a> Rows<'a> {
             }
             for merged in taken {
                 let source = merged.group;
-                let Item::Key { key, group, row: Some(row) } = item(merged, namespace.tags)? else {
+                let Item::Key { key, group, row: Some(row), .. } = item(merged, namespace.tags)?
+                else {
                     return Err(internal(source, "a scan found a key without its row"));
                 };
                 self.queue.push_back((key, (row, group)));
@@ -91,20 +94,11 @@ struct Diff<'a> {
     plan: &'a Plan,
     /// The keys whose earlier state is not in the view, each with the entry that has it.
     late: BTreeMap<Bytes, (GroupId, u64)>,
-    expiries: Expiries,
+    leases: Leases,
     changes: Vec<RollbackChange>,
     /// The changes that still lack their TTL, in order.
     pending: Vec<PendingTtl>,
     bytes: usize,
-}
-
-/// A change whose TTL must be read from the history.
-struct PendingTtl {
-    key: Bytes,
-    /// Its position among the changes.
-    position: usize,
-    /// Whether the key has its earlier value, so that only a TTL would change it.
-    is_equal: bool,
 }
 
 impl Rollback<'_> {
@@ -114,13 +108,14 @@ impl Rollback<'_> {
         cursor: Cursor,
         memory: Reservation,
     ) -> Result<RollbackStep, ServiceError> {
-        let Cursor { plan, edge, deferred } = cursor;
+        let (Cursor { plan, edge, deferred }, compared_at) =
+            (cursor, self.service.env().clock.now());
         let earlier = deferred.as_ref().map(|it| it.keys.clone()).unwrap_or_default();
         let mut diff = Diff {
             rollback: *self,
             plan: &plan,
             late: self.late_keys(&plan.target).boxed().await?,
-            expiries: Expiries::default(),
+            leases: Leases::default(),
             changes: Vec::new(),
             pending: Vec::new(),
             bytes: 0,
@@ -153,9 +148,18 @@ impl Rollback<'_> {
             start: Cursor::start(plan.clone()).encode(),
             next: edge.map(|edge| Cursor { plan: plan.clone(), edge, deferred }.encode()),
             seen: Session::default(),
+            quota_left: self.quota_left(),
             memory,
+            compared_at,
             plan: plan.clone(),
         })
+    }
+
+    /// Returns by how many bytes the namespace may still grow, as far as this node knows.
+    fn quota_left(&self) -> Option<u64> {
+        let (id, usage) = (self.namespace.id, &self.service.coordinator.usage);
+        let quota = self.catalog.namespace(&self.namespace.name)?.quota?;
+        Some(quota.saturating_sub(usage.of(id)?.0 + usage.history_bytes(id).unwrap_or(0)))
     }
 
     async fn late_keys(
@@ -183,7 +187,7 @@ impl Rollback<'_> {
     }
 
     /// Returns the changes of one log entry within a range.
-    pub(super) async fn entry(
+    async fn entry(
         &self,
         group: GroupId,
         index: u64,
@@ -209,7 +213,7 @@ impl Rollback<'_> {
     }
 
     /// Returns the group of a view that has a key, with its index.
-    pub(super) fn owner(&self, view: &Vector, key: &[u8]) -> Result<(GroupId, u64), ServiceError> {
+    fn owner(&self, view: &Vector, key: &[u8]) -> Result<(GroupId, u64), ServiceError> {
         let groups: Vec<GroupId> = view.keys().copied().collect();
         let group = SlotOwners::of(self.catalog, &groups).group(self.namespace.tags.slot(key));
         let owner = group.and_then(|group| Some((group, *view.get(&group)?)));
@@ -274,8 +278,8 @@ impl Diff<'_> {
         let (rollback, plan) = (self.rollback, self.plan);
         let old = match &plan.target {
             Target::Key(at) => {
-                let (name, context) = (&rollback.namespace.name, rollback.context.clone());
-                rollback.service.get_version(name, key.clone(), *at, context).boxed().await?.0
+                let (name, context) = (&rollback.namespace.name, rollback.context);
+                rollback.service.read_past(name, key, *at, true, context).boxed().await?.row
             }
             Target::Cut(cut) => rollback.row_in(&cut.view, key).await?.map(|(row, _)| row),
         };
@@ -289,26 +293,28 @@ impl Diff<'_> {
     async fn add_ttls(&mut self) -> Result<Option<Bytes>, ServiceError> {
         let (rollback, pending) = (self.rollback, std::mem::take(&mut self.pending));
         let (until, mut removed) = (rollback.half_time(), 0);
-        for (round, portion) in pending.chunks(ROLLBACK_HISTORY_READS_MAX).enumerate() {
+        let Rollback { service, namespace, context, .. } = rollback;
+        let (query_context, view) = (&*service.query_context, &self.plan.now);
+        let deadlines = Deadlines { query_context, namespace, view, until: context.deadline };
+        for (round, portion) in pending.chunks(DEADLINES_PER_QUERY_MAX).enumerate() {
             if round > 0
                 && rollback.service.env().clock.now() >= until
                 && let Some(next) = portion.first()
             {
-                self.changes.truncate(next.position - removed);
-                return Ok(Some(next.key.clone()));
+                return Ok(self.changes.drain(next.position - removed..).next().map(|it| it.key));
             }
-            let keys: Vec<Bytes> = portion.iter().map(|it| it.key.clone()).collect();
-            let ttls = self.expiries.ttls(&rollback, self.plan, &keys).await?;
-            for (asked, ttl) in portion.iter().zip(ttls) {
+            let versions = portion.iter().flat_map(|it| [Some(&it.earlier), it.present.as_ref()]);
+            let mut found =
+                deadlines.read(&Vec::from_iter(versions.flatten().cloned())).await?.into_iter();
+            let (keep_expired, now_ms) =
+                (self.plan.options.keep_expired, service.env().clock.wall_ms());
+            for asked in portion {
+                let both = [found.next(), asked.present.as_ref().and_then(|_| found.next())];
                 let position = asked.position - removed;
                 let change = self.changes.get_mut(position).expect("a pending change was added");
-                if let (Some(ttl), WriteOp::Put { expiry, .. }) = (ttl, &mut change.op) {
-                    *expiry = ttl;
-                } else if asked.is_equal {
+                if !asked.complete(change, both.map(Option::flatten), keep_expired, now_ms) {
                     self.changes.remove(position);
                     removed += 1;
-                } else if !self.plan.options.keep_expired {
-                    change.status = RollbackStatus::Expired;
                 }
             }
         }
@@ -334,7 +340,13 @@ impl Diff<'_> {
             None => tag.map(|_| (WriteOp::Delete, RollbackStatus::Planned)),
         };
         if let Some((op, status)) = write {
-            let change = RollbackChange { key: Bytes::copy_from_slice(key), tag, op, status };
+            let mut change =
+                RollbackChange { key: Bytes::copy_from_slice(key), tag, op, status, detail: None };
+            if let Some(error) =
+                change.exceeded_limit(self.rollback.limits).filter(|_| change.is_planned())
+            {
+                change.refuse(&error);
+            }
             self.bytes += change.bytes();
             self.changes.push(change);
         }
@@ -349,21 +361,23 @@ impl Diff<'_> {
         now: Option<Row>,
     ) -> Result<Option<(WriteOp, RollbackStatus)>, ServiceError> {
         let held = now.as_ref().and_then(|row| row.lease);
-        let is_equal =
-            now.is_some_and(|row| row.value == old.value && row.content_type == old.content_type);
-        let expiry = match old.lease {
-            lease if is_equal && lease == held => return Ok(None),
-            None => Some(KeyExpiry::None),
-            Some(id) if !id.is_own() => self.expiries.lease(&self.rollback, id).boxed().await?,
-            Some(_) if held.is_some_and(|id| id.is_own()) => Some(KeyExpiry::Keep),
-            Some(_) => {
-                let (key, position) = (Bytes::copy_from_slice(key), self.changes.len());
-                self.pending.push(PendingTtl { key, position, is_equal });
+        let equal =
+            now.filter(|row| row.value == old.value && row.content_type == old.content_type);
+        let is_equal = equal.is_some();
+        let version = |row: &Row| TtlVersion::of(|| data_key(self.rollback.namespace.id, key), row);
+        let expiry = match (old.lease, version(&old)) {
+            (lease, _) if is_equal && lease == held => return Ok(None),
+            (None, _) => Some(KeyExpiry::None),
+            (Some(id), None) => self.leases.usable(&self.rollback, id).boxed().await?,
+            (lease, _) if lease == held => Some(KeyExpiry::Keep),
+            (_, Some(earlier)) => {
+                let (position, present) = (self.changes.len(), equal.as_ref().and_then(version));
+                self.pending.push(PendingTtl { position, earlier, is_equal, present });
                 Some(KeyExpiry::None)
             }
         };
         let status = match expiry {
-            None | Some(KeyExpiry::Keep) if is_equal => return Ok(None),
+            None if is_equal => return Ok(None),
             None if !self.plan.options.keep_expired => RollbackStatus::Expired,
             _ => RollbackStatus::Planned,
         };

@@ -16,11 +16,11 @@ pub(super) const ROLLBACK_STEP_BYTES: usize = 4 * MIB;
 /// The memory of each of the two scans.
 pub(super) const ROLLBACK_SCAN_BYTES: usize = 6 * MIB;
 
-/// The bytes that are taken at a time from a scan, or from the versions of a key.
+/// The bytes that are taken at a time from a scan, or from the history.
 pub(super) const ROLLBACK_READ_BYTES: usize = 256 * 1024;
 
-/// The most versions of a key that are read at a time to find its TTL.
-pub(super) const ROLLBACK_VERSIONS_PAGE: usize = 256;
+/// By how many milliseconds two deadlines of one value may differ and count as the same: both are estimates.
+pub(super) const ROLLBACK_SAME_DEADLINE_MS: u64 = 2_000;
 
 /// The most bytes of the keys of transactions that were committed and not finished in the earlier state.
 pub(super) const ROLLBACK_LATE_BYTES_MAX: usize = 2 * MIB;

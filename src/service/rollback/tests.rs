@@ -334,3 +334,21 @@ async fn earliest_time_of_a_refusal_is_accepted() {
         node.service.plan_rollback(NAME, &keys, &to(earliest_ms), &node.context()).await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn key_above_a_lowered_limit_is_refused_and_the_rest_goes_on() {
+    for keys in [2, TXN_OPS_MAX + 2] {
+        let node = Node::new();
+        node.put("p/", "too long").await;
+        let at_ms = node.lose(keys, KeyExpiry::None).await;
+        node.write("p/", WriteOp::Delete).await;
+        node.world.edit_catalog(|catalog| {
+            catalog.namespaces.get_mut(NAME).unwrap().limits.value_bytes_max = 5;
+            catalog.epoch += 1;
+        });
+        let mut step = node.plan(&to(at_ms)).await;
+        assert_eq!(count(&step, RollbackStatus::Refused), 1);
+        node.apply(&mut step).await.unwrap();
+        assert_eq!(count(&step, RollbackStatus::Done), keys);
+    }
+}

@@ -14,7 +14,7 @@ use tetrarch_model::{KeyExpiry, Row, WriteOp};
 
 use super::cursor::{Plan, gone};
 use super::deletions::Deletions;
-use super::limits::ROLLBACK_READS_PARALLEL_MAX;
+use super::limits::{ROLLBACK_READS_PARALLEL_MAX, ROLLBACK_SAME_DEADLINE_MS};
 use super::{RollbackChange, RollbackStatus, RollbackStep};
 use crate::scan::delete::error_to_report;
 use crate::{
@@ -29,8 +29,8 @@ impl RollbackChange {
         KeyStep { key: self.key.clone(), step: Step::Write(request) }
     }
 
-    /// Returns the status of the change if its key has this row.
-    fn status_at(&self, row: Option<&Row>) -> RollbackStatus {
+    /// Returns the status of the change if its key has this row, with this time left.
+    fn status_at(&self, row: Option<&Row>, left_ms: Option<u64>) -> RollbackStatus {
         if row.map(|row| row.write_index) == self.tag.map(|tag| tag.at) {
             return RollbackStatus::Planned;
         }
@@ -39,6 +39,12 @@ impl RollbackChange {
                 let has_expiry = match expiry {
                     KeyExpiry::None => row.lease.is_none(),
                     KeyExpiry::Lease(id) => row.lease == Some(*id),
+                    // An earlier try has given it at least this deadline. Other clients may have written it too.
+                    KeyExpiry::Ttl(ms)
+                        if left_ms.is_some_and(|left| left + ROLLBACK_SAME_DEADLINE_MS < *ms) =>
+                    {
+                        false
+                    }
                     _ => row.lease.is_some_and(|id| id.is_own()),
                 };
                 has_expiry && row.value == *value && row.content_type == *content_type
@@ -164,6 +170,7 @@ impl Service {
         let ops = (0..).zip(writes).map(|(number, write)| BatchOp::new(number, write)).collect();
         let results = self.batch(name).run(ops, context.clone()).await;
         let (mut seen, mut errors) = (Session::default(), Vec::new());
+        let goes_on = step.is_atomic != Some(true);
         for (change, result) in step.planned().zip(results) {
             match result {
                 Ok(done) => {
@@ -174,6 +181,7 @@ impl Service {
                 Err(ServiceError { kind: ErrorKind::NoLease { .. }, .. }) => {
                     change.status = RollbackStatus::Expired;
                 }
+                Err(error) if goes_on && is_about_the_key(&error) => change.refuse(&error),
                 Err(error) => errors.push(error),
             }
         }
@@ -190,7 +198,7 @@ impl Service {
         deleted: &BTreeSet<Bytes>,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        let mut reads = Vec::new();
+        let (mut reads, began) = (Vec::new(), step.compared_at);
         for change in &mut step.changes {
             let was_deleted = deleted.contains(&change.key);
             if !was_deleted && !change.is_planned() {
@@ -201,7 +209,9 @@ impl Service {
                     .get(name, change.key.clone(), ReadMode::Linearizable, context.clone())
                     .boxed();
                 let read = read.await?;
-                change.status = match change.status_at(read.row.as_ref()) {
+                let since_plan = crate::ceil_ms(self.env().clock.now().since(began));
+                let left_ms = read.expires_in_ms.map(|ms| ms + since_plan);
+                change.status = match change.status_at(read.row.as_ref(), left_ms) {
                     status if !was_deleted => status,
                     RollbackStatus::Done => RollbackStatus::Overwritten,
                     _ if change.is_planned() => RollbackStatus::Conflict,
@@ -215,6 +225,17 @@ impl Service {
         seen.into_iter().for_each(|(group, index)| step.seen.note(group, index));
         Ok(())
     }
+}
+
+/// Returns whether a write was refused for a reason that a retry would meet again, and that other keys may not have.
+fn is_about_the_key(error: &ServiceError) -> bool {
+    matches!(
+        error.error_code(),
+        ErrorCode::TooLarge
+            | ErrorCode::KeyTooLong
+            | ErrorCode::QuotaExceeded
+            | ErrorCode::LeaseKeysExceeded
+    )
 }
 
 /// Fails unless an atomic step is complete, and names a key that has changed.

@@ -13,8 +13,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::limits::{LOCK_WAIT_STEP, SESSION_WAIT_MAX, TTL_LOOKUPS_MAX};
+use crate::local_groups::LocalRow;
 use tetrarch_consensus::{CommandBytes, ProposeError, ReadError, Ticket};
-use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Row, Slot, lease_key, split_data_key};
+use tetrarch_model::ttl_mark::ttl_lease_of;
+use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Slot, lease_key, split_data_key};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
@@ -157,31 +159,33 @@ impl LocalExecution<'_> {
         row_read: &RowRead,
         age: Option<Duration>,
     ) -> Result<GroupResponse, ForwardError> {
-        let row = self.coordinator.groups.get(self.group, &row_read.key).map_err(read_rejection)?;
+        let (row, expires_in_ms) = self.row_with_ttl(&row_read.key)?;
         // Checked after the row was read: a group that has lost the slot since then has lost the
         // row with it.
         self.check_ownership(row_read.slot)?;
-        let of_key = row.value.as_ref().filter(|_| split_data_key(&row_read.key).is_some());
-        let expires_in_ms = of_key.and_then(|row| self.expires_in_ms(&row_read.key, row));
         Ok(GroupResponse::Read { index: row.index, row: row.value, age, expires_in_ms })
     }
 
-    /// Returns the remaining time of a key with a TTL.
-    pub(crate) fn expires_in_ms(&self, row_key: &[u8], row: &Bytes) -> Option<u64> {
-        let lease_of = |row: &Bytes| Row::lease_of(row).filter(|id| id.is_own());
-        let (mut id, groups) = (lease_of(row)?, &self.coordinator.groups);
-        self.coordinator
-            .routing_table()
-            .filter(|routes| routes.catalog.allows(Feature::TtlIndex))?;
-        // A write since the read has ended the lease. The time is then that of the newer row, if it has one.
+    /// Returns a row, and its remaining time if it is of a key with a TTL.
+    pub(crate) fn row_with_ttl(
+        &self,
+        row_key: &[u8],
+    ) -> Result<(LocalRow, Option<u64>), ForwardError> {
+        let groups = &self.coordinator.groups;
+        let mut row = groups.get(self.group, row_key).map_err(read_rejection)?;
+        let has_index = || {
+            self.coordinator.routing_table().is_some_and(|it| it.catalog.allows(Feature::TtlIndex))
+        };
         for _ in 0..TTL_LOOKUPS_MAX {
+            let lease = split_data_key(row_key).and(row.value.as_ref()).and_then(ttl_lease_of);
+            let Some(id) = lease.filter(|_| has_index()) else { break };
             if let Some(remaining) = groups.lease_remaining(self.group, id) {
-                return Some(ceil_ms(remaining));
+                return Ok((row, Some(ceil_ms(remaining))));
             }
-            let Some(newer) = groups.get(self.group, row_key).ok()?.value else { return Some(0) };
-            id = lease_of(&newer)?;
+            // A write since the read has ended the lease, so the newer row is taken.
+            row = groups.get(self.group, row_key).map_err(read_rejection)?;
         }
-        None
+        Ok((row, None))
     }
 
     /// Refuses a slot that the group does not own, and an old catalog. Returns the index of the replica.

@@ -170,7 +170,8 @@ impl Service {
             }
             let mut keys = Vec::with_capacity(taken.len());
             for merged in taken {
-                let Item::Key { key, group, row: Some(row) } = item(merged, namespace.tags)? else {
+                let Item::Key { key, group, row: Some(row), .. } = item(merged, namespace.tags)?
+                else {
                     let reason = "a scan found a key without its row".to_owned();
                     return Err(ErrorKind::Internal { reason }.into());
                 };

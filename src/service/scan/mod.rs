@@ -34,6 +34,7 @@ use tetrarch_runtime::Moment;
 
 use super::cursor::{ScanCursor, Vector, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
+use super::history::deadlines::Deadlines;
 use super::memory::{Purpose, Reservation};
 use super::overload::{ReadKind, count_cost};
 use super::query_context::QueryContext;
@@ -67,6 +68,8 @@ pub struct ScanRequest {
     pub read: ReadMode,
     /// Whether the view is one state of all groups; it is then linearizable.
     pub snapshot: bool,
+    /// Whether the items have the deadlines of their TTLs.
+    pub deadlines: bool,
 }
 
 /// A key with its row, or a group of keys with a common prefix.
@@ -81,6 +84,8 @@ pub enum Item {
         /// Its row, without the value if only the other fields were requested; `None` when only
         /// keys were.
         row: Option<Row>,
+        /// When this value expires, in milliseconds since 1970, if that was requested and is known.
+        expires_at_ms: Option<u64>,
     },
     /// All keys with this prefix, as one item.
     Folded {
@@ -295,6 +300,13 @@ impl Scan<'_> {
         for merged in taken {
             items.push(item(merged, self.namespace.tags)?);
         }
+        if self.request.deadlines {
+            let Self { query_context, namespace, .. } = *self;
+            Deadlines { query_context, namespace, view: &view, until: deadline }
+                .add_to(&mut items)
+                .boxed()
+                .await?;
+        }
         Ok(ScanPage { items, next, view: view.into_iter().collect(), memory })
     }
 
@@ -396,8 +408,8 @@ pub(super) fn item(merged: MergedItem, tags: TagGroups) -> Result<Item, ServiceE
     let Some(bytes) = item.row else { return Ok(Item::Folded { prefix: key }) };
     let group = tags.of_key(&key, group);
     if bytes.is_empty() {
-        return Ok(Item::Key { key, group, row: None });
+        return Ok(Item::Key { key, group, row: None, expires_at_ms: None });
     }
     let row = Row::decode(&bytes).map_err(|error| broken(&error.to_string()))?;
-    Ok(Item::Key { key, group, row: Some(row) })
+    Ok(Item::Key { key, group, row: Some(row), expires_at_ms: None })
 }

@@ -11,6 +11,7 @@ use super::merge::MergeScan;
 use super::merge::{ScanStart, edge_of};
 use super::{Item, Scan, ScanRequest, item};
 use crate::error::{ErrorKind, ServiceError};
+use crate::history::deadlines::Deadlines;
 use crate::limits::RESHARDED_PAUSE;
 use crate::limits::{MEMORY_SMALL_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
@@ -178,12 +179,14 @@ impl ScanStream {
             self.merge.forget_buffered();
             self.memory.resize(0);
         }
-        Ok((
-            taken
-                .into_iter()
-                .map(|merged| item(merged, self.namespace.tags))
-                .collect::<Result<_, _>>()?,
-            portion,
-        ))
+        let items = taken.into_iter().map(|merged| item(merged, self.namespace.tags));
+        let mut items: Vec<Item> = items.collect::<Result<_, _>>()?;
+        if self.request.deadlines {
+            let (query_context, view) = (&*self.query_context, &self.merge.view());
+            let deadlines =
+                Deadlines { query_context, namespace: &self.namespace, view, until: deadline };
+            Box::pin(deadlines.add_to(&mut items)).await?;
+        }
+        Ok((items, portion))
     }
 }

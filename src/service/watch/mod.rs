@@ -302,6 +302,7 @@ fn scan_of(range: &KeyRange) -> ScanRequest {
         delimiter: None,
         read: ReadMode::Linearizable,
         snapshot: false,
+        deadlines: false,
     }
 }
 

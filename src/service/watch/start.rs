@@ -3,6 +3,8 @@
 use futures_util::StreamExt;
 
 use tetrarch_model::GroupId;
+use tetrarch_model::change_time::time_of;
+use tetrarch_storage::state::Change;
 
 use super::hub::WatchRegistration;
 use super::memory::{WatchReservation, WatchShare};
@@ -158,9 +160,24 @@ impl WatchStart<'_> {
         let mut restart = position.clone();
         let mut lost = None;
         let (from, to) = self.request.range.row_bounds(self.namespace.id);
+        // The buffer of a node without a replica knows no age, so a replica decides about an old change.
+        let earliest_ms = self.service.with_catalog(|catalog| {
+            let history_ms = catalog.namespace(&self.namespace.name)?.history_ms;
+            let start_ms = catalog.history_start_ms(self.namespace.id)?;
+            Some(start_ms.max(query_context.env.clock.wall_ms().saturating_sub(history_ms)))
+        });
+        let may_be_hidden = |change: &Change| {
+            time_of(
+                change.change_kind,
+                &change.key,
+                change.before.as_deref(),
+                change.after.as_deref(),
+            ) <= earliest_ms.flatten()
+        };
         let missing = self.namespace.groups.iter().copied().filter(|group| {
             let after = position.of_group(*group);
-            registration.hub.read(*group, after, &from, &to, 1).is_err()
+            let found = registration.hub.read(*group, after, &from, &to, 1);
+            found.map_or(true, |found| found.changes.first().is_some_and(may_be_hidden))
         });
         let mut responses = futures_util::stream::iter(missing)
             .map(|group| {

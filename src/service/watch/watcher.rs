@@ -349,7 +349,7 @@ impl Watch {
         for merged in taken {
             let edge = edge_of(&merged, false).unwrap_or_else(|| self.bounds.1.clone());
             let group = merged.group;
-            let Ok(Item::Key { key, group: tag_group, row: Some(row) }) =
+            let Ok(Item::Key { key, group: tag_group, row: Some(row), .. }) =
                 item(merged, self.namespace.tags)
             else {
                 return Some(self.end(EndReason::Broken));

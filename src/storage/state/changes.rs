@@ -73,9 +73,11 @@ impl State {
         };
         let (from, to) = (Bytes::copy_from_slice(from), to.map(Bytes::copy_from_slice));
         let window = Window { from, to, reverse: false };
+        let hidden = inner.hidden_floor(&found, &window, after)?;
         let (floor, applied, stored, chunks, open) = {
             let layers = found.layers.read();
-            let (floor, applied) = (layers.history_floor(&window), layers.index());
+            let (floor, applied) =
+                (layers.history_floor(&window).max(hidden.unwrap_or(0)), layers.index());
             if after < floor {
                 return Ok(Err(HistoryTrimmed { floor }));
             }
@@ -280,7 +282,7 @@ impl Inner {
 }
 
 /// Returns the smallest key above all keys that begin with `prefix`.
-fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
     let kept = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut end = prefix.get(..=kept)?.to_vec();
     *end.last_mut()? += 1;

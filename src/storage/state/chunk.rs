@@ -225,7 +225,9 @@ impl<'a> ChangeRef<'a> {
 
     /// Returns the bytes of the row that the change has replaced or removed.
     pub(super) fn replaced_bytes(self) -> u64 {
-        self.before().map_or(0, |before| (self.key().len() + before.len()) as u64)
+        self.before()
+            .filter(|_| !self.is_mark())
+            .map_or(0, |before| (self.key().len() + before.len()) as u64)
     }
 
     /// Returns the time that the change itself carries.

@@ -7,7 +7,7 @@
 //! Promises: under the group's read lock, a lookup through all layers returns the state at
 //! `applied`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 
@@ -21,6 +21,7 @@ use super::empty_ranges::EmptyRanges;
 use super::history::History;
 use super::memtable::Memtable;
 use super::merge::{Merge, Source};
+use super::served_history::EntryAges;
 use crate::changed_row::untag;
 use crate::checkpoint::{Applied, Checkpoint, Cursor, RowTotals};
 use crate::engine::Engine;
@@ -39,9 +40,7 @@ pub(super) struct Group {
     /// Bytes of the history, readable without a lock to find the group with the largest one.
     pub(super) history_bytes: AtomicUsize,
     pub(super) compaction: Mutex<Compaction>,
-    /// For each time for which a partition's history is kept, in milliseconds: the index up to which
-    /// changes are older.
-    pub(super) expired: Mutex<BTreeMap<u64, u64>>,
+    pub(super) ages: Mutex<EntryAges>,
     /// The number of further batches whose rows are prefetched.
     pub(super) prefetched_batches: AtomicU32,
     /// Publishes the applied index to waiting tasks; closed when the group is dropped.
@@ -53,18 +52,9 @@ impl Group {
         let announced = watch::Sender::new(layers.index());
         let history_bytes = AtomicUsize::new(layers.history.bytes());
         let (layers, moving) = (DiskRwLock::new(layers), Mutex::new(()));
-        let (compaction, expired) = (Mutex::default(), Mutex::default());
+        let (compaction, ages) = (Mutex::default(), Mutex::default());
         let prefetched_batches = AtomicU32::new(0);
-        Self {
-            id,
-            layers,
-            moving,
-            history_bytes,
-            compaction,
-            expired,
-            prefetched_batches,
-            announced,
-        }
+        Self { id, layers, moving, history_bytes, compaction, ages, prefetched_batches, announced }
     }
 
     /// Publishes the applied index. It ignores a lower one: callers publish after they release the

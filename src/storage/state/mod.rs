@@ -41,6 +41,7 @@ mod options;
 mod page;
 mod prefetch;
 mod retention;
+mod served_history;
 mod snapshot;
 mod space;
 mod stored_chunks;
@@ -79,6 +80,7 @@ pub use self::metrics::StateMetrics;
 pub use self::options::{IndexRebuild, Read, RebuildProgress, StateOptions, StateStats};
 pub use self::page::{HistoryTrimmed, Page, PageRows};
 pub use self::retention::Retention;
+pub use self::served_history::ServedHistory;
 pub use self::times::{TimeIndex, TimeOf};
 pub use crate::checkpoint::CheckpointRows;
 
@@ -113,6 +115,8 @@ struct Inner {
     history_index: HistoryIndex,
     /// See [`State::allow_history_times`].
     has_times: AtomicBool,
+    /// Whether a file with only marks of times and TTLs counts as one without marks.
+    skips_ttl_marks: AtomicBool,
     /// Whether the disk had no room for a flush in the last second.
     lacks_room: AtomicBool,
     /// Held while history is given up, so that two threads do not both make the missing room.

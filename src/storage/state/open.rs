@@ -105,6 +105,7 @@ impl State {
         let history_bytes = groups.values().map(|layers| layers.history.bytes()).sum();
         let group = |(id, layers)| (id, Arc::new(Group::new(id, layers)));
         let inner = Arc::new(Inner {
+            skips_ttl_marks: false.into(),
             has_times: (checkpoints.has_increments() && groups.values().any(has_times)).into(),
             history_index: HistoryIndex::new(real_root.as_deref()),
             disk,

@@ -125,6 +125,11 @@ impl State {
         let Some(found) = inner.find(group) else { return done(builder, 0, false) };
         let mut window = builder.window();
         let mut at = builder.page.at;
+        if let Some(Some(floor)) =
+            at.map(|at| inner.hidden_floor(&found, &window, at)).transpose()?
+        {
+            return Ok(Err(HistoryTrimmed { floor }));
+        }
         let mut steps = 0;
         loop {
             let step_limits = builder.step_limits(limits, steps);

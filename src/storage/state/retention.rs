@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::group::Group;
 use super::history::{ReplacedBytes, add_replaced};
-use super::{Inner, State};
+use super::{Inner, ServedHistory, State};
 use crate::checkpoint::{Checkpoint, HistoryFile, Parts};
 use crate::limits::{HISTORY_CLOCK_MARGIN_MS, HISTORY_EXPIRED_BYTES_MAX};
 use crate::{GroupId, StorageError};
@@ -29,6 +29,11 @@ pub trait Retention: Debug + Send + Sync {
 
     /// Returns the time for which a history is kept also if less was promised.
     fn least_ms(&self) -> u64;
+
+    /// Returns which changes readers of this partition get; `None` for all that are stored.
+    fn served(&self, _group: GroupId, _partition: &[u8]) -> Option<ServedHistory> {
+        None
+    }
 }
 
 /// What has expired in one group.
@@ -106,7 +111,17 @@ impl State {
     /// files are then removed in the background.
     pub fn expire_history(&self, group: GroupId, expired: BTreeMap<u64, u64>) {
         if let Some(found) = self.0.inner.find(group) {
-            *found.expired.lock() = expired;
+            let (applied, mut ages) = (*found.announced.borrow(), found.ages.lock());
+            (ages.older_than, ages.told_ms) = (expired, self.0.inner.env.clock.wall_ms());
+            ages.last_late.get_or_insert(applied);
+        }
+    }
+
+    /// Notes that the entries so far may have been applied long after they were made, as by a replica that catches up.
+    pub fn note_late_entries(&self, group: GroupId) {
+        if let Some(found) = self.0.inner.find(group) {
+            let applied = *found.announced.borrow();
+            found.ages.lock().last_late = Some(applied);
         }
     }
 
@@ -161,7 +176,7 @@ impl Inner {
     pub(super) fn expiry(&self, group: &Group, floor: u64) -> Expiry {
         Expiry {
             retention: self.retention.lock().clone(),
-            expired: group.expired.lock().clone(),
+            expired: group.ages.lock().older_than.clone(),
             stored: self.checkpoints.current(group.id),
             now_ms: self.env.clock.wall_ms(),
             given_up: None,

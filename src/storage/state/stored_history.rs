@@ -65,8 +65,8 @@ impl Inner {
             let summary: Summary = of_class
                 .map(|(name, (_, summary))| (Bytes::copy_from_slice(name), *summary))
                 .collect();
-            let times =
-                self.has_times().then(|| times_of(changes.iter().copied(), self.options.time_of));
+            let counted = changes.iter().copied().filter(|it| !self.skips_mark(it.change_kind()));
+            let times = self.has_times().then(|| times_of(counted, self.options.time_of));
             let metadata = HistoryHeader { written_ms, partitions: summary, times }.encode();
             let logged = self.logged_values(group, &changes, (expiry, class));
             let (header, segments) = (Applied { index, metadata }, logged.segments.into_values());

@@ -16,6 +16,7 @@ use super::chunk::{ChangeRef, Chunk};
 use super::group::Group;
 use super::history::{Change, History, partition_of};
 use super::history_format::{StoredChange, change_key};
+use super::served_history::Floor;
 use super::{Inner, State};
 use crate::checkpoint::{Checkpoint, HistoryFile, HistoryFloors, Times};
 use crate::limits::HISTORY_FUTURE_MS_MAX;
@@ -24,6 +25,9 @@ use tetrarch_runtime::MARK_KIND_MIN;
 
 /// The kind of the marks that have nothing but the time of their entry.
 pub(super) const TIME_MARK_KIND: u8 = MARK_KIND_MIN + 1;
+
+/// The kind of the marks with the deadlines of replaced values.
+const TTL_MARK_KIND: u8 = MARK_KIND_MIN + 2;
 
 /// Returns the time that a change itself carries, in milliseconds since 1970, from its kind, its key, its old value
 /// and its new value. Only a mark is sure to come with its old value.
@@ -98,8 +102,15 @@ impl State {
         self.0.inner.has_times.store(true, Ordering::Relaxed);
     }
 
-    /// Returns where the changes of a partition begin that are later than a time. It ignores times far in the
-    /// future, one of which would else be the answer for all times before it. Blocks while it reads about one file.
+    /// Lets a read of the key of marks leave out files that have only marks of times and TTLs. Release 0.4.0 reads
+    /// the latter that way.
+    pub fn allow_skipping_ttl_marks(&self) {
+        self.0.inner.skips_ttl_marks.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns where the changes of a partition begin that are later than a time. A change that is dated far in the
+    /// future counts as later only if no earlier one follows it, and may then be as old as the one before it. Blocks
+    /// while it reads about one file.
     ///
     /// # Errors
     ///
@@ -111,31 +122,7 @@ impl State {
         at_ms: u64,
     ) -> Result<TimeIndex, StorageError> {
         let inner = &*self.0.inner;
-        let (time_of, now_ms) = (inner.options.time_of, inner.env.clock.wall_ms().max(at_ms));
-        let of_open = |history: &History, floor: u64| -> Vec<(u64, Option<u64>)> {
-            let own = history.open_since(floor).filter(|it| it.partition() == partition);
-            own.map(|change| (change.index(), change.time(time_of))).collect()
-        };
-        inner.search_history(group, partition, of_open, |history, open| {
-            let mut search =
-                TimeSearch { at_ms, now_ms, entry: 0, is_found: false, oldest_ms: None };
-            for (file, _) in history.files() {
-                search.add_file(inner, history, file)?;
-            }
-            for chunk in &history.chunks {
-                search.add_chunk(history, chunk, time_of);
-            }
-            for (index, time) in open {
-                search.add(index, time);
-            }
-            Ok(TimeIndex {
-                first_later: search.is_found.then_some(search.entry),
-                oldest_ms: search.oldest_ms.filter(|_| search.is_found),
-                applied: history.applied,
-                floor: history.floor,
-                floor_ms: history.floor_ms,
-            })
-        })
+        Ok(inner.search_time(group, partition, inner.floor_for_search(group, partition)?, at_ms)?.0)
     }
 }
 
@@ -148,25 +135,41 @@ struct TimeSearch {
     is_found: bool,
     /// The lowest time from that entry on.
     oldest_ms: Option<u64>,
+    /// The last entry before it whose time is known not to be later, and that time.
+    last_earlier: Floor,
+    /// The first entry after that one which is dated far in the future.
+    misdated: Option<u64>,
 }
 
 impl TimeSearch {
+    fn pass(&mut self, index: u64, ms: u64) {
+        (self.last_earlier, self.misdated) = ((index, ms), None);
+    }
+
     fn add(&mut self, index: u64, time: Option<u64>) {
         if !self.is_found && index != self.entry {
             (self.entry, self.oldest_ms) = (index, None);
         }
         self.oldest_ms = earlier(self.oldest_ms, time);
         let latest = self.now_ms.saturating_add(HISTORY_FUTURE_MS_MAX);
-        self.is_found |= time.is_some_and(|ms| self.at_ms < ms && ms <= latest);
+        match time.filter(|_| !self.is_found) {
+            Some(ms) if ms <= self.at_ms => self.pass(index, ms),
+            Some(ms) if ms > latest => self.misdated = self.misdated.or(Some(index)),
+            later => self.is_found |= later.is_some(),
+        }
     }
 
     fn add_chunk(&mut self, history: &PartitionHistory<'_>, chunk: &Chunk, time_of: TimeOf) {
         let Some(times) = chunk.times(time_of).get(history.partition) else { return };
         if self.is_found {
             self.oldest_ms = earlier(self.oldest_ms, times.oldest_ms);
-        } else if times.newest_ms > self.at_ms {
-            let own = chunk.since(history.floor).filter(|it| it.partition() == history.partition);
+            return;
+        }
+        let own = chunk.since(history.floor).filter(|it| it.partition() == history.partition);
+        if times.newest_ms > self.at_ms {
             own.for_each(|change| self.add(change.index(), change.time(time_of)));
+        } else if let Some(last) = own.last() {
+            self.pass(last.index(), times.newest_ms);
         }
     }
 
@@ -175,12 +178,15 @@ impl TimeSearch {
         inner: &Inner,
         history: &PartitionHistory<'_>,
         file: &Arc<HistoryFile>,
+        last: u64,
     ) -> Result<(), StorageError> {
         if let Some(times) = file.times(history.partition).filter(|_| self.is_found) {
             self.oldest_ms = earlier(self.oldest_ms, times.oldest_ms);
             return Ok(());
         }
-        if !self.is_found && file.newest_ms(history.partition, self.now_ms) <= self.at_ms {
+        let newest_ms = file.newest_ms(history.partition, self.now_ms);
+        if !self.is_found && newest_ms <= self.at_ms {
+            self.pass(last, newest_ms);
             return Ok(());
         }
         inner.metrics.history_files.searched.inc();
@@ -203,6 +209,60 @@ impl Inner {
         self.has_times.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a change does not count for the summary of a file.
+    pub(super) fn skips_mark(&self, kind: u8) -> bool {
+        kind == TTL_MARK_KIND && self.skips_ttl_marks.load(Ordering::Relaxed)
+    }
+
+    /// Returns the place of a time above a floor, and the last entry before it that is not later.
+    pub(super) fn search_time(
+        &self,
+        group: GroupId,
+        partition: &[u8],
+        floor: Floor,
+        at_ms: u64,
+    ) -> Result<(TimeIndex, u64), StorageError> {
+        let (time_of, now_ms) = (self.options.time_of, self.env.clock.wall_ms().max(at_ms));
+        let of_open = |history: &History, floor: u64| -> Vec<(u64, Option<u64>)> {
+            let own = history.open_since(floor).filter(|it| it.partition() == partition);
+            own.map(|change| (change.index(), change.time(time_of))).collect()
+        };
+        self.search_above(group, partition, floor, of_open, |history, open| {
+            let (last_earlier, misdated) = ((0, history.floor_ms), None);
+            let mut search = TimeSearch {
+                at_ms,
+                now_ms,
+                entry: 0,
+                is_found: false,
+                oldest_ms: None,
+                last_earlier,
+                misdated,
+            };
+            for (file, last) in history.files() {
+                search.add_file(self, history, file, last)?;
+            }
+            for chunk in &history.chunks {
+                search.add_chunk(history, chunk, time_of);
+            }
+            for (index, time) in open {
+                search.add(index, time);
+            }
+            let oldest_ms = search.oldest_ms.filter(|_| search.is_found);
+            let found = TimeIndex {
+                first_later: search.misdated.or(search.is_found.then_some(search.entry)),
+                oldest_ms: earlier(oldest_ms, search.misdated.map(|_| search.last_earlier.1)),
+                applied: history.applied,
+                floor: history.floor,
+                floor_ms: history.floor_ms,
+            };
+            Ok((found, search.last_earlier.0))
+        })
+    }
+
+    fn floor_for_search(&self, group: GroupId, partition: &[u8]) -> Result<Floor, StorageError> {
+        self.served_floor(&*self.find(group).ok_or(StorageError::NoGroup)?, partition, 0, 0)
+    }
+
     /// Gives the floor of a group the present time, if it was raised without one.
     pub(super) fn date_floor(&self, group: &Group) {
         if group.layers.read().history.floor_ms().is_none() {
@@ -217,12 +277,29 @@ impl Inner {
         }
     }
 
-    /// Runs a search in the history of a partition. `of_open` gets the floor, and copies from the open chunk under
+    /// Runs a search in the served history of a partition. `of_open` gets the floor, and copies from the open chunk under
     /// the group's lock. After a damaged file, the search starts again above that file.
     pub(super) fn search_history<O, R>(
         &self,
         group: GroupId,
         partition: &[u8],
+        of_open: impl Fn(&History, u64) -> O,
+        search: impl Fn(&PartitionHistory<'_>, O) -> Result<R, StorageError>,
+    ) -> Result<R, StorageError> {
+        self.search_above(
+            group,
+            partition,
+            self.floor_for_search(group, partition)?,
+            of_open,
+            search,
+        )
+    }
+
+    fn search_above<O, R>(
+        &self,
+        group: GroupId,
+        partition: &[u8],
+        hidden: Floor,
         of_open: impl Fn(&History, u64) -> O,
         search: impl Fn(&PartitionHistory<'_>, O) -> Result<R, StorageError>,
     ) -> Result<R, StorageError> {
@@ -238,6 +315,9 @@ impl Inner {
             if let Some(floors) = layers.base.as_ref().map(|base| &base.parts().floors) {
                 floor = floor.max(floors.partitions.get(partition).copied().unwrap_or(0));
                 floor_ms = floor_ms.max(or_now(floors.partition_ms(partition)));
+            }
+            if hidden.0 > floor {
+                (floor, floor_ms) = (hidden.0.min(applied), floor_ms.max(hidden.1));
             }
             let chunks = layers.history.sealed_since(floor).cloned().collect();
             let (stored, open) = (layers.stored_after(floor), of_open(&layers.history, floor));

@@ -20,9 +20,11 @@
 
 mod cluster;
 mod copies;
+mod deadlines;
 mod disks;
 mod divergence;
 mod drain;
+mod erasure;
 mod etcd;
 mod failover;
 mod feeds;

@@ -65,7 +65,7 @@ fn indexed_key_leaves_memory_and_its_lease_id_still_works() {
 }
 
 #[test]
-fn plain_put_marks_only_an_indexed_ttl_that_it_removes() {
+fn plain_put_marks_only_an_indexed_ttl() {
     let mut group = Group::new();
     let write = |group: &mut Group, expiry| {
         let outcome = group.outcome(&request(Action::Key(spread(), put_on("a", "1", expiry))));
@@ -75,7 +75,7 @@ fn plain_put_marks_only_an_indexed_ttl_that_it_removes() {
     write(&mut group, KeyExpiry::Ttl(900));
     assert_eq!(write(&mut group, KeyExpiry::None), None, "this may be an earlier format");
     for time_ms in [50, 100] {
-        assert_eq!(write(&mut group, KeyExpiry::Ttl(900)), None);
+        assert_eq!(write(&mut group, KeyExpiry::Ttl(900)).is_some(), time_ms == 100);
         group.run(&index_all(&group.rows, time_ms));
     }
     group.run(&index_all(&group.rows, 400));

@@ -260,6 +260,16 @@ fn time_far_in_the_future_decides_no_search() {
 }
 
 #[test]
+fn last_change_counts_as_later_if_it_is_far_in_the_future() {
+    let state = open(&SimDisk::new());
+    for at_ms in [10, NOW_MS + HISTORY_FUTURE_MS_MAX + 1] {
+        write(&state, &[(key(LONG, 0), true)], at_ms);
+    }
+    let found = index_at(&state, LONG, 20);
+    assert_eq!((found.first_later, found.oldest_ms), (Some(2), Some(10)));
+}
+
+#[test]
 fn removal_has_the_time_of_a_mark_some_blocks_later() {
     let state = open(&SimDisk::new());
     for (is_put, at_ms) in [(true, 10), (false, 20), (true, 30)] {

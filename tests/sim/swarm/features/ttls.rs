@@ -1,4 +1,5 @@
 //! A key with a TTL or a lease never expires early, and does expire, also if later writes keep its TTL.
+//! An export has each key that has existed throughout, also if its TTL is refreshed meanwhile.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,7 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::TryStreamExt;
 use serde_json::json;
+use tetrarch::client::{Exported, ScanRequest};
 
 use super::{Feature, Step};
 use crate::simulation::call::{Call, duration_text};
@@ -36,13 +39,45 @@ impl Ttls {
         }
         Ok(items)
     }
+
+    async fn export_beside_refreshes(&self, user: &User) -> Verdict<Step> {
+        let keys: Vec<_> = self
+            .ends
+            .borrow()
+            .keys()
+            .filter(|key| key.starts_with("long"))
+            .take(4)
+            .cloned()
+            .collect();
+        let refresh = async {
+            for key in &keys {
+                let path = format!("/v1/ns/sessions/keys/{key}?ttl={}", duration_text(LONG));
+                user.decide(&Call::put(&path, "w")).await?;
+            }
+            Verdict::Ok(())
+        };
+        let export = user.client(false).export("sessions", ScanRequest::default(), 1);
+        let (export, refreshed) =
+            tokio::join!(Box::pin(export.try_collect::<Vec<_>>()), Box::pin(refresh));
+        refreshed?;
+        let Ok(found) = &export else { return Ok(export.into()) };
+        for (key, _) in self.ends.borrow().iter().filter(|(_, end)| **end > user.now()) {
+            let is_key = |it: &Exported| matches!(it, Exported::Value(row, Some(_)) | Exported::Newer(row, Some(_)) if row.key == key.as_bytes());
+            ensure!(
+                found.iter().any(is_key),
+                "{key} or its deadline is not in the export {found:?}"
+            );
+        }
+        Ok(Step::Done)
+    }
 }
 
 #[async_trait(?Send)]
 impl Feature for Ttls {
     async fn step(&self, user: &User) -> Verdict<Step> {
         let ttl = *pick(&mut user.rng(), &[Duration::from_secs(1), Duration::from_secs(3), LONG]);
-        let key = user.fresh(if ttl == LONG { "long" } else { "short" });
+        let key_is_long = ttl == LONG;
+        let key = user.fresh(if key_is_long { "long" } else { "short" });
         let (path, end) = (format!("/v1/ns/sessions/keys/{key}"), user.now() + ttl);
         let ttl = duration_text(ttl);
         let kind = user.rng().u8(..3);
@@ -65,7 +100,8 @@ impl Feature for Ttls {
             // A key that has expired meanwhile gets the short TTL.
             user.decide(&Call::put(&format!("{path}?ttl=keep,1s"), "w")).await?;
         }
-        self.read(user).await.map(|_| Step::Done)
+        self.read(user).await?;
+        if key_is_long { self.export_beside_refreshes(user).await } else { Ok(Step::Done) }
     }
 
     async fn check(&self, user: &User) -> Verdict {
