@@ -38,6 +38,8 @@ pub(super) struct Counts {
     expired: AtomicU64,
     /// Records that had a lease, whose time to live is not in the input.
     leased: AtomicU64,
+    /// Records whose deadline is beyond the longest TTL.
+    shortened: AtomicU64,
     /// Records that are not text and may have been read wrongly.
     not_text: AtomicU64,
     /// Responses received from nodes.
@@ -103,6 +105,11 @@ impl Import {
     /// Counts a record that loses information or may have been read wrongly.
     pub(super) fn count_record(&self, record: &Record) {
         add(&self.counts.leased, u64::from(record.is_leased));
+        let left_ms = record.expires_at_ms.map(|at| at.saturating_sub(self.env.clock.wall_ms()));
+        // The clock of an export may be ahead.
+        let is_cut = left_ms.map(Duration::from_millis)
+            > Some(limits::LEASE_TTL_MAX + Duration::from_secs(3_600));
+        add(&self.counts.shortened, u64::from(is_cut));
         add(&self.counts.not_text, u64::from(record.is_doubtful));
     }
 
@@ -323,6 +330,12 @@ impl Import {
             print::note(format!(
                 "{leased} records had a lease without an expiry: their keys no longer expire \
                  (`kv export` writes the expiry)"
+            ));
+        }
+        if let shortened @ 1.. = of(&self.counts.shortened) {
+            print::note(format!(
+                "warning: {shortened} records have an expires_at_ms beyond the longest TTL, so their keys expire early, \
+                 in 366 days: check that it is in milliseconds, or import them again without it"
             ));
         }
         if not_text > 0 {

@@ -44,6 +44,8 @@ pub(super) struct Dialect {
     pub(super) quoted: bool,
     /// TSV: the first line is a header.
     pub(super) title: bool,
+    /// TSV: the user has said that all lines are records.
+    pub(super) has_no_header: bool,
     /// TSV: the number of empty columns that follow the value in every record.
     pub(super) empty_columns: usize,
 }
@@ -82,6 +84,8 @@ pub(super) struct Records<R> {
     mark: tsv::MarkDetector,
     /// Whether all bytes are taken unchanged.
     is_exact: bool,
+    /// Whether a line that is not blank was read.
+    has_begun: bool,
     pub(super) omissions: Omissions,
     ended: bool,
 }
@@ -96,6 +100,7 @@ impl<R: BufRead> Records<R> {
             dialect,
             mark: tsv::MarkDetector::default(),
             is_exact: false,
+            has_begun: false,
             omissions: Omissions::default(),
             ended: false,
         }
@@ -134,7 +139,8 @@ impl<R: BufRead> Records<R> {
             if tsv::is_blank(text) {
                 continue;
             }
-            if std::mem::take(&mut self.dialect.title) {
+            let is_first = !std::mem::replace(&mut self.has_begun, true);
+            if is_first && self.dialect.title {
                 continue;
             }
             let is_doubtful = !self.is_exact && std::str::from_utf8(text).is_err();
@@ -144,6 +150,9 @@ impl<R: BufRead> Records<R> {
                 Format::Tsv => tsv::split(text).map(pair),
                 Format::Ndjson | Format::Deb822 => ndjson(text, first, &mut self.omissions),
             };
+            if parsed.as_ref().is_ok_and(|record| self.skips_header(first, record, is_first)) {
+                continue;
+            }
             let record = parsed.and_then(check).map(|record| Record { line: first, ..record });
             return Ok(Some(record.map_err(|reason| RecordError {
                 line: first,
@@ -151,6 +160,31 @@ impl<R: BufRead> Records<R> {
                 last: false,
             })));
         }
+    }
+
+    /// Returns whether all further bytes are taken unchanged.
+    pub(super) const fn is_exact(&self) -> bool {
+        self.is_exact
+    }
+
+    /// Warns of a TSV record that looks like a title or a header; returns whether it repeats the file's header.
+    fn skips_header(&mut self, line: u64, record: &Record, is_first: bool) -> bool {
+        if self.format != Format::Tsv || self.is_exact || self.dialect.has_no_header {
+            return false;
+        }
+        let is_header = tsv::is_header(&record.key, &record.value);
+        let warning = match is_header {
+            true if self.dialect.title => {
+                "this line repeats the header, and is skipped like all such lines"
+            }
+            true => "this line looks like a header, and is imported as a key",
+            false if is_first && record.value.trim_ascii().is_empty() => {
+                "this line has no value, and is imported as a key (--header skips a title)"
+            }
+            false => return false,
+        };
+        self.omissions.warn(line, warning);
+        is_header && self.dialect.title
     }
 
     fn stanza(&mut self) -> std::io::Result<Option<Result<Record, RecordError>>> {
@@ -289,6 +323,11 @@ fn ndjson(line: &[u8], number: u64, omissions: &mut Omissions) -> Result<Record,
         None | Some(Value::Null) => None,
         Some(number) => Some(number.as_u64().ok_or("expires_at_ms is not a whole number")?),
     };
+    if expires_at_ms.is_some_and(|ms| ms < crate::limits::IMPORT_DEADLINE_MS_MIN) {
+        let advice =
+            "give milliseconds, not seconds, and leave it out for a key that does not expire";
+        return Err(format!("expires_at_ms is before 1973: {advice}"));
+    }
     let (key, value) = (bytes_of(&object, "key")?, bytes_of(&object, "value")?);
     for (name, _) in object.as_object().into_iter().flatten() {
         if let Some(why) = loss(name) {
@@ -422,7 +461,7 @@ mod tests {
             title: bool, empty_columns in 0_usize..3
         ) {
             for format in [Format::Ndjson, Format::Tsv, Format::Deb822] {
-                let dialect = Dialect { cr, crlf, quoted, title, empty_columns };
+                let dialect = Dialect { cr, crlf, quoted, title, empty_columns, has_no_header: true };
                 for record in Records::new(&text[..], format, dialect).flatten() {
                     prop_assert!(!record.key.is_empty());
                 }

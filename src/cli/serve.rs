@@ -82,6 +82,7 @@ pub(super) fn settings(args: &ServeArgs) -> Result<Option<Config>, CommandError>
     };
     let mut config = resolve(&args.settings.0, file.as_ref(), Machine::read())
         .map_err(|error| CommandError::usage(error.to_string()))?;
+    file.iter().flat_map(SettingsFile::warnings).for_each(|warning| print_warning(&warning));
     let delay = args.lab_delay_ms;
     config.fault_injection = args.lab_seed.map(|seed| FaultInjectionSettings { delay, seed });
     Ok(Some(config))

@@ -32,6 +32,7 @@ const TWO_COLUMNS: &str = "leave only key and value, or use --raw if everything 
 const ONE_A_LINE: &str = "use --format consul if its values are base64, as in an export of Consul; \
                           otherwise write one object per line (`jq -c '.[]'`)";
 const SAY_TSV: &str = "use --format tsv if a tab separates key and value";
+const TITLE: &str = "use --header to skip both, or --no-header if they are records";
 const SWAPPED: &str = "put the key column first, or use --no-header if this line is a record";
 
 /// The encoding and dialect of an input.
@@ -108,10 +109,17 @@ pub(super) fn survey(
                 TWO_COLUMNS,
             ));
         }
-        let first = Records::new(text(input, encoding)?, format, dialect).next();
-        let Record { line, key, value, .. } = first.and_then(Result::ok).unwrap_or_default();
-        let has_names = tsv::is_title(&key, &value) || tsv::is_title(&value, &key);
-        dialect.title = header.unwrap_or(columns.lines > 1 && has_names);
+        let mut records = Records::new(text(input, encoding)?, format, dialect);
+        let Record { line, key, value, .. } =
+            records.next().and_then(Result::ok).unwrap_or_default();
+        let is_exact = records.is_exact();
+        let second = records.next().and_then(Result::ok).unwrap_or_default();
+        dialect.title = header.unwrap_or(!is_exact && tsv::is_header(&key, &value));
+        dialect.has_no_header = header == Some(false);
+        let is_title = header.is_none() && !is_exact && value.trim_ascii().is_empty();
+        if is_title && tsv::is_header(&second.key, &second.value) {
+            return Err(refused(line, "it is a title above the header", TITLE));
+        }
         if dialect.title && tsv::is_swapped(&key, &value) {
             return Err(refused(line, "the header has the value before the key", SWAPPED));
         }

@@ -51,7 +51,7 @@ impl Writer {
 
     fn opens_doubtfully(&self, key: &[u8], value: &[u8]) -> bool {
         let of_text = key.starts_with(b"\"") || key.starts_with("\u{feff}".as_bytes());
-        let is_header = is_title(key, value) || is_title(value, key);
+        let is_header = is_header(key, value) || value.trim_ascii().is_empty();
         !self.has_begun && (of_text || key.contains(&0) || value.contains(&b'\t') || is_header)
     }
 }
@@ -79,9 +79,13 @@ pub(super) fn is_blank(text: &[u8]) -> bool {
         || (text.trim_ascii().is_empty() && !text.contains(&b'\t'))
 }
 
-/// Whether a first line is a header.
-pub(super) fn is_title(key: &[u8], value: &[u8]) -> bool {
-    key.eq_ignore_ascii_case(b"key") && value.eq_ignore_ascii_case(b"value")
+/// Whether a line is a header, in either order and with any padding.
+pub(super) fn is_header(first: &[u8], second: &[u8]) -> bool {
+    let names = |key: &[u8], value: &[u8]| {
+        key.trim_ascii().eq_ignore_ascii_case(b"key")
+            && value.trim_ascii().eq_ignore_ascii_case(b"value")
+    };
+    names(first, second) || names(second, first)
 }
 
 /// Whether a header names a column for what the other one is read as.

@@ -30,6 +30,22 @@ impl SettingsFile {
             }),
         }
     }
+
+    /// Returns a warning for each setting that the file has in two spellings.
+    pub fn warnings(&self) -> Vec<String> {
+        let (mut keys, path) = (std::collections::BTreeMap::new(), self.path.display());
+        let repeated = |key: String| {
+            let other = keys.insert(super::declaration::name_of_key(&key), key.clone())?;
+            Some(format!("{path} has both {other} and {key}, and only {key} counts: remove one"))
+        };
+        self.text
+            .parse::<toml::Table>()
+            .into_iter()
+            .flatten()
+            .map(|(key, _)| key)
+            .filter_map(repeated)
+            .collect()
+    }
 }
 
 /// Replaces carriage returns by line feeds if the text has no line feeds. Some editors write such
@@ -105,5 +121,12 @@ mod tests {
             prop_assert_eq!(read(&marked).unwrap().text, text);
             drop(read(&bytes));
         }
+    }
+
+    #[test]
+    fn two_spellings_of_a_setting_are_reported() {
+        let file = |text: &str| SettingsFile::decode(Path::new("f"), text.as_bytes()).unwrap();
+        assert_eq!(file("max_watches = 1\nmax-watches = 2\nnode = 1").warnings().len(), 1);
+        assert!(file("max-watches = 2\nnode = 1").warnings().is_empty());
     }
 }

@@ -99,6 +99,30 @@ fn file_reads_the_same_in_every_encoding() {
 }
 
 #[test]
+fn titles_and_headers_never_become_keys_in_silence() {
+    let one = Ok(pairs(&[("a", "1")]));
+    for text in ["key \tvalue \na\t1\n", "key\tvalue\t\na\t1\n", "key\tvalue\na\t1\nKey\tValue\n"] {
+        assert_eq!(import(text.as_bytes(), Format::Tsv, None), one, "{text:?}");
+    }
+    assert_eq!(import(b"key\tvalue\n", Format::Tsv, None), Ok(Vec::new()));
+    let titled = b"Prices\t\nkey\tvalue\na\t1\n";
+    assert!(import(titled, Format::Tsv, None).unwrap_err().contains("title"));
+    assert_eq!(import(titled, Format::Tsv, Some(true)), one);
+    assert_eq!(import(titled, Format::Tsv, Some(false)).unwrap().len(), 3);
+    let mut records =
+        Records::new(&b"Prices\t\na\t1\nkey\tvalue\n"[..], Format::Tsv, Dialect::default());
+    assert_eq!((records.by_ref().count(), records.omissions.take_notes().len()), (3, 2));
+}
+
+#[test]
+fn deadline_in_seconds_is_malformed() {
+    for at in [0, 1_798_092_900] {
+        let text = format!(r#"{{"key":"a","value":"1","expires_at_ms":{at}}}"#);
+        assert!(import(text.as_bytes(), Format::Ndjson, None).unwrap_err().contains("not seconds"));
+    }
+}
+
+#[test]
 fn pipe_reads_like_a_file_in_any_chunks() {
     let quoted = "\"k\"\t\"v\"\n".repeat(6000);
     let cases: [(Format, &[&[u8]]); 10] = [
@@ -205,7 +229,7 @@ fn header_option_overrides_detection() {
     assert_eq!(import(text, Format::Tsv, Some(true)), Ok(pairs(&[("a", "1")])));
     assert_eq!(import(text, Format::Tsv, Some(false)), Ok(both));
     assert_eq!(import(b"Name\tWert\na\t1\n", Format::Tsv, Some(true)), Ok(pairs(&[("a", "1")])));
-    assert_eq!(import(b"key\tvalue\n", Format::Tsv, None), Ok(pairs(&[("key", "value")])));
+    assert_eq!(import(b"key\tvalue\n", Format::Tsv, Some(false)), Ok(pairs(&[("key", "value")])));
 }
 
 /// These exports do not contain the marker.
@@ -253,7 +277,7 @@ proptest! {
     #[test]
     fn export_round_trips_through_import(
         records in prop::collection::vec((tricky().prop_filter("a key", |k| !k.is_empty()), tricky()), 0..6),
-        content_type in prop::option::of("[a-z]{1,5}/[a-z]{1,5}"), expires_at_ms: Option<u64>
+        content_type in prop::option::of("[a-z]{1,5}/[a-z]{1,5}"), expires_at_ms in prop::option::of(crate::limits::IMPORT_DEADLINE_MS_MIN..)
     ) {
         let mut writer = tsv::Writer::default();
         let (mut lines, mut fit) = (Vec::new(), Vec::new());
