@@ -47,6 +47,14 @@ async fn restore_value_older_than_history(browser: &Browser, cluster: &Cluster) 
     browser.click(role("button", "Restore")).await;
     browser.wait_text(css(MESSAGE), "Restored.").await;
     assert_eq!(send(cluster, Method::GET, &key, "").await.text(), good);
+
+    send(cluster, Method::PUT, &format!("{key}?ttl=1h"), "token").await;
+    send(cluster, Method::PUT, &key, "permanent").await;
+    browser.wait_text(css(".history"), "permanent").await;
+    browser.wait_value(role("textbox", "Value"), "permanent").await;
+    browser.click(css(".history li:nth-of-type(2) [name=restore]")).await;
+    assert!(browser.client.get_alert_text().await.unwrap().contains("never expires"));
+    browser.client.dismiss_alert().await.unwrap();
 }
 
 async fn restore_deleted_binary_value(browser: &Browser, cluster: &Cluster) {

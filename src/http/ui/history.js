@@ -9,7 +9,7 @@ const WATCHED_VERSIONS_MAX = 50;
 const VERSION_SHOWN_MAX = 2000;
 
 /**
- * @typedef {{ value?: string, value64?: string, content_type?: string, etag?: string, modified?: string }} KeyRow
+ * @typedef {{ value?: string, value64?: string, content_type?: string, etag?: string, modified?: string, lease?: string }} KeyRow
  * @typedef {{ id: number | string, type: string, time?: string, initial?: boolean, row?: KeyRow }} KeyVersion
  */
 
@@ -110,6 +110,9 @@ function versionItem(past, { id, type: kind, time, initial, row }) {
 /** Writes a version again, on condition that the key is as the user has seen it. */
 async function restoreVersion(/** @type {KeyRow} */ row) {
   if (entry.isDirty && !confirm("Discard your unsaved changes and restore this version?")) return;
+  const lifetime = entry.row?.lease ? "gets the key's present TTL or lease" : "never expires";
+  const question = `This version had another deadline, which may have passed. Restored here, it ${lifetime}. Only a rollback restores its own deadline. Continue?`;
+  if (row.lease !== entry.row?.lease && !confirm(question)) return;
   await putValue(valueBytes(row), row.content_type, "Restored.");
   scrollTo(0, 0);
 }
