@@ -18,6 +18,7 @@ async fn user_restores_versions_and_rolls_a_prefix_back() {
     let Some(browser) = Browser::start(Screen::WIDE).await else { return };
     let cluster = Cluster::start(&Shape::one_node()).await;
     restore_value_older_than_history(&browser, &cluster).await;
+    restore_asks_about_another_deadline(&browser, &cluster).await;
     restore_deleted_binary_value(&browser, &cluster).await;
     roll_prefix_back(&browser, &cluster).await;
     watch_transactions(&browser, &cluster).await;
@@ -47,7 +48,10 @@ async fn restore_value_older_than_history(browser: &Browser, cluster: &Cluster) 
     browser.click(role("button", "Restore")).await;
     browser.wait_text(css(MESSAGE), "Restored.").await;
     assert_eq!(send(cluster, Method::GET, &key, "").await.text(), good);
+}
 
+async fn restore_asks_about_another_deadline(browser: &Browser, cluster: &Cluster) {
+    let key = format!("{}/v1/ns/config/keys/a", cluster.url(1));
     send(cluster, Method::PUT, &format!("{key}?ttl=1h"), "token").await;
     send(cluster, Method::PUT, &key, "permanent").await;
     browser.wait_text(css(".history"), "permanent").await;
