@@ -284,9 +284,10 @@ fn swarm_finds_an_old_copy_that_reuses_identities() {
 }
 
 #[test]
-fn swarm_finds_an_old_copy_that_votes() {
+fn swarm_finds_an_old_copy_that_is_not_refused() {
     let is_needed = |kind: &FaultKind| matches!(kind, FaultKind::OldCopy { .. });
-    swarm_finds("offline-batches-count", is_needed, "a disk that went back never votes");
+    // Its peers take it for a fork and keep it apart, so it does not vote either.
+    swarm_finds("offline-batches-count", is_needed, "neither uses nor refuses its directory");
 }
 
 #[test]
