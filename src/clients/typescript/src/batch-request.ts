@@ -64,7 +64,7 @@ class Line {
         error: null,
         etag: row.etag ?? null,
         value: valueOf(row),
-        siblings: row.siblings?.map((sibling) => new Sibling(sibling)) ?? [],
+        siblings: row.siblings?.map((sibling) => new Sibling(sibling, this.op.key)) ?? [],
         maybeDuplicate: mayRepeat && tries.mayBeDuplicate(row.replayed ?? false),
       };
       this.isOpen = false;

@@ -4,10 +4,13 @@ import { CACHE_ENTRIES_MAX } from "./limits.js";
 
 /** A map that drops its oldest entry when it is full. */
 export class Cache<V> extends Map<string, V> {
+  constructor(private readonly entriesMax = CACHE_ENTRIES_MAX) {
+    super();
+  }
+
   override set(key: string, value: V): this {
     super.set(key, value);
-    const [oldest] = this.keys();
-    if (oldest !== undefined && this.size > CACHE_ENTRIES_MAX) this.delete(oldest);
+    if (this.size > this.entriesMax) this.delete(this.keys().next().value!);
     return this;
   }
 }

@@ -4,6 +4,7 @@ import type { CallOptions } from "./abort.js";
 import type { BatchResult } from "./batch-request.js";
 import { batch } from "./batch.js";
 import { systemClock } from "./clock.js";
+import { Election, type ElectionOptions, type Lead } from "./election.js";
 import { amountText, atLeast, type Amount, type Key, type Value } from "./encoding.js";
 import type { Entry } from "./entry.js";
 import { loadHash } from "./hash.js";
@@ -19,7 +20,7 @@ import { count, deletePrefix, keys, scan, type ScanOptions } from "./scans.js";
 import { Session } from "./session.js";
 import { loadSettings, type ConnectOptions } from "./settings.js";
 import { Shared, type View } from "./shared.js";
-import { fetchTransport } from "./transport.js";
+import { createTransport } from "./transport.js";
 import { transact, txn, type Transaction, type TransactOptions, type TxnOptions, type TxnResult } from "./txn.js";
 import { Watch, type WatchOptions } from "./watch.js";
 import { deleteKey, editSet, patch, put, resolve } from "./writes.js";
@@ -30,7 +31,7 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
   if (typeof options !== "object" || Array.isArray(options)) throw new TypeError("use connect({ endpoints })");
   checkOptions(options, OPTIONS.connect);
   const settings = await loadSettings(options, { ...process.env });
-  return Client.owning(new Shared(settings, fetchTransport(settings), systemClock, await loadHash()));
+  return Client.owning(new Shared(settings, createTransport(settings), systemClock, await loadHash()));
 }
 
 /** A client for one namespace. It routes to leaders, fails over and retries. Create one with `connect`. */
@@ -212,8 +213,17 @@ export class Client implements AsyncDisposable {
     return new Acquisition(this.#view, name, options).run();
   }
 
-  /** Waits until `owner` is the leader of an election. It leads while it holds the lock. */
-  async campaign(name: string, owner: string, options: LeaseOptions = {}): Promise<Lock> {
+  /** Campaigns in the background, and runs `lead` whenever this process holds the lock, until `close`. */
+  campaign(name: string, lead: Lead, options?: ElectionOptions): Election;
+  /** Waits until `owner` is the leader of an election. It leads once, while it holds the lock. */
+  campaign(name: string, owner: string, options?: LeaseOptions): Promise<Lock>;
+  campaign(name: string, who: Lead | string, options: LeaseOptions = {}): Election | Promise<Lock> {
+    if (typeof who !== "function") return this.#campaignOnce(name, who, options);
+    checkOptions<ElectionOptions>(options, OPTIONS.election);
+    return new Election(this.#view, name, who, options);
+  }
+
+  async #campaignOnce(name: string, owner: string, options: LeaseOptions): Promise<Lock> {
     checkOptions(options, OPTIONS.lease);
     return this.lock(name, { ...options, owner });
   }
@@ -224,7 +234,7 @@ export class Client implements AsyncDisposable {
     return holder(this.#view, name, { signal: options.signal });
   }
 
-  /** Ends watches and mirrors, revokes leases and locks, and fails calls with `closed`. On a view it does nothing. */
+  /** Ends watches, mirrors, elections, leases and locks, and fails calls with `closed`. On a view it does nothing. */
   async close(): Promise<void> {
     if (this.#isOwner) await this.#view.shared.close();
   }

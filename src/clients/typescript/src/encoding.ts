@@ -1,7 +1,9 @@
 // Converts keys, values, numbers and durations to and from their forms in the API. Nothing is lost or rounded.
 
 import { isUtf8 } from "node:buffer";
+import { isUint8Array } from "node:util/types";
 import { VALUE_TEXT_BYTES_MAX } from "./limits.js";
+import { checkNotRounded } from "./rounding.js";
 
 /** Any bytes. In a string, U+DC80 to U+DCFF stand for the bytes 0x80 to 0xFF where those are not UTF-8. */
 export type Key = string | Uint8Array;
@@ -29,7 +31,7 @@ export function base64(bytes: Uint8Array): string {
 
 /** Returns a copy of the bytes of a key prefix, which may be empty. */
 export function encodePrefix(key: Key): Uint8Array {
-  if (key instanceof Uint8Array) return new Uint8Array(key);
+  if (isUint8Array(key)) return new Uint8Array(key);
   if (typeof key !== "string") throw new TypeError("a key must be a string or a Uint8Array");
   if (key.isWellFormed()) return encoder.encode(key);
   const bytes = [...key].flatMap((character) => {
@@ -61,10 +63,17 @@ export function keyName(key: Key): string {
   return decodeKey(encodeKey(key));
 }
 
-/** Returns JSON, and refuses what `JSON.stringify` would silently turn into something else. */
-export function encodeJson(value: unknown): string {
-  const text: string | undefined = JSON.stringify(value, (_name, part: unknown) => {
-    if (typeof part === "number" && !Number.isFinite(part)) throw new RangeError(`JSON has no ${part}`);
+/** Returns JSON for a key, and refuses what `JSON.stringify` would silently turn into something else. */
+export function encodeJson(value: unknown, key?: Key): string {
+  let name: string | undefined;
+  const nameOfKey = () => (name ??= key === undefined ? "" : keyName(key));
+  const text: string | undefined = JSON.stringify(value, function (this: Record<string, unknown>, field, part) {
+    if (typeof part === "number") {
+      if (!Number.isFinite(part)) throw new RangeError(`JSON has no ${part}`);
+      checkNotRounded(nameOfKey, part);
+    }
+    // A Buffer has already been replaced with the result of its `toJSON`.
+    if (part?.type === "Buffer" && ArrayBuffer.isView(this[field])) part = this[field];
     if (ArrayBuffer.isView(part) || [Map, Set, Promise, ArrayBuffer, Blob].some((type) => part instanceof type)) {
       throw new TypeError(`JSON has no ${Object.prototype.toString.call(part)}; convert it first`);
     }
@@ -85,10 +94,10 @@ export function parseObject(bytes: Uint8Array): Record<string, unknown> | null {
 }
 
 /** Encodes a value. Bytes are copied, so that every try sends the same. */
-export function encodeValue(value: Value): { bytes: Uint8Array; contentType: string } {
-  if (value instanceof Uint8Array) return { bytes: new Uint8Array(value), contentType: "application/octet-stream" };
+export function encodeValue(value: Value, key?: Key): { bytes: Uint8Array; contentType: string } {
+  if (isUint8Array(value)) return { bytes: new Uint8Array(value), contentType: "application/octet-stream" };
   if (typeof value === "string") return { bytes: encodeText(value), contentType: "text/plain; charset=utf-8" };
-  const json = typeof value === "bigint" ? String(value) : encodeJson(value);
+  const json = typeof value === "bigint" ? String(value) : encodeJson(value, key);
   return { bytes: encodeText(json), contentType: "application/json" };
 }
 

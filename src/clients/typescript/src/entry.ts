@@ -1,7 +1,8 @@
 // Values with their metadata, as calls return them.
 
-import { decodeKey, decodeText, fieldBytes } from "./encoding.js";
+import { decodeKey, decodeText, fieldBytes, keyName, type Key } from "./encoding.js";
 import { notApplied } from "./errors.js";
+import { noteRounded } from "./rounding.js";
 import { required } from "./wire.js";
 import type * as wire from "./wire.js";
 
@@ -9,10 +10,12 @@ import type * as wire from "./wire.js";
 export class Content {
   /** @internal Null if the node sent no single value. */
   readonly bytes: Uint8Array | null;
+  readonly #key: Key;
 
   /** @internal */
-  constructor(bytes: Uint8Array | null) {
+  constructor(bytes: Uint8Array | null, key: Key) {
     this.bytes = bytes;
+    this.#key = key;
   }
 
   /** The bytes. Throws `value_omitted` for a set or map that the node left out for its size. */
@@ -26,9 +29,12 @@ export class Content {
     return decodeText(this.value);
   }
 
-  /** Parses the value as JSON. The type is not checked. */
+  /** Parses the value as JSON. The type is not checked. A number that it rounds cannot be written back. */
   json<T = unknown>(): T {
-    return JSON.parse(this.text) as T;
+    const { text } = this;
+    const parsed = JSON.parse(text) as T;
+    noteRounded(() => keyName(this.#key), text);
+    return parsed;
   }
 
   /** The value as a number. Throws a `RangeError` if it is none, or is beyond the safe integers. */
@@ -55,8 +61,8 @@ export class Sibling extends Content {
   readonly receipt: string;
 
   /** @internal */
-  constructor(sibling: wire.Content) {
-    super(valueOf(sibling));
+  constructor(sibling: wire.Content, key: Key) {
+    super(valueOf(sibling), key);
     this.contentType = sibling.content_type ?? null;
     this.receipt = required(sibling.receipt);
   }
@@ -85,7 +91,7 @@ export class Entry extends Content {
 
   /** @internal */
   constructor(key: Uint8Array, value: Uint8Array | null, row: { [F in keyof wire.Row]?: wire.Row[F] | null }) {
-    super(value);
+    super(value, key);
     this.key = decodeKey(key);
     this.keyBytes = key;
     this.etag = row.etag ?? null;
@@ -94,7 +100,7 @@ export class Entry extends Content {
     this.contentType = row.content_type ?? null;
     this.lease = row.lease ?? null;
     this.context = row.context ?? null;
-    this.siblings = row.siblings?.map((sibling) => new Sibling(sibling)) ?? [];
+    this.siblings = row.siblings?.map((sibling) => new Sibling(sibling, key)) ?? [];
   }
 
   /** The bytes. This and the other forms throw `SiblingsError` if the key has several values. */

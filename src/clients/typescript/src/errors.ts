@@ -61,6 +61,24 @@ export class HistoryGoneError extends TetrarchError {}
 export class SiblingsError extends TetrarchError {}
 /** No node served the request in time. It had no effect. */
 export class UnavailableError extends TetrarchError {}
+/** The request is the caller's mistake, such as a key that is too long. No retry mends it. */
+export class InvalidRequestError extends TetrarchError {}
+
+// A minifier renames classes, but not the properties of an object.
+for (const [value, errorClass] of Object.entries({
+  TetrarchError,
+  UnknownOutcomeError,
+  AuthError,
+  ConflictError,
+  LockHeldError,
+  LeaseLostError,
+  HistoryGoneError,
+  SiblingsError,
+  UnavailableError,
+  InvalidRequestError,
+})) {
+  Object.defineProperty(errorClass, "name", { value });
+}
 
 const CLASS_OF_CODE = new Map([
   ["precondition_failed", ConflictError],
@@ -70,7 +88,12 @@ const CLASS_OF_CODE = new Map([
   ["lock_not_held", LeaseLostError],
   ["lease_lost", LeaseLostError],
   ["siblings", SiblingsError],
+  ["not_loaded", UnavailableError],
 ]);
+
+const INVALID_STATUSES = [400, 405, 406, 413, 414, 415, 422, 428, 431];
+/** These depend on the state or the setup of the cluster, and not on the arguments of a call. */
+const NOT_INVALID_CODES = ["invalid_cursor", "refused", "tls_required"];
 
 /** The refusals that a group stores with the idempotency key. After any other, an earlier try may have got further. */
 const STORED_REFUSALS = new Set([
@@ -96,8 +119,21 @@ export function createError(fields: ErrorFields): TetrarchError {
   if (fields.outcome === "unknown") return new UnknownOutcomeError(fields);
   if (fields.status === 401 || fields.status === 403) return new AuthError(fields);
   if (fields.status === 410) return new HistoryGoneError(fields);
-  const ErrorClass = CLASS_OF_CODE.get(fields.code) ?? (isTransient(fields) ? UnavailableError : TetrarchError);
-  return new ErrorClass(fields);
+  const ErrorClass = CLASS_OF_CODE.get(fields.code) ?? (isTransient(fields) ? UnavailableError : null);
+  return new (ErrorClass ?? (isInvalid(fields) ? InvalidRequestError : TetrarchError))(fields);
+}
+
+function isInvalid({ code, outcome, status, problem }: ErrorFields): boolean {
+  if (outcome !== "not_applied" || NOT_INVALID_CODES.includes(code)) return false;
+  // The summary of a batch has no status of its own.
+  if (problem?.end === true) return code === "invalid" || code === "too_large";
+  // Unless it is about a size, a proxy's refusal means that the endpoint is wrong.
+  return (problem ? INVALID_STATUSES : [413, 414, 431]).includes(status ?? 0);
+}
+
+/** Reports trouble in the background, where no call can throw it. */
+export function warn(message: string, cause?: unknown): void {
+  process.emitWarning(message, { type: "TetrarchWarning", detail: cause instanceof Error ? cause.stack : undefined });
 }
 
 /** Creates an error of the client itself about something that had no effect. */

@@ -1,12 +1,10 @@
 // One connection of a watch or a mirror.
 
 import { readLines } from "./body.js";
-import type { Clock } from "./clock.js";
 import { decodeKey, decodeText } from "./encoding.js";
 import { entryOf, keyOf, type Entry } from "./entry.js";
 import { amend, TetrarchError } from "./errors.js";
 import { NDJSON, type Reply } from "./http.js";
-import { WATCH_SILENCE_MS } from "./limits.js";
 import { namespacePath, type Query } from "./paths.js";
 import { send } from "./retry.js";
 import type { View } from "./shared.js";
@@ -69,7 +67,7 @@ export function restartCursor(error: unknown): string | null {
 async function* readFeed({ shared }: View, reply: Reply, signal: AbortSignal): Feed {
   const stream = required(reply.stream);
   try {
-    for await (const bytes of readLines(cancelOnSilence(shared.clock, stream))) {
+    for await (const bytes of readLines(stream)) {
       const line = feedLine(JSON.parse(decodeText(bytes)) as wire.Event);
       if (signal.aborted) return;
       yield line;
@@ -82,18 +80,4 @@ async function* readFeed({ shared }: View, reply: Reply, signal: AbortSignal): F
     stream.cancel();
   }
   if (!signal.aborted) shared.noteSilence(reply.address);
-}
-
-/** The timer runs only during a read, since a slow consumer is not silence. */
-async function* cancelOnSilence(clock: Clock, stream: NonNullable<Reply["stream"]>): AsyncGenerator<Uint8Array> {
-  let cancelTimer = clock.after(WATCH_SILENCE_MS, stream.cancel);
-  try {
-    for await (const chunk of stream.chunks) {
-      cancelTimer();
-      yield chunk;
-      cancelTimer = clock.after(WATCH_SILENCE_MS, stream.cancel);
-    }
-  } finally {
-    cancelTimer();
-  }
 }

@@ -1,12 +1,13 @@
 // One request to one address, within a time limit.
 
-import { Scope } from "./abort.js";
+import { onAbort, Scope } from "./abort.js";
 import { readBody, readLines } from "./body.js";
 import type { Clock } from "./clock.js";
 import { decodeText } from "./encoding.js";
 import { createError, TetrarchError } from "./errors.js";
 import { BACKGROUND_REQUEST_MS, BODY_BYTES_MAX, PROBLEM_BYTES_MAX } from "./limits.js";
 import type { Token } from "./settings.js";
+import { Stream } from "./stream.js";
 import type { Chunks, RawResponse, Transport } from "./transport.js";
 
 export const NDJSON = "application/x-ndjson";
@@ -31,8 +32,7 @@ export interface Request {
 export class Reply {
   readonly status: number;
   body: Uint8Array = new Uint8Array();
-  /** The unread body. Its reader must cancel it in the end. */
-  stream: { chunks: Chunks; cancel(): void } | null = null;
+  stream: Stream | null = null;
 
   constructor(
     readonly address: string,
@@ -53,7 +53,7 @@ export class Reply {
   }
 
   header(name: string): string | null {
-    return this.response.headers.get(name);
+    return this.response.headers.get(name) ?? null;
   }
 
   number(name: string): number | null {
@@ -79,6 +79,9 @@ export class Reply {
 
 /** Sends single requests. */
 export class Http {
+  /** The open streams, with their addresses. */
+  readonly #streams = new Map<Stream, string>();
+
   constructor(
     private readonly transport: Transport,
     readonly clock: Clock,
@@ -89,6 +92,8 @@ export class Http {
   /** Returns the response, or throws `unreachable` if nothing was sent, and `no_response` otherwise. */
   async send(address: string, request: Request, ms: number, signals: (AbortSignal | undefined)[]): Promise<Reply> {
     const headers = checkHeaders({
+      accept: "*/*",
+      "user-agent": "tetrarch-typescript",
       "accept-encoding": "identity",
       "request-timeout": request.isStream ? null : `${Math.max(1, Math.floor(ms * 0.9))}ms`,
       ...request.headers,
@@ -101,8 +106,9 @@ export class Http {
     });
     let isSent = false;
     try {
-      const response = await this.transport.send(address + request.path, {
+      const response = await this.transport.send(address, {
         method: request.method ?? "GET",
+        path: request.path,
         headers,
         body: request.body,
         signal: scope.signal,
@@ -111,7 +117,7 @@ export class Http {
       hasHeaders = true;
       const reply = new Reply(address, request, response);
       if (reply.isSuccess && request.isStream) {
-        reply.stream = { chunks: response.chunks, cancel: () => scope.abort() };
+        reply.stream = this.#openStream(address, response.chunks, scope);
       } else {
         await receive(request, reply, response.chunks);
         scope.detach();
@@ -120,7 +126,14 @@ export class Http {
     } catch (cause) {
       const isOfBody = cause instanceof TetrarchError && !scope.signal.aborted;
       scope.abort();
-      throw isOfBody ? cause : silence(address, isSent, cause);
+      if (isOfBody) throw cause;
+      if (!signals.some((signal) => signal?.aborted)) {
+        if (cause instanceof TypeError && !isSent) {
+          throw new TypeError(`the HTTP library failed: ${cause.message}; the client needs Node.js`, { cause });
+        }
+        this.#distrust(address);
+      }
+      throw silence(address, isSent, cause);
     } finally {
       cancelTimer();
     }
@@ -130,6 +143,19 @@ export class Http {
   ask(address: string, path: string, as: "user" | "anonymous"): Promise<Reply | null> {
     const headers = { authorization: as === "user" ? this.token.header : null };
     return this.send(address, { path, headers }, BACKGROUND_REQUEST_MS, [this.closed]).catch(() => null);
+  }
+
+  #openStream(address: string, chunks: Chunks, scope: Scope): Stream {
+    const stream = new Stream(this.clock, chunks, scope.abort.bind(scope), () => this.#distrust(address));
+    this.#streams.set(stream, address);
+    onAbort(scope.signal, () => this.#streams.delete(stream));
+    return stream;
+  }
+
+  /** What has cut one connection, such as a frozen node or a load balancer's failover, has probably cut all. */
+  #distrust(address: string): void {
+    this.transport.discardIdle(address);
+    this.#streams.forEach((at, stream) => at === address && stream.suspect());
   }
 }
 
@@ -153,9 +179,7 @@ function checkHeaders(headers: NonNullable<Request["headers"]>): Record<string, 
   return present;
 }
 
-function silence(address: string, isSent: boolean, error: unknown): TetrarchError {
-  // The outer error only says "fetch failed".
-  const cause = error instanceof Error ? (error.cause ?? error) : error;
+function silence(address: string, isSent: boolean, cause: unknown): TetrarchError {
   const reason = String(cause instanceof AggregateError ? cause.errors[0] : cause);
   return createError(
     isSent

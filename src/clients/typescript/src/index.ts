@@ -7,6 +7,7 @@ export {
   AuthError,
   ConflictError,
   HistoryGoneError,
+  InvalidRequestError,
   LeaseLostError,
   LockHeldError,
   SiblingsError,
@@ -18,6 +19,7 @@ export { check, op } from "./ops.js";
 
 export type { CallOptions } from "./abort.js";
 export type { BatchResult } from "./batch-request.js";
+export type { Election, ElectionOptions, Lead } from "./election.js";
 export type { Amount, Key, Value } from "./encoding.js";
 export type { Content, Entry, Sibling } from "./entry.js";
 export type { ErrorFields, Outcome } from "./errors.js";

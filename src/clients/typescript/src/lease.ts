@@ -39,6 +39,7 @@ export class Lease implements AsyncDisposable {
   readonly #lifetime = new AbortController();
   #sinceRenewal: () => number;
   #lastFailure = "";
+  #isLost = false;
   #revoking: Promise<void> | null = null;
 
   private constructor(view: View, granted: wire.Lease, sinceGrant: () => number) {
@@ -87,15 +88,20 @@ export class Lease implements AsyncDisposable {
     if (!this.alive) throw this.signal.reason;
   }
 
-  /** Ends the lease and deletes its keys. Only the first call can fail, and only if the lease was alive. */
+  /** Ends the lease and deletes its keys. It fails only while the lease may still exist, and can be called again. */
   async revoke(options: CallOptions = {}): Promise<void> {
-    const wasAlive = this.alive;
+    const { clock, disconnected } = this.#view.shared;
+    const leftMs = this.#isLost || disconnected.aborted ? 0 : this.#ttlMs - this.#sinceRenewal();
     this.#end("this client has given it up");
-    this.#revoking ??= this.#sendRevocation(options).finally(() => this.#view.shared.leases.delete(this));
     try {
-      await this.#revoking;
+      await (this.#revoking ??= this.#sendRevocation(options));
+      this.disown();
     } catch (error) {
-      if (wasAlive) throw error;
+      this.#revoking = null;
+      // What an abort has kept from being sent is left to `close`.
+      if (options.signal?.aborted) clock.after(leftMs, () => this.disown(), "background");
+      else this.disown();
+      if (leftMs > 0) throw error;
     }
   }
 
@@ -107,8 +113,14 @@ export class Lease implements AsyncDisposable {
   /** @internal */
   markLost(reason: string): void {
     if (this.signal.aborted) return;
-    this.#view.shared.leases.delete(this);
+    this.#isLost = true;
+    this.disown();
     this.#end(reason);
+  }
+
+  /** @internal Keeps the client's `close` from revoking the lease. */
+  disown(): void {
+    this.#view.shared.leases.delete(this);
   }
 
   #end(reason: string): void {
@@ -137,7 +149,9 @@ export class Lease implements AsyncDisposable {
 
   async #renew(): Promise<void> {
     const sinceStart = stopwatch(this.#view.shared.clock);
-    const rules = { signal: this.signal, skipsQueue: true, tryMaxMs: Math.max(this.#ttlMs / 6, RENEWAL_TRY_MIN_MS) };
+    const tryMaxMs = Math.max(this.#ttlMs / 6, RENEWAL_TRY_MIN_MS);
+    // An election holds its lock while the client closes.
+    const rules = { signal: this.signal, skipsQueue: true, isCleanup: true, tryMaxMs };
     const reply = await send(this.#view, { ...rules, method: "POST", path: `${leasePath(this.id)}/renew` });
     reply.parse((renewed: wire.Lease) => required(renewed.id));
     if (this.lock && !(await this.lock.isHeld(rules))) this.markLost("it no longer holds its lock");

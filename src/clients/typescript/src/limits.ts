@@ -21,8 +21,13 @@ export const ROLLBACK_STEP_MIN_MS = 60_000;
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 
 // Connections.
+/** How long a try waits for a connection. The setup goes on, for a later try. */
 export const CONNECT_MS = 1_000;
 export const CONNECT_TLS_MS = 3_000;
+/** The time for a name lookup, TCP and TLS together. */
+export const SETUP_MAX_MS = 30_000;
+/** Setups at one address for which no request waits any more. */
+export const SETUPS_MAX = 64;
 export const KEEP_ALIVE_MS = 30_000;
 /** Short requests at one address. With many more, a busy process spends their tries on opening connections. */
 export const IN_FLIGHT_MAX = 64;
@@ -41,6 +46,8 @@ export const CACHE_ENTRIES_MAX = 1_024;
 // Sizes.
 export const HEADER_BYTES_MAX = 128 * KIB;
 export const PROBLEM_BYTES_MAX = 64 * KIB;
+/** With this much of a response unread, the client stops receiving it. */
+export const UNREAD_BYTES_MAX = 64 * KIB;
 export const LINE_BYTES_MAX = 32 * MIB;
 export const BODY_BYTES_MAX = 64 * MIB;
 export const PATH_NAME_BYTES_MAX = 6 * KIB;
@@ -48,12 +55,18 @@ export const PATH_NAME_BYTES_MAX = 6 * KIB;
 export const VALUE_TEXT_BYTES_MAX = 1_400_000;
 export const BATCH_OPS_MAX = 1_024;
 export const BATCH_BYTES_MAX = 4 * MIB;
+/** How many of the numbers that `json()` has rounded are remembered. */
+export const ROUNDED_NUMBERS_MAX = 16_384;
 export const PAGE_SIZE_DEFAULT = 1_000;
 export const SESSION_NAMESPACES_MAX = 8;
 export const SESSION_BYTES_MAX = 24 * KIB;
 
 // Watches and mirrors.
 export const WATCH_SILENCE_MS = 15_000;
+/** The same after another request to the node got no response. Nodes send a bookmark each second. */
+export const WATCH_SUSPECT_MS = 2_000;
+/** Data that a read gets sooner may be old, and does not show that the node is alive. */
+export const WATCH_BUFFERED_MS = 100;
 export const MIRROR_BYTES_DEFAULT = 256 * MIB;
 /** What a mirror counts for an entry besides its key and values. */
 export const MIRROR_ENTRY_BYTES = 256;
@@ -69,3 +82,7 @@ export const LOCK_REQUEST_WAIT_MS = 45_000;
 export const LOCK_CHECK_EVERY_MS = 3_000;
 export const LOCK_WARNING_EVERY_MS = 60_000;
 export const LOCK_RESPONSE_GRACE_MS = 1_000;
+export const ELECTION_PAUSE_MIN_MS = 250;
+export const ELECTION_PAUSE_MAX_MS = 20_000;
+/** How long closing an election waits for its `lead`, which may itself be waiting for the close. */
+export const LEAD_END_MS = 10_000;

@@ -3,7 +3,7 @@
 import { Scope, type CallOptions } from "./abort.js";
 import { sleep, stopwatch } from "./clock.js";
 import { atLeast, durationText, encodeJson, encodeKey, encodeText } from "./encoding.js";
-import { isRefusal, isTransient, LeaseLostError, notApplied, TetrarchError } from "./errors.js";
+import { isRefusal, isTransient, LeaseLostError, notApplied, TetrarchError, warn } from "./errors.js";
 import { JSON_HEADERS } from "./http.js";
 import { Lease, type LeaseOptions } from "./lease.js";
 import {
@@ -46,31 +46,31 @@ export class Lock implements AsyncDisposable {
   readonly token: number;
   /** The id of the lease that holds the lock. */
   readonly lease: string;
-  /** Aborts with a `LeaseLostError` when the lock is lost or released. */
+  /** Aborts with a `LeaseLostError` when the lock is lost or released, or its election is closed. */
   readonly signal: AbortSignal;
   readonly #lease: Lease;
 
   /** @internal */
-  constructor(namespace: string, name: string, token: number, lease: Lease) {
+  constructor(namespace: string, name: string, token: number, lease: Lease, signal = lease.signal) {
     this.namespace = namespace;
     this.name = name;
     this.token = token;
     this.lease = lease.id;
-    this.signal = lease.signal;
+    this.signal = signal;
     this.#lease = lease;
   }
 
   /** Whether the lock is held, unless another client has ended it since the last renewal. */
   get held(): boolean {
-    return this.#lease.alive;
+    return this.#lease.alive && !this.signal.aborted;
   }
 
   /** Throws `LeaseLostError` unless the lock is held. */
   check(): void {
-    this.#lease.check();
+    if (!this.held) throw this.signal.reason;
   }
 
-  /** Releases the lock. Only the first call can fail, and only if the lock was held. */
+  /** Releases the lock. It fails only while the lock may still be held, and can then be called again. */
   release(options?: CallOptions): Promise<void> {
     return this.#lease.revoke(options);
   }
@@ -78,6 +78,12 @@ export class Lock implements AsyncDisposable {
   /** Releases the lock, or else lets it expire. It never throws. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.#lease[Symbol.asyncDispose]();
+  }
+
+  /** @internal Returns this lock with another signal. Closing the client no longer releases it. */
+  lend(signal: AbortSignal): Lock {
+    this.#lease.disown();
+    return new Lock(this.namespace, this.name, this.token, this.#lease, signal);
   }
 
   /** @internal */
@@ -154,7 +160,7 @@ export class Acquisition {
     const now = this.#view.shared.clock.now();
     if (now < this.#nextWarning) return;
     this.#nextWarning = now + LOCK_WARNING_EVERY_MS;
-    process.emitWarning(`still trying to get the lock "${this.name}": ${reason}`, "TetrarchWarning");
+    warn(`still trying to get the lock "${this.name}": ${reason}`);
   }
 
   /** Waits in the queue once. Returns null if the lease turns out to have no place there. */

@@ -31,7 +31,13 @@ export class Members {
   }
 
   #pollAfter(ms: number): void {
-    this.http.clock.after(ms, () => void this.#poll(), "background");
+    // The timer must not keep a dropped client alive.
+    const self = new WeakRef(this);
+    const poll = () => {
+      const members = self.deref();
+      if (members) void members.#poll();
+    };
+    this.http.clock.after(ms, poll, "background");
   }
 
   async #poll(): Promise<void> {

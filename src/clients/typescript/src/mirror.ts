@@ -12,11 +12,15 @@ import type { Query } from "./paths.js";
 import { prefixQuery } from "./scans.js";
 import type { View } from "./shared.js";
 
-/** The options of `mirror`. Its `signal` applies to the first load only. */
+/** The options of `mirror`. Its `signal` applies only until the call returns. */
 export interface MirrorOptions extends CallOptions {
   /** The size at which the mirror fails with `too_large`. Default: 256 MiB. */
   maxBytes?: number | undefined;
+  /** With false, the call returns at once, and the first load goes on through any outage. Default: true. */
+  wait?: boolean | undefined;
 }
+
+type WaitOptions = CallOptions & { timeoutMs?: number | undefined };
 
 /** The entries of a mirror at one point, by their full keys. It never changes. */
 export type Snapshot = ReadonlyMap<string, Entry>;
@@ -33,6 +37,9 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   #snapshot: Snapshot | null = null;
   #hasUnits = true;
   #isLoaded = false;
+  /** Whether `open` waits for the first load, and so can report an outage. */
+  #isOpening = false;
+  #lastFailure = "";
   #sinceLine: () => number;
   /** The most that any try of the first load has received. Starting over is no progress. */
   #progress: { bytes: number; since: () => number } | null = null;
@@ -48,10 +55,13 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   /** @internal */
   static async open(view: View, prefix: Key, options: MirrorOptions): Promise<Mirror> {
     const maxBytes = atLeast(1, "maxBytes", options.maxBytes ?? MIRROR_BYTES_DEFAULT);
+    options.signal?.throwIfAborted();
+    view.shared.closed.throwIfAborted();
     const mirror = new Mirror({ ...view, session: null }, prefixQuery(prefix), maxBytes);
+    mirror.#isOpening = options.wait ?? true;
     mirror.#follow().catch((error: unknown) => mirror.#scope.abort(error));
     try {
-      while (!mirror.#isLoaded) {
+      while (mirror.#isOpening) {
         const left = view.timeoutMs - (mirror.#progress?.since() ?? 0);
         if (left <= 0) throw notApplied("no_response", "loading the mirror made no progress within the timeout");
         await mirror.#waitForChange(left, options.signal);
@@ -63,6 +73,18 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
     return mirror;
   }
 
+  /** Whether reads succeed: the first load is complete, and the mirror has neither failed nor been closed. */
+  get isLoaded(): boolean {
+    return this.#isLoaded && !this.#scope.signal.aborted;
+  }
+
+  /** Waits for the first load. Returns false if the timeout passes first, and throws if the mirror has failed. */
+  async waitLoaded(options: WaitOptions = {}): Promise<boolean> {
+    const timeoutMs = atLeast(0, "timeoutMs", options.timeoutMs ?? Infinity);
+    if (!this.isLoaded) await this.#waitForChange(timeoutMs, options.signal);
+    return this.isLoaded;
+  }
+
   /** The time since a node was last heard. It grows while the mirror is cut off or loads a new copy. */
   get ageMs(): number {
     return this.#sinceLine();
@@ -70,18 +92,18 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
 
   /** Returns the present entries. They have all of a transaction or nothing of it. */
   snapshot(): Snapshot {
-    this.#scope.signal.throwIfAborted();
+    this.#checkReadable();
     return (this.#snapshot ??= new Map(this.#state.entries));
   }
 
   /** Returns the present entry of a key. Two calls with an `await` between them may straddle a transaction. */
   get(key: Key): Entry | null {
-    this.#scope.signal.throwIfAborted();
+    this.#checkReadable();
     return this.#state.entries.get(keyName(key)) ?? null;
   }
 
   /** Waits until there is a newer snapshot than this one. Returns false if the timeout passes first. */
-  async wait(snapshot: Snapshot, options: CallOptions & { timeoutMs?: number | undefined } = {}): Promise<boolean> {
+  async wait(snapshot: Snapshot, options: WaitOptions = {}): Promise<boolean> {
     const timeoutMs = atLeast(0, "timeoutMs", options.timeoutMs ?? Infinity);
     this.#scope.signal.throwIfAborted();
     if (snapshot === this.#snapshot) await this.#waitForChange(timeoutMs, options.signal);
@@ -96,6 +118,7 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   /** Yields the present snapshot, then the newest after each change. Leaving the loop does not close the mirror. */
   async *[Symbol.asyncIterator](): AsyncIterableIterator<Snapshot> {
     try {
+      if (!this.#isLoaded) await this.waitLoaded();
       for (;;) {
         const snapshot = this.snapshot();
         yield snapshot;
@@ -108,6 +131,12 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.close();
+  }
+
+  #checkReadable(): void {
+    this.#scope.signal.throwIfAborted();
+    if (this.#isLoaded) return;
+    throw notApplied("not_loaded", `the mirror is not loaded yet; try later, or call waitLoaded${this.#lastFailure}`);
   }
 
   async #waitForChange(ms: number, signal: AbortSignal | undefined): Promise<void> {
@@ -153,6 +182,7 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
 
   #publish(): void {
     this.#isLoaded = true;
+    this.#isOpening = false;
     this.#snapshot = null;
     this.#nextChange?.abort();
     this.#nextChange = null;
@@ -162,8 +192,9 @@ export class Mirror implements AsyncIterable<Snapshot>, AsyncDisposable {
   #recover(error: unknown): void {
     const needsCopy = error instanceof HistoryGoneError || isRefusal(error, "invalid_cursor") || restartCursor(error);
     if (this.#hasUnits && isRefusal(error, "mode_unsupported")) this.#reload(false);
-    else if (this.#isLoaded && needsCopy) this.#reload(true);
-    else if (!this.#isLoaded || !(error instanceof UnavailableError)) throw error;
+    else if (!this.#isOpening && needsCopy) this.#reload(true);
+    else if (this.#isOpening || !(error instanceof UnavailableError)) throw error;
+    this.#lastFailure = `; the last failure: ${String(error)}`;
   }
 
   /** Asks for a new copy. The old one stays readable until that is complete. */

@@ -59,7 +59,7 @@ export const op = {
   /** Writes a key. */
   put(key: Key, value: Value, options: ValueOptions = {}): Op {
     checkOptions(options, OPTIONS.value);
-    const { bytes, contentType } = encodeValue(value);
+    const { bytes, contentType } = encodeValue(value, key);
     return operation("put", key, {
       ...bytesField("value", bytes),
       content_type: options.contentType ?? contentType,
@@ -100,7 +100,7 @@ export const check = {
   /** Compares the key's value: with a number numerically, and otherwise byte by byte. */
   value(key: Key, comparison: Comparison, value: string | Uint8Array | Amount): Condition {
     if (!/^(eq|ne|lt|le|gt|ge)$/.test(comparison)) throw new RangeError(`"${comparison}" is not a comparison`);
-    if (typeof value === "string" || value instanceof Uint8Array) {
+    if (typeof value === "string" || ArrayBuffer.isView(value)) {
       return condition(key, { op: comparison, ...bytesField("value", encodeValue(value).bytes) });
     }
     // The digits must be unquoted, and `JSON.stringify` cannot write a bigint.
@@ -115,7 +115,7 @@ export const check = {
 
 function operation(kind: Op["kind"], key: Key, fields: object): Op {
   const bytes = encodeKey(key);
-  return { kind, key: bytes, json: encodeJson({ ...bytesField(kind, bytes), ...fields }) };
+  return { kind, key: bytes, json: encodeJson({ ...bytesField(kind, bytes), ...fields }, bytes) };
 }
 
 function condition(key: Key, fields: object): Condition {

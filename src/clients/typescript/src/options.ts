@@ -25,8 +25,9 @@ export const OPTIONS = {
   txn: names("when", "then", "otherwise", "idempotencyKey", "signal"),
   transact: names("lock", "signal"),
   watch: names("key", "since", "initial", "previous", "signal"),
-  mirror: names("maxBytes", "signal"),
+  mirror: names("maxBytes", "wait", "signal"),
   lease: names("ttlMs", "signal"),
+  election: names("ttlMs", "owner"),
   lock: names("ttlMs", "waitMs", "owner", "signal"),
 };
 

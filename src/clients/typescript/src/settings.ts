@@ -4,6 +4,7 @@ import { readFile } from "node:fs/promises";
 import { atLeast } from "./encoding.js";
 import { TIMEOUT_DEFAULT_MS } from "./limits.js";
 import { checkNamespace } from "./paths.js";
+import { TlsFiles } from "./tls.js";
 
 /** The options of `connect`. Each takes precedence over its environment variable. */
 export interface ConnectOptions {
@@ -36,7 +37,7 @@ export interface Settings {
   namespace: string;
   timeoutMs: number;
   token: Token;
-  tls: { ca?: string; cert?: string; key?: string };
+  tls: TlsFiles;
 }
 
 /** The bearer token, if there is one. Printing this object does not show it. */
@@ -67,14 +68,12 @@ export async function loadSettings(
   env: Record<string, string | undefined>,
 ): Promise<Settings> {
   const read = (file: string | undefined) => (file ? readFile(file, "utf8") : undefined);
-  const ca = await read(options.caFile || env.TETRARCH_CA_FILE);
-  const cert = await read(options.certFile || env.TETRARCH_CERT_FILE);
-  const key = await read(options.keyFile || env.TETRARCH_KEY_FILE);
-  if ([ca, cert, key].some((pem) => pem !== undefined && !pem.includes("-----BEGIN "))) {
-    throw new RangeError("the files of the CA, the certificate and its key must be in PEM format");
-  }
-  if (Boolean(cert) !== Boolean(key)) throw new RangeError("certFile and keyFile must be given together");
-  const hasTls = Boolean(ca || cert);
+  const tls = await TlsFiles.load(
+    options.caFile || env.TETRARCH_CA_FILE,
+    options.certFile || env.TETRARCH_CERT_FILE,
+    options.keyFile || env.TETRARCH_KEY_FILE,
+  );
+  const hasTls = !tls.isEmpty;
 
   const tokenFile = options.tokenFile || (options.token ? undefined : env.TETRARCH_TOKEN_FILE);
   const token = new Token((await read(tokenFile)) ?? (options.token || env.TETRARCH_TOKEN || undefined), tokenFile);
@@ -97,7 +96,7 @@ export async function loadSettings(
     namespace: checkNamespace(options.namespace ?? (env.TETRARCH_NS || "default")),
     timeoutMs: atLeast(1, "timeoutMs", options.timeoutMs ?? TIMEOUT_DEFAULT_MS),
     token,
-    tls: { ca, cert, key },
+    tls,
   };
 }
 

@@ -22,6 +22,9 @@ export interface View {
   session: Session | null;
 }
 
+/** Closes the connections of a client that was dropped without `close`. */
+const dropped = new FinalizationRegistry((transport: Transport) => transport.close());
+
 /** The connections, and what is known of the cluster. */
 export class Shared {
   readonly http: Http;
@@ -30,7 +33,7 @@ export class Shared {
   readonly routes: Routes | null;
   readonly inFlight: InFlight;
   readonly budget = new RetryBudget();
-  /** The leases that `close` must revoke. */
+  /** The leases and elections that `close` must end. */
   readonly leases = new Set<{ revoke(): Promise<void> }>();
   /** Shrinks when a proxy refuses a batch as too large. */
   batchBytesMax = BATCH_BYTES_MAX;
@@ -52,6 +55,7 @@ export class Shared {
     this.addresses = new Addresses(settings, this.http);
     this.members = new Members(this.http, this.addresses);
     this.routes = settings.endpointsOnly ? null : new Routes(this.http, this.addresses, hash);
+    dropped.register(this, transport);
   }
 
   noteSilence(address: string): void {
@@ -68,6 +72,6 @@ export class Shared {
     // A lease that cannot be revoked expires.
     await Promise.allSettled([...this.leases].map((lease) => lease.revoke()));
     this.#connections.abort(this.closed.reason);
-    await this.transport.close();
+    this.transport.close();
   }
 }

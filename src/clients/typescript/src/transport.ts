@@ -1,12 +1,16 @@
-// The network. This is the only module that knows the HTTP library.
+// Requests and responses on undici's dispatcher API, which costs far less CPU than `fetch`.
 
-import { createSecureContext } from "node:tls";
-import { Agent, buildConnector, fetch, type Dispatcher } from "undici";
-import { CONNECT_MS, CONNECT_TLS_MS, HEADER_BYTES_MAX, KEEP_ALIVE_MS } from "./limits.js";
+import { pipeline, Readable } from "node:stream";
+import { createBrotliDecompress, createUnzip } from "node:zlib";
+import type { Dispatcher } from "undici";
+import { onAbort } from "./abort.js";
+import { UNREAD_BYTES_MAX } from "./limits.js";
+import { Pool, type Connection } from "./pool.js";
 import type { Settings } from "./settings.js";
 
 export interface RawRequest {
-  method: string;
+  method: Dispatcher.HttpMethod;
+  path: string;
   headers: Record<string, string>;
   body: Uint8Array | string | undefined;
   /** Ends the request and the body of its response. An aborted request is not sent later. */
@@ -17,7 +21,7 @@ export interface RawRequest {
 
 export interface RawResponse {
   status: number;
-  headers: { get(name: string): string | null };
+  headers: ReadonlyMap<string, string>;
   chunks: Chunks;
 }
 
@@ -25,57 +29,136 @@ export type Chunks = AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 
 /** Sends requests, without retries or redirects. */
 export interface Transport {
-  send(url: string, request: RawRequest): Promise<RawResponse>;
-  close(): Promise<void>;
+  send(address: string, request: RawRequest): Promise<RawResponse>;
+  /** Closes the connections to an address that no request is using. */
+  discardIdle(address: string): void;
+  close(): void;
 }
 
-/** Creates a transport on undici's `fetch`, since the global one cannot be given a CA. */
-export function fetchTransport(
-  { scheme, tls }: Settings,
-  timeout = scheme === "https" ? CONNECT_TLS_MS : CONNECT_MS,
-): Transport {
-  const connect = buildConnector({ timeout, secureContext: scheme === "https" ? createSecureContext(tls) : undefined });
-  let hasConnected = false;
-  let hasHookRun = false;
-  const agent = new Agent({
-    connect: (options, done) =>
-      connect(options, (...result) => {
-        hasConnected ||= !result[0];
-        done(...result);
-      }),
-    keepAliveTimeout: KEEP_ALIVE_MS,
-    maxHeaderSize: HEADER_BYTES_MAX,
-    headersTimeout: 0,
-    bodyTimeout: 0,
-  });
+export function createTransport({ scheme, tls }: Settings): Transport {
+  if (scheme === "https") tls.context();
+  const pools = new Map<string, Pool>();
+  let isClosed = false;
+  const addPool = (address: string): Pool => {
+    const pool = new Pool(address, tls, () => pools.get(address) === pool && pools.delete(address));
+    pools.set(address, pool);
+    return pool;
+  };
   return {
-    async send(url, { onSend, ...request }) {
-      const dispatcher = beforeWrite(agent, (abort) => {
-        hasHookRun = true;
-        if (request.signal.aborted) abort();
-        else onSend();
-      });
-      try {
-        const response = await fetch(url, { ...request, dispatcher, redirect: "manual" });
-        // `values` locks the body now. An unlocked one is cancelled when its response is garbage collected.
-        return { status: response.status, headers: response.headers, chunks: response.body?.values() ?? [] };
-      } finally {
-        // Another version of undici may ignore the hook. Until it has run once, its silence proves nothing.
-        if (hasConnected && !hasHookRun) onSend();
-      }
+    async send(address, request) {
+      request.signal.throwIfAborted();
+      if (isClosed) throw new Error("the client is closed");
+      const pool = pools.get(address) ?? addPool(address);
+      return new Exchange(pool, pool.takeIdle() ?? (await pool.open(request.signal)), request).run();
     },
-    close: () => agent.destroy(),
+    discardIdle: (address) => pools.get(address)?.discardIdle(),
+    close() {
+      isClosed = true;
+      pools.forEach((pool) => pool.close());
+    },
   };
 }
 
-/** Hooks into `onConnect`, which undici calls just before it writes a request to a new or reused connection. */
-function beforeWrite(agent: Agent, hook: (abort: () => void) => void): Dispatcher {
-  return agent.compose((dispatch) => (options, handler) => {
-    const onConnect = handler.onConnect?.bind(handler);
-    handler.onConnect = (abort) => {
-      onConnect?.(abort);
-      hook(abort);
-    };
-    return dispatch(options, handler);
-  });
+/** One request on one connection. It frees the connection at the end of the response, and closes it on any error. */
+class Exchange implements Dispatcher.DispatchHandlers {
+  #respond: (response: RawResponse) => void = () => {};
+  #reject: (error: unknown) => void = () => {};
+  #unsubscribe = () => {};
+  #resume = () => {};
+  #wakeReader = () => {};
+  readonly #unread: Buffer[] = [];
+  #unreadBytes = 0;
+  #end: "complete" | { error: unknown } | null = null;
+
+  constructor(
+    private readonly pool: Pool,
+    private readonly connection: Connection,
+    private readonly request: RawRequest,
+  ) {}
+
+  run(): Promise<RawResponse> {
+    const { method, path, headers, body, signal } = this.request;
+    return new Promise((resolve, reject) => {
+      this.#respond = resolve;
+      this.#reject = reject;
+      this.#unsubscribe = onAbort(signal, () => this.onError(signal.reason));
+      try {
+        this.connection.http.dispatch({ method, path: this.pool.basePath + path, headers, body }, this);
+      } catch (error) {
+        this.onError(error);
+      }
+    });
+  }
+
+  /** undici calls this just before it writes the request. */
+  onConnect(abort: () => void): void {
+    if (this.#end) abort();
+    else this.request.onSend();
+  }
+
+  onHeaders(status: number, fields: Buffer[], resume: () => void): boolean {
+    if (status < 200) return true;
+    const headers = new Map<string, string>();
+    for (let at = 0; at < fields.length; at += 2) {
+      const name = fields[at]!.toString("latin1").toLowerCase();
+      const value = fields[at + 1]!.toString("latin1").trimEnd();
+      headers.set(name, headers.has(name) ? `${headers.get(name)}, ${value}` : value);
+    }
+    this.#resume = resume;
+    const encoding = status === 204 ? undefined : headers.get("content-encoding");
+    this.#respond({ status, headers, chunks: decompress(this.#read(), encoding) });
+    return true;
+  }
+
+  onData(chunk: Buffer): boolean {
+    // undici cannot pause at the empty chunk with which it resumes.
+    if (chunk.length === 0) return true;
+    this.#unread.push(chunk);
+    this.#unreadBytes += chunk.length;
+    this.#wakeReader();
+    return this.#unreadBytes < UNREAD_BYTES_MAX;
+  }
+
+  onComplete(): void {
+    // Only after this call does undici close a connection that cannot be used again.
+    if (this.#finish("complete")) void Promise.resolve().then(() => this.pool.release(this.connection));
+  }
+
+  onError(error: unknown): void {
+    if (!this.#finish({ error })) return;
+    this.connection.socket.destroy();
+    this.#reject(error);
+  }
+
+  #finish(end: "complete" | { error: unknown }): boolean {
+    if (this.#end) return false;
+    this.#end = end;
+    this.#unsubscribe();
+    this.#wakeReader();
+    return true;
+  }
+
+  async *#read(): AsyncGenerator<Uint8Array> {
+    for (;;) {
+      const chunk = this.#unread.shift();
+      if (chunk) {
+        this.#unreadBytes -= chunk.length;
+        yield chunk;
+      } else if (this.#end) {
+        if (this.#end === "complete") return;
+        throw this.#end.error;
+      } else {
+        await new Promise<void>((resolve) => {
+          this.#wakeReader = resolve;
+          this.#resume();
+        });
+      }
+    }
+  }
+}
+
+/** A proxy may compress a body although the request forbids it. */
+function decompress(chunks: AsyncIterable<Uint8Array>, encoding = "identity"): Chunks {
+  if (/^identity$/i.test(encoding)) return chunks;
+  return pipeline(Readable.from(chunks), /^br$/i.test(encoding) ? createBrotliDecompress() : createUnzip(), () => {});
 }

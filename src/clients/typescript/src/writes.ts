@@ -65,7 +65,7 @@ export type Merge = (siblings: readonly Sibling[]) => Value | Promise<Value>;
 const KV_OP = "application/kv-op+json";
 
 export async function put(view: View, key: Key, value: Value, options: PutOptions): Promise<Written> {
-  const { bytes, contentType } = encodeValue(value);
+  const { bytes, contentType } = encodeValue(value, key);
   const headers = {
     "content-type": options.contentType ?? contentType,
     "if-none-match": options.ifAbsent ? "*" : null,
@@ -79,8 +79,8 @@ export async function deleteKey(view: View, key: Key, options: DeleteOptions): P
 }
 
 export async function patch(view: View, key: Key, fields: object, options: PatchOptions): Promise<Patched> {
-  const { reply, written } = await write(view, key, options, patchRequest(fields));
-  return Object.assign(new Content(reply.status === 204 ? null : reply.body), written);
+  const { reply, written } = await write(view, key, options, patchRequest(key, fields));
+  return Object.assign(new Content(reply.status === 204 ? null : reply.body, key), written);
 }
 
 export async function editSet(
@@ -93,7 +93,7 @@ export async function editSet(
   if (!Array.isArray(members) || members.some((member) => typeof member !== "string")) {
     throw new TypeError("the members must be an array of strings");
   }
-  return (await write(view, key, options, patchRequest({ [edit]: members }, "return=minimal"))).written;
+  return (await write(view, key, options, patchRequest(key, { [edit]: members }, "return=minimal"))).written;
 }
 
 export async function resolve(view: View, key: Key, merge: Merge, { signal }: CallOptions): Promise<Entry | null> {
@@ -102,7 +102,7 @@ export async function resolve(view: View, key: Key, merge: Merge, { signal }: Ca
   if (!reply) return null;
   const entry = entryOfReply(keyBytes, reply);
   if (entry.siblings.length === 0) return entry;
-  const { bytes, contentType } = encodeValue(await merge(entry.siblings));
+  const { bytes, contentType } = encodeValue(await merge(entry.siblings), keyBytes);
   const leftMs = reply.number("kv-expires-in-ms");
   // The duration applies if the key has expired meanwhile.
   const ttl = leftMs === null ? {} : { keepTtl: true, ttlMs: Math.max(leftMs, TTL_MIN_MS) };
@@ -110,9 +110,9 @@ export async function resolve(view: View, key: Key, merge: Merge, { signal }: Ca
   return new Entry(keyBytes, bytes, { ...written, content_type: contentType });
 }
 
-function patchRequest(fields: object, prefer?: string): Partial<Call> {
+function patchRequest(key: Key, fields: object, prefer?: string): Partial<Call> {
   const request = (type: string, body: unknown): Partial<Call> => {
-    return { method: "PATCH", kind: "patch", headers: { "content-type": type, prefer }, body: encodeJson(body) };
+    return { method: "PATCH", kind: "patch", headers: { "content-type": type, prefer }, body: encodeJson(body, key) };
   };
   if ("merge" in fields) return request("application/merge-patch+json", fields.merge);
   if ("json" in fields) return request("application/json-patch+json", fields.json);

@@ -5,7 +5,8 @@ import { test } from "node:test";
 import { inspect } from "node:util";
 import { readBody, readLines } from "../src/body.js";
 import { amountText, bytesField, decodeKey, encodeKey, fieldBytes } from "../src/encoding.js";
-import { Content } from "../src/entry.js";
+import { Content, Entry } from "../src/entry.js";
+import { errorOfResponse } from "../src/errors.js";
 import { check, op } from "../src/ops.js";
 import { keyPath } from "../src/paths.js";
 import { slotOf } from "../src/routes.js";
@@ -95,10 +96,39 @@ test("large integers are never rounded", () => {
   const large = 2n ** 53n + 1n;
   assert.equal(op.add("k", large).json, '{"patch":"k","add":"9007199254740993"}');
   assert.equal(check.value("k", "ge", large).json, '{"key":"k","op":"ge","value":9007199254740993}');
-  const content = new Content(Buffer.from(String(large)));
+  const content = new Content(Buffer.from(String(large)), "k");
   assert.equal(content.bigint, large);
   assert.throws(() => content.number, RangeError);
-  assert.throws(() => new Content(new Uint8Array()).number, RangeError);
+  assert.throws(() => new Content(new Uint8Array(), "k").number, RangeError);
+});
+
+test("a number that json() has rounded can be read, but not written back", async (t) => {
+  const { kv, sent } = await simulate(t, inTurn());
+  const read = (text: string) => new Entry(Buffer.from("k"), Buffer.from(text), {}).json<object>();
+  const refusal = { name: "RangeError", message: /rounded/ };
+  for (const number of ["9007199254740993", "-9223372036854775808", "1.000000000000000001", "1e-400"]) {
+    const document = read(`{"text":"\\"","ids":[${number}]}`);
+    assert.deepEqual(document, { text: '"', ids: [Number(number)] });
+    assert.throws(() => op.put("k", { ...structuredClone(document), seen: true }), refusal);
+    await assert.rejects(kv.put("k", document), refusal);
+    await assert.rejects(kv.patch("k", { merge: document }), refusal);
+    assert.throws(() => op.patch("k", { merge: document }), refusal);
+  }
+  assert.throws(() => op.put("copy", read("[9007199254740995]")), refusal);
+  assert.deepEqual(sent, []);
+  op.put("other", { one: 1, nanoseconds: 1.7e18 });
+  op.put("k", read('[0.10000000000000001,0.30000000000000004,6.02E+23,2.50000000000000000000,"9007199254740997"]'));
+  op.put("k", read("[9007199254740998,100000000000000000000000]"));
+});
+
+test("only the caller's mistakes are invalid requests", () => {
+  const name = (status: number, code?: string, outcome = "not_applied") =>
+    errorOfResponse(status, code ? { code, outcome } : null).name;
+  const mistakes = [name(400, "invalid"), name(414, "key_too_long"), name(422, "cross_group"), name(431)];
+  assert.deepEqual(new Set(mistakes), new Set(["InvalidRequestError"]));
+  const others = [name(400, "tls_required"), name(400, "invalid_cursor"), name(404, "namespace_not_found"), name(405)];
+  assert.deepEqual(new Set(others), new Set(["TetrarchError"]));
+  assert.equal(name(413, "too_large", "unknown"), "UnknownOutcomeError");
 });
 
 test("wrong arguments are refused before anything is sent", async (t) => {
@@ -109,6 +139,7 @@ test("wrong arguments are refused before anything is sent", async (t) => {
     () => kv.get("k", { version: 1, read: "stale" }),
     () => kv.put("k", { n: NaN }),
     () => kv.put("k", new Map()),
+    () => kv.put("k", { nested: Buffer.from("v") }),
     () => kv.put("k", "v", { ifMatch: null }),
     () => kv.put("k", "v", { ifMatch: undefined }),
     () => kv.delete("k", { ifMatch: undefined }),

@@ -3,12 +3,14 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { test } from "node:test";
+import type { Lock } from "../src/index.js";
 import { inTurn, problem, simulate, type Answer, type Sent } from "./support.js";
 
 const LEASE = { json: { id: "1", ttl_ms: 3000 } };
 const HELD = { json: { token: 7 } };
 const LOST = { name: "LeaseLostError" };
 const heldBy = (lease: string, token: number) => ({ json: { holder: { lease, token } } });
+const ended = ({ signal }: Lock) => once(signal, "abort");
 const deletions = (sent: Sent[]) => sent.filter(({ method }) => method === "DELETE").map(({ path }) => path);
 
 /** A node that grants the leases 1, 2, …, with scripts for the other requests. */
@@ -125,4 +127,95 @@ test("a wait warns of failures once a minute", async (t) => {
   script = inTurn(problem(503, "overloaded"));
   await assert.rejects(kv.lock("l", { waitMs: 80_000 }), { code: "overloaded" });
   assert.deepEqual(warnings.map((warning) => warning.includes("overloaded")), [true, true]);
+});
+
+test("a release that failed is sent again by the next one, or by close", async (t) => {
+  for (const next of ["release", "close"]) {
+    const { kv, sent } = await simulate(t, node({}));
+    const lock = await kv.lock("l");
+    await assert.rejects(lock.release({ signal: AbortSignal.abort() }), { name: "AbortError" });
+    await (next === "release" ? lock.release() : kv.close());
+    assert.equal(deletions(sent).length, 2);
+  }
+});
+
+test("a listener of a lock's signal may release it and close the client", async (t) => {
+  const { kv, sent } = await simulate(t, node({}));
+  const lock = await kv.lock("l");
+  const inner: Promise<void>[] = [];
+  lock.signal.addEventListener("abort", () => inner.push(lock.release(), kv.close()));
+  await Promise.all([kv.close(), ...inner]);
+  assert.deepEqual([inner.length, deletions(sent).length], [2, 2]);
+});
+
+test("an election leads again after an outage, a loss, an error and a return", async (t) => {
+  let script = inTurn("refused");
+  const { kv, warnings, pass } = await simulate(t, (sent) => script(sent));
+  const steps: string[] = [];
+  const done = new AbortController();
+  const election = kv.campaign("l", async (lock) => {
+    steps.push(`${lock.lease} ${election.isLeader}`);
+    if (lock.lease === "2") throw new Error("a bug");
+    if (lock.lease === "3") return;
+    if (lock.lease === "4") return done.abort();
+    await ended(lock);
+    await pass(60_000);
+    steps.push(`end ${election.isLeader}`);
+    lock.check();
+  });
+  await pass(20_000);
+  assert.deepEqual([election.isLeader, warnings.splice(0).length], [false, 1]);
+  script = node({ holder: inTurn(heldBy("other", 8)) });
+  await once(done.signal, "abort");
+  assert.deepEqual(steps, ["1 true", "end false", "2 true", "3 true", "4 true"]);
+  assert.deepEqual(warnings.map((warning) => /lease 1 has ended|a bug/.test(warning)), [true, true]);
+});
+
+for (const closed of ["election", "client"]) {
+  test(`closing the ${closed} renews the lock until lead has ended, and is quiet`, async (t) => {
+    const { kv, sent, warnings, pass } = await simulate(t, node({}));
+    let seen: unknown;
+    const election = kv.campaign("l", async (lock) => {
+      await ended(lock);
+      await pass(5000);
+      seen = [lock.held, deletions(sent), sent.filter(({ path }) => path.endsWith("/renew")).length];
+      lock.check();
+    });
+    await pass(500);
+    await (closed === "client" ? kv : election).close();
+    assert.deepEqual([seen, deletions(sent).length, warnings, election.isLeader], [[false, [], 5], 2, [], false]);
+  });
+
+  test(`a lead that awaits the close of its ${closed} does not hang`, async (t) => {
+    const { kv, sent, warnings, pass } = await simulate(t, node({}));
+    let released: unknown;
+    const election = kv.campaign("l", async () => {
+      await (closed === "client" ? kv : election).close();
+      released = deletions(sent);
+    });
+    await pass(60_000);
+    assert.deepEqual([released, warnings.length], [[], 1]);
+  });
+}
+
+test("a refused election warns, shows its error and backs off", async (t) => {
+  let script = inTurn(problem(401, "unauthenticated"));
+  const { kv, sent, warnings, pass } = await simulate(t, (sent) => script(sent));
+  assert.throws(() => kv.campaign("", () => {}), RangeError);
+  assert.throws(() => kv.campaign("l", () => {}, { ttlMs: -1 }), RangeError);
+  await using election = kv.campaign("l", ended);
+  await pass(120_000);
+  assert.match(String(election.error), /^AuthError/);
+  assert.ok(sent.length < 15 && warnings.length === sent.length);
+  script = node({});
+  await pass(60_000);
+  assert.deepEqual([election.isLeader, election.error], [true, null]);
+});
+
+test("closing a waiting election gives up its lease", async (t) => {
+  const { kv, sent, warnings, pass } = await simulate(t, node({ acquire: inTurn("frozen") }));
+  const election = kv.campaign("l", () => assert.fail());
+  await pass(100);
+  await election.close();
+  assert.deepEqual([deletions(sent), warnings], [["/v1/leases/1"], []]);
 });

@@ -6,12 +6,11 @@ import { createServer, type RequestListener } from "node:http";
 import { createServer as createTcpServer, type AddressInfo } from "node:net";
 import { test, type TestContext } from "node:test";
 import { gzipSync } from "node:zlib";
-import { Agent } from "undici";
 import { readBody } from "../src/body.js";
 import { systemClock } from "../src/clock.js";
 import { Http } from "../src/http.js";
 import { loadSettings } from "../src/settings.js";
-import { fetchTransport } from "../src/transport.js";
+import { createTransport } from "../src/transport.js";
 import { inTurn, members, problem, simulate, type Answer, type Sent } from "./support.js";
 
 /** A cluster of a and b, in which b leads the only group. */
@@ -63,10 +62,10 @@ async function listen(t: TestContext, listener: RequestListener) {
   await once(server, "listening");
   const address = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
   const settings = await loadSettings({ endpoints: address }, {});
-  const transport = fetchTransport(settings, HANG_MS);
+  const transport = createTransport(settings);
   const http = new Http(transport, systemClock, settings.token, t.signal);
   const stop = () => server.close().closeAllConnections();
-  t.after(() => transport.close().finally(stop));
+  t.after(() => (transport.close(), stop()));
   const put = (path: string) => http.send(address, { method: "PUT", path, body: "v" }, HANG_MS, []);
   return { stop, http, address, put };
 }
@@ -88,17 +87,6 @@ test("a cut body is no response, and a redirect is not followed", async (t) => {
   await assert.rejects(put("/cut"), { code: "no_response" });
   const { status, etag } = await put("/");
   assert.deepEqual([status, etag], [307, '"1"']);
-});
-
-test("a sent request is unknown even if undici ignores the hook", async (t) => {
-  t.mock.method(Agent.prototype, "compose", function (this: Agent) {
-    return this;
-  });
-  const dying = await listen(t, ({ socket }) => void socket.destroy());
-  await assert.rejects(dying.put("/"), { outcome: "unknown" });
-  const dead = await listen(t, () => {});
-  dead.stop();
-  await assert.rejects(dead.put("/"), { outcome: "not_applied" });
 });
 
 // undici 6.21 returns the part that has arrived, as if it were the whole value.
@@ -127,10 +115,11 @@ test("a stream that breaks before it is read fails only its reader", async (t) =
   const { stream } = await http.send(address, { path: "/", isStream: true }, HANG_MS, []);
   stop();
   await assert.rejects(put("/"));
-  await assert.rejects(readBody(stream?.chunks ?? [], 9));
+  await assert.rejects(readBody(stream ?? [], 9));
 });
 
 test("a compressed body is not taken for the value", async (t) => {
-  const { put } = await listen(t, (_, response) => void response.setHeader("content-encoding", "gzip").end(gzipSync("1")));
+  const compress: RequestListener = (_, response) => response.setHeader("content-encoding", "gzip").end(gzipSync("1"));
+  const { put } = await listen(t, compress);
   assert.equal(Buffer.from((await put("/")).body).toString(), "1");
 });

@@ -97,20 +97,18 @@ class Nodes implements Transport {
     private readonly background: Script,
   ) {}
 
-  async send(url: string, { method, headers, body = "", signal, onSend }: RawRequest): Promise<RawResponse> {
+  async send(address: string, { method, path, headers, body = "", signal, onSend }: RawRequest): Promise<RawResponse> {
     signal.throwIfAborted();
-    const { hostname: host, pathname, search } = new URL(url);
-    const [path, at] = [pathname + search, this.clock.now()];
-    const sent = { host, method, path, headers, body: Buffer.from(body).toString(), at };
+    const host = new URL(address).hostname;
+    const sent = { host, method, path, headers, body: Buffer.from(body).toString(), at: this.clock.now() };
     const isOfCall = /^\/v1\/(ns|leases)/.test(path);
     (isOfCall ? this.sent : this.asked).push(sent);
     const answer = isOfCall ? this.script(sent) : this.background(sent);
     if (answer !== "refused") onSend();
     if (answer === "frozen") await sleep(this.clock, Infinity, signal);
     if (typeof answer === "string") throw new Error(answer);
-    const all: Record<string, string | undefined> = { "content-type": answer.lines && NDJSON, ...answer.headers };
-    const get = (name: string) => all[name] ?? null;
-    return { status: answer.status ?? 200, headers: { get }, chunks: this.#chunks(answer, signal) };
+    const all = new Map(Object.entries({ ...(answer.lines && { "content-type": NDJSON }), ...answer.headers }));
+    return { status: answer.status ?? 200, headers: all, chunks: this.#chunks(answer, signal) };
   }
 
   async *#chunks({ json, lines = [] }: Scripted, signal: AbortSignal) {
@@ -122,7 +120,8 @@ class Nodes implements Transport {
     if (json !== undefined) yield Buffer.from(JSON.stringify(json));
   }
 
-  async close(): Promise<void> {}
+  discardIdle(): void {}
+  close(): void {}
 }
 
 export async function simulate(t: TestContext, script: Script, options: ConnectOptions & { background?: Script } = {}) {

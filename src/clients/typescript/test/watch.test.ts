@@ -117,3 +117,44 @@ test("a mirror ages while its streams end or its new copy breaks", async (t) => 
     assert.equal(mirror.ageMs, 10_000);
   }
 });
+
+for (const isRead of [true, false]) {
+  test(`a quiet watch that is ${isRead ? "" : "not yet "}read leaves a node that a call found silent`, async (t) => {
+    let frozen = "";
+    const script = ({ host, path }: Sent): Answer => {
+      frozen ||= host;
+      if (host === frozen) return path.includes("watch") ? stream(mark("bookmark"), Infinity) : "frozen";
+      return stream(put("a", 1));
+    };
+    const { kv, sent, pass } = await simulate(t, script, { endpointsOnly: true });
+    const watch = await kv.watch("", { since: "s" });
+    const event = isRead && watch.next();
+    await Promise.all([kv.get("k"), pass(10_000)]);
+    await (event || watch.next());
+    assert.equal(Math.floor(sent.at(-1)!.at / 1000), isRead ? 2 : 12);
+  });
+}
+
+test("a mirror that hears its node stays when a call does not", async (t) => {
+  const beats = [1000, mark("bookmark"), 1000, mark("bookmark"), 9000, put("a", 1), mark("commit"), Infinity];
+  const { kv, sent } = await simulate(t, inTurn(stream(mark("synced"), ...beats), "frozen", {}));
+  const mirror = await kv.mirror();
+  await Promise.all([kv.get("k"), mirror.wait(mirror.snapshot(), { timeoutMs: 12_000 })]);
+  assert.deepEqual([show(mirror.snapshot()), sent.length], ["a1", 3]);
+});
+
+test("a mirror that does not wait loads after an outage, and is never empty before", async (t) => {
+  let answer: Answer = "refused";
+  const { kv } = await simulate(t, () => answer);
+  const mirror = await kv.mirror("", { wait: false });
+  const first = collect(mirror, 1);
+  assert.deepEqual([await mirror.waitLoaded({ timeoutMs: 60_000 }), mirror.isLoaded], [false, false]);
+  assert.throws(() => mirror.get("a"), { name: "UnavailableError", message: /cannot be reached/ });
+  assert.throws(() => mirror.snapshot(), { name: "UnavailableError" });
+  answer = stream(initial("a"), mark("synced"), Infinity);
+  assert.deepEqual([await mirror.waitLoaded(), mirror.isLoaded, (await first).map(show)], [true, true, ["a0"]]);
+  answer = problem(403, "forbidden");
+  const refused = await kv.mirror("", { wait: false });
+  await assert.rejects(refused.waitLoaded(), { name: "AuthError" });
+  assert.throws(() => refused.get("a"), { name: "AuthError" });
+});

@@ -1,0 +1,148 @@
+// The connections to one address.
+//
+// The setup of a connection outlives the request that began it, and serves whichever request waits when it is done.
+// So a request can give up early on an address that may be dead, and a retry still succeeds if it is only slow.
+
+import dns from "node:dns";
+import { connect, isIP, type LookupFunction, type Socket } from "node:net";
+import { connect as connectTls } from "node:tls";
+import { Client } from "undici";
+import { onAbort } from "./abort.js";
+import { systemClock } from "./clock.js";
+import { CONNECT_MS, CONNECT_TLS_MS, HEADER_BYTES_MAX, KEEP_ALIVE_MS, SETUP_MAX_MS, SETUPS_MAX } from "./limits.js";
+import type { TlsFiles } from "./tls.js";
+
+/** A socket, and the HTTP/1.1 client that uses it. */
+export interface Connection {
+  socket: Socket;
+  http: Client;
+}
+
+interface Setup {
+  socket?: Socket;
+  /** Fails the request that began the setup, while that waits. */
+  fail?: (error: unknown) => void;
+}
+
+/** Connections that are idle, in use or being set up. */
+export class Pool {
+  /** The path of the address, without a final slash. */
+  readonly basePath: string;
+  readonly #url: URL;
+  readonly #sockets = new Set<Socket>();
+  /** The last is used first, so that a surplus expires. */
+  #idle: Connection[] = [];
+  readonly #waiters = new Set<(connection: Connection) => void>();
+  readonly #setups = new Set<Setup>();
+  readonly #lookups: Parameters<LookupFunction>[2][] = [];
+  #isClosed = false;
+
+  constructor(
+    address: string,
+    private readonly tls: TlsFiles,
+    private readonly onEmpty: () => void,
+  ) {
+    this.#url = new URL(address);
+    this.basePath = this.#url.pathname.replace(/\/$/, "");
+  }
+
+  takeIdle(): Connection | undefined {
+    let connection = this.#idle.pop();
+    while (connection?.socket.destroyed) connection = this.#idle.pop();
+    return connection;
+  }
+
+  /** Begins a setup, and returns the first connection that becomes free. */
+  async open(signal: AbortSignal): Promise<Connection> {
+    const ms = this.#url.protocol === "https:" ? CONNECT_TLS_MS : CONNECT_MS;
+    const setup: Setup = {};
+    const cleanups: (() => void)[] = [];
+    try {
+      return await new Promise((resolve, reject) => {
+        const fail = (error: unknown) => (this.#waiters.delete(resolve), reject(error));
+        this.#waiters.add(resolve);
+        setup.fail = fail;
+        cleanups.push(systemClock.after(ms, () => fail(new Error(`no connection within ${ms} ms`))));
+        cleanups.push(onAbort(signal, () => fail(signal.reason)));
+        void this.#setUp(setup);
+      });
+    } finally {
+      cleanups.forEach((cleanup) => cleanup());
+      delete setup.fail;
+      if (this.#setups.has(setup) && this.#setups.size > this.#waiters.size + SETUPS_MAX) setup.socket?.destroy();
+    }
+  }
+
+  release(connection: Connection): void {
+    if (connection.socket.destroyed) return;
+    const [waiter] = this.#waiters;
+    if (waiter && this.#waiters.delete(waiter)) waiter(connection);
+    else this.#idle.push(connection);
+  }
+
+  discardIdle(): void {
+    this.#idle.splice(0).forEach(({ socket }) => socket.destroy());
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#sockets.forEach((socket) => socket.destroy());
+  }
+
+  async #setUp(setup: Setup): Promise<void> {
+    this.#setups.add(setup);
+    try {
+      if (this.#url.protocol === "https:") await this.tls.reload();
+      if (!this.#isClosed) this.release(await this.#connect(setup));
+    } catch (error) {
+      setup.fail?.(error);
+    }
+    this.#setups.delete(setup);
+    this.#reportIfEmpty();
+  }
+
+  #connect(setup: Setup): Promise<Connection> {
+    const isTls = this.#url.protocol === "https:";
+    const host = this.#url.hostname.replace(/^\[|\]$/g, "");
+    const options = { host, port: Number(this.#url.port || (isTls ? 443 : 80)), lookup: this.#lookUp };
+    const servername = isIP(host) ? undefined : host;
+    const socket = isTls
+      ? connectTls({ ...options, servername, secureContext: this.tls.context(), ALPNProtocols: ["http/1.1"] })
+      : connect(options);
+    setup.socket = socket;
+    this.#sockets.add(socket.setNoDelay().setKeepAlive(true, KEEP_ALIVE_MS).unref());
+    // From the first request on, undici ends an idle connection and decides whether it keeps the process running.
+    const expiry = setTimeout(() => socket.destroy(), SETUP_MAX_MS).unref();
+    const http = new Client(this.#url.origin, {
+      connect(_, done) {
+        clearTimeout(expiry);
+        if (socket.destroyed) done(new Error("the connection was closed"), null);
+        else done(null, socket.ref());
+      },
+      keepAliveTimeout: KEEP_ALIVE_MS,
+      maxHeaderSize: HEADER_BYTES_MAX,
+      headersTimeout: 0,
+      bodyTimeout: 0,
+    });
+    return new Promise((resolve, reject) => {
+      socket.once(isTls ? "secureConnect" : "connect", () => resolve({ socket, http })).on("error", reject);
+      socket.once("close", () => {
+        clearTimeout(expiry);
+        reject(new Error("the connection was closed"));
+        this.#sockets.delete(socket);
+        this.#idle = this.#idle.filter((connection) => connection.socket !== socket);
+        this.#reportIfEmpty();
+      });
+    });
+  }
+
+  /** Joins a running lookup, since Node runs only two at a time. No answer is kept. */
+  readonly #lookUp: LookupFunction = (host, options, done) => {
+    if (this.#lookups.push(done) > 1) return;
+    dns.lookup(host, options, (...answer) => this.#lookups.splice(0).forEach((waiting) => waiting(...answer)));
+  };
+
+  #reportIfEmpty(): void {
+    if (this.#sockets.size === 0 && this.#setups.size === 0) this.onEmpty();
+  }
+}

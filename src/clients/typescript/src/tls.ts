@@ -1,0 +1,67 @@
+// The CA, certificate and key of a client, which follow their files.
+
+import { createPrivateKey, X509Certificate } from "node:crypto";
+import { readFile, stat } from "node:fs/promises";
+import { resolve } from "node:path";
+import { createSecureContext, type SecureContext } from "node:tls";
+
+/** The CA, the certificate and its key, as paths or as contents. */
+type Files = (string | undefined)[];
+
+/** The TLS files. Printing this object does not show the key. */
+export class TlsFiles {
+  readonly #paths: Files;
+  #pems: Files;
+  #context: SecureContext | undefined;
+  #reloading: Promise<void> | null = null;
+
+  private constructor(paths: Files, pems: Files) {
+    this.#paths = paths;
+    this.#pems = pems;
+  }
+
+  static async load(ca?: string, cert?: string, key?: string): Promise<TlsFiles> {
+    const paths = [ca, cert, key].map((path) => (path ? resolve(path) : undefined));
+    const pems = await Promise.all(paths.map((path) => path && readFile(path, "utf8")));
+    if (pems.some((pem) => pem !== undefined && !pem.includes("-----BEGIN "))) {
+      throw new RangeError("the files of the CA, the certificate and its key must be in PEM format");
+    }
+    if (Boolean(cert) !== Boolean(key)) throw new RangeError("certFile and keyFile must be given together");
+    return new TlsFiles(paths, pems);
+  }
+
+  get isEmpty(): boolean {
+    return !this.#paths.some(Boolean);
+  }
+
+  /** Returns the context of the last usable files. The first call throws if OpenSSL refuses them. */
+  context(): SecureContext {
+    const [ca, cert, key] = this.#pems;
+    return (this.#context ??= createSecureContext({ ca, cert, key }));
+  }
+
+  /** Reads the files again. It ignores them while they are unreadable, half written or do not fit together. */
+  reload(): Promise<void> {
+    return (this.#reloading ??= this.#reload()
+      .catch(() => {})
+      .finally(() => (this.#reloading = null)));
+  }
+
+  async #reload(): Promise<void> {
+    // A pipe can be read only once.
+    const read = async (path: string | undefined, at: number) =>
+      path && (await stat(path)).isFile() ? readFile(path, "utf8") : this.#pems[at];
+    const pems = await Promise.all(this.#paths.map(read));
+    if (pems.every((pem, at) => pem === this.#pems[at]) || !pems.every(isWhole)) return;
+    const [ca, cert, key] = pems;
+    // OpenSSL accepts a CA file without a certificate, and a key of another algorithm than the certificate's.
+    if (ca) new X509Certificate(ca);
+    if (cert && key && !new X509Certificate(cert).checkPrivateKey(createPrivateKey(key))) return;
+    this.#context = createSecureContext({ ca, cert, key });
+    this.#pems = pems;
+  }
+}
+
+function isWhole(pem: string | undefined): boolean {
+  return pem === undefined || (pem.match(/-----BEGIN /g)?.length ?? -1) === pem.match(/-----END .*-----/g)?.length;
+}

@@ -1,0 +1,166 @@
+// The pool of connections, on real sockets.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import dns from "node:dns";
+import { once } from "node:events";
+import { readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createServer, type RequestListener, type Server, type ServerResponse } from "node:http";
+import { createServer as createTlsServer } from "node:https";
+import type { AddressInfo, Socket } from "node:net";
+import { test, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { TLSSocket } from "node:tls";
+import { setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+import { Client as Connection } from "undici";
+import { NDJSON } from "../src/http.js";
+import { connect, type ConnectOptions } from "../src/index.js";
+import { temporaryFile } from "./support.js";
+
+const HANG_MS = 20_000;
+
+async function until(condition: () => boolean): Promise<void> {
+  for (const start = Date.now(); !condition(); await sleep(5)) assert.ok(Date.now() - start < HANG_MS, `${condition}`);
+}
+
+async function serve(t: TestContext, listener: RequestListener, server: Server = createServer()) {
+  const sockets: Socket[] = [];
+  server.keepAliveTimeout = 0;
+  server.on("request", listener).on("connection", (socket) => sockets.push(socket));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  const { port } = server.address() as AddressInfo;
+  const open = async (options: ConnectOptions = {}) => {
+    const kv = await connect({ endpoints: `127.0.0.1:${port}`, endpointsOnly: true, timeoutMs: HANG_MS, ...options });
+    t.after(() => kv.close());
+    return kv;
+  };
+  return { port, sockets, open };
+}
+
+for (const fate of ["silent", "reset"]) {
+  test(`one ${fate} connection discards the idle ones, but not the busy ones`, async (t) => {
+    const dead = new Set<Socket>();
+    let tries = 0;
+    let busy: ServerResponse | undefined;
+    const { sockets, open } = await serve(t, ({ socket, url }, response) => {
+      if (url?.endsWith("busy")) busy = response;
+      else if (!dead.has(socket)) response.end();
+      else if (++tries && fate === "reset") socket.resetAndDestroy();
+    });
+    const kv = await open();
+    await Promise.all(Array.from({ length: 50 }, () => kv.get("k")));
+    const slow = kv.withTimeout(600_000).get("busy");
+    await until(() => busy !== undefined);
+    sockets.forEach((socket) => dead.add(socket));
+    await kv.withTimeout(fate === "silent" ? 5000 : HANG_MS).get("k");
+    busy?.end("late");
+    assert.deepEqual([tries, (await slow)?.text], [1, "late"]);
+  });
+}
+
+test("a name lookup outlasts the try that began it, is shared, and is not kept", async (t) => {
+  const { port, sockets, open } = await serve(t, (_, response) => void response.end());
+  const { lookup } = dns;
+  const asked: (() => void)[] = [];
+  t.mock.method(dns, "lookup", (_: string, options: object, done: () => void) => {
+    asked.push(() => lookup("127.0.0.1", options, done));
+  });
+  const kv = await open({ endpoints: `kv.test:${port}` });
+  await assert.rejects(kv.withTimeout(20).put("k", "v"), { code: "unreachable", outcome: "not_applied" });
+  const calls = Promise.all([kv.put("k", "v"), kv.put("k", "v")]);
+  asked[0]?.();
+  await calls;
+  assert.equal(asked.length, 1);
+  await until(() => sockets.length === 3);
+  sockets.forEach((socket) => socket.destroy());
+  const later = kv.get("k");
+  await until(() => asked.length === 2);
+  asked[1]?.();
+  await later;
+});
+
+test("new connections use changed TLS files, unless those are broken", async (t) => {
+  const caFile = await temporaryFile(t, "");
+  const [certFile, keyFile] = [`${caFile}.cert`, `${caFile}.key`];
+  const issue = (name: string) => {
+    const request = `req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=${name} -addext`.split(" ");
+    const files = ["-keyout", keyFile, "-out", certFile];
+    execFileSync("openssl", [...request, "subjectAltName=IP:127.0.0.1", ...files], { stdio: "pipe" });
+    writeFileSync(caFile, readFileSync(certFile));
+    return { cert: readFileSync(certFile, "utf8"), key: readFileSync(keyFile, "utf8") };
+  };
+  const old = issue("old");
+  const server = createTlsServer({ ...old, requestCert: true, rejectUnauthorized: false });
+  const showClient: RequestListener = ({ socket }, response) =>
+    void response.setHeader("connection", "close").end((socket as TLSSocket).getPeerCertificate().subject.CN);
+  const kv = await (await serve(t, showClient, server)).open({ caFile, certFile, keyFile, timeoutMs: 5000 });
+  assert.equal((await kv.get("k"))?.text, "old");
+  const renewed = issue("new");
+  server.setSecureContext(renewed);
+  assert.equal((await kv.get("k"))?.text, "new");
+  const cut = old.cert + renewed.cert.slice(0, 99);
+  for (const [file, broken] of [[keyFile, old.key], [caFile, cut], [caFile, ""], [certFile, null]] as const) {
+    const intact = readFileSync(file);
+    if (broken === null) rmSync(file);
+    else writeFileSync(file, broken);
+    assert.equal((await kv.get("k"))?.text, "new");
+    writeFileSync(file, intact);
+  }
+});
+
+test("closing a watch opens no connection", async (t) => {
+  const { sockets, open } = await serve(t, (_, response) => response.setHeader("content-type", NDJSON).flushHeaders());
+  const kv = await open();
+  const [watch] = [await kv.watch("", { since: "s" }), await kv.watch("", { since: "s" })];
+  watch.close();
+  await until(() => sockets[0]?.closed === true);
+  // The server accepts in order, so a needless connection would come before that of the next client.
+  await (await open()).watch("", { since: "s" });
+  assert.equal(sockets.length, 3);
+});
+
+test("a dropped client frees its sockets, unless a view or a mirror is left", async (t) => {
+  setFlagsFromString("--expose-gc");
+  const collectGarbage = runInNewContext("gc") as () => void;
+  const sockets = new Map<string | undefined, Socket>();
+  const { port } = await serve(t, ({ url, socket }, response) => {
+    sockets.set(url?.split(/[/?]/)[5], socket);
+    if (url?.includes("watch")) response.setHeader("content-type", NDJSON).write('{"type":"synced","cursor":"c"}\n');
+    else response.end();
+  });
+  const use = async (key: string) => {
+    const kv = await connect({ endpoints: `127.0.0.1:${port}` });
+    await kv.get(key);
+    return kv.namespace("n");
+  };
+  const view = await use("view");
+  const mirror = new WeakRef(await use("mirror").then((kv) => kv.mirror()));
+  t.after(() => mirror.deref()?.close());
+  await use("dropped").then(() => {});
+  await until(() => (collectGarbage(), sockets.get("dropped")!.closed));
+  await view.get("k");
+  assert.deepEqual([sockets.get("view")?.closed, mirror.deref()?.isLoaded], [false, true]);
+});
+
+test("a port that browsers block is dialled", async (t) => {
+  const lookup = t.mock.method(dns, "lookup", () => {});
+  await using kv = await connect({ endpoints: "kv.test:10080", timeoutMs: 20 });
+  await assert.rejects(kv.get("k"), { code: "unreachable" });
+  await until(() => lookup.mock.callCount() > 0);
+});
+
+test("a runtime that cannot run the HTTP library is not an outage", async (t) => {
+  const kv = await (await serve(t, (_, response) => void response.end())).open({ timeoutMs: 5000 });
+  t.mock.method(Connection.prototype, "dispatch", () => assert.fail(new TypeError("not a function")));
+  await assert.rejects(kv.get("k"), { name: "TypeError", message: /needs Node\.js/ });
+});
+
+test("a large body waits for its reader, and arrives whole", async (t) => {
+  const value = Buffer.alloc(3_000_000, "abc");
+  const { sockets, open } = await serve(t, (_, response) => void response.end(value));
+  const kv = await open();
+  for (let n = 0; n < 2; n++) assert.ok(value.equals((await kv.get("k"))!.value));
+  assert.equal(sockets.length, 1);
+});
