@@ -27,6 +27,7 @@ check() {
 # shellcheck disable=SC2016 # The backquotes are Markdown's.
 sed -n '/^```python$/,/^```$/{/^```/!p}' docs/guides/python-client.md >"$scratch/guide.py"
 cp -r src/clients/typescript/{src,test} "$scratch"
+cp tests/clients/*.mjs "$scratch/test"
 
 # Not `unittest discover`, which passes if it finds no tests.
 unit_tests=(src/clients/python/tests/test_*.py)
@@ -39,5 +40,6 @@ check "install from git" "$python" -m pip install --disable-pip-version-check --
   --target "$scratch/git" "git+file://$PWD#subdirectory=src/clients/python"
 check "import of that install" env -C "$scratch/git" "$python" -c 'import tetrarch; open("tetrarch/py.typed").close()'
 check "unit tests of TypeScript" env -C "$installed/typescript" node --test "$installed"/typescript/build/test/*.test.js
+check "package of TypeScript" env -C "$installed/typescript" node --test build/test/package.js
 check "lints of TypeScript" env -C "$tools" eslint "$scratch"/{src,test}
 exit "$status"

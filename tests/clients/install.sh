@@ -54,7 +54,7 @@ typescript_package() {
   find typescript -mindepth 1 -maxdepth 1 ! -name node_modules -exec rm -rf {} +
   archive typescript | tar --extract
   if_changed typescript/package-lock.json typescript_dependencies
-  (cd typescript && npm run --silent build && node_modules/.bin/tsc -p tsconfig.test.json && npm pack --silent)
+  (cd typescript && npm pack --silent --ignore-scripts=false && node_modules/.bin/tsc -p tsconfig.test.json)
   echo '{"private": true, "type": "module"}' >node/package.json
   (cd node && npm install ../typescript/tetrarch-*.tgz)
   cp typescript/build/test/driver.js node/driver.mjs

@@ -1,0 +1,23 @@
+// The entry for `import`. The code is CommonJS and exists once, so `instanceof` also works across `require`.
+
+import "./define-require.mjs";
+import "../index.js";
+import "./remove-require.mjs";
+
+export {
+  AuthError,
+  check,
+  Client,
+  ConflictError,
+  connect,
+  HistoryGoneError,
+  InvalidRequestError,
+  LeaseLostError,
+  LockHeldError,
+  op,
+  SiblingsError,
+  TetrarchError,
+  UnavailableError,
+  UnknownOutcomeError,
+} from "../index.js";
+export type * from "../index.js";
