@@ -86,6 +86,10 @@ class Node:
     requests: list[Request] = field(default_factory=list)
     fixed_requests: list[Request] = field(default_factory=list)
     stops_after_script: bool = False
+    address: str = ""
+    connections: set[asyncio.StreamWriter] = field(default_factory=set)
+    # These connections get no response any more, as when a load balancer has forgotten them.
+    forgotten: set[asyncio.StreamWriter] = field(default_factory=set)
 
     async def start(self) -> None:
         """Listens on loopback, for a test in real time."""
@@ -118,6 +122,7 @@ class Node:
         return self.script[0]
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.connections.add(writer)
         with suppress(asyncio.IncompleteReadError, ConnectionError):
             response = Response()
             while response.then == "keep":
@@ -125,12 +130,14 @@ class Node:
                 headers = dict(item.split(": ", 1) for item in fields)
                 body = await reader.readexactly(int(headers.get("Content-Length", 0)))
                 time = asyncio.get_running_loop().time()
-                response = self._respond(Request(line.removesuffix(" HTTP/1.1"), headers, body, time))
+                request = Request(line.removesuffix(" HTTP/1.1"), headers, body, time)
+                response = HANG if writer in self.forgotten else self._respond(request)
                 if response.delay:
                     await asyncio.sleep(response.delay)
                 writer.write(response.data)
             if response.then == "hang":
                 await reader.read()
+        self.connections.remove(writer)
         writer.close()
 
 
@@ -140,6 +147,8 @@ class Case(unittest.TestCase):
     stack: AsyncExitStack
     directory: str
     suspended = 0.0
+    # How long it takes to connect to a port.
+    setup_seconds: Callable[[int], float] = staticmethod(lambda _: 0)
     _last_port = 0
 
     async def node(self, *script: Response) -> Node:
@@ -150,8 +159,9 @@ class Case(unittest.TestCase):
         return node
 
     async def connect(self, addr_infos: list[Any], **_: object) -> socket.socket:
-        """Replaces the function with which aiohttp opens a TCP connection."""
+        """Replaces the function with which the client opens a TCP connection."""
         _host, port = addr_infos[0][-1]
+        await asyncio.sleep(self.setup_seconds(port))
         with socket.socket(socket.AF_UNIX) as connection:
             connection.setblocking(False)
             connection.connect(f"{self.directory}/{port}")

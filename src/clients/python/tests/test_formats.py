@@ -1,7 +1,6 @@
 """Settings, encodings and parsers. The random inputs are seeded."""
 
 import random
-import ssl
 import unittest
 from decimal import Decimal
 from unittest import mock
@@ -9,11 +8,11 @@ from urllib.parse import unquote_to_bytes
 
 from xxhash import xxh3_64_digest
 
-from tetrarch import Client, TetrarchError, check, op
+from tetrarch import Client, Entry, TetrarchError, check, op
 from tetrarch import _encoding as encoding
 from tetrarch._http import LineSplitter
 from tetrarch._session import Seen, decode, encode, join
-from tetrarch._settings import Token, load_settings
+from tetrarch._settings import Tls, Token, load_settings
 
 
 class Formats(unittest.TestCase):
@@ -65,6 +64,13 @@ class Formats(unittest.TestCase):
         self.assertIn(b'"max":"1200"', op.patch("k", max=Decimal("1.2E+3")).encoded)
         self.assertIn(b'"add":"0.1","ttl":"keep,2007ms"', op.add("k", 0.1, ttl=2.007, keep_ttl=True).encoded)
 
+    def test_json_keeps_every_digit_of_a_decimal(self) -> None:
+        for text in b"3.0", b'{"a":[0.1234567890123456789012,9007199254740993,1E+400],"b":"1.5"}':
+            self.assertEqual(encoding.encode_value(Entry(text, b"k").json(parse_float=Decimal))[0], text)
+        self.assertIn(b'"merge":{"a":1.10}', op.patch("k", merge={"a": Decimal("1.10")}).encoded)
+        self.assertRaises(ValueError, op.put, "k", Decimal("NaN"))
+        self.assertRaises(TypeError, op.put, "k", [b"bytes"])
+
     def test_wrong_arguments_are_refused(self) -> None:
         for key in "", "\ud800":
             self.assertRaises(ValueError, op.get, key)
@@ -83,6 +89,7 @@ class Formats(unittest.TestCase):
             self.assertRaises(ValueError, Client)
 
     def test_tls_never_lets_a_token_go_unencrypted(self) -> None:
-        tls, token = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), Token("t", None)
+        tls, token = Tls(None, None, None), Token("t", None)
+        tls.has_files = True
         self.assertEqual(load_settings("a:1", None, token, tls).url("http://b:2"), "https://b:2")
         self.assertRaises(ValueError, load_settings, "http://a:1", None, token, tls)

@@ -100,7 +100,20 @@ class Leases(Case):
             pass
         lock = await kv.lock("x")
         await self.fails(lock.release(), "forbidden")
+
+    @simulated
+    async def test_release_returns_only_once_the_lock_is_free(self) -> None:
+        node = await self.node(ACQUIRED)
+        node.fixed[RELEASE] = node.fixed[REVOKE] = HANG
+        lock = await self.client(node, timeout=1).lock("x")
+        with self.assertRaises(TimeoutError):
+            await asyncio.wait_for(lock.release(), 0.1)
+        await self.fails(lock.release(), "no_response", "unknown")
+        node.fixed[RELEASE] = node.fixed[REVOKE] = reply()
+        before = len(node.asked(REVOKE))
         await lock.release()
+        await lock.release()
+        self.assertEqual(len(node.asked(REVOKE)), before + 1)
 
     @simulated
     async def test_refused_fence_marks_the_lock_lost(self) -> None:

@@ -27,7 +27,7 @@ class Retries(Case):
         node = await self.node(reply(), DROP)
         node.stops_after_script = True
         kv = self.client(node, endpoints_only=True)
-        await kv.get("k")  # aiohttp resends on a reused connection.
+        await kv.get("k")  # HTTP libraries resend on a reused connection.
         error = await self.fails(kv.put("k", "v"), "unreachable", "unknown")
         self.assertEqual(error.idempotency_key, node.header("Idempotency-Key")[1])
         await self.fails(kv.put("k", "v"), "unreachable")
@@ -51,6 +51,10 @@ class Retries(Case):
             ([problem(504, "unacknowledged", "applied"), reply()], "unacknowledged", "applied", tetrarch.TetrarchError),
             ([problem(507, "quota_exceeded"), reply()], "quota_exceeded", "not_applied", tetrarch.TetrarchError),
             ([reply(status=307, Location="/"), reply()], "bad_response", "unknown", unknown),
+            ([problem(414, "key_too_long")], "key_too_long", "not_applied", tetrarch.InvalidRequestError),
+            ([reply(status=431)], "bad_response", "not_applied", tetrarch.InvalidRequestError),
+            ([reply(status=405)], "bad_response", "not_applied", tetrarch.TetrarchError),
+            ([problem(400, "invalid_cursor")], "invalid_cursor", "not_applied", tetrarch.TetrarchError),
             ([cut], "no_response", "unknown", unknown),
         ]:
             error = await self.fails(self.client(await self.node(*script), timeout=1).put("k", 1), code, outcome)

@@ -2,9 +2,12 @@
 
 import asyncio
 import gc
+import sys
 from contextlib import suppress
+from types import FrameType
 
 from support import DROP, HANG, Case, Node, lines, problem, reply, simulated
+from tetrarch import UnavailableError
 
 
 def put(key: str, index: int = 0) -> object:
@@ -55,6 +58,31 @@ class Watches(Case):
             with suppress(TimeoutError):
                 keys.append((await asyncio.wait_for(anext(watch), 1)).key)
         self.assertEqual(keys, ["a"])
+
+    @simulated
+    async def test_silence_that_a_call_has_found_moves_only_silent_streams(self) -> None:
+        for is_silent in True, False:
+            first, other = await self.node(lines(then="hang"), HANG), await self.node(reply(), lines(put("a", 1)))
+            kv = self.client(first, other, endpoints_only=True, timeout=3)
+            watch = await kv.watch(since="0")
+            (stream,) = first.connections
+            waiting = asyncio.create_task(watch.next(10))
+            call = asyncio.create_task(kv.get("k"))
+            for _ in range(0 if is_silent else 10):
+                await asyncio.sleep(1.5)
+                stream.write(b'{"type":"bookmark"}\n')
+            await call
+            self.assertEqual(await waiting is not None, is_silent)
+            self.assertEqual([round(it.time - first.requests[0].time) for it in other.requests], [1, 2][:1 + is_silent])
+
+    @simulated
+    async def test_next_tells_a_timeout_from_the_end(self) -> None:
+        node = await self.node(lines(mark("bookmark"), then="hang"), lines(put("a", 1), then="hang"))
+        watch = await self.client(node).watch(since="0")
+        self.assertEqual((await watch.next(0), await watch.next(5)), (None, None))
+        self.assertIsNotNone(await watch.next(20))
+        await watch.close()
+        await self.fails(watch.next(1), "closed")
 
     @simulated
     async def test_closing_is_no_failure_of_the_node(self) -> None:
@@ -170,3 +198,40 @@ class Mirrors(Case):
     @simulated
     async def test_load_that_always_breaks_is_no_progress(self) -> None:
         await self.fails(self.client(await self.node(lines(put("a")))).mirror(), "no_response")
+
+    @simulated
+    async def test_starts_during_an_outage_and_never_looks_empty(self) -> None:
+        node = await self.node(DROP)
+        mirror = await self.client(node).mirror(wait=False)
+        first = asyncio.ensure_future(anext(aiter(mirror)))
+        self.assertEqual((await mirror.wait_loaded(60), mirror.is_loaded), (False, False))
+        self.assertRaises(UnavailableError, mirror.get, "a")
+        self.assertRaises(UnavailableError, mirror.snapshot)
+        node.script = [lines(put("a"), mark("synced"), then="hang")]
+        self.assertEqual((await mirror.wait_loaded(), mirror.is_loaded, set(await first)), (True, True, {"a"}))
+
+    @simulated
+    async def test_load_in_the_background_reports_a_permanent_error(self) -> None:
+        kv = self.client(await self.node(problem(403, "forbidden")))
+        mirror = await kv.mirror(wait=False)
+        await self.fails(mirror.wait_loaded(), "forbidden")
+        self.assertRaisesRegex(Exception, "forbidden", mirror.get, "a")
+        await kv.close()
+        await self.fails(kv.mirror(wait=False), "closed")
+
+    @simulated
+    async def test_code_that_interrupts_a_change_reads_whole_transactions(self) -> None:
+        node = await self.node(lines(mark("synced")), lines(put("a", 1), put("b", 1), mark("commit"), then="hang"))
+        mirror, seen = await self.client(node).mirror(), set()
+
+        def interrupt(frame: FrameType, *_: object) -> None:
+            if frame.f_code.co_filename.endswith("_mirror.py"):
+                mirror._replica._state.snapshot = None
+                seen.add((len(mirror.snapshot()), bool(mirror.get("a")), bool(mirror.get("b"))))
+
+        sys.setprofile(interrupt)
+        try:
+            await asyncio.sleep(1)
+        finally:
+            sys.setprofile(None)
+        self.assertEqual(seen, {(0, False, False), (2, True, True)})

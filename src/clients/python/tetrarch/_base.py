@@ -8,7 +8,7 @@ from typing import TypeVar
 from ._connection import Connection, View
 from ._encoding import Duration, header_text, positive_seconds
 from ._session import Session
-from ._settings import File, Token, load_settings, load_tls, variable
+from ._settings import File, Tls, Token, load_settings, variable
 
 C = TypeVar("C", bound="BaseClient")
 
@@ -27,7 +27,7 @@ class BaseClient:
         HOST:PORT or a URL. `timeout` covers a call with all its retries. With `endpoints_only`, no request goes to
         the addresses that nodes advertise.
         """
-        tls = load_tls(ca_file, cert_file, key_file)
+        tls = Tls(ca_file, cert_file, key_file)
         settings = load_settings(endpoints, endpoints_only, Token(token, token_file), tls)
         if namespace is None:
             namespace = variable("NS") or "default"

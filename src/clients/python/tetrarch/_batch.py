@@ -201,7 +201,7 @@ class _Request:
         if code := summary.get("code"):
             detail = summary.get("detail") or "the node ended the batch early"
             if code not in _TRANSIENT_SUMMARIES:
-                raise TetrarchError(code, detail, problem=summary)
+                raise with_outcome(TetrarchError(code, detail, problem=summary), "not_applied")
             for line in unanswered:
                 line.fail(TetrarchError(code, detail, status=503, problem=summary))
 

@@ -5,16 +5,18 @@ import inspect
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from dataclasses import replace
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
 from . import _keys
 from ._base import BaseClient
 from ._batch import Batch, chunks
 from ._client import Client as AsyncClient
+from ._client import one_owner
 from ._connection import View
-from ._encoding import Key, Value, key_bytes
-from ._errors import TetrarchError
-from ._handles import Lease, Lock, Mirror, Watch
+from ._election import Campaign
+from ._encoding import Duration, Key, Value, key_bytes
+from ._errors import TetrarchError, closed
+from ._handles import Election, Lease, Lock, Mirror, Watch
 from ._lock import BaseLock
 from ._pages import Pages
 from ._results import BatchResult, Entry, Sibling
@@ -50,7 +52,7 @@ def _opening(
             return handle(self._run(open_handle()), self._threads)
         except BaseException:
             # An interrupt can come too late to cancel the call. Nobody could then release its lock.
-            with suppress(TetrarchError):
+            with suppress(TetrarchError, RuntimeError):
                 self._run(opened.aclose())
             raise
     return call
@@ -93,7 +95,32 @@ class Client(BaseClient):
     mirror = _opening(AsyncClient.mirror, Mirror)
     lease = _opening(AsyncClient.lease, Lease)
     lock = _opening(AsyncClient.lock, Lock)
-    campaign = _opening(AsyncClient.campaign, Lock)
+
+    @overload
+    def campaign(
+        self, name: str, lead: Callable[[Lock], object], *, owner: str | None = None, ttl: Duration = 10,
+    ) -> Election: ...
+
+    @overload
+    def campaign(self, name: str, owner: str, *, ttl: Duration = 10) -> Lock: ...
+
+    def campaign(  # type: ignore[misc]  # The second argument has two names.
+        self, name: str, lead: Callable[[Lock], object] | str | None = None, *, owner: str | None = None,
+        ttl: Duration = 10,
+    ) -> Election | Lock:
+        """Returns at once, and runs `lead(lock)` in its own thread whenever this process leads the election `name`.
+
+        `lead` must return once `lock.held` is false. After it has ended, for any reason, the election campaigns again.
+        Without `lead`, `campaign(name, owner)` waits for one term, and returns its lock.
+        """
+        if not callable(lead):
+            return self.lock(name, ttl=ttl, owner=one_owner(lead, owner))
+        if inspect.iscoroutinefunction(lead):
+            raise TypeError("an async function needs tetrarch.asyncio.Client")
+        if self._threads.is_closed:
+            raise closed()
+        campaign = Campaign(self._local_view(), name, owner, ttl)
+        return Election(campaign, lambda lock: _not_async(lead(lock)), self._threads)
 
     def resolve(self, key: Key, merge: Callable[[Sequence[Sibling]], Value]) -> Entry | None:
         """Reads a key. If it has siblings, replaces them with the result of `merge`."""
@@ -129,7 +156,7 @@ class Client(BaseClient):
                 return result
 
     def close(self) -> None:
-        """Ends watches and mirrors, revokes leases and locks, and fails running and later calls with `closed`."""
+        """Ends elections, watches, mirrors, leases and locks, and fails running and later calls with `closed`."""
         if self._owns_connection:
             self._threads.close()
 

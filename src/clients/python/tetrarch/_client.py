@@ -2,20 +2,22 @@
 
 import inspect
 import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
-from typing import Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 from . import _keys
 from . import _limits as limits
 from ._base import BaseClient
 from ._batch import Batch, chunks
 from ._call import Call
+from ._election import Campaign, Election
 from ._encoding import (
     Duration, Key, Number, Value, duration_text, encode_value, exactly_one, key_bytes, key_text, lock_route,
     number_text, one_patch, positive_seconds, present, seconds, time_text, to_bytes, ttl_text,
 )
+from ._errors import closed
 from ._feed import Feed
 from ._history import read_versions, roll_back
 from ._keys import IfMatch, Write
@@ -238,14 +240,22 @@ class Client(BaseClient):
         feed = Feed(self._view, path, since=since, initial=initial)
         return Watch(feed, await feed.open(), since)
 
-    async def mirror(self, prefix: Key = "", *, max_bytes: int = limits.MIRROR_BYTES_DEFAULT) -> Mirror:
-        """Loads a prefix into memory, and keeps that copy up to date in the background."""
+    async def mirror(
+        self, prefix: Key = "", *, max_bytes: int = limits.MIRROR_BYTES_DEFAULT, wait: bool = True,
+    ) -> Mirror:
+        """Loads a prefix into memory, and keeps that copy up to date in the background.
+
+        With `wait=False` it returns at once, even during an outage, and reads raise UnavailableError until `is_loaded`.
+        """
         if max_bytes <= 0:
             raise ValueError("max_bytes must be positive")
         feed = Feed(self._view, self._view.path("watch", prefix=to_bytes(prefix) or None), initial=True, units=True)
-        await feed.open()
+        self._check_open()
+        if wait:
+            await feed.open()
         replica = Replica(feed, max_bytes)
-        await replica.load()
+        if wait:
+            await replica.load()
         return Mirror(replica)
 
     async def lease(self, ttl: Duration = 10) -> Lease:
@@ -259,9 +269,27 @@ class Client(BaseClient):
         acquisition = Acquisition(self._view, name, owner, math.inf if wait is None else seconds(wait))
         return await acquisition.run(positive_seconds(ttl))
 
-    async def campaign(self, name: str, owner: str, *, ttl: Duration = 10) -> Lock:
-        """Waits until `owner` leads the election `name`. It leads for as long as it holds the returned lock."""
-        return await self.lock(name, ttl=ttl, owner=owner)
+    @overload
+    def campaign(
+        self, name: str, lead: Callable[[Lock], Awaitable[object]], *, owner: str | None = None, ttl: Duration = 10,
+    ) -> Election: ...
+
+    @overload
+    def campaign(self, name: str, owner: str, *, ttl: Duration = 10) -> Coroutine[Any, Any, Lock]: ...
+
+    def campaign(  # type: ignore[misc]  # The second argument has two names.
+        self, name: str, lead: Callable[[Lock], Awaitable[object]] | str | None = None, *, owner: str | None = None,
+        ttl: Duration = 10,
+    ) -> Election | Coroutine[Any, Any, Lock]:
+        """Returns at once, and runs `lead(lock)` whenever this process leads the election `name`.
+
+        A loss of the lock cancels `lead`. After it has ended, for any reason, the election campaigns again.
+        Without `lead`, `await campaign(name, owner)` waits for one term, and returns its lock.
+        """
+        if not callable(lead):
+            return self.lock(name, ttl=ttl, owner=one_owner(lead, owner))
+        self._check_open()
+        return Election(Campaign(self._view, name, owner, ttl), lead)
 
     async def holder(self, name: str) -> Holder | None:
         """Returns who holds a lock or leads an election, if anybody does."""
@@ -269,7 +297,7 @@ class Client(BaseClient):
         return reply.parse(read_holder)
 
     async def close(self) -> None:
-        """Ends watches and mirrors, revokes leases and locks, and fails running and later calls with `closed`."""
+        """Ends elections, watches, mirrors, leases and locks, and fails running and later calls with `closed`."""
         if self._owns_connection:
             await self._view.connection.close()
 
@@ -278,6 +306,17 @@ class Client(BaseClient):
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    def _check_open(self) -> None:
+        self._view.connection.bind()
+        if self._view.connection.calls.closed:
+            raise closed()
+
+
+def one_owner(second: str | None, owner: str | None) -> str:
+    if (second is None) == (owner is None):
+        raise TypeError("give campaign a function that leads, or one owner")
+    return cast(str, owner if second is None else second)
 
 
 async def _awaited(result: object) -> object:

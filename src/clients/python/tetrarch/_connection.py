@@ -1,19 +1,31 @@
 """What a client shares with its views, and the order in which that is closed."""
 
 import asyncio
+import logging
 import os
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
 
 from . import _limits as limits
 from ._cluster import Cluster
 from ._encoding import Parameter, segment, with_query
 from ._http import Http
+from ._native import start_thread
 from ._session import Session
 from ._settings import Settings
 from ._time import Scope
+
+if TYPE_CHECKING:
+    from ._election import Campaign
+
+LOG = logging.getLogger("tetrarch")
+# Identifies the election whose `lead` is running here, and which it therefore must not wait for.
+LEADING: ContextVar[Scope | None] = ContextVar("tetrarch leading", default=None)
 
 
 class RetryBudget:
@@ -45,36 +57,83 @@ class Connection:
         self.cluster = Cluster(settings, self.http, self.calls)
         # Each open watch, mirror and lease keeps here the function that ends it.
         self.closers: set[Callable[[], Awaitable[None]]] = set()
-        self._pid = os.getpid()
+        self.elections: set["Campaign"] = set()
+        self._pid: int | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._has_own_thread = False
         self._closing: asyncio.Task[None] | None = None
 
     @property
     def is_inherited(self) -> bool:
-        """Whether this process is a fork of the one that owns the connection."""
-        return self._pid != os.getpid()
+        """Whether this process is a fork of the one that owns the connection. An unused one has no owner."""
+        return self._pid is not None and self._pid != os.getpid()
+
+    @property
+    def is_closing(self) -> bool:
+        return self._closing is not None
+
+    @property
+    def is_called_by_lead(self) -> bool:
+        return any(election.is_called_by_lead for election in list(self.elections))
+
+    def give_to_thread(self) -> None:
+        self._pid, self._has_own_thread = os.getpid(), True
+
+    def bind(self) -> None:
+        """Makes the running process and loop the owners, or checks that they are."""
+        loop = asyncio.get_running_loop()
+        if self._loop is None:
+            self._pid, self._loop = os.getpid(), loop
+            self.end_when_collected(self, partial(_abandon, self.calls, self.http))
+        elif self.is_inherited:
+            raise RuntimeError("the parent process has used this asyncio client; create another after the fork")
+        elif self._loop is not loop and not self.calls.closed:
+            raise RuntimeError("the client belongs to another event loop; create one for each loop")
+
+    def log(self, level: int, message: str) -> None:
+        """Keeps logging handlers out of a blocking client's thread, because they may call that client."""
+        if self._has_own_thread:
+            start_thread("tetrarch log", partial(LOG.log, level, message))
+        else:
+            LOG.log(level, message)
 
     def end_when_collected(self, handle: object, end: Callable[[], None]) -> None:
         """Calls `end`, which must not refer to `handle`, in the running loop once the application has dropped that."""
-        loop = asyncio.get_running_loop()
+        loop, pid = asyncio.get_running_loop(), os.getpid()
 
         def schedule() -> None:
-            if not self.is_inherited:
+            if os.getpid() == pid:
                 with suppress(RuntimeError):  # The loop is closed.
                     loop.call_soon_threadsafe(end)
         weakref.finalize(handle, schedule).atexit = False
 
     async def close(self) -> None:
+        if self.is_inherited:
+            return
         if self._closing is None:
-            self.calls.close()
+            if not self.elections:
+                self.calls.close()
             self._closing = asyncio.create_task(self._close())
-        await asyncio.shield(self._closing)
+        if not self.is_called_by_lead:
+            await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
+        # Until it has ended, a `lead` keeps its lock and can use the client.
+        await asyncio.gather(*(election.close() for election in self.elections))
+        for election in self.elections:
+            election.abandon()
+        self.calls.close()
         # A lease that cannot be revoked expires.
         await asyncio.gather(*(close() for close in self.closers), return_exceptions=True)
         self.cleanup.close()
         await self.cluster.stopped()
-        await self.http.close()
+        await asyncio.gather(*self.http.close(), asyncio.sleep(0), return_exceptions=True)
+
+
+def _abandon(calls: Scope, http: Http) -> None:
+    """Ends the background work of a client that was dropped. No handle is open, since each refers to its connection."""
+    calls.close()
+    http.close()
 
 
 @dataclass(frozen=True)

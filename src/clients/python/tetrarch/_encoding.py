@@ -3,6 +3,7 @@
 import base64
 import json
 import math
+import os
 import re
 from collections.abc import Mapping
 from datetime import datetime, timedelta, timezone
@@ -41,8 +42,21 @@ def key_text(key: bytes) -> str:
     return key.decode("utf-8", "surrogateescape")
 
 
+def _mark_decimal(value: object) -> str:
+    if not isinstance(value, Decimal):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    if not value.is_finite():
+        raise ValueError(f"JSON has no number {value}")
+    return f"{_MARK}{value}{_MARK}"
+
+
+# The json module cannot write a Decimal as an exact number, so it writes a marked string, which then loses its quotes.
+_MARK = os.urandom(16).hex()
+_ENCODER = json.JSONEncoder(separators=(",", ":"), allow_nan=False, ensure_ascii=False, default=_mark_decimal)
+
+
 def to_json(value: object) -> bytes:
-    return json.dumps(value, separators=(",", ":"), allow_nan=False, ensure_ascii=False).encode()
+    return _ENCODER.encode(value).replace(f'"{_MARK}', "").replace(f'{_MARK}"', "").encode()
 
 
 def encode_value(value: Value) -> tuple[bytes, str]:
@@ -93,6 +107,10 @@ def seconds(duration: Duration) -> float:
     if not 0 <= value < math.inf:
         raise ValueError(f"a duration must be finite and not negative, but is {value}")
     return value
+
+
+def optional_seconds(timeout: Duration | None) -> float | None:
+    return None if timeout is None else seconds(timeout)
 
 
 def positive_seconds(duration: Duration) -> float:

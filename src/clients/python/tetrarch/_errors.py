@@ -66,6 +66,10 @@ class UnavailableError(TetrarchError):
     """No node could serve the call in time, and it had no effect."""
 
 
+class InvalidRequestError(TetrarchError):
+    """The request is the caller's mistake, such as a key that is too long. No retry can succeed."""
+
+
 _CLASS_OF_STATUS: dict[int | None, type[TetrarchError]] = {401: AuthError, 403: AuthError, 410: HistoryGoneError}
 _CLASS_OF_CODE: dict[str, type[TetrarchError]] = {
     "precondition_failed": ConflictError,
@@ -84,8 +88,18 @@ def with_outcome(error: TetrarchError, outcome: Outcome, idempotency_key: str | 
     if outcome == "unknown":
         kind = UnknownOutcomeError
     elif kind is None:
-        kind = UnavailableError if is_transient(error) else TetrarchError
+        kind = UnavailableError if is_transient(error) else InvalidRequestError if _is_invalid(error) else TetrarchError
     return kind(error.code, error.detail, outcome, error.status, error.problem, idempotency_key)
+
+
+def _is_invalid(error: TetrarchError) -> bool:
+    # These codes depend on the state or the setup of the cluster, and not on the arguments of a call.
+    if error.outcome != "not_applied" or error.code in ("invalid_cursor", "refused", "tls_required"):
+        return False
+    if error.problem.get("end"):  # The summary of a batch has no status of its own.
+        return error.code in ("invalid", "too_large")
+    # Unless it is about a size, a proxy's refusal means that the endpoint is wrong.
+    return error.status in ((400, 405, 406, 413, 414, 415, 422, 428, 431) if error.problem else (413, 414, 431))
 
 
 def from_problem(problem: Mapping[str, Any], status: int) -> TetrarchError:

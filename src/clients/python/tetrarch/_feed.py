@@ -94,7 +94,7 @@ class Feed:
         assert self._reply.stream is not None
         address, lines = self._reply.address, None
         with suppress(asyncio.TimeoutError):
-            async with self.view.connection.calls.limit(limits.WATCH_SILENCE_MAX):
+            with self.view.connection.calls.limit(limits.WATCH_SILENCE_MAX):
                 lines = await self._reply.stream.read()
         items = self._parse(lines or [])
         # Until a new copy is complete, a mirror serves its old one, which keeps ageing.

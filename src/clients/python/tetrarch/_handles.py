@@ -1,31 +1,44 @@
-"""The blocking watches, mirrors, leases and locks."""
+"""The blocking watches, mirrors, leases, locks and elections."""
 
-from collections.abc import Coroutine, Iterator
-from typing import Any
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from typing import Any, TypeVar
 
 from . import _lease, _lock, _mirror, _watch
-from ._encoding import Duration
+from ._election import BaseElection, Campaign
+from ._encoding import Duration, optional_seconds
 from ._errors import TetrarchError
 from ._mirror import Snapshot
 from ._results import Event
 from ._thread import Threads
+from ._time import Stopwatch
+
+T = TypeVar("T")
 
 
 class _Owner:
     """The thread that a handle was made on. It keeps running even if the application drops the client."""
 
     def __init__(self, threads: Threads) -> None:
-        self._threads = threads
+        self.threads = threads
         self.thread = threads.current()
 
-    def run_if_open(self, work: Coroutine[Any, Any, object]) -> None:
+    def run_if_open(self, work: Coroutine[Any, Any, T]) -> T | None:
         """If the client is closed instead, that ends the handle too, and this waits until it has."""
         try:
-            self.thread.run(work)
+            return self.thread.run(work)
         except TetrarchError as error:
             if error.code != "closed":
                 raise
             self.thread.join()
+            return None
+
+    def end(self, work: Coroutine[Any, Any, None]) -> None:
+        """A finalizer that runs in the client's thread cannot wait for the end."""
+        if self.thread.is_current:
+            self.thread.schedule(work)
+        else:
+            self.run_if_open(work)
 
     def check_process(self) -> None:
         if self.thread.connection.is_inherited:
@@ -46,7 +59,16 @@ class Watch(Iterator[Event]):
 
     def close(self) -> None:
         """Ends the iteration. Any thread may call it."""
-        self._owner.run_if_open(self._watch.close())
+        self._owner.end(self._watch.close())
+
+    def next(self, timeout: Duration | None = None) -> Event | None:
+        """Returns the next event, or None after `timeout`. Raises `closed` if the watch has ended."""
+        self._owner.check_process()
+        reader, started, limit = self._watch._reader, Stopwatch(), optional_seconds(timeout)
+        while not reader.scope.closed:
+            if (event := reader.take()) or self._owner.run_if_open(reader.fill(started.left(limit))) is False:
+                return event
+        raise _watch.watch_closed()
 
     def __next__(self) -> Event:
         self._owner.check_process()
@@ -54,7 +76,7 @@ class Watch(Iterator[Event]):
         while not reader.scope.closed:
             if event := reader.take():
                 return event
-            self._owner.run_if_open(reader.fill())
+            self._owner.run_if_open(reader.fill(None))
         raise StopIteration
 
     def __enter__(self) -> "Watch":
@@ -72,17 +94,22 @@ class Mirror(_mirror.BaseMirror):
         self._mirror = mirror  # Its collection stops the replica.
         self._owner = _Owner(threads)
 
+    def wait_loaded(self, timeout: Duration | None = None) -> bool:
+        """Waits for the first copy, and returns whether it has arrived. Raises a permanent error."""
+        return self._owner.thread.run(self._replica.wait_loaded(timeout))
+
     def wait(self, snapshot: Snapshot, timeout: Duration | None = None) -> bool:
         """Waits for a newer snapshot than this one, and returns whether there is one."""
         return self._owner.thread.run(self._replica.wait(snapshot, timeout))
 
     def close(self) -> None:
         """Stops following the prefix, and ends iterations. Any thread may call it."""
-        self._owner.run_if_open(self._replica.close())
+        self._owner.end(self._replica.close())
 
     def __iter__(self) -> Iterator[Snapshot]:
         self._owner.check_process()
         try:
+            self.wait_loaded()
             while True:
                 snapshot = self.snapshot()
                 yield snapshot
@@ -111,14 +138,14 @@ class Lease(_lease.BaseLease):
         return not self.alive
 
     def revoke(self) -> None:
-        """Ends the lease, which deletes its keys. Calling it again does nothing."""
-        self._owner.run_if_open(self._keeper.revoke())
+        """Ends the lease, which deletes its keys. After an error, you can call it again."""
+        self._owner.end(self._keeper.revoke())
 
     def __enter__(self) -> "Lease":
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._owner.run_if_open(self._keeper.revoke(quiet=True))
+        self._owner.end(self._keeper.revoke(quiet=True))
 
 
 class Lock(_lock.BaseLock):
@@ -134,11 +161,45 @@ class Lock(_lock.BaseLock):
         return not self.held
 
     def release(self) -> None:
-        """Frees the lock and revokes its lease. Calling it again does nothing."""
-        self._owner.run_if_open(self._keeper.revoke())
+        """Frees the lock and revokes its lease. After an error, you can call it again."""
+        self._owner.end(self._keeper.revoke())
 
     def __enter__(self) -> "Lock":
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._owner.run_if_open(self._keeper.revoke(quiet=True))
+        self._owner.end(self._keeper.revoke(quiet=True))
+
+
+class Election(BaseElection):
+    """Runs `lead` in a thread whenever this process holds the lock. `lead` sees a loss through that lock."""
+
+    def __init__(self, campaign: Campaign, lead: Callable[[Lock], object], threads: Threads) -> None:
+        super().__init__(campaign)
+        self._owner = _Owner(threads)
+        # Under gevent this is a greenlet, like the rest of the application.
+        threading.Thread(target=self._serve, args=[lead], name="tetrarch election", daemon=True).start()
+
+    def wait(self, timeout: Duration | None = None) -> bool:
+        """Waits until the election is closed, and returns whether it is."""
+        self._owner.check_process()
+        self._owner.run_if_open(self._campaign.ended.sleep(optional_seconds(timeout)))
+        return self._campaign.ended.closed or self._owner.thread.connection.calls.closed
+
+    def close(self) -> None:
+        """Stops campaigning, shows `lead` its lock as lost, and releases the lock once `lead` has returned."""
+        self._owner.end(self._campaign.stop() if self._campaign.is_called_by_lead else self._campaign.close())
+
+    def __enter__(self) -> "Election":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _serve(self, lead: Callable[[Lock], object]) -> None:
+        try:
+            while lock := self._owner.run_if_open(self._campaign.next_term()):
+                with self._campaign.term(lock):
+                    lead(Lock(lock, self._owner.threads))
+        finally:
+            self._owner.run_if_open(self._campaign.finish())

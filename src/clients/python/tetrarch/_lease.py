@@ -10,7 +10,9 @@ from dataclasses import replace
 from . import _limits as limits
 from ._call import Call, Reply
 from ._connection import View
-from ._encoding import Document, Duration, duration_text, header_text, present, seconds, segment, to_json, with_query
+from ._encoding import (
+    Document, Duration, duration_text, header_text, optional_seconds, present, segment, to_json, with_query,
+)
 from ._errors import LeaseLostError, TetrarchError, closed
 from ._results import Holder
 from ._retry import send
@@ -50,37 +52,45 @@ class Keeper:
     def __init__(self, view: View, lease: str, ttl: float, asked: Stopwatch) -> None:
         self.view = view
         self.id = lease
-        # Closed when the lease is lost or revoked.
+        # Closed when the lease is lost, revoked or dismissed.
         self.lifetime = Scope()
         # The path and the fencing token of the lock.
         self.lock: tuple[str, int] | None = None
         self._ttl = ttl
         self._renewed = asked
-        self._loss: str | None = None
+        self.loss: str | None = None
+        self._was_given_up_in_time = False
         self._revocation: asyncio.Task[TetrarchError | None] | None = None
         self._renewals = asyncio.create_task(self._renew(), name="tetrarch renewals")
         self._expiry = asyncio.create_task(self._expire(), name="tetrarch expiry")
         view.connection.closers.add(self.revoke)
 
     def is_alive(self) -> bool:
+        return self._is_kept() and not self.lifetime.closed
+
+    def dismiss(self) -> None:
+        """Shows the application a loss, but goes on renewing until `revoke`."""
+        self.lifetime.close()
+
+    def _is_kept(self) -> bool:
         """Reads the clock itself, so it is right in any thread and while the loop is blocked."""
         if self.view.connection.is_inherited:
             self.mark_lost("it belongs to the parent process")
         elif self._renewed.elapsed() >= self._ttl:
             self.mark_lost("it could not be renewed in time")
-        return self._loss is None
+        return self.loss is None
 
     def mark_lost(self, reason: str) -> None:
         """Any thread may call this. Waiters wake up within `LEASE_SLEEP_MAX`."""
-        self._loss = self._loss or reason
+        self.loss = self.loss or reason
 
     def check(self) -> None:
         if not self.is_alive():
-            raise LeaseLostError("lease_lost", f"lease {self.id} has ended: {self._loss}")
+            raise LeaseLostError("lease_lost", f"lease {self.id} has ended: {self.loss or 'its election is closed'}")
 
     async def wait_lost(self, timeout: Duration | None) -> bool:
         if self.is_alive():
-            await self.lifetime.sleep(None if timeout is None else seconds(timeout))
+            await self.lifetime.sleep(optional_seconds(timeout))
         return not self.is_alive()
 
     async def holder(self, path: str) -> Holder | None:
@@ -91,48 +101,51 @@ class Keeper:
         return holder is not None and (holder.lease, holder.token) == (self.id, token)
 
     async def revoke(self, quiet: bool = False) -> None:
-        """Goes on if the caller is cancelled. Reports a failure only if the lease was alive, and not `quiet`.
+        """Goes on if the caller is cancelled. Unless `quiet`, repeats and reports a failure until the lease expires.
 
         Leaving `with` is quiet: a `not_applied` from there would invite a second run of a block that has succeeded.
         """
-        was_alive = self.is_alive()
         if self._revocation is None:
-            self._end("it was given up")
+            self._was_given_up_in_time = self._is_kept()
+            self.end("it was given up")
+        reports = self._was_given_up_in_time and self._renewed.elapsed() < self._ttl and not quiet
+        if self._revocation is None or (reports and self._revocation.done() and self._revocation.result()):
             self.view.connection.closers.add(self.revoke)
             self._revocation = asyncio.create_task(self._revoke(), name="tetrarch revocation")
-        error = await asyncio.shield(self._revocation)
-        if error and was_alive and not quiet:
+        if (error := await asyncio.shield(self._revocation)) and reports:
             raise error
 
-    def _end(self, reason: str) -> None:
+    def end(self, reason: str) -> None:
         self.mark_lost(reason)
         self.lifetime.close()
         self._renewals.cancel()
         self._expiry.cancel()
-        self.view.connection.closers.discard(self.revoke)
+        if self._revocation is None:
+            self.view.connection.closers.discard(self.revoke)
 
     async def _expire(self) -> None:
-        while self.is_alive():
+        while self._is_kept():
             await asyncio.sleep(min(self._ttl - self._renewed.elapsed(), limits.LEASE_SLEEP_MAX))
-        self._end("it could not be renewed in time")
+        self.end("it could not be renewed in time")
 
     async def _renew(self) -> None:
-        while self.is_alive():
+        while self._is_kept():
             await self._renewed.sleep_until(self._ttl / 3)
             try:
                 await self._renew_once()
             except TetrarchError as error:
                 if error.code in _GONE:
-                    return self._end(error.detail)
+                    return self.end(error.detail)
                 await asyncio.sleep(self._ttl / 20)
 
     async def _renew_once(self) -> None:
-        self.check()
+        if not self._is_kept():
+            return
         asked = Stopwatch()
         (await self._ask("POST", f"/v1/leases/{self.id}/renew")).parse(lambda lease: lease["ttl_ms"])
         if self.lock and not await self.holds(*self.lock):
-            self._end("it no longer holds the lock")
-        elif self.is_alive():
+            self.end("it no longer holds the lock")
+        elif self._is_kept():
             self._renewed = asked
 
     async def _ask(self, method: str, path: str) -> Reply:
@@ -186,7 +199,7 @@ class Lease(BaseLease):
         return await self._keeper.wait_lost(timeout)
 
     async def revoke(self) -> None:
-        """Ends the lease, which deletes its keys. Calling it again does nothing."""
+        """Ends the lease, which deletes its keys. After an error, you can call it again."""
         await self._keeper.revoke()
 
     async def __aenter__(self) -> "Lease":

@@ -7,9 +7,6 @@ MIB = 1024 * KIB
 CALL_MAX = 600.0  # Nodes keep idempotency records for 15 minutes.
 TRY_SHARE_MIN = 1.0
 LAST_TRY_MIN = 0.5
-CONNECT = 1.0
-TLS_CONNECT = 3.0
-KEEP_ALIVE = 30.0
 BACKOFF_FIRST = 0.01
 BACKOFF_MAX = 0.5
 RETRY_BUDGET = 100
@@ -17,6 +14,15 @@ SUCCESSES_PER_RETRY = 10
 OVERLOAD_PAUSE = 1.0  # The lines of a batch have no Retry-After.
 ROLLBACK_STEP_MIN = 60.0
 REQUESTS_PER_ADDRESS_MAX = 256
+
+# Connections
+CONNECT = 1.0  # How long a try waits for a setup: the name lookup, TCP and TLS.
+TLS_CONNECT = 3.0
+SETUP_MAX = 30.0  # How long the setup goes on, for later tries.
+SPARE_SETUPS_MAX = 8
+HAPPY_EYEBALLS_DELAY = 0.25
+LOOKUP_KEPT = 10.0
+KEEP_ALIVE = 30.0
 
 # Addresses and routes
 ADDRESS_REST = 0.5
@@ -35,7 +41,7 @@ HEADER_BYTES_MAX = 128 * KIB
 PROBLEM_BYTES_MAX = 64 * KIB
 LINE_BYTES_MAX = 32 * MIB
 BODY_BYTES_MAX = 64 * MIB
-SINGLE_WRITE_BYTES_MAX = MIB  # aiohttp wants larger bodies as files.
+UNREAD_BYTES_MAX = 128 * KIB
 PATH_NAME_BYTES_MAX = 6 * KIB
 VALUE_TEXT_BYTES_MAX = 1_400_000
 NUMBER_DIGITS_MAX = 38
@@ -47,9 +53,10 @@ BATCH_RESPONSE_LINES_MAX = 4 * BATCH_OPS_MAX
 SESSION_SPACES_MAX = 8
 SESSION_CHARS_MAX = 24 * KIB
 
-# Watches, leases and locks
+# Watches, leases, locks and elections
 TTL_MIN_MS = 1000  # Nodes refuse a shorter TTL.
 WATCH_SILENCE_MAX = 15.0
+WATCH_DOUBTED_SILENCE_MAX = 2.0  # After a call has found its address silent. Nodes send a bookmark each second.
 MIRROR_BYTES_DEFAULT = 256 * MIB
 MIRROR_ENTRY_OVERHEAD_BYTES = 256
 RENEWAL_TRY_MIN = 0.25
@@ -58,3 +65,6 @@ LOCK_WAIT_MAX = 45.0
 LOCK_CHECK_EVERY = 3.0
 LOCK_WARNING_EVERY = 60.0
 LOCK_RESPONSE_GRACE = 1.0
+CAMPAIGN_PAUSE_FIRST = 0.1
+CAMPAIGN_PAUSE_MAX = 10.0
+LEAD_STOP_MAX = 10.0

@@ -13,7 +13,11 @@ from ._lease import Keeper, grant
 from ._retry import send_unless
 from ._time import Backoff, Scope, now
 
-_LOG = logging.getLogger("tetrarch")
+
+def lock_path(view: View, name: str, owner: str | None) -> str:
+    if owner is not None and not isinstance(owner, str):
+        raise TypeError(f"owner must be a str, not {type(owner).__name__}")
+    return view.path(lock_route(name))
 
 
 class BaseLock:
@@ -43,7 +47,7 @@ class Lock(BaseLock):
         return await self._keeper.wait_lost(timeout)
 
     async def release(self) -> None:
-        """Frees the lock and revokes its lease. Calling it again does nothing."""
+        """Frees the lock and revokes its lease. After an error, you can call it again."""
         await self._keeper.revoke()
 
     async def __aenter__(self) -> "Lock":
@@ -57,11 +61,9 @@ class Acquisition:
     """The wait for a lock, which outlasts failed nodes and lost leases."""
 
     def __init__(self, view: View, name: str, owner: str | None, wait: float) -> None:
-        if owner is not None and not isinstance(owner, str):
-            raise TypeError(f"owner must be a str, not {type(owner).__name__}")
         self._view = view
         self._name = name
-        self._path = view.path(lock_route(name))
+        self._path = lock_path(view, name, owner)
         self._owner = owner
         self._end = now() + wait
         # If a node hangs for the whole wait, there is still time to ask another.
@@ -83,7 +85,7 @@ class Acquisition:
         try:
             token = None
             with suppress(asyncio.TimeoutError):
-                async with keeper.lifetime.limit():
+                with keeper.lifetime.limit():
                     token = await self._wait_in_queue(keeper)
             if self._view.connection.calls.closed:
                 raise closed()
@@ -121,7 +123,7 @@ class Acquisition:
     def _warn(self, reason: str) -> None:
         if now() >= self._next_warning:
             self._next_warning = now() + limits.LOCK_WARNING_EVERY
-            _LOG.warning("still trying to get the lock %r: %s", self._name, reason)
+            self._view.connection.log(logging.WARNING, f"still trying to get the lock {self._name!r}: {reason}")
 
     async def _request_and_poll(self, keeper: Keeper) -> int | None:
         """A frozen node is as silent as one that waits for the lock. Only the lock's holder tells them apart."""
@@ -129,7 +131,7 @@ class Acquisition:
         poll = asyncio.create_task(self._poll(keeper), name="tetrarch lock poll")
         poll.add_done_callback(lambda _: polling.close())
         try:
-            async with polling.limit():
+            with polling.limit():
                 return await self._request(keeper)
         except asyncio.TimeoutError:
             return poll.result()

@@ -2,12 +2,12 @@
 
 import asyncio
 import copy
-import threading
 from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
 from types import MappingProxyType
 
 from . import _limits as limits
-from ._encoding import Duration, Key, key_bytes, key_text, seconds
+from ._encoding import Duration, Key, key_bytes, key_text, optional_seconds
 from ._errors import TetrarchError, UnavailableError
 from ._feed import Feed, Item, Position
 from ._results import Entry
@@ -21,23 +21,42 @@ def _size(key: str, entry: Entry | None) -> int:
     return limits.MIRROR_ENTRY_OVERHEAD_BYTES + len(key) + sum(len(value._value or b"") for value in values)
 
 
+def _change(entries: dict[str, Entry], changes: dict[str, Entry | None]) -> None:
+    for key, entry in changes.items():
+        if entry:
+            entries[key] = entry
+        else:
+            entries.pop(key, None)
+
+
+@dataclass(eq=False)
+class _State:
+    """The mirror after a transaction. `entries` may lack some of its `changes`, or have some of the `next` states'."""
+
+    entries: dict[str, Entry]
+    changes: dict[str, Entry | None]
+    next: "_State | None" = None
+    snapshot: Snapshot | None = None
+
+
 class Replica:
-    """The entries of a mirror. One task changes them, and any thread may read them."""
+    """The entries of a mirror. One task changes them.
+
+    Reads take no mutex, because they can come from a signal handler or a finalizer in the middle of anything.
+    """
 
     def __init__(self, feed: Feed, max_bytes: int) -> None:
         self.feed = feed
         self._max_bytes = max_bytes
-        self._lock = threading.Lock()
-        self._entries: dict[str, Entry] = {}
+        self._state = _State({}, {})
         self._bytes = 0
-        self._snapshot: Snapshot | None = None
         self._pending: dict[str, Entry | None] = {}
         self._pending_bytes = 0
-        self._is_loaded = False
+        self.is_loaded = False
         # A load that starts over makes progress only once it gets further than before.
         self._most_pending = 0
         self._progress = Stopwatch()
-        self._error: TetrarchError | None = None
+        self.error: TetrarchError | None = None
         # Closed and replaced at each change, which wakes those who sleep in it.
         self._unchanged = Scope()
         self._task = asyncio.create_task(self._follow(), name="tetrarch mirror")
@@ -45,7 +64,7 @@ class Replica:
 
     async def load(self) -> None:
         try:
-            while not self._is_loaded:
+            while not self.is_loaded:
                 left = self.feed.view.timeout - self._progress.elapsed()
                 if left <= 0:
                     raise UnavailableError("no_response", "loading the mirror made no progress for a whole timeout")
@@ -55,23 +74,33 @@ class Replica:
             await self.close()
             raise
 
-    def get(self, key: str) -> Entry | None:
+    async def wait_loaded(self, timeout: Duration | None) -> bool:
+        if not self.is_loaded:
+            await self._unchanged.sleep(optional_seconds(timeout))
         self._check()
-        with self._lock:
-            return self._entries.get(key)
+        return self.is_loaded
+
+    def get(self, key: str) -> Entry | None:
+        state = self._loaded_state()
+        return state.changes[key] if key in state.changes else state.entries.get(key)
 
     def snapshot(self) -> Snapshot:
-        self._check()
-        with self._lock:
-            if self._snapshot is None:
-                self._snapshot = MappingProxyType(self._entries.copy())
-            return self._snapshot
+        state = self._loaded_state()
+        if state.snapshot is None:
+            entries = state.entries.copy()
+            _change(entries, state.changes)
+            while state.next:
+                state = state.next
+                _change(entries, state.changes)
+            snapshot = MappingProxyType(entries)
+            state.snapshot = snapshot if state.snapshot is None else state.snapshot
+        return state.snapshot
 
     async def wait(self, snapshot: Snapshot, timeout: Duration | None) -> bool:
-        if snapshot is self._snapshot:
-            await self._unchanged.sleep(None if timeout is None else seconds(timeout))
+        if snapshot is self._state.snapshot:
+            await self._unchanged.sleep(optional_seconds(timeout))
         self._check()
-        return snapshot is not self._snapshot
+        return snapshot is not self._state.snapshot
 
     def stop(self) -> None:
         self._end(TetrarchError("closed", "the mirror is closed"))
@@ -84,18 +113,24 @@ class Replica:
     def _check(self) -> None:
         if self.feed.view.connection.is_inherited:
             raise TetrarchError("closed", "the mirror belongs to the parent process; open one after the fork")
-        if self._error:
-            raise copy.copy(self._error)  # The same object would collect the tracebacks of all reads.
+        if self.error:
+            raise copy.copy(self.error)  # The same object would collect the tracebacks of all reads.
+
+    def _loaded_state(self) -> _State:
+        self._check()
+        if not self.is_loaded:
+            raise UnavailableError("not_loaded", "the mirror has not loaded yet; try later, or call `wait_loaded`")
+        return self._state
 
     def _end(self, error: TetrarchError) -> None:
-        self._error = self._error or error
+        self.error = self.error or error
         self._unchanged.close()
         self.feed.disconnect()
         self.feed.view.connection.closers.discard(self.close)
 
     async def _follow(self) -> None:
         try:
-            while self._error is None:
+            while self.error is None:
                 for item in await self._read():
                     self._take(item)
                 if len(self._pending) > self._most_pending:
@@ -129,19 +164,20 @@ class Replica:
             self._apply(replace=False)
 
     def _apply(self, *, replace: bool) -> None:
-        with self._lock:
-            if replace:
-                self._entries, self._bytes = {}, 0
-            for key, entry in self._pending.items():
-                if old := self._entries.pop(key, None):
-                    self._bytes -= _size(key, old)
-                if entry:
-                    self._entries[key] = entry
-                    self._bytes += _size(key, entry)
-            self._snapshot = None
+        last, changes = self._state, self._pending
+        entries, self._bytes = ({}, 0) if replace else (last.entries, self._bytes)
+        for key, entry in changes.items():
+            self._bytes += (_size(key, entry) if entry else 0) - (_size(key, entries[key]) if key in entries else 0)
+        if replace:
+            _change(entries, changes)
+            self._state = _State(entries, {})
+        else:
+            # Readers must know the changes before the first of them is in the shared entries.
+            self._state = last.next = _State(entries, changes)
+            _change(entries, changes)
         self._pending, self._pending_bytes = {}, 0
         self._check_size(self._bytes)
-        self._is_loaded = True
+        self.is_loaded = True
         self._unchanged.close()
         self._unchanged = Scope()
 
@@ -165,6 +201,12 @@ class BaseMirror:
         return self._replica.get(key_text(key_bytes(key)))
 
     @property
+    def is_loaded(self) -> bool:
+        """Whether reads succeed: the first copy has arrived, and the mirror has neither failed nor been closed."""
+        replica = self._replica
+        return replica.is_loaded and not replica.error and not replica.feed.view.connection.is_inherited
+
+    @property
     def age(self) -> float:
         """The seconds since a node last sent a change or a sign of life."""
         return self._replica.feed.last_line.elapsed()
@@ -177,6 +219,10 @@ class Mirror(BaseMirror):
         super().__init__(replica)
         replica.feed.view.connection.end_when_collected(self, replica.stop)
 
+    async def wait_loaded(self, timeout: Duration | None = None) -> bool:
+        """Waits for the first copy, and returns whether it has arrived. Raises a permanent error."""
+        return await self._replica.wait_loaded(timeout)
+
     async def wait(self, snapshot: Snapshot, timeout: Duration | None = None) -> bool:
         """Waits for a newer snapshot than this one, and returns whether there is one."""
         return await self._replica.wait(snapshot, timeout)
@@ -187,6 +233,7 @@ class Mirror(BaseMirror):
 
     async def __aiter__(self) -> AsyncIterator[Snapshot]:
         try:
+            await self.wait_loaded()
             while True:
                 snapshot = self.snapshot()
                 yield snapshot

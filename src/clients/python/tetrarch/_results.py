@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -29,9 +30,9 @@ class Content:
         """The value, decoded as UTF-8."""
         return self.value.decode()
 
-    def json(self) -> Any:
-        """Parses the value as JSON."""
-        return json.loads(self.value)
+    def json(self, *, parse_float: Callable[[str], object] | None = None) -> Any:
+        """Parses the value as JSON. Integers are exact; with `parse_float=Decimal`, other numbers are too."""
+        return json.loads(self.value, parse_float=parse_float)
 
     @property
     def number(self) -> int | Decimal:

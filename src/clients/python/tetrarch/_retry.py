@@ -44,6 +44,7 @@ def may_be_duplicate(view: View, reply: Reply, replayed: bool) -> bool:
 
 class _Tries:
     def __init__(self, view: View, call: Call) -> None:
+        view.connection.bind()
         self._view = view
         self._call = call
         self._cluster = view.connection.cluster
@@ -55,6 +56,8 @@ class _Tries:
         self._is_settled = False
         self._has_new_token = False
         self._cause: TetrarchError | None = None
+        # Where a connection setup of an earlier try may still succeed.
+        self._unreached: set[str] = set()
 
     async def run(self) -> Reply:
         if self._call.keys:
@@ -88,9 +91,9 @@ class _Tries:
     async def _wait_for_turn(self, address: str) -> tuple[str, asyncio.Semaphore]:
         """Returns an address and its acquired queue. The wait is no part of a try, and no failure of the node."""
         addresses = self._cluster.addresses
-        while (queue := self._view.connection.http.queue(address)).locked():
+        while (queue := self._view.connection.http.pool(address).queue).locked():
             try:
-                async with self._scope.limit(self._deadline - now() - _last_try_min(self._timeout)):
+                with self._scope.limit(self._deadline - now() - _last_try_min(self._timeout)):
                     await queue.acquire()
             except asyncio.TimeoutError:
                 late = TetrarchError("unreachable", f"timed out behind other requests to {address}")
@@ -114,7 +117,8 @@ class _Tries:
             headers["KV-Tried-Elsewhere"] = "?1"
         if session_token:
             headers["KV-Session"] = session_token
-        reply = await view.connection.http.send(address, call, headers, self._try_timeout(), self._scope)
+        http = view.connection.http
+        reply = await http.send(address, call, headers, self._try_timeout(), self._scope, self._deadline)
         self._cluster.note_reply(view.namespace, reply)
         if view.session:
             view.session.advance(session_token, reply.headers.get("KV-Session"))
@@ -136,6 +140,9 @@ class _Tries:
         call = self._call
         if go_back and call.kind == "patch" and call.unknown_at and self._cluster.may_use(call.unknown_at[0]):
             return call.unknown_at[0]
+        for address in self._unreached:
+            if self._view.connection.http.pool(address).has_idle:
+                return address
         return self._cluster.choose(self._view.namespace, call.keys, avoid, call.is_urgent)
 
     def _is_elsewhere(self, address: str) -> bool:
@@ -156,6 +163,9 @@ class _Tries:
 
     def _record(self, address: str, error: TetrarchError, is_left_to_first: bool) -> None:
         responded = error.status is not None
+        self._unreached.discard(address)
+        if error.code == "unreachable" and address in self._view.connection.settings.endpoints:
+            self._unreached.add(address)
         if is_transient(error) and not is_left_to_first:
             self._cluster.note_failure(address, responded=responded)
         if error.outcome == "unknown" and self._call.kind != "read":

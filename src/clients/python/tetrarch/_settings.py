@@ -53,6 +53,46 @@ def _clean_token(text: str) -> str:
     return token
 
 
+class Tls:
+    """The CAs to trust and the client certificate, if any, and the files that they come from."""
+
+    def __init__(self, ca_file: File | None, cert_file: File | None, key_file: File | None) -> None:
+        given = ca_file or variable("CA_FILE"), cert_file or variable("CERT_FILE"), key_file or variable("KEY_FILE")
+        self._files = ca, cert, key = [Path(file).absolute() if file else None for file in given]
+        if bool(cert) != bool(key):
+            raise ValueError("give both cert_file and key_file, or neither")
+        self.has_files = bool(ca or cert)
+        self._context: ssl.SSLContext | None = None
+        self._versions: object = None
+        try:
+            if self.has_files:
+                self._load_if_changed(password=None)
+        except OSError as error:
+            raise ValueError(f"cannot load {', '.join(str(file) for file in given if file)}: {error}") from error
+
+    def context(self) -> ssl.SSLContext:
+        """Reads changed files again. While they are unreadable or do not fit together, the old context stays."""
+        with suppress(OSError):
+            self._load_if_changed(password="")  # Without one, OpenSSL would ask at the terminal.
+        assert self._context is not None
+        return self._context
+
+    def _load_if_changed(self, password: str | None) -> None:
+        stats = [file.stat() for file in self._files if file]
+        versions = [(stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns) for stat in stats]
+        if versions == self._versions:
+            return
+        ca, cert, key = self._files
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if self.has_files else ssl.create_default_context()
+        if ca:
+            context.load_verify_locations(ca)
+        elif cert:
+            context.load_default_certs()
+        if cert:
+            context.load_cert_chain(cert, key, password)
+        self._context, self._versions = context, versions
+
+
 @dataclass(frozen=True)
 class Settings:
     """How to reach the cluster. Endpoints are URLs without a final slash."""
@@ -60,7 +100,7 @@ class Settings:
     endpoints: tuple[str, ...]
     endpoints_only: bool
     token: Token
-    tls: ssl.SSLContext | None
+    tls: Tls
 
     def url(self, advertised: str) -> str:
         """Returns the URL for an address that a node has named."""
@@ -68,39 +108,17 @@ class Settings:
         return _url(advertised.split("://")[-1], secure)
 
 
-def load_tls(ca_file: File | None, cert_file: File | None, key_file: File | None) -> ssl.SSLContext | None:
-    ca_file = ca_file or variable("CA_FILE")
-    cert_file = cert_file or variable("CERT_FILE")
-    key_file = key_file or variable("KEY_FILE")
-    if bool(cert_file) != bool(key_file):
-        raise ValueError("give both cert_file and key_file, or neither")
-    if not ca_file and not cert_file:
-        return None
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    try:
-        if ca_file:
-            context.load_verify_locations(ca_file)
-        else:
-            context.load_default_certs()
-        if cert_file:
-            context.load_cert_chain(cert_file, key_file)
-    except OSError as error:
-        files = ", ".join(str(file) for file in (ca_file, cert_file, key_file) if file)
-        raise ValueError(f"cannot load {files}: {error}") from error
-    return context
-
-
 def load_settings(
-    endpoints: str | Sequence[str] | None, endpoints_only: bool | None, token: Token, tls: ssl.SSLContext | None,
+    endpoints: str | Sequence[str] | None, endpoints_only: bool | None, token: Token, tls: Tls,
 ) -> Settings:
     if endpoints is None or endpoints == "":
         endpoints = variable("ENDPOINTS") or "127.0.0.1:7101"
     if isinstance(endpoints, str):
         endpoints = endpoints.split(",")
-    urls = tuple(dict.fromkeys(_url(endpoint.strip(), tls is not None) for endpoint in endpoints))
+    urls = tuple(dict.fromkeys(_url(endpoint.strip(), tls.has_files) for endpoint in endpoints))
     if not urls:
         raise ValueError("give at least one endpoint")
-    if tls and token.text and any(url.startswith("http:") for url in urls):
+    if tls.has_files and token.text and any(url.startswith("http:") for url in urls):
         raise ValueError("TLS is configured, but an http:// endpoint would get the token unencrypted")
     if endpoints_only is None:
         endpoints_only = (variable("ENDPOINTS_ONLY") or "0").lower() not in ("0", "f", "false", "n", "no", "off")

@@ -4,8 +4,7 @@ import asyncio
 import random
 import sys
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 
 from . import _limits as limits
 
@@ -34,6 +33,10 @@ class Stopwatch:
     def elapsed(self) -> float:
         return max(end - start for start, end in zip(self._start, read_clocks()))
 
+    def left(self, of: float | None) -> float | None:
+        """Returns what remains of a timeout, where None means no limit."""
+        return None if of is None else max(0, of - self.elapsed())
+
     async def sleep_until(self, elapsed: float) -> None:
         while (left := elapsed - self.elapsed()) > 0:
             await asyncio.sleep(min(left, limits.LEASE_SLEEP_MAX))
@@ -42,12 +45,13 @@ class Stopwatch:
 class Backoff:
     """Pauses that double, with jitter."""
 
-    def __init__(self) -> None:
-        self._ceiling = limits.BACKOFF_FIRST
+    def __init__(self, first: float = limits.BACKOFF_FIRST, longest: float = limits.BACKOFF_MAX) -> None:
+        self._ceiling = first
+        self._longest = longest
 
     def next(self) -> float:
         pause = RANDOM.uniform(self._ceiling / 2, self._ceiling)
-        self._ceiling = min(2 * self._ceiling, limits.BACKOFF_MAX)
+        self._ceiling = min(2 * self._ceiling, self._longest)
         return pause
 
 
@@ -59,9 +63,10 @@ def with_jitter(pause: float) -> float:
 class _Timeout:
     """Like asyncio.timeout, which before Python 3.11.3 fails in the clean-up of a cancelled task."""
 
-    def __init__(self) -> None:
+    def __init__(self, running: set["_Timeout"]) -> None:
         task = asyncio.current_task()
         assert task is not None
+        self._running = running
         self._task = task
         self._timers: list[asyncio.TimerHandle] = []
         self._has_expired = False
@@ -70,10 +75,11 @@ class _Timeout:
     def expire_in(self, seconds: float) -> None:
         self._timers.append(self._task.get_loop().call_later(seconds, self._expire))
 
-    def __enter__(self) -> "_Timeout":
-        return self
+    def __enter__(self) -> None:
+        self._running.add(self)
 
     def __exit__(self, raised: object, *_: object) -> None:
+        self._running.remove(self)
         for timer in self._timers:
             timer.cancel()
         if not self._has_expired:
@@ -96,24 +102,19 @@ class Scope:
         self.closed = False
         self._timeouts: set[_Timeout] = set()
 
-    @asynccontextmanager
-    async def limit(self, seconds: float | None = None) -> AsyncIterator[None]:
-        """Raises asyncio.TimeoutError after `seconds`, or when the scope is closed."""
+    def limit(self, seconds: float | None = None) -> _Timeout:
+        """For `with`, which raises asyncio.TimeoutError after `seconds`, or when the scope is closed."""
         if self.closed:
             raise asyncio.TimeoutError
-        with _Timeout() as running:
-            if seconds is not None:
-                running.expire_in(seconds)
-            self._timeouts.add(running)
-            try:
-                yield
-            finally:
-                self._timeouts.remove(running)
+        timeout = _Timeout(self._timeouts)
+        if seconds is not None:
+            timeout.expire_in(seconds)
+        return timeout
 
     async def sleep(self, seconds: float | None) -> None:
         """Returns after `seconds`, or when the scope is closed."""
         with suppress(asyncio.TimeoutError):
-            async with self.limit(seconds):
+            with self.limit(seconds):
                 await asyncio.Future()
 
     def close(self) -> None:

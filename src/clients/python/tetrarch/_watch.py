@@ -4,10 +4,15 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator
 
+from ._encoding import Duration, optional_seconds
 from ._errors import TetrarchError
 from ._feed import Feed, Item
 from ._results import Event
-from ._time import Scope
+from ._time import Scope, Stopwatch
+
+
+def watch_closed() -> TetrarchError:
+    return TetrarchError("closed", "the watch is closed")
 
 
 class Reader:
@@ -34,22 +39,26 @@ class Reader:
                 return item.event
         return None
 
-    async def fill(self) -> None:
+    async def fill(self, timeout: float | None) -> bool:
+        """Waits for more items, and returns False after `timeout`."""
         if self._has_consumer:
             raise RuntimeError("another consumer is waiting for this watch")
-        if self._items:
-            return  # They came after a blocking consumer looked.
+        if self._items or self.scope.closed:
+            return True  # That happened after a blocking consumer looked.
         reading = self._reading = self._reading or asyncio.create_task(self._read(), name="tetrarch watch")
         self._has_consumer = True
         try:
-            await asyncio.wait([reading])
+            await asyncio.wait([reading], timeout=timeout)
         finally:
             self._has_consumer = False
+        if not reading.done():
+            return False
         self._reading = None
         if error := reading.result():
             self.stop()
             if error.code != "closed":
                 raise error
+        return True
 
     def stop(self) -> None:
         self.scope.close()
@@ -63,7 +72,7 @@ class Reader:
 
     async def _read(self) -> TetrarchError | None:
         try:
-            async with self.scope.limit():
+            with self.scope.limit():
                 self._items.extend(await self._feed.read())
         except asyncio.TimeoutError:
             pass  # The watch was closed.
@@ -91,11 +100,19 @@ class Watch(AsyncIterator[Event]):
         """Ends the iteration, also one that is waiting."""
         await self._reader.close()
 
+    async def next(self, timeout: Duration | None = None) -> Event | None:
+        """Returns the next event, or None after `timeout`. Raises `closed` if the watch has ended."""
+        started, limit = Stopwatch(), optional_seconds(timeout)
+        while not self._reader.scope.closed:
+            if (event := self._reader.take()) or not await self._reader.fill(started.left(limit)):
+                return event
+        raise watch_closed()
+
     async def __anext__(self) -> Event:
         while not self._reader.scope.closed:
             if event := self._reader.take():
                 return event
-            await self._reader.fill()
+            await self._reader.fill(None)
         raise StopAsyncIteration
 
     async def __aenter__(self) -> "Watch":

@@ -41,7 +41,7 @@ def value(key: Key, comparison: Comparison, operand: str | bytes | Number) -> Co
         raise ValueError(f"a comparison is one of {', '.join(get_args(Comparison))}")
     if isinstance(operand, (str, bytes)):
         return _condition(key, op=comparison, **bytes_field("value", to_bytes(operand)))
-    # The json module cannot write a Decimal as an exact, unquoted number.
+    # `to_json` would write some numbers with an exponent.
     start = _condition(key, op=comparison)
     return Condition(start.key, b'%b,"value":%b}' % (start.encoded.removesuffix(b"}"), number_text(operand).encode()))
 

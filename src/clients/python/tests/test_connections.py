@@ -1,0 +1,173 @@
+"""The pool: dead connections, slow setups, name lookups, certificate files, and the framing of responses."""
+
+import asyncio
+import gc
+import itertools
+import shutil
+import socket
+import ssl
+import subprocess
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from support import DROP, HANG, Case, Node, Response, lines, reply, simulated
+from tetrarch.asyncio import Client
+
+OK = b"HTTP/1.1 200 OK\r\n"
+
+
+def elapsed() -> float:
+    return asyncio.get_running_loop().time()
+
+
+class Pool(Case):
+    @simulated
+    async def test_one_silent_try_discards_the_idle_connections_of_its_address(self) -> None:
+        node = await self.node(Response(reply().data, delay=0.1))
+        node.fixed["GET /v1/ns/default/keys/slow"] = Response(reply().data, delay=1.5)
+        kv = self.client(node, endpoints_only=True)
+        await asyncio.gather(*(kv.get("k") for _ in range(50)))
+        node.forgotten = set(node.connections)
+        self.assertEqual(len(node.forgotten), 50)
+        await kv.get("k")
+        slow = asyncio.create_task(kv.get("slow"))
+        await asyncio.sleep(0.1)
+        node.script = [HANG, reply()]
+        await kv.with_timeout(3).get("k")
+        await slow
+        self.assertEqual(len(node.fixed_requests), 1)
+
+    @simulated
+    async def test_idle_connections_expire(self) -> None:
+        node = await self.node(reply())
+        kv = self.client(node, endpoints_only=True)
+        for pause, left in (20, 1), (20, 1), (31, 0):
+            await kv.get("k")
+            await asyncio.sleep(pause)
+            self.assertEqual(len(node.connections), left)
+
+    @simulated
+    async def test_dropped_client_keeps_only_what_its_handles_need(self) -> None:
+        node = await self.node(reply(), lines({"type": "synced", "cursor": "c"}, then="hang"))
+        kv = Client(node.address)
+        await kv.get("k")
+        mirror = await kv.mirror()
+        del kv
+        gc.collect()
+        await asyncio.sleep(2)
+        self.assertEqual(mirror.snapshot(), {})
+        del mirror
+        for _ in range(3):
+            gc.collect()
+            await asyncio.sleep(0.1)
+        self.assertEqual((node.connections, asyncio.all_tasks()), (set(), {asyncio.current_task()}))
+
+    @simulated
+    async def test_slow_setup_outlasts_the_try_that_began_it(self) -> None:
+        for count, self.setup_seconds in itertools.product((1, 2, 5), (lambda _: 1.99, lambda _: 2.5)):
+            nodes = [await self.node(Response(reply().data, delay=0.2)) for _ in range(count)]
+            await self.client(*nodes, endpoints_only=True).put("k", 1)
+            self.assertEqual(sum(len(node.requests) for node in nodes), 1)
+
+    @simulated
+    async def test_blackhole_costs_a_second_and_sends_nothing(self) -> None:
+        self.setup_seconds = lambda port: 1000 if port == 1 else 0
+        hole, other = await self.node(), await self.node(reply())
+        await self.client(hole, other, timeout=30).put("k", 1)
+        self.assertAlmostEqual(elapsed(), 1, 2)
+        kv = self.client(hole, timeout=20)
+        await self.fails(kv.put("k", 1), "unreachable")
+        self.assertLess(len(asyncio.all_tasks()), 15)
+        self.setup_seconds, hole.script = lambda _: 0, [reply()]
+        await kv.with_timeout(0.5).put("k", 1)
+
+    @simulated
+    async def test_slow_lookup_is_shared_and_forgotten_after_a_failure(self) -> None:
+        old, new = await self.node(reply(), reply(), DROP), await self.node(reply())
+        old.stops_after_script = True
+        ports = [2, 1]
+
+        async def look_up(*_: object) -> list[Any]:
+            await asyncio.sleep(2.5)
+            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", ports.pop()))]
+
+        self.stack.enter_context(mock.patch("tetrarch._pool.look_up", look_up))
+        kv = self.client(Node([], address="kv.test:1"), endpoints_only=True)
+        await asyncio.gather(kv.get("k"), kv.get("k"))
+        await kv.get("k")
+        self.assertEqual(new.header("Host"), ["kv.test:1"])
+
+    @simulated
+    async def test_changed_tls_files_apply_once_they_fit_together(self) -> None:
+        def install(name: str, *files: str) -> None:
+            for file in files:
+                shutil.copy(at / f"{name}.{file.replace('ca', 'pem')}", at / file)
+
+        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(reply(Connection="close").data)
+            writer.close()
+
+        async def get_from(name: str) -> None:
+            tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=at / f"{name}.pem")
+            tls.load_cert_chain(at / f"{name}.pem", at / f"{name}.key")
+            tls.verify_mode = ssl.CERT_REQUIRED
+            async with await asyncio.start_unix_server(serve, at / "1", ssl=tls):
+                await kv.get("k")
+
+        at = Path(self.directory)
+        for name in "old", "new":
+            request = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -out {name}.pem -keyout {name}.key"
+            command = [*request.split(), "-addext", "subjectAltName=IP:127.0.0.1"]
+            subprocess.run(command, cwd=at, check=True, capture_output=True)
+        install("old", "ca", "pem", "key")
+        files = {"ca_file": at / "ca", "cert_file": at / "pem", "key_file": at / "key"}
+        kv = self.client(Node([], address="127.0.0.1:1"), endpoints_only=True, timeout=0.1, **files)
+        self.assertIn("certificate", (await self.fails(get_from("new"), "unreachable")).detail)
+        (at / "ca").unlink()
+        await get_from("old")
+        install("new", "ca", "pem")
+        await get_from("old")
+        install("new", "key")
+        await get_from("new")
+
+
+class Framing(Case):
+    @simulated
+    async def test_body_ends_as_its_headers_say(self) -> None:
+        for response, connections in [
+            (Response(OK + b"content-length: 2\r\n\r\nab"), 1),
+            (Response(OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n1;x\r\nb\r\n0\r\nETag: late\r\n\r\n"), 1),
+            (Response(b"HTTP/1.1 103 Hints\r\nETag: early\r\n\r\n" + OK + b"Content-Length: 2\r\n\r\nab"), 1),
+            (Response(OK + b"\r\nab", "close"), 0),
+            (Response(OK + b"Connection: close\r\nContent-Length: 2\r\n\r\nab"), 0),
+            (Response(OK + b"Content-Length: 2\r\n\r\nab" + reply("unasked").data), 0),
+        ]:
+            node = await self.node(response)
+            kv = self.client(node, endpoints_only=True)
+            entries = [await kv.get("k"), await kv.get("k")]
+            self.assertEqual([entry and (entry.value, entry.etag) for entry in entries], [(b"ab", None)] * 2)
+            await asyncio.sleep(0.1)
+            self.assertEqual((len(node.requests), len(node.connections)), (2, connections), response)
+
+    @simulated
+    async def test_broken_response_is_never_a_value(self) -> None:
+        for response, code in [
+            (Response(OK + b"Content-Length: 3\r\n\r\nab", "close"), "no_response"),
+            (Response(OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n", "close"), "no_response"),
+            (Response(OK + b"Content-Le", "close"), "no_response"),
+            (Response(b"SSH-2.0\r\n"), "no_response"),
+            (Response(b"HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"), "no_response"),
+            (reply(1, Long="x" * 600_000), "no_response"),
+            (reply(1, Content_Encoding="gzip"), "bad_response"),
+        ]:
+            await self.fails(self.client(await self.node(response), timeout=0.1).get("k"), code)
+
+    @simulated
+    async def test_stream_that_nobody_reads_holds_the_node_back(self) -> None:
+        node = await self.node(lines(*[{"type": "x" * 10_000}] * 300, {"type": "synced", "cursor": "c"}, then="hang"))
+        watch = await self.client(node, endpoints_only=True).watch(initial=True)
+        await asyncio.sleep(1)
+        self.assertGreater(next(iter(node.connections)).transport.get_write_buffer_size(), 0)
+        self.assertEqual((await anext(watch)).type, "synced")
