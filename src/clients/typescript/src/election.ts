@@ -54,7 +54,7 @@ export class Election implements AsyncDisposable {
     return this.#lock?.held ?? false;
   }
 
-  /** The last refusal, such as an `AuthError`, or what `lead` has thrown. It is null again when `lead` starts. */
+  /** The last refusal or loss, or what `lead` has thrown. It is null again when `lead` starts. */
   get error(): unknown {
     return this.#error;
   }
@@ -102,6 +102,7 @@ export class Election implements AsyncDisposable {
       lock.check();
       [this.#lock, this.#error] = [lock, null];
       await lead(lock);
+      lock.check();
     } catch (error) {
       // Node's functions wrap the reason of a signal.
       throw term.signal.aborted && (error as Error | null)?.name === "AbortError" ? term.signal.reason : error;

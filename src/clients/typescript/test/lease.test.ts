@@ -161,7 +161,6 @@ test("an election leads again after an outage, a loss, an error and a return", a
     await ended(lock);
     await pass(60_000);
     steps.push(`end ${election.isLeader}`);
-    lock.check();
   });
   await pass(20_000);
   assert.deepEqual([election.isLeader, warnings.splice(0).length], [false, 1]);
