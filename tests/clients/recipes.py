@@ -10,12 +10,15 @@ import json
 import os
 import re
 import runpy
+import socket
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from datetime import datetime
 from pathlib import Path
 from queue import Queue
@@ -118,6 +121,56 @@ class Pages(Case):
             source.write_text(code)
             output_of(tools / ".bin/tsc", *flags, "--typeRoots", tools / "@types", source)
             self.assert_prints(code, "node", source.with_suffix(".js"))
+
+
+class PythonServers(Case):
+    """The `py` blocks of the Python guide are modules, which gunicorn imports before it forks."""
+
+    DJANGO_PROJECT = """
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+settings.configure(ROOT_URLCONF="visits", MIDDLEWARE=["visits.StoreErrors"], ALLOWED_HOSTS=["127.0.0.1"])
+application = get_wsgi_application()
+"""
+
+    @contextmanager
+    def serve(self, *arguments: str) -> Iterator[Callable[[str], tuple[int, object]]]:
+        """Yields a function that posts a visit, and then stops the server."""
+        def visit(name: str) -> tuple[int, object]:
+            with closing(http.client.HTTPConnection(host, port, timeout=GIVE_UP_SECONDS)) as server:
+                server.request("POST", f"/visits/{name}")
+                response = server.getresponse()
+                return response.status, json.loads(response.read())
+
+        modules = [*code_of("docs/guides/python-client.md", "py"), self.DJANGO_PROJECT]
+        with tempfile.TemporaryDirectory() as directory, socket.create_server(("127.0.0.1", 0)) as listener:
+            host, port = listener.getsockname()
+            for name, code in zip(("service", "visits", "project"), modules, strict=True):
+                Path(directory, f"{name}.py").write_text(code)
+            command = [sys.executable, "-m", "gunicorn", "--preload", "--no-control-socket", "--log-level=warning"]
+            command += ["--limit-request-line=8000", f"--bind=fd://{listener.fileno()}", *arguments]
+            with subprocess.Popen(command, cwd=directory, pass_fds=[listener.fileno()]) as gunicorn:
+                listener.close()  # If gunicorn fails, so do the requests.
+                try:
+                    yield visit
+                    self.assertEqual(visit("x" * 5000), (400, {"code": "key_too_long"}))
+                finally:
+                    gunicorn.terminate()
+
+    def test_fastapi(self) -> None:
+        self.kv.put("config/greeting", "hi")
+        ticks = self.kv.watch(key="ticks")
+        with self.serve("-k", "uvicorn.workers.UvicornWorker", "service:app") as visit:
+            self.assertIsNotNone(ticks.next(GIVE_UP_SECONDS))
+            deadline = time.monotonic() + GIVE_UP_SECONDS
+            while (answer := visit("ada")) == (503, {"code": "not_loaded"}) and time.monotonic() < deadline:
+                time.sleep(0.01)
+            self.assertEqual(answer, (200, {"greeting": "hi", "visits": 1}))
+        self.assertIsNone(self.kv.holder("clock"))
+
+    def test_django_under_gevent(self) -> None:
+        with self.serve("-k", "gevent", "project") as visit, ThreadPoolExecutor(8) as threads:
+            self.assertCountEqual(threads.map(visit, ["ada"] * 8), [(200, {"visits": n + 1}) for n in range(8)])
 
 
 class Recipes(Case):
