@@ -38,6 +38,14 @@ fn flip(path: &Path, at: impl Fn(&[u8]) -> usize) {
     std::fs::write(path, bytes).unwrap();
 }
 
+/// Damages the files with the rows of a group. One that the node had only just created when it was killed is empty.
+fn damage_rows(data_dir: &Path, group: u64) {
+    let mut files = files(data_dir, group, "rows");
+    files.retain(|file| file.metadata().unwrap().len() > 0);
+    assert!(!files.is_empty(), "group {group} has no checkpoint");
+    files.iter().for_each(|file| flip(file, |bytes| bytes.len() / 2));
+}
+
 async fn run(cluster: &Cluster, args: &[&str]) -> String {
     let ran = tetrarch(&[args, &["--endpoint", &cluster.url(1)]].concat()).await;
     assert!(ran.success, "{args:?}: {}", ran.stderr);
@@ -80,7 +88,7 @@ async fn damaged_replicas_are_rebuilt_from_their_peers() {
     })
     .await;
     cluster.kill(3);
-    files(&dir, 1, "rows").iter().for_each(|file| flip(file, |bytes| bytes.len() / 2));
+    damage_rows(&dir, 1);
     files(&dir, 2, "rows").iter().for_each(|file| std::fs::remove_file(file).unwrap());
     std::fs::remove_file(dir.join("checkpoints/g3/manifest")).unwrap();
     load.progress(50).await;
@@ -113,7 +121,7 @@ async fn two_damaged_replicas_are_rebuilt_without_a_leader() {
     digests::agree(&cluster).await;
     for (node, dir) in [2, 3].into_iter().zip(&dirs) {
         cluster.kill(node);
-        files(dir, 1, "rows").iter().for_each(|file| flip(file, |bytes| bytes.len() / 2));
+        damage_rows(dir, 1);
     }
     [2, 3].into_iter().for_each(|node| cluster.restart(node));
     cluster.wait_leaders_home(1).await;
