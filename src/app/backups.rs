@@ -82,16 +82,8 @@ impl Backups {
             move || groups.group(GroupId::SYSTEM).is_some_and(|group| group.is_leader());
         let state = node.groups.state().clone();
         let (service, same) = (node.service.clone(), node.service.clone());
-        let (catalog, verifier) = (node.groups.catalog(), std::sync::Arc::clone(&node.verifier));
+        let verifier = std::sync::Arc::clone(&node.verifier);
         let host = Host {
-            addresses: Box::new(move || {
-                catalog
-                    .borrow()
-                    .iter()
-                    .flat_map(|it| it.present_nodes())
-                    .map(|it| it.1.address.clone())
-                    .collect()
-            }),
             founders: Box::new(move || {
                 verifier
                     .identity()

@@ -5,8 +5,10 @@
 //!          '--- E --- F        a copy of the disks at B; or the cluster after that rollback
 //! ```
 //!
-//! D and F are the tips of two *branches*, and A and B belong to both. A backup of a release up to 0.4.0 has no
-//! lineage. It belongs to each history that has recorded it, or a later one of its kind.
+//! D and F are the tips of two *branches*, and A and B belong to both. A backup from before the upgrade from
+//! release 0.4.0 was finalized has no lineage.
+//! It belongs to each history that has recorded it, or a later one of its kind, unless its nodes ran at the
+//! same time as those of that history (`members`).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,6 +21,7 @@ use super::id::{time_of, time_text};
 use super::limits::{CLOCK_ERROR_S, NODE_CLOCKS_DIFFER_MS};
 use super::listing::is_lost;
 use super::manifest::{Manifest, Point};
+use super::members::Members;
 use super::repository::Repository;
 
 /// The place of a backup, a restore point or a cluster in a history.
@@ -27,17 +30,16 @@ pub(super) struct Position {
     pub lineage: Option<Lineage>,
     /// The earliest time at which its cluster can have recorded it.
     recorded_ms: u64,
-    /// The addresses of the nodes, if there is no lineage and they are known.
-    addresses: BTreeSet<String>,
+    members: Members,
 }
 
 impl Position {
-    pub(super) const fn of_cluster(lineage: Option<Lineage>) -> Self {
+    pub(super) fn of_cluster(lineage: Option<Lineage>) -> Self {
         Self::at(lineage, 0)
     }
 
-    pub(super) fn with_addresses(self, addresses: BTreeSet<String>) -> Self {
-        Self { addresses, ..self }
+    pub(super) fn with_members(self, members: Members) -> Self {
+        Self { members, ..self }
     }
 
     pub(super) fn of_backup(backup: &Manifest) -> Self {
@@ -45,20 +47,23 @@ impl Position {
         let by_id =
             || u64::try_from(time_of(&backup.id)? - CLOCK_ERROR_S).ok().map(|it| it * 1_000);
         Self::at(backup.lineage.clone(), backup.moment_ms.or_else(by_id).unwrap_or(0))
-            .with_addresses(backup.addresses.clone())
+            .with_members(backup.members.clone().unwrap_or_default())
     }
 
-    pub(super) const fn at(lineage: Option<Lineage>, moment_ms: u64) -> Self {
-        Self {
-            lineage,
-            recorded_ms: moment_ms.saturating_sub(NODE_CLOCKS_DIFFER_MS),
-            addresses: BTreeSet::new(),
-        }
+    /// Returns the position of a restore point of this backup.
+    pub(super) fn of_point(&self, point: &Point) -> Self {
+        let members = point.members.as_ref().unwrap_or(&self.members);
+        Self::at(point.lineage.clone(), point.moment_ms).with_members(members.clone())
+    }
+
+    fn at(lineage: Option<Lineage>, moment_ms: u64) -> Self {
+        let recorded_ms = moment_ms.saturating_sub(NODE_CLOCKS_DIFFER_MS);
+        Self { lineage, recorded_ms, members: Members::default() }
     }
 
     /// Returns the addresses of the nodes; none for a backup of a release up to 0.4.0.
     pub(super) fn addresses(&self) -> &BTreeSet<String> {
-        self.lineage.as_ref().map_or(&self.addresses, |it| &it.addresses)
+        self.lineage.as_ref().map_or(&self.members.addresses, |it| &it.addresses)
     }
 
     /// Returns whether most of these addresses are not those of this position. A copy needs a quorum, so that holds
@@ -68,15 +73,22 @@ impl Position {
         !own.is_empty() && 2 * addresses.difference(own).count() > addresses.len()
     }
 
-    /// Returns whether another position is in the past of this one. Without lineages, only addresses tell.
+    /// Returns whether the members prove another history, where lineages cannot.
+    fn ran_beside(&self, other: &Self) -> bool {
+        (self.lineage.is_none() || other.lineage.is_none())
+            && self.members.ran_beside(&other.members)
+    }
+
+    /// Returns whether another position is in the past of this one. Without lineages, only the members tell.
     pub(super) fn continues(&self, other: &Self) -> bool {
         match (&self.lineage, &other.lineage) {
+            _ if self.ran_beside(other) => false,
             (Some(own), Some(other)) => own.continues(other),
             (Some(own), None) => other.recorded_ms <= own.unmarked_until_ms,
             (None, Some(other)) => {
                 other.has_unmarked_writer && self.recorded_ms > other.unmarked_until_ms
             }
-            (None, None) => !self.has_left(&other.addresses),
+            (None, None) => !self.has_left(other.addresses()),
         }
     }
 }
@@ -93,7 +105,9 @@ impl<'a> Ancestry<'a> {
             let mut marked = ancestry.0.iter().rev().filter(|it| it.lineage.is_some()).peekable();
             // A position without a lineage knows of others only their dates.
             let trusts_tip = marked.peek().is_none() || other.lineage.is_none();
-            if marked.any(|it| it.continues(other)) || (trusts_tip && tip.continues(other)) {
+            let is_continued =
+                marked.any(|it| it.continues(other)) || (trusts_tip && tip.continues(other));
+            if is_continued && !ancestry.0.iter().any(|it| it.ran_beside(other)) {
                 ancestry.0.push(other);
             }
         }
@@ -232,7 +246,7 @@ impl Repository {
             for (_, name) in self.points(&state.backup.id).await?.range(..=point_ms).rev() {
                 match self.record::<Point>(name).await {
                     Err(error) if is_lost(&error) => {}
-                    point => return point.map(|it| Position::at(it.lineage, it.moment_ms)),
+                    point => return point.map(|it| state.backup.position.of_point(&it)),
                 }
             }
         }

@@ -26,6 +26,7 @@ use super::gaps::Gap;
 use super::id::new_id;
 use super::limits::{FOLLOW_EVERY, RESHARDED_RESTARTS_MAX};
 use super::manifest::{FORMAT, Manifest};
+use super::members::Members;
 use super::repository::Repository;
 pub(crate) use patience::{Patience, may_pass, patiently};
 pub(crate) use reader::{BackupReader, is_recorded};
@@ -98,10 +99,6 @@ pub async fn create(
     }
 }
 
-fn addresses_of(nodes: &[tetrarch_wire::NodeView]) -> std::collections::BTreeSet<String> {
-    nodes.iter().filter(|it| it.state != "removed").map(|it| it.address.clone()).collect()
-}
-
 /// Stores the data of the groups that the reader knows, and returns the manifest.
 async fn read_all(
     reader: &mut BackupReader<'_>,
@@ -163,7 +160,7 @@ async fn read_all(
         format: FORMAT,
         id: new_id(env),
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        addresses: addresses_of(&cluster.nodes),
+        members: Some(Members::of(&cluster)),
         cluster: cluster.cluster,
         keys: Some(reader.keys_of(&namespaces)),
         namespaces,

@@ -28,6 +28,7 @@ mod lease_rows;
 pub mod limits;
 mod listing;
 mod manifest;
+mod members;
 mod moments;
 mod names;
 mod partial_files;

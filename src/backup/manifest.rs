@@ -11,6 +11,7 @@ use tetrarch_wire::{Lineage, NamespaceDetails};
 use super::access::SavedAccess;
 use super::changes::settings;
 use super::gaps::Gap;
+use super::members::Members;
 
 pub(crate) use highest_revision::HighestRevision;
 
@@ -59,9 +60,9 @@ pub struct Manifest {
     /// The lineage of the cluster after all was read; `None` if the client or the cluster is of a release up to 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
-    /// The addresses of the nodes, which tell most copies apart until there is a lineage. Releases up to 0.4.0 omit them.
-    #[serde(default, skip_serializing_if = "std::collections::BTreeSet::is_empty")]
-    pub addresses: std::collections::BTreeSet<String>,
+    /// The nodes at the start of the backup; `None` if the client is of a release up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members: Option<Members>,
 }
 
 /// The changes of one group between two indexes.
@@ -105,6 +106,9 @@ pub(super) struct Point {
     /// As [`Manifest::lineage`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
+    /// As [`Manifest::members`], but only without a lineage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members: Option<Members>,
 }
 
 impl Point {
@@ -179,7 +183,7 @@ impl Manifest {
         rows.chain(self.changes.iter().map(|changes| (changes.group, changes.last))).collect()
     }
 
-    /// Brings the backup to a later moment. An idle point changes only the lineage, and not the moment.
+    /// Brings the backup to a later moment. An idle point changes only the lineage and the members.
     ///
     /// # Errors
     ///
@@ -194,6 +198,7 @@ impl Manifest {
             return Err("it is of another history than the restore point before it");
         }
         self.lineage.clone_from(&point.lineage);
+        self.members = point.members.clone().or(self.members.take());
         if point.is_idle(self) {
             return Ok(());
         }

@@ -19,6 +19,7 @@ use std::time::Duration;
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
+use super::branches::Position;
 use super::changes::settings;
 use super::choice::{Candidates, Wanted, present_end_ms};
 use super::create::{BackupReader, CutPolicy, Source, create, is_recorded};
@@ -27,6 +28,7 @@ use super::id::{is_of_future, time_of};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
 use super::manifest::{FORMAT, Manifest, Point};
+use super::members::Members;
 use super::repository::{Repository, damaged};
 use parts::Parts;
 use tetrarch_runtime::planted::{self, Bug};
@@ -38,6 +40,8 @@ pub struct Archive {
     cluster: Option<String>,
     /// That of the last point, or of the backup.
     lineage: Option<Lineage>,
+    /// Likewise.
+    members: Option<Members>,
     backup: String,
     /// The last point with a change, or the backup itself.
     moment_ms: u64,
@@ -67,10 +71,11 @@ impl Archive {
         let (moment_ms, indexes) = (backup.moment_ms?, backup.indexes());
         let mut parts = Parts::default();
         parts.add_chunks(backup.chunks());
-        let Manifest { cluster, lineage, id, namespaces, access, .. } = backup;
+        let Manifest { cluster, lineage, members, id, namespaces, access, .. } = backup;
         Some(Self {
             cluster,
             lineage,
+            members,
             backup: id,
             moment_ms,
             idle,
@@ -263,6 +268,7 @@ impl Archive {
             late_leases: Vec::new(),
             access: None,
             lineage: self.lineage.clone(),
+            members: self.members.clone().filter(|_| self.lineage.is_none()),
         }
     }
 
@@ -273,10 +279,16 @@ impl Archive {
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
         let mut reader = BackupReader::open(repository, source, env).await?;
+        let members = Members::of(&reader.nodes.view);
         let is_continued = match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
             _ if planted::active(Bug::ArchiveIgnoresLineage) => true,
             (Some(now), Some(last)) => last.is_current && now.continues(last),
-            (now, last) => now == *last,
+            (None, None) => {
+                let position = |members| Position::default().with_members(members);
+                position(members.clone())
+                    .continues(&position(self.members.take().unwrap_or_default()))
+            }
+            _ => false,
         };
         if reader.nodes.view.cluster != self.cluster || !is_continued {
             return Err(BackupError::Gone(Vec::new()));
@@ -295,7 +307,7 @@ impl Archive {
         let access = SavedAccess::read(reader.client())
             .await?
             .filter(|new| self.access.as_ref() != Some(new));
-        self.lineage = marked(reader.nodes.mark(env).await?)?;
+        (self.lineage, self.members) = (marked(reader.nodes.mark(env).await?)?, Some(members));
         if moment.changes.is_empty()
             && access.is_none()
             && settings(&namespaces) == settings(&self.namespaces)

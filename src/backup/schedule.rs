@@ -27,6 +27,7 @@ use super::error::BackupError;
 use super::id::time_of;
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
 use super::manifest::Manifest;
+use super::members::Members;
 use super::place::Place;
 use super::prune::{Planned, Pruned};
 use super::record::{NotRecorded, Recorder};
@@ -69,8 +70,6 @@ pub struct Host {
     pub last_backup: Box<dyn Fn() -> Option<LastBackup> + Send + Sync>,
     /// Returns the lineage of the cluster.
     pub lineage: Box<dyn Fn() -> Option<Lineage> + Send + Sync>,
-    /// Returns the addresses of its nodes.
-    pub addresses: Box<dyn Fn() -> BTreeSet<String> + Send + Sync>,
     /// Returns the addresses with which it was founded.
     pub founders: Box<dyn Fn() -> BTreeSet<String> + Send + Sync>,
     /// The data directory of the node.
@@ -78,8 +77,16 @@ pub struct Host {
 }
 
 impl Host {
-    fn position(&self) -> Position {
-        Position::of_cluster((self.lineage)()).with_addresses((self.addresses)())
+    async fn position(&self) -> Result<Position, BackupError> {
+        let mut members = Members::default();
+        if (self.lineage)().is_none() {
+            let what = "cannot read the cluster's state".to_owned();
+            let cluster = self.new_client()?.cluster().await;
+            members =
+                Members::of(&cluster.map_err(|source| BackupError::Cluster { what, source })?);
+        }
+        // A node that was starting may have opened its lineage meanwhile.
+        Ok(Position::of_cluster((self.lineage)()).with_members(members))
     }
 
     fn new_client(&self) -> Result<Client, BackupError> {
@@ -369,7 +376,8 @@ impl Schedule {
             let mut plan = repository.plan_prune(&removal, env.clock.wall_ms()).await?;
             // After the plan, which takes long: a restore may have begun meanwhile.
             plan.keep_sources(&unfinished(&client).await?);
-            plan.keep_foreign(&host.position(), &(host.founders)(), is_first, env.clock.wall_ms());
+            let position = host.position().await?;
+            plan.keep_foreign(&position, &(host.founders)(), is_first, env.clock.wall_ms());
             for Planned { id, reason, .. } in plan.backups() {
                 if let Some(
                     reason @ (KeptFor::FillsGap | KeptFor::Restore | KeptFor::PossibleOriginal),

@@ -142,7 +142,7 @@ impl Repository {
         while let Some((point, Object { name, is_linked })) = points.next().await {
             let continues = match point {
                 Ok(point) => {
-                    backup.position = Position::at(point.lineage.clone(), point.moment_ms);
+                    backup.position = backup.position.of_point(&point);
                     backup.add_chunks(point.changes.iter().flat_map(|changes| &changes.chunks));
                     manifest.advance(point, &mut backup.last).is_ok()
                 }

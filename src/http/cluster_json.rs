@@ -93,6 +93,8 @@ fn node(node: &NodeInfo) -> wire::NodeView {
         moves_left: node.moves_left(),
         uptime_ms,
         version,
+        process_id: node.process_id.map(|id| format!("{id:016x}")),
+        started_ms: node.started_ms,
     }
 }
 

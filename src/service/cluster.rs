@@ -100,6 +100,10 @@ pub struct NodeInfo {
     pub replicas: u64,
     /// Its uptime and release; `None` when it did not respond.
     pub answered: Option<(u64, String)>,
+    /// The process that last connected as this node.
+    pub process_id: Option<u64>,
+    /// When it started, by this node's wall clock; `None` when it did not respond.
+    pub started_ms: Option<u64>,
 }
 
 impl NodeInfo {
@@ -226,10 +230,16 @@ impl Service {
             .iter()
             .filter(|(id, entry)| **id != here && entry.state != NodeState::Removed)
             .map(|(id, _)| self.fetch_report(*id));
+        let asked_ms = self.env().clock.wall_ms();
         let mut reports: BTreeMap<NodeId, NodeReport> =
             join_all(others).await.into_iter().flatten().collect();
         reports.insert(here, self.report());
-        merge(&routes.catalog, here, &reports)
+        let mut view = merge(&routes.catalog, here, &reports);
+        for node in &mut view.nodes {
+            node.process_id = self.coordinator.groups.process_of(node.id);
+            node.started_ms = reports.get(&node.id).map(|it| asked_ms.saturating_sub(it.uptime_ms));
+        }
+        view
     }
 
     pub(super) async fn fetch_report(&self, node: NodeId) -> Option<(NodeId, NodeReport)> {
@@ -284,6 +294,8 @@ pub(super) fn merge(
             leads: count(&|group| group.leader == Some(*id)),
             replicas: catalog.groups_on(*id).map(|_| 1).sum(),
             answered: reports.get(id).map(|r| (r.uptime_ms, r.version.clone())),
+            process_id: None,
+            started_ms: None,
         })
         .collect();
     ClusterView {

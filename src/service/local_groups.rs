@@ -40,6 +40,9 @@ pub struct LocalRow {
 /// The linearizable groups of this node.
 #[async_trait]
 pub trait LocalGroups: LocalReader {
+    /// Returns the id of this process, or of the one that last connected as another node.
+    fn process_of(&self, node: NodeId) -> Option<u64>;
+
     /// Proposes a command to the group. The command is submitted once the future was polled:
     /// dropping it neither cancels the command nor tells its outcome.
     async fn propose(
@@ -170,6 +173,10 @@ pub trait LocalGroups: LocalReader {
 
 #[async_trait]
 impl LocalGroups for Groups {
+    fn process_of(&self, node: NodeId) -> Option<u64> {
+        self.peer_verifier().process_of(node)
+    }
+
     async fn propose(
         &self,
         group: GroupId,

@@ -4,7 +4,7 @@
 //! the time (indexes, groups, nodes, ids, times, cursors) is replaced by its kind.
 
 /// Members of JSON bodies, and headers, whose numbers differ between clusters.
-const NUMBERS: [&str; 37] = [
+const NUMBERS: [&str; 39] = [
     "group",
     "index",
     "revision",
@@ -31,6 +31,8 @@ const NUMBERS: [&str; 37] = [
     "applied",
     "last",
     "uptime_ms",
+    "process_id",
+    "started_ms",
     "seq",
     "content-length",
     "at",

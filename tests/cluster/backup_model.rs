@@ -224,7 +224,7 @@ impl Model {
             // The archive is started again from time to time.
             let last = member.archive.take().filter(|_| self.rng.u32(..4) != 0);
             let source = member.source(CutPolicy::Required);
-            let ended = store.run(Archive::step(last, &repository, source, &env)).await;
+            let ended = Box::pin(store.run(Archive::step(last, &repository, source, &env))).await;
             ended.map(|ended| {
                 let (archive, archived) = ended?;
                 member.archive = Some(archive);

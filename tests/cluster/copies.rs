@@ -6,15 +6,19 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use tetrarch::runtime::Env;
+use tetrarch::wire::NodeView;
+use tetrarch_backup::{Archive, Archived, CutPolicy, Place, Repository, Source};
 use tetrarch_testkit::ports;
 
 use crate::forgetful::copy;
 use crate::packages::kubernetes::recover_args;
+use crate::released_data::{archives, unpack};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::tetrarch;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
-use crate::transactions::run;
+use crate::transactions::{client, run};
 
 const MADE: &str = "made a scheduled backup";
 
@@ -207,4 +211,51 @@ async fn copy_neither_counts_nor_deletes_the_backups_of_its_original() {
         is_gone.then_some(()).ok_or(health)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_is_told_apart_before_an_upgrade_is_finalized() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let mut clusters = Vec::new();
+    for name in ["original", "copy"] {
+        let dir = root.path().join(name);
+        fs::create_dir(&dir).unwrap();
+        unpack(archives("tests/released").last().unwrap(), &dir);
+        let data_dirs = (1..=3).map(|node| (node, dir.join(format!("node-{node}")))).collect();
+        clusters.push(Cluster::start(&Shape { groups: None, data_dirs, ..Shape::default() }).await);
+    }
+    let is_old = |node: &NodeView| node.uptime_ms > Some(6_000);
+    wait_until("both have run for longer than clocks may differ", async || {
+        let view = clusters[1].api.cluster_status(&clusters[1].url(1)).await.unwrap().view;
+        view.nodes.iter().all(is_old).then_some(()).ok_or(format!("{view:?}"))
+    })
+    .await;
+    let place = root.path().join("backups");
+    fs::create_dir(&place).unwrap();
+    let repository = Repository::open(&Place::Directory(place.clone())).unwrap();
+    let mut are_full = Vec::new();
+    for cluster in [0, 0, 1, 1, 0].map(|at| &clusters[at]) {
+        let source = Source {
+            client: client(vec![cluster.url(1)]),
+            bytes_per_second: None,
+            cut_policy: CutPolicy::Required,
+            progress: &|_, _| {},
+            warn: &|_| {},
+        };
+        let stored = Box::pin(Archive::step(None, &repository, source, &Env::system())).await;
+        are_full.push(matches!(stored.unwrap().1, Archived::Backup(_)));
+    }
+    assert_eq!(are_full, [true, false, true, false, true]);
+    let (place, url) = (place.to_str().unwrap(), clusters[0].url(1));
+    let refused =
+        tetrarch(&["backup", "restore", "--ns", "default=back", place, "--endpoint", &url]).await;
+    assert!(
+        !refused.success && refused.stderr.contains(&clusters[1].node(1).address()),
+        "{refused:?}"
+    );
+
+    // With the same addresses, the processes still tell.
+    let newest = repository.backup(None).await.unwrap();
+    let members = serde_json::to_value(newest.members).unwrap();
+    assert_eq!(members["processes"].as_object().unwrap().len(), 3, "{members}");
 }

@@ -145,7 +145,7 @@ impl Nodes {
         if self.direct.is_none() {
             let mut checks = Vec::new();
             for node in self.members() {
-                checks.push(checked(&self.client, node, self.lineage.as_ref()));
+                checks.push(self.checked(node));
             }
             self.direct = Some(join_all(checks).await.into_iter().flatten().collect());
         }
@@ -162,6 +162,23 @@ impl Nodes {
             }
         }
         routes
+    }
+
+    /// Returns a client of a node's address, if the cluster's own node answers there. In a copy of a cluster, the
+    /// address may still lead to the original.
+    async fn checked(&self, node: &NodeView) -> Option<(u64, Client)> {
+        let client = self.client.at_node(node.id, &node.address).await?;
+        // An endpoint of a release up to 0.4.0 names no processes.
+        if self.members().any(|member| member.process_id.is_some()) {
+            let view = client.cluster().await.ok()?;
+            let found = view.nodes.iter().find(|it| it.id == view.answered_by)?;
+            let is_same = match found.process_id {
+                Some(_) => found.process_id == node.process_id,
+                None => found.version == node.version,
+            };
+            (is_same && found.id == node.id).then_some(())?;
+        }
+        Some((node.id, client))
     }
 
     /// Returns a route for each endpoint of a cluster that does not relay: the client uses them in turn.
@@ -190,16 +207,6 @@ impl Nodes {
              advertised address, or as an endpoint)"
         }
     }
-}
-
-/// Returns a client of a node's address. That of a copied node may still lead to its original.
-async fn checked(client: &Client, node: &NodeView, own: Option<&Lineage>) -> Option<(u64, Client)> {
-    let client = client.at_node(node.id, &node.address).await?;
-    let Some(own) = own.filter(|own| own.is_current) else { return Some((node.id, client)) };
-    // A node without a quorum cannot say, and may have the only copy of eventual writes.
-    let is_other =
-        matches!(client.lineage().await, Ok(Some(it)) if it.is_current && !it.continues(own));
-    (!is_other).then_some((node.id, client))
 }
 
 /// Returns whether all nodes relay.

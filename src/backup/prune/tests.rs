@@ -10,6 +10,7 @@ use tetrarch_runtime::Env;
 
 use super::*;
 use crate::manifest::{Chunk, Manifest, Point};
+use crate::members::{Members, Process};
 use crate::repository::{Change, chunk_name, chunk_of};
 
 /// 2026-12-24, 07:00.
@@ -297,13 +298,24 @@ async fn the_last_backup_with_the_writes_of_a_silent_node_stays() {
     assert_eq!(place.days().await, [7]);
 }
 
-/// Returns the days that a schedule removes to keep one backup. Each history is given by its marks and addresses.
+/// Returns the members on a day. Each digit is an address, and `@DAY` is the start of the process of node 1.
+fn members(nodes: &str, day: u64) -> Members {
+    let (addresses, started) = nodes.split_once('@').unwrap_or((nodes, ""));
+    let ms = |day: u64| day * 86_400_000;
+    let process = |start| Process { id: started.into(), started_ms: ms(start), seen_ms: ms(day) };
+    Members {
+        addresses: addresses.chars().map(String::from).collect(),
+        processes: started.parse().into_iter().map(|start| (1, process(start))).collect(),
+    }
+}
+
+/// Returns the days that a schedule removes to keep one backup. Each history is given by its marks and members.
 async fn removed_by_schedule(
     all: &[(&str, &str)],
     cluster: (&str, &str),
     is_first: bool,
 ) -> Vec<u64> {
-    let set = |addresses: &str| addresses.chars().map(String::from).collect::<BTreeSet<_>>();
+    let set = |nodes: &str| members(nodes, 0).addresses;
     let lineage = |(marks, addresses): (&str, &str)| {
         (!marks.is_empty()).then(|| tetrarch_wire::Lineage {
             marks: marks.chars().map(String::from).zip(1..).collect(),
@@ -315,12 +327,13 @@ async fn removed_by_schedule(
     let fixture = Fixture::with(&[]).await;
     for (day, one) in (1..).zip(all) {
         let manifest = fixture.manifest(day, Some("a"), day).await;
-        let manifest = Manifest { lineage: lineage(*one), addresses: set(one.1), ..manifest };
+        let members = Some(members(one.1, day));
+        let manifest = Manifest { lineage: lineage(*one), members, ..manifest };
         fixture.repository.put_manifest(&manifest).await.unwrap();
     }
     let mut plan = fixture.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
     plan.keep_foreign(
-        &Position::of_cluster(lineage(cluster)).with_addresses(set(cluster.1)),
+        &Position::of_cluster(lineage(cluster)).with_members(members(cluster.1, 30)),
         &set("123"),
         is_first,
         NOW_MS,
@@ -345,4 +358,17 @@ async fn copy_leaves_the_original_its_backups_without_a_lineage() {
         assert_eq!(removed_by_schedule(&all("123"), (marks, "123"), false).await, [1, 2, 3]);
         assert_eq!(removed_by_schedule(&all("789"), (marks, "789"), false).await, [3]);
     }
+}
+
+#[tokio::test]
+async fn processes_tell_a_copy_with_the_addresses_of_its_original() {
+    let (original, copy) = (("", "123@0"), ("", "123@2"));
+    let restarted = [original, original, copy, copy];
+    assert_eq!(removed_by_schedule(&restarted, copy, false).await, [1, 2, 3]);
+    let in_turn = [original, original, copy, original, copy, original, copy];
+    assert_eq!(removed_by_schedule(&in_turn, original, false).await, [4]);
+    assert_eq!(removed_by_schedule(&in_turn, copy, false).await, [3, 5]);
+    let finalized = ("a", "123@2");
+    let all = [&in_turn[..], &[finalized]].concat();
+    assert_eq!(removed_by_schedule(&all, finalized, false).await, [3, 5, 7]);
 }

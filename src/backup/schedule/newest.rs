@@ -35,7 +35,7 @@ impl Known {
     ) -> Result<i64, BackupError> {
         let names = repository.names().await?;
         // After the listing, so that it has the marks of all its own backups in that.
-        let own = host.position();
+        let own = host.position().await?;
         self.positions.retain(|id, _| names.contains_key(id));
         self.is_continued_by_copy = false;
         let mut newer: Vec<Position> = Vec::new();

@@ -116,6 +116,12 @@ impl PeerVerifier {
         self.run
     }
 
+    /// Returns the id of this process, or of the one that was last accepted as another node.
+    pub fn process_of(&self, node: NodeId) -> Option<u64> {
+        let is_own = self.identity.read().node == node;
+        if is_own { Some(self.run) } else { self.rollback_detector.accepted_process(node) }
+    }
+
     /// Replaces the identity with a new one, which must be durable already.
     pub fn set_identity(&self, identity: Identity) {
         *self.identity.write() = identity;

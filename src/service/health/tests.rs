@@ -28,6 +28,8 @@ fn node(id: u64) -> NodeInfo {
         leads: 1,
         replicas: 3,
         answered: Some((DAY, "0.2.0".to_owned())),
+        process_id: None,
+        started_ms: None,
     }
 }
 

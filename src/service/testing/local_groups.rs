@@ -61,6 +61,10 @@ impl FakeLocalGroups {
 
 #[async_trait]
 impl LocalGroups for FakeLocalGroups {
+    fn process_of(&self, _node: NodeId) -> Option<u64> {
+        None
+    }
+
     async fn propose(
         &self,
         group: GroupId,
