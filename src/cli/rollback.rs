@@ -130,7 +130,7 @@ impl Summary {
         }
         if self.dry_run && self.refused > 0 {
             print::note(format!(
-                "{} keys would be refused: `tetrarch ns set` raises the limits",
+                "{} of the keys would be refused: `tetrarch ns set` raises the limits",
                 self.refused
             ));
         }

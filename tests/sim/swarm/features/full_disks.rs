@@ -1,5 +1,5 @@
 //! Writes fill all disks. A lease is renewed and a TTL ends meanwhile, and a deletion alone brings the writes back: no
-//! disk grows before that, and no node is restarted.
+//! disk grows before that while a majority can take the deletion, and no node is restarted.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -103,6 +103,21 @@ async fn keep_alive(user: &User, lease: &str) -> String {
     }
 }
 
+/// Returns when a disk is exhausted while another one is lost. No deletion has a majority then, and the manual tells the
+/// operator to enlarge the disk.
+async fn exhausted_beside_lost_disk(user: &User) {
+    let is_lost = |node| user.world.lost_disk.lock().is_of(node);
+    loop {
+        sleep(TTL).await;
+        if user.world.used().into_iter().any(is_lost)
+            && let Ok(problems) = user.problems().await
+            && problems.iter().any(|problem| problem.title.ends_with("is exhausted"))
+        {
+            return;
+        }
+    }
+}
+
 #[async_trait(?Send)]
 impl Feature for FullDisks {
     fn pause(&self, _: &User) -> Duration {
@@ -120,6 +135,7 @@ impl Feature for FullDisks {
         user.filled_until.set(Some(Duration::MAX));
         let ended = tokio::select! {
             ended = fill_and_free(user, &name, capacity) => ended,
+            () = exhausted_beside_lost_disk(user) => Ok(Step::Failed("a disk is enlarged".into())),
             why = keep_alive(user, lease["id"].as_str().unwrap()) => Err(why),
         };
         set_capacity(user, None);

@@ -1,4 +1,5 @@
-//! A key's history lists the acknowledged writes, and a rollback undoes the last transaction.
+//! A key's history lists the acknowledged writes, a rollback undoes the last transaction but revives no expired
+//! value, and an erased value is never served again.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -33,6 +34,7 @@ struct History {
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     // A shorter history is not indexed.
     user.create(&json!({"name": "undo", "history": "1h"})).await?;
+    user.create(&json!({"name": "secrets", "history": "1h"})).await?;
     Ok(Rc::new(History::default()))
 }
 
@@ -83,6 +85,59 @@ impl History {
     }
 }
 
+/// Plans a rollback, and carries it out.
+async fn roll_back(user: &User, path: &str, plan: &Value) -> Verdict {
+    let mut cursor = post(user, path, plan).await?["start"].take();
+    while !cursor.is_null() {
+        cursor = post(user, path, &json!({"cursor": cursor})).await?["next"].take();
+    }
+    Ok(())
+}
+
+/// Replaces a value that has a TTL by a permanent one, and goes back to it after its deadline, or long before.
+async fn undo_replaced_ttl(user: &User) -> Verdict<Step> {
+    if common_time(user).is_none() {
+        return Ok(Step::Done);
+    }
+    let (path, has_expired) = ("/v1/ns/undo/keys/token", user.rng().bool());
+    let ttl = if has_expired { "2s" } else { "1h" };
+    user.decide(&Call::put(&format!("{path}?ttl={ttl}"), "old")).await?;
+    user.decide(&Call::put(path, "new")).await?;
+    let list = Call::get("/v1/ns/undo/history?key=token&limit=3").timeout(TIMEOUT);
+    let page = user.decide(&list).await?.json();
+    let mut versions = page["versions"].as_array().unwrap().iter();
+    let old = versions.find(|it| it["row"]["value"] == "old");
+    let old = old.ok_or_else(|| format!("history_trimmed: only {page} is left"))?;
+    sleep(Duration::from_secs(3)).await;
+    let plan = json!({"version": old["id"], "dry_run": true, "ignore_clocks": true});
+    roll_back(user, "rollback?key=token", &plan).await?;
+    let found = user.decide(&Call::get(path)).await.ok().filter(|it| it.text() == "old");
+    let found = found.map(|it| it.header("kv-expires-in-ms").is_some());
+    ensure!(
+        found == (!has_expired).then_some(true),
+        "a value with a TTL of {ttl} was rolled back, and has a deadline: {found:?}"
+    );
+    Ok(Step::Done)
+}
+
+/// Erases an overwritten value as the guide says. No node may serve it, or an earlier one.
+async fn erase(user: &User) -> Verdict {
+    for value in [&user.fresh("leaked"), "harmless"] {
+        user.decide(&Call::put("/v1/ns/secrets/keys/k", value)).await?;
+    }
+    for history in ["0s", "1h"] {
+        user.decide(&Call::patch("/v1/namespaces/secrets", &json!({"history": history}))).await?;
+    }
+    for node in user.world.used() {
+        for path in ["history?key=k", "watch?prefix=k&since=start&prev=1"] {
+            let read = Call::get(&format!("/v1/ns/secrets/{path}")).header("prefer", "wait=1");
+            let text = user.try_at(node, &read).await.map(|it| it.text()).unwrap_or_default();
+            ensure!(!text.contains("leaked"), "node {node} serves an erased value: {text}");
+        }
+    }
+    Ok(())
+}
+
 async fn write_and_undo(user: &User) -> Verdict<Step> {
     let (good, at_ms) = (write(user).await?, common_time(user));
     sleep(Duration::from_millis(2)).await;
@@ -102,12 +157,9 @@ async fn write_and_undo(user: &User) -> Verdict<Step> {
             ("rollback?key=k0", body, [&good, &bad, &bad])
         }
     };
-    let mut cursor = post(user, path, &body).await?["start"].take();
-    while !cursor.is_null() {
-        cursor = post(user, path, &json!({"cursor": cursor})).await?["next"].take();
-    }
+    roll_back(user, path, &body).await?;
     let mut items = user.until_ok(async || user.items_at(user.node(), "undo").await).await?;
-    items.remove(RARE);
+    items.retain(|key, _| key.starts_with('k'));
     ensure!(items.values().eq(expected), "a rollback has left {items:?} instead of {expected:?}");
     Ok(Step::Done)
 }
@@ -121,7 +173,12 @@ impl Feature for History {
     async fn step(&self, user: &User) -> Verdict<Step> {
         self.check_rare_key(user).await?;
         let began = user.now();
-        match write_and_undo(user).await {
+        let undone = match user.rng().u8(0..4) {
+            0 => erase(user).await.map(|()| Step::Done),
+            1 => undo_replaced_ttl(user).await,
+            _ => write_and_undo(user).await,
+        };
+        match undone {
             Err(why) if why.contains("history_trimmed") || why.contains("view_gone") => {
                 ensure!(may_miss_changes(user, began), "{why}");
                 Ok(Step::Failed(why))
