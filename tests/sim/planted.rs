@@ -284,10 +284,9 @@ fn swarm_finds_an_old_copy_that_reuses_identities() {
 }
 
 #[test]
-fn swarm_finds_an_old_copy_that_is_not_refused() {
+fn swarm_finds_an_old_copy_that_votes() {
     let is_needed = |kind: &FaultKind| matches!(kind, FaultKind::OldCopy { .. });
-    // Its peers take it for a fork and keep it apart, so it does not vote either.
-    swarm_finds("offline-batches-count", is_needed, "neither uses nor refuses its directory");
+    swarm_finds("offline-batches-count", is_needed, "a disk that went back never votes");
 }
 
 #[test]

@@ -238,6 +238,7 @@ impl RollbackDetector {
         // A directory that has a batch of a process also names that process.
         let known_writer = writer_of(&peer.starts, lsn);
         !is_resumed
+            && !planted::active(Bug::OfflineBatchesCount)
             && claim.run != peer.writer
             && (lsn > claim.recovered_lsn
                 || lsn >= peer.lsn
@@ -438,7 +439,8 @@ impl PeerLogClaim {
         if lsn > self.recovered_lsn {
             return Some(self.run);
         }
-        writer_of(&self.starts, lsn).filter(|_| !planted::active(Bug::CopyReplacesOriginal))
+        let is_ignored = [Bug::CopyReplacesOriginal, Bug::OfflineBatchesCount].map(planted::active);
+        writer_of(&self.starts, lsn).filter(|_| is_ignored == [false; 2])
     }
 
     /// Returns whether a batch was written in another copy of this directory.
