@@ -72,25 +72,8 @@ impl Drop for Check<'_> {
 }
 
 impl Http2 {
-    pub(super) fn new(
-        builder: reqwest::ClientBuilder,
-        connections: &ConnectionOptions,
-    ) -> Result<Self, reqwest::Error> {
-        let plain = builder
-            .http2_prior_knowledge()
-            .http2_initial_stream_window_size(limits::CLIENT_HTTP2_STREAM_BYTES)
-            .http2_initial_connection_window_size(limits::CLIENT_HTTP2_CONNECTION_BYTES)
-            .http2_keep_alive_interval(limits::CLIENT_HTTP2_PING_AFTER)
-            .http2_keep_alive_timeout(limits::CLIENT_HTTP2_PING_MAX)
-            .build()?;
-        let http = HttpClient::new(plain, connections, "h2", |builder| {
-            builder
-                .http2_only(true)
-                .http2_initial_stream_window_size(limits::CLIENT_HTTP2_STREAM_BYTES)
-                .http2_initial_connection_window_size(limits::CLIENT_HTTP2_CONNECTION_BYTES)
-                .http2_keep_alive_interval(limits::CLIENT_HTTP2_PING_AFTER)
-                .http2_keep_alive_timeout(limits::CLIENT_HTTP2_PING_MAX);
-        });
+    pub(super) fn new(connections: &ConnectionOptions) -> Result<Self, reqwest::Error> {
+        let http = HttpClient::new(connections, HttpVersion::Http2)?;
         Ok(Self { http, endpoints: Mutex::default() })
     }
 

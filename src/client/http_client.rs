@@ -23,14 +23,17 @@ use futures_util::future::BoxFuture;
 use hyper::Uri;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use hyper_rustls::{FixedServerNameResolver, HttpsConnector, MaybeHttpsStream};
+use hyper_util::client::legacy::Error as HyperError;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::{Builder, Client, Error as HyperError};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use reqwest::{Body, Method, RequestBuilder, Response};
 use rustls::AlertDescription;
 use tokio::net::TcpStream;
 use tower::Service;
 
+use super::http2::HttpVersion;
+use super::pool::Pools;
+use super::resolver::Resolver;
 use crate::limits;
 use tetrarch_tls::{ClientTls, refusal_reason};
 use tetrarch_wire::AUTH_PATH;
@@ -62,52 +65,53 @@ pub trait Transport: fmt::Debug + Send + Sync {
 /// Sends requests with one version of HTTP.
 #[derive(Clone, Debug)]
 pub(super) struct HttpClient {
-    plain: reqwest::Client,
-    /// `None` if the client has no files for TLS and no endpoint uses TLS.
-    tls: Option<Client<TimedConnector, Body>>,
+    /// Only builds requests.
+    builder: reqwest::Client,
+    pub(super) pools: Arc<Pools>,
     /// Whether requests with a token use TLS at every endpoint.
     protects_tokens: bool,
     transport: Option<Arc<dyn Transport>>,
 }
 
 impl HttpClient {
-    /// Creates a client from the one for plain connections. `protocol` and `options` apply to
-    /// those with TLS.
     pub(super) fn new(
-        plain: reqwest::Client,
         connections: &ConnectionOptions,
-        protocol: &str,
-        options: impl FnOnce(&mut Builder),
-    ) -> Self {
-        let ConnectionOptions { source, tls, transport } = connections;
-        let protects_tokens = tls.as_ref().is_some_and(ClientTls::has_files);
-        let tls = tls.as_ref().map(|tls| {
-            let mut builder = Client::builder(TokioExecutor::new());
-            builder
-                .pool_timer(TokioTimer::new())
-                .timer(TokioTimer::new())
-                .pool_max_idle_per_host(limits::CLIENT_IDLE_CONNECTIONS_MAX);
-            options(&mut builder);
-            builder.build(TimedConnector::new(tls, protocol, *source))
-        });
-        Self { plain, tls, protects_tokens, transport: transport.clone() }
+        version: HttpVersion,
+    ) -> Result<Self, reqwest::Error> {
+        let pools = Arc::new(Pools::new(connections.clone(), version));
+        Ok(Self {
+            builder: pools.create()?.plain,
+            pools,
+            protects_tokens: connections.tls.as_ref().is_some_and(ClientTls::has_files),
+            transport: connections.transport.clone(),
+        })
     }
 
     pub(super) fn request(&self, method: Method, url: String) -> RequestBuilder {
-        self.plain.request(method, url)
+        self.builder.request(method, url)
     }
 
     /// Sends a request of [`Self::request`], and returns the head of its response.
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, SendError> {
-        let mut request = request.build().map_err(SendError::Plain)?;
+        let request = request.build().map_err(SendError::Plain)?;
+        let url = request.url().clone();
+        let sent = self.execute(request).await;
+        if sent.as_ref().is_err_and(SendError::is_timeout) {
+            self.pools.note_silence(url.as_str());
+        }
+        sent
+    }
+
+    async fn execute(&self, mut request: reqwest::Request) -> Result<Response, SendError> {
         if let Some(transport) = &self.transport {
             return transport.send(request).await.map_err(SendError::Transport);
         }
+        let pool = self.pools.get(request.url().as_str()).map_err(SendError::Plain)?;
         if self.protects_tokens && request.url().scheme() == "http" && carries_token(&request) {
             request.url_mut().set_scheme("https").expect("each URL with http can have https");
         }
-        let Some(tls) = self.tls.as_ref().filter(|_| request.url().scheme() == "https") else {
-            return self.plain.execute(request).await.map_err(SendError::Plain);
+        let Some(tls) = pool.tls.as_ref().filter(|_| request.url().scheme() == "https") else {
+            return pool.plain.execute(request).await.map_err(SendError::Plain);
         };
         let timeout = request.timeout().copied();
         let mut sleep = timeout.map(|timeout| Box::pin(tokio::time::sleep(timeout)));
@@ -288,11 +292,16 @@ impl Error for ConnectTimeout {}
 
 /// Establishes TCP and TLS within a limit of time.
 #[derive(Clone, Debug)]
-struct TimedConnector(HttpsConnector<HttpConnector>);
+pub(super) struct TimedConnector(HttpsConnector<HttpConnector<Resolver>>);
 
 impl TimedConnector {
-    fn new(tls: &ClientTls, protocol: &str, source: Option<IpAddr>) -> Self {
-        let mut tcp = HttpConnector::new();
+    pub(super) fn new(
+        tls: &ClientTls,
+        protocol: &str,
+        source: Option<IpAddr>,
+        resolver: Resolver,
+    ) -> Self {
+        let mut tcp = HttpConnector::new_with_resolver(resolver);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_local_address(source);

@@ -91,6 +91,8 @@ mod mode_switch;
 mod namespaces;
 mod overload;
 mod patch;
+mod pool;
+mod resolver;
 mod restores;
 mod retry;
 mod retry_state;
@@ -302,24 +304,14 @@ impl Client {
         if options.endpoints.is_empty() {
             return Err(ClientError::Endpoint { endpoint: String::new() });
         }
-        let builder = || {
-            reqwest::Client::builder()
-                .no_proxy()
-                .redirect(reqwest::redirect::Policy::none())
-                .connect_timeout(Duration::from_millis(limits::CLIENT_CONNECT_MS))
-                .pool_max_idle_per_host(limits::CLIENT_IDLE_CONNECTIONS_MAX)
-                .tcp_nodelay(true)
-                .local_address(source)
-        };
         let failed = |error: reqwest::Error| ClientError::refused("start", &error);
         let tls = match options.endpoints.iter().find(|url| url.starts_with(endpoint::TLS)) {
             None => tls,
             Some(endpoint) => Some(tls.map_or_else(|| endpoint::system_tls(endpoint), Ok)?),
         };
-        let http = builder().http1_only().build().map_err(failed)?;
         let connections = ConnectionOptions { source, tls, transport };
-        let http = HttpClient::new(http, &connections, "http/1.1", |_| {});
-        let http2 = Http2::new(builder(), &connections).map_err(failed)?;
+        let http = HttpClient::new(&connections, HttpVersion::Http1).map_err(failed)?;
+        let http2 = Http2::new(&connections).map_err(failed)?;
         let selector = EndpointSelector::new(options.endpoints.clone());
         let inner = Inner {
             http,

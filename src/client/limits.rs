@@ -11,6 +11,16 @@ pub const ENDPOINT_REST_MS: u64 = 500;
 /// Timeout for establishing a connection, in milliseconds.
 pub const CLIENT_CONNECT_MS: u64 = 1_000;
 
+/// How long later connection attempts wait for a name lookup that an earlier one has begun.
+pub const CLIENT_LOOKUP_MAX: Duration = Duration::from_secs(30);
+
+/// The age from which a connection pool is replaced when its address is silent. Calls with very short timeouts would
+/// otherwise open a connection each.
+pub const CLIENT_POOL_AGE_MIN: Duration = Duration::from_secs(1);
+
+/// How long a watch may be silent once another request has found its node silent: two bookmark intervals.
+pub const CLIENT_WATCH_SUSPECT_MAX: Duration = Duration::from_secs(2);
+
 /// Timeout for establishing a connection with TLS.
 pub const CLIENT_TLS_CONNECT: Duration = Duration::from_secs(3);
 

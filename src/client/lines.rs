@@ -5,11 +5,14 @@
 //!
 //! Relies on: the server sending at least a bookmark at regular intervals.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use tokio::time::Instant;
 
 use super::ClientError;
+use super::pool::Pools;
 use super::retry::{Answer, connection_error, timeout_error};
 use crate::limits;
 
@@ -21,6 +24,8 @@ pub(super) struct Lines {
     /// Bytes of `held` that are known to have no newline.
     searched: usize,
     silence_max: Duration,
+    /// Of a watch: what other requests have learned about its node.
+    pools: Option<Arc<Pools>>,
 }
 
 impl Lines {
@@ -32,12 +37,17 @@ impl Lines {
         };
         let held = BytesMut::new();
         let silence_max = limits::CLIENT_SILENCE_MAX;
-        Ok(Self { response, endpoint, held, searched: 0, silence_max })
+        Ok(Self { response, endpoint, held, searched: 0, silence_max, pools: None })
     }
 
     /// Sets the silence after which the stream counts as broken.
     pub(super) fn with_silence_max(self, silence_max: Duration) -> Self {
         Self { silence_max, ..self }
+    }
+
+    /// Lets a shorter silence suffice if another request has found the node silent too.
+    pub(super) fn with_pools(self, pools: Arc<Pools>) -> Self {
+        Self { pools: Some(pools), ..self }
     }
 
     pub(super) fn endpoint(&self) -> &str {
@@ -61,12 +71,26 @@ impl Lines {
             if self.searched > limits::CLIENT_LINE_BYTES_MAX {
                 return Err(self.cut_off("a line has no end"));
             }
-            let chunk = tokio::time::timeout(self.silence_max, self.response.chunk()).await;
-            let chunk = chunk.map_err(|_elapsed| timeout_error(&self.endpoint))?;
-            match chunk.map_err(|error| connection_error(&self.endpoint, &error))? {
+            match self.chunk().await? {
                 Some(chunk) => self.held.extend_from_slice(&chunk),
                 None if self.held.is_empty() => return Ok(None),
                 None => return Err(self.cut_off("within a line")),
+            }
+        }
+    }
+
+    async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
+        let began = Instant::now();
+        let wait =
+            self.pools.as_ref().map_or(self.silence_max, |_| limits::CLIENT_WATCH_SUSPECT_MAX);
+        loop {
+            let wait = wait.min(self.silence_max.saturating_sub(began.elapsed()));
+            if let Ok(chunk) = tokio::time::timeout(wait, self.response.chunk()).await {
+                return chunk.map_err(|error| connection_error(&self.endpoint, &error));
+            }
+            let is_suspect = |pools: &Arc<Pools>| pools.was_silent_since(&self.endpoint, began);
+            if began.elapsed() >= self.silence_max || self.pools.as_ref().is_some_and(is_suspect) {
+                return Err(timeout_error(&self.endpoint));
             }
         }
     }

@@ -206,6 +206,7 @@ impl Client {
         let mut last = self.inner.notified_at.lock();
         if last.is_none_or(|last| now.since(last) >= limits::CLIENT_NOTE_EVERY) {
             *last = Some(now);
+            drop(last);
             notify(error);
         }
     }
@@ -329,6 +330,8 @@ impl Client {
         let timeout = timeout.saturating_sub(self.inner.env.clock.now().since(began));
         let request = self.request(http, endpoint, call, timeout);
         let sent = tokio::time::timeout(timeout, http.send(request)).await;
+        // Watches always use HTTP/1.1.
+        let sent = sent.inspect_err(|_elapsed| self.inner.http.pools.note_silence(endpoint));
         let sent = sent.map_err(|_elapsed| timeout_error(endpoint))?;
         let mut response = sent.map_err(|error| {
             // A timeout of the request says nothing about the connection.

@@ -420,7 +420,8 @@ impl Client {
         if position.cursor.is_none() {
             position.cursor = answer.header(KV_CURSOR);
         }
-        Ok(Lines::of(answer)?.with_silence_max(limits::CLIENT_WATCH_SILENCE_MAX))
+        let lines = Lines::of(answer)?.with_silence_max(limits::CLIENT_WATCH_SILENCE_MAX);
+        Ok(lines.with_pools(std::sync::Arc::clone(&self.inner.http.pools)))
     }
 }
 

@@ -13,6 +13,7 @@ mod eventual;
 mod keys;
 mod leases;
 mod lost_responses;
+mod network;
 mod node_faults;
 mod overload;
 mod routing;
@@ -75,6 +76,8 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(OneNode, each leases::waiter_gets_a_higher_token),
     scenario!(OneNode, each leases::revoked_lock_is_lost_and_fenced),
     scenario!(OneNode, each overload::budget_spares_failover_and_locks),
+    scenario!(OneNode, each network::forgotten_connections_are_discarded),
+    scenario!(OneNode, each network::mirror_leaves_a_connection_that_calls_found_dead),
     scenario!(OneNode, each eventual::siblings_are_resolved),
     scenario!(OneNode, each eventual::counters_and_sets_change),
     scenario!(ThreeNodes, each routing::writes_go_to_leaders),
@@ -93,6 +96,8 @@ const SCENARIOS: &[Scenario] = &[
     scenario!(FailingNodes, all node_faults::all_nodes_killed),
     scenario!(Secure, each access::user_is_limited_to_a_prefix),
     scenario!(Secure, each access::wrong_ca_sends_nothing),
+    scenario!(Secure, each access::rotated_ca_is_read_again),
+    scenario!(Secure, each network::slow_connection_setup_succeeds),
     scenario!(Secure, each access::revoked_token_ends_everything),
 ];
 

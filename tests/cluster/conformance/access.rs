@@ -10,7 +10,7 @@ use crate::support::cluster::Cluster;
 use crate::tls;
 
 /// Returns a new token of a user who may use only the prefix `own/`.
-async fn create_token(driver: &Driver) -> TokenCreated {
+pub(super) async fn create_token(driver: &Driver) -> TokenCreated {
     let (admin, name) = (&driver.admin, driver.name);
     let rule =
         json!({"namespace": name, "prefix": "own/", "rights": ["read", "write", "watch", "lock"]});
@@ -43,6 +43,21 @@ pub(super) async fn wrong_ca_sends_nothing(_: &Cluster, driver: &Driver) {
     // Only the CA was wrong, and the key is still absent.
     driver.connect(json!({"TETRARCH_TOKEN": token})).await;
     driver.call("put", put).await;
+}
+
+/// The file gets the cluster's CA only after the client was created, as in a rotation.
+pub(super) async fn rotated_ca_is_read_again(_: &Cluster, driver: &Driver) {
+    let (files, token) = (TempDir::new().unwrap(), create_token(driver).await.token);
+    let file = tls::authority(&files.path().join("certs")).authority();
+    driver.connect(json!({"TETRARCH_TOKEN": token, "TETRARCH_CA_FILE": file})).await;
+    let variables = json!({"TETRARCH_TOKEN": token, "TETRARCH_CA_FILE": file});
+    driver.add_client("impatient", variables, SHORT_TIMEOUT_MS).await;
+    driver.expect_unsent(&json!({"on": "impatient", "key": "own/rotated", "value": "x"})).await;
+    let both = [file.as_path(), driver.variable("TETRARCH_CA_FILE").as_ref()].map(std::fs::read);
+    std::fs::write(&file, both.map(Result::unwrap).concat()).unwrap();
+    for client in ["client", "impatient"] {
+        driver.call("put", json!({"on": client, "key": "own/rotated", "value": "x"})).await;
+    }
 }
 
 pub(super) async fn revoked_token_ends_everything(_: &Cluster, driver: &Driver) {

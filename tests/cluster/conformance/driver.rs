@@ -58,6 +58,10 @@ impl Driver {
         Self { name, admin, env, program, handles: RefCell::default() }
     }
 
+    pub(super) fn variable(&self, name: &str) -> &str {
+        self.env[name].as_str().unwrap()
+    }
+
     /// Returns the result of an operation, or its error.
     pub(super) async fn try_call(&self, op: &str, mut request: Value) -> Result<Value, Value> {
         request["op"] = json!(op);

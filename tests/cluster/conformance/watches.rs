@@ -3,16 +3,22 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use tetrarch::client::{Txn, ops};
+use tetrarch::client::{ReadMode, Txn, ops};
 
 use super::driver::Driver;
 use crate::support::cluster::Cluster;
+use crate::support::wait::wait_until;
 
 pub(super) async fn watch_starts_at_once_and_resumes(_: &Cluster, driver: &Driver) {
     let next = |watch: &str, count: u64| json!({"on": watch, "count": count});
     driver.call("put", json!({"key": "watch/old", "value": "0"})).await;
-    // A watch from now may include a change from just before, so this one leaves the old key out.
-    driver.call("watch", json!({"as": "new", "prefix": "watch/new"})).await;
+    // A watch from now may include a change that its node has not applied yet.
+    wait_until("the replica has the old key", async || {
+        let found = driver.admin.get(driver.name, b"watch/old", ReadMode::Stale).await;
+        found.unwrap().map(drop).ok_or_else(String::new)
+    })
+    .await;
+    driver.call("watch", json!({"as": "new", "prefix": "watch/"})).await;
     driver.call("put", json!({"key": "watch/new", "value": "1"})).await;
     driver.call("delete", json!({"key": "watch/new"})).await;
     let put = json!({"type": "put", "key": "watch/new", "value": "1"});
@@ -20,7 +26,7 @@ pub(super) async fn watch_starts_at_once_and_resumes(_: &Cluster, driver: &Drive
     let events = driver.expect("next", next("new", 2), json!([put, delete])).await;
 
     let since = &events[0]["cursor"];
-    driver.call("watch", json!({"as": "resumed", "prefix": "watch/new", "since": since})).await;
+    driver.call("watch", json!({"as": "resumed", "prefix": "watch/", "since": since})).await;
     driver.expect("next", next("resumed", 1), json!([delete])).await;
 
     driver.call("watch", json!({"as": "all", "prefix": "watch/", "initial": true})).await;
