@@ -113,7 +113,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
         error => error,
     };
     let platform = Platform::real(&config, listen, security, lab).map_err(blame_owner)?;
-    let server = HttpServer::open(listener, server_tls, &env);
+    let server = HttpServer::open(listener, server_tls, &config, &env);
     let data_dir = config.data_dir.display();
     let page = security::web_page(&config, listen);
     tracing::info!(node = %config.node, %listen, %data_dir, page, "listening");
@@ -182,13 +182,19 @@ impl Listeners {
 }
 
 impl HttpServer {
-    fn open(listener: TcpListener, tls: Option<http::ServerTls>, env: &Env) -> Self {
+    fn open(
+        listener: TcpListener,
+        tls: Option<http::ServerTls>,
+        config: &Config,
+        env: &Env,
+    ) -> Self {
         let connections = http::ClientConnections::default();
         let (starting, listeners) = (
             http::Starting::new(env),
             Listeners { closing: CancellationToken::new(), connections, tls },
         );
-        let serving = listeners.serve(listener, starting.service(), env);
+        let service = starting.service(config.security.cors_origins.clone());
+        let serving = listeners.serve(listener, service, env);
         Self { starting, listeners, serving }
     }
 

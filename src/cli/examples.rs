@@ -78,6 +78,8 @@ tetrarch kv watch config/limit
 tetrarch kv watch --units --prefix db/
 # Print the existing keys with a prefix, then their changes
 tetrarch kv watch --initial --prefix config/
+# Run a command now, and whenever a key with a prefix has changed
+tetrarch kv watch config/ -- ./reload.sh
 # Run a transaction, and exit with 7 if a condition fails
 tetrarch kv txn --exit-code transfer.json
 # Run a transaction only if a lock is still held with a fencing token

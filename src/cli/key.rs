@@ -102,6 +102,13 @@ pub(super) enum Selection {
 }
 
 impl SelectionArgs {
+    /// Takes the last word as the key or key prefix, if none was given.
+    pub(super) fn take_missing_operand(&mut self, words: &mut Vec<String>) {
+        if self.operand.is_none() && !matches!(self.prefix, Some(Some(_))) {
+            self.operand = words.pop();
+        }
+    }
+
     pub(super) fn get(self) -> Result<Selection, CommandError> {
         match (self.operand, self.prefix) {
             (None, None) => Ok(Selection::Unspecified),

@@ -64,6 +64,7 @@ mod top;
 mod tsv;
 mod txn_batch;
 mod units;
+mod watch_command;
 
 use std::error::Error;
 use std::pin::Pin;
@@ -175,7 +176,7 @@ enum KvCommand {
     Scan(scan::ScanArgs),
     /// Counts keys.
     Count(scan::CountArgs),
-    /// Watches keys, and prints each change.
+    /// Watches keys, and prints each change or runs a command.
     Watch(scan::WatchArgs),
     /// Lists the versions of a key, the newest first.
     History(history::HistoryArgs),

@@ -8,6 +8,7 @@ use futures_util::{Stream, StreamExt};
 use serde_json::json;
 
 use super::key::{NamespaceArgs, Selection, SelectionArgs};
+use super::watch_command::WatchCommand;
 use super::{CommandError, print, quote};
 use tetrarch_client::{
     ChangeKind, Client, ClientError, Event, Item, ScanRequest, Since, Unit, WatchRequest, to_text,
@@ -93,12 +94,50 @@ pub(super) struct WatchArgs {
     /// Prints whole transactions, each followed by a line `commit`.
     #[arg(long)]
     units: bool,
-    /// Exits after this many changes; with --units, at the end of their unit.
+    /// Exits after this many changes, or runs of COMMAND; with --units, at the end of their unit.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     /// Exits when no node has responded for this long.
     #[arg(long, value_parser = super::duration)]
     patience: Option<Duration>,
+    /// For how long no key must change before COMMAND runs; it waits ten times that at most [default: 200ms].
+    #[arg(long, value_parser = super::duration, requires = "command")]
+    settle: Option<Duration>,
+    /// Runs at the start and after each settled change, with all watched keys as a JSON array on its standard input.
+    /// KEY is then a key prefix; use --key for one key.
+    #[arg(last = true)]
+    command: Vec<String>,
+}
+
+/// The default of `--settle`.
+const SETTLE: Duration = Duration::from_millis(200);
+
+impl WatchArgs {
+    fn into_command(self, env: &Env) -> Result<WatchCommand, CommandError> {
+        let has_range = self.range.start.is_some() || self.range.end.is_some();
+        if has_range || self.since != "now" || self.prev || !self.kinds.is_empty() {
+            return Err(CommandError::usage(
+                "a command gets the present keys with a prefix: leave out --start, --end, --since, --prev and --kinds",
+            ));
+        }
+        let is_one_key = self.key.is_some();
+        let prefix = match (self.key, self.range.selection.get()?) {
+            (Some(prefix), _) | (_, Selection::Key(prefix) | Selection::Prefix(prefix)) => prefix,
+            (None, Selection::Unspecified) => {
+                return Err(CommandError::usage("give a key prefix before --, or '' for all keys"));
+            }
+        };
+        Ok(WatchCommand {
+            client: self.namespace.connection.client(env)?,
+            ns: self.namespace.ns,
+            prefix: prefix.into(),
+            is_one_key,
+            settle: self.settle.unwrap_or(SETTLE),
+            patience: self.patience.unwrap_or(Duration::MAX),
+            runs: self.count.unwrap_or(u64::MAX),
+            words: self.command,
+        })
+    }
 }
 
 fn kind(text: &str) -> Result<ChangeKind, String> {
@@ -196,7 +235,14 @@ pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError
     Ok(())
 }
 
-pub(super) async fn watch(args: WatchArgs, env: &Env) -> Result<(), CommandError> {
+pub(super) async fn watch(mut args: WatchArgs, env: &Env) -> Result<(), CommandError> {
+    // `kv watch -- -a` names a key that begins with a dash.
+    if args.command.len() == 1 && args.key.is_none() && args.settle.is_none() {
+        args.range.selection.take_missing_operand(&mut args.command);
+    }
+    if !args.command.is_empty() {
+        return args.into_command(env)?.run().await;
+    }
     let watched = match args.key {
         Some(key) => WatchRequest::of_key(key),
         None => args.range.watch_request()?,

@@ -8,6 +8,7 @@
 //! handler, so no refusal depends on what is stored. A body that names keys is checked by its
 //! handler, as [`Need::Body`] says. [`lasting`] and the service keep the request within these rights.
 
+pub(crate) mod basic;
 pub(crate) mod lasting;
 
 use axum::extract::Request;

@@ -43,13 +43,17 @@ impl Starting {
     }
 
     /// Returns the service that answers from now on, and switches to the node's own service.
-    pub fn service(&self) -> HttpService {
+    pub fn service(&self, cors_origins: Vec<String>) -> HttpService {
         let this = self.clone();
         let answer = move |request: Request| {
             let this = this.clone();
             async move { this.answer(request).await }
         };
-        HttpService::until(Arc::clone(&self.built), Router::new().fallback(answer))
+        HttpService::until(
+            Arc::clone(&self.built),
+            Router::new().fallback(answer),
+            cors_origins.into(),
+        )
     }
 
     /// Switches to the node's own service, also on open connections.
@@ -100,7 +104,8 @@ pub(super) fn without_tls(env: &Env) -> HttpService {
 /// Returns the service for a connection beyond the limit. It serves other nodes and probes, refuses
 /// all other requests, and closes the connection after one request.
 pub(super) fn without_permit(service: &HttpService, env: &Env) -> HttpService {
-    let (service, env) = (service.current().clone(), env.clone());
+    let current = service.current();
+    let (service, env) = (current.clone(), env.clone());
     let answer = move |request: Request| {
         let (service, env) = (service.clone(), env.clone());
         async move {
@@ -119,7 +124,7 @@ pub(super) fn without_permit(service: &HttpService, env: &Env) -> HttpService {
             response
         }
     };
-    Router::new().fallback(answer).into()
+    current.replaced_by(Router::new().fallback(answer))
 }
 
 fn refusal(env: &Env, request: &Request, code: ErrorCode, detail: String) -> (Response, Problem) {
@@ -160,7 +165,7 @@ mod tests {
     async fn a_starting_node_is_alive_and_reports_its_progress() {
         let env = Env::tokio();
         let starting = Starting::new(&env);
-        let service = starting.service();
+        let service = starting.service(Vec::new());
         env.tasks.progress().set("reading the log");
         assert_eq!(get(&service, "/livez").await.0, 200);
         assert_eq!(get(&service, "/ui").await.0, 200, "the page says what the node is doing");

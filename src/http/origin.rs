@@ -35,7 +35,7 @@ pub(super) fn check(
     // `Sec-Fetch-Site` takes precedence over a comparison: it is correct behind any proxy.
     let mut sites = headers.get_all(SEC_FETCH_SITE).iter().peekable();
     if sites.peek().is_some() {
-        let elsewhere = sites.find(|site| *site != "same-origin" && *site != "none");
+        let elsewhere = sites.find(|site| is_elsewhere(site));
         elsewhere.map_or(Ok(()), |site| Err(refusal(SEC_FETCH_SITE, site, headers)))?;
         return check_host(requested_host(uri, headers), is_own_name);
     }
@@ -50,6 +50,15 @@ pub(super) fn check(
     let elsewhere = headers.get_all(header::ORIGIN).iter().find(|origin| !is_here(origin));
     elsewhere.map_or(Ok(()), |origin| Err(refusal("origin", origin, headers)))?;
     check_host(requested_host, is_own_name)
+}
+
+/// Returns whether a browser says that a page of another origin makes the request.
+pub(super) fn is_from_elsewhere(headers: &HeaderMap) -> bool {
+    headers.get_all(SEC_FETCH_SITE).iter().any(is_elsewhere)
+}
+
+fn is_elsewhere(site: &HeaderValue) -> bool {
+    site != "same-origin" && site != "none"
 }
 
 /// Refuses a name that may have been pointed at this node by somebody else.

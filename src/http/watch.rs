@@ -5,6 +5,7 @@
 //! time. The last event has the reason for the end.
 
 mod encoding;
+mod event_source;
 mod eventual;
 mod limits;
 mod poll;
@@ -25,6 +26,7 @@ use tetrarch_wire::{self as wire, NDJSON, WatchPoll};
 
 use encoding::EncodedEvent;
 pub(super) use encoding::SharedEvents;
+pub(super) use event_source::EventSource;
 use sender::{FrameSender, TooSlow, body_of};
 
 use super::parse::accept::{Accept, Prefer};

@@ -80,7 +80,7 @@ fn printed(language: &str) -> &'static str {
 }
 
 /// Returns the file of one process that includes `site` and writes only below its prefix.
-fn whole_nginx_file(site: &str) -> String {
+pub(crate) fn whole_nginx_file(site: &str) -> String {
     let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let paths = kinds.map(|kind| format!("{kind}_temp_path {kind};")).join(" ");
     format!(

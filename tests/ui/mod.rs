@@ -4,6 +4,7 @@
 //! runs them; with `TETRARCH_SCREENSHOTS=DIR` it also writes pictures.
 
 mod browser;
+mod event_source;
 mod eventual;
 mod failures;
 mod history;

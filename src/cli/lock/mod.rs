@@ -17,7 +17,7 @@
 
 mod job;
 mod processes;
-mod signals;
+pub(super) mod signals;
 mod supervise;
 pub(super) mod terminal;
 

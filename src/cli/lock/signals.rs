@@ -1,4 +1,4 @@
-//! The signals that `tetrarch lock` handles while it waits for a lock or runs a command.
+//! The signals that `tetrarch lock` and `kv watch` handle while they wait or run a command.
 //!
 //! Promises: a signal that was ignored when this process started stays ignored, as `nohup`
 //! requires.
@@ -41,11 +41,11 @@ pub(super) enum SignalAction {
 
 /// The handled signals.
 #[derive(Debug)]
-pub(super) struct Signals(Vec<(SignalAction, unix::Signal)>);
+pub(crate) struct Signals(Vec<(SignalAction, unix::Signal)>);
 
 impl Signals {
     /// Handles all signals that would end this process.
-    pub(super) fn listen() -> std::io::Result<Self> {
+    pub(crate) fn listen() -> std::io::Result<Self> {
         let ending = ENDING.map(|signal| (signal, SignalAction::End(signal)));
         let passed = FOR_THE_COMMAND.map(|signal| (signal, SignalAction::Pass(signal)));
         let mut signals = Self(Vec::new());
@@ -80,7 +80,7 @@ impl Signals {
     }
 
     /// Waits for the next signal that asks for an end.
-    pub(super) async fn next_end(&mut self) -> Signal {
+    pub(crate) async fn next_end(&mut self) -> Signal {
         loop {
             if let SignalAction::End(signal) = self.next().await {
                 return signal;

@@ -21,7 +21,7 @@ use super::super::ApiState;
 use super::super::access::check_key;
 use super::super::idempotency;
 use super::super::keys::read::{
-    Conditions, KeyTarget, PreconditionOutcome, key_address, refuse_content_range,
+    Conditions, KeyTarget, PreconditionOutcome, accepted, key_address, refuse_content_range,
     reject_unknown_conditions, tag_form,
 };
 use super::super::keys::write::{location, refuse_encodings};
@@ -50,7 +50,7 @@ pub(in super::super) async fn get(
     }
     refuse_content_range(&parts.headers)?;
     let min_vector = read_query(&query)?;
-    let accept = Accept::of(&parts.headers);
+    let accept = accepted(&query, &parts.headers)?;
     let conditions = Conditions::of(&parts.headers)?;
     let context = eventual.request_ctx.context();
     let read = || eventual.namespace.get(&key, min_vector.as_ref(), &context);

@@ -17,7 +17,7 @@ use tetrarch_service::{EntityTag, ErrorCode, ReadResult};
 use tetrarch_wire::KV_EXPIRES_IN;
 
 use super::envelope::{content_type, row_headers, row_response, tag};
-use crate::parameters::query::TARGET_KEY64;
+use crate::parameters::query::{RAW, TARGET_KEY64};
 use crate::parameters::{Names, sets};
 use crate::parse::accept::{Accept, Form};
 use crate::parse::etag::{Comparison, Tags, envelope_value, listed};
@@ -62,6 +62,11 @@ pub(crate) fn key_of(uri: &Uri) -> Result<(Cow<'_, str>, Bytes), HttpError> {
     Ok((namespace_text(uri.path())?, key))
 }
 
+/// Returns the media types that a read accepts: all, if its URL asks for the stored bytes.
+pub(crate) fn accepted(query: &Query<'_>, headers: &HeaderMap) -> Result<Accept, HttpError> {
+    Ok(if query.flag(&RAW)? { Accept::default() } else { Accept::of(headers) })
+}
+
 /// Reads a key.
 ///
 /// Returns the raw value with its content type. With `Accept: application/vnd.tetrarch.entry+json`
@@ -92,7 +97,7 @@ pub(crate) async fn get_key(
     let special = special_headers(&parts.headers);
     refuse_content_range(special)?;
     let mode = query.read_mode()?;
-    let accept = Accept::of(&parts.headers);
+    let accept = accepted(&query, &parts.headers)?;
     let conditions = Conditions::of(special)?;
     let read = || state.service.get(&namespace, key.clone(), mode, request_ctx.context());
     let bytes_of = |got: &ReadResult| got.row.as_ref().map_or(0, |row| row.value.len());

@@ -15,7 +15,7 @@ const SCHEME: &str = "token";
 pub(super) fn add(document: &mut Value) {
     if let Some(components) = document.get_mut("components") {
         let description = "A token of a user. A cluster that requires none ignores it, and a client \
-            certificate can replace it.";
+            certificate can replace it. It can also be the password of Basic authentication.";
         let scheme = json!({ "type": "http", "scheme": "bearer", "description": description });
         components["securitySchemes"] = json!({ SCHEME: scheme });
     }

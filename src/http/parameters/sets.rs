@@ -22,6 +22,7 @@ sets! {
         query::MIN_VECTOR,
         query::VERSION,
         query::AT,
+        query::RAW,
         headers::IF_MATCH.describe("Only if the key's ETag is one of these."),
         headers::IF_NONE_MATCH
             .describe("Only if the key's ETag is none of these; otherwise 304."),

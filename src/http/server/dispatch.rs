@@ -28,11 +28,13 @@ use super::middleware::{self, RequestInProgress, has_spans};
 use super::response_head::{Proxy, adapt};
 use crate::access::authorize;
 use crate::access::lasting::if_still_allowed;
+use crate::cors::ChosenOrigins;
 use crate::keys::{read, write};
 use crate::leases::renew;
 use crate::routes::{KEY_ROUTE, KEYS_ROUTE, RENEW_ROUTE, RouteEntry, TXN_ROUTE, entry};
 use crate::scan::list;
 use crate::txn::txn;
+use crate::watch::EventSource;
 use crate::{ApiState, OtherApi, RequestContext};
 
 /// The HTTP service that answers the requests of a listener. Cheap to clone, since each request
@@ -40,7 +42,7 @@ use crate::{ApiState, OtherApi, RequestContext};
 #[derive(Clone, Debug)]
 pub struct HttpService(Arc<Inner>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Inner {
     /// The state for the fast path; `None` for a service that is only a router.
     state: Option<ApiState>,
@@ -49,6 +51,7 @@ struct Inner {
     handler: Option<Handler>,
     /// The node's own service, once it is built; set only in the service that answers until then.
     built: Option<Arc<SetOnce<HttpService>>>,
+    origins: ChosenOrigins,
 }
 
 /// A function that answers all requests of a listener, with the rules of its connections.
@@ -73,7 +76,7 @@ impl HttpService {
         handler: impl Fn(Request) -> BoxFuture<'static, Response> + Send + Sync + 'static,
     ) -> Self {
         let handler = Some(Handler { rules, api, answer: Box::new(handler) });
-        Self(Arc::new(Inner { state: None, router: Router::new(), handler, built: None }))
+        Self(Arc::new(Inner { handler, ..Inner::default() }))
     }
 
     pub(crate) fn new(state: ApiState, router: Router) -> Self {
@@ -83,12 +86,18 @@ impl HttpService {
         if state.must_require_auth {
             state.service.insist_on_tokens();
         }
-        Self(Arc::new(Inner { state: Some(state), router, handler: None, built: None }))
+        let origins = state.cors.clone();
+        Self(Arc::new(Inner { state: Some(state), router, origins, ..Inner::default() }))
     }
 
     /// Creates a service that answers with `router` until `built` is set.
-    pub(crate) fn until(built: Arc<SetOnce<Self>>, router: Router) -> Self {
-        Self(Arc::new(Inner { state: None, router, handler: None, built: Some(built) }))
+    pub(crate) fn until(built: Arc<SetOnce<Self>>, router: Router, origins: ChosenOrigins) -> Self {
+        Self(Arc::new(Inner { router, built: Some(built), origins, ..Inner::default() }))
+    }
+
+    /// Creates a service that answers in place of this one, for the same web pages.
+    pub(crate) fn replaced_by(&self, router: Router) -> Self {
+        Self(Arc::new(Inner { router, origins: self.0.origins.clone(), ..Inner::default() }))
     }
 
     /// Returns the service that answers now: the node's own one as soon as it is built.
@@ -128,7 +137,11 @@ impl HttpService {
                 if let Some(Handler { answer, .. }) = &self.0.handler {
                     return answer(request).await;
                 }
+                let source = EventSource::of(&request, &self.0.origins);
                 let Ok(mut response) = Box::pin(self.0.router.clone().oneshot(request)).await;
+                if let Some(source) = source {
+                    response = Box::pin(source.adapt(response)).await;
+                }
                 adapt(response.headers_mut(), &proxy);
                 return response;
             };
@@ -218,7 +231,7 @@ fn fast_path_route(request: &Request) -> Option<&'static RouteEntry> {
 
 impl From<Router> for HttpService {
     fn from(router: Router) -> Self {
-        Self(Arc::new(Inner { state: None, router, handler: None, built: None }))
+        Self(Arc::new(Inner { router, ..Inner::default() }))
     }
 }
 

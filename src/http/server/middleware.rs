@@ -27,8 +27,8 @@ use super::concurrency_limits::{LimitClass, RequestPermit};
 use super::error::HttpError;
 use super::header_text::formatted;
 use super::urgent;
-use crate::access::authorize;
 use crate::access::lasting::serve_while_allowed;
+use crate::access::{authorize, basic};
 use crate::audit::{AuditNotes, AuditedRequest};
 use crate::finish::finish;
 use crate::metrics::Running;
@@ -279,6 +279,7 @@ impl<'a> RequestInProgress<'a> {
             request.extensions_mut().remove::<ClientCertificate>();
             request.extensions_mut().remove::<CertificateOwner>();
         }
+        basic::to_bearer(request.headers_mut(), cors.is_some());
         let mut handling = Self {
             state,
             entry,

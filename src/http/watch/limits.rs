@@ -22,3 +22,6 @@ pub(super) const WATCH_FRAME_BYTES_MIN: usize = 1024;
 
 /// The factor by which a frame grows when a further event does not fit.
 pub(super) const WATCH_FRAME_GROWTH: usize = 4;
+
+/// The longest error document that is sent to an `EventSource`. It has one cursor at most.
+pub(super) const PROBLEM_BYTES_MAX: usize = 4 << 20;

@@ -49,6 +49,13 @@ async fn stream(user: &User, node: u64, watcher: &Watcher, goal: Counters) -> Ve
     let query = if has_previous { "&prev=1" } else { "" };
     let call = Call::get(&format!("/v1/ns/feed/watch?since={}{query}", watcher.cursor.borrow()))
         .header("accept", if is_sse { "text/event-stream" } else { "application/x-ndjson" });
+    // As a browser's `EventSource`, which gets errors as events.
+    let call = match is_sse && rng.bool() {
+        true => call
+            .header("cache-control", "no-cache")
+            .header("last-event-id", &watcher.cursor.borrow()),
+        false => call,
+    };
     let mut reader = Reader { user, watcher, goal, is_sse, has_previous, pending: Vec::new() };
     let mut reads_on = Ok(true);
     let exchange = exchange_while(&user.world, node, call.request(), |frame| {

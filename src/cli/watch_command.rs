@@ -1,0 +1,158 @@
+//! `tetrarch kv watch PREFIX -- COMMAND…`: runs a command at the start, and once for each settled change of some keys.
+//!
+//! ```text
+//!   load the keys --> run the command --> wait for a change --> wait until the changes pause --.
+//!                           '-------------------------------------------------------------------'
+//! ```
+//!
+//! Promises: runs never overlap, and a change during a run causes another one. No shell is involved, and the keys
+//! reach the command only on its standard input, with whole transactions. They are one JSON array, so that a command
+//! cannot take a part for all if this process is killed. A signal is passed on, and the command is waited for.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustix::process::{Pid, kill_process};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::time::{sleep, timeout};
+
+use super::CommandError;
+use super::connection::{print_waiting, print_warning};
+use super::limits::{WATCH_CHECK_EVERY, WATCH_OUTAGE_NOTE_AFTER, WATCH_SETTLE_TIMES_MAX};
+use super::lock::signals::Signals;
+use tetrarch_client::{Client, ClientError, Mirror, Row};
+
+/// What is watched, and what is run.
+#[derive(Debug)]
+pub(super) struct WatchCommand {
+    pub(super) client: Client,
+    pub(super) ns: String,
+    pub(super) prefix: Bytes,
+    /// Whether only the key that equals the prefix counts.
+    pub(super) is_one_key: bool,
+    pub(super) settle: Duration,
+    pub(super) patience: Duration,
+    pub(super) runs: u64,
+    /// The program and its arguments.
+    pub(super) words: Vec<String>,
+}
+
+/// How a run has ended.
+enum Ended {
+    /// By itself, perhaps with a failure.
+    Exited(Option<String>),
+    /// After a signal that also ends the watch.
+    Signalled,
+}
+
+impl WatchCommand {
+    /// Runs until a signal or a permanent error. After the wanted number of runs, the last one gives the result.
+    pub(super) async fn run(&self) -> Result<(), CommandError> {
+        let mut signals = Signals::listen()
+            .map_err(|error| CommandError::failed(format!("cannot handle signals: {error}")))?;
+        let mut mirror = tokio::select! {
+            mirror = self.load() => mirror?,
+            _ = signals.next_end() => return Ok(()),
+        };
+        let mut rows = self.rows(&mirror)?;
+        for left in (0..self.runs).rev() {
+            match (self.run_once(&rows, &mut signals).await?, left) {
+                (Ended::Signalled, _) | (Ended::Exited(None), 0) => break,
+                (Ended::Exited(Some(failure)), 0) => return Err(CommandError::failed(failure)),
+                (Ended::Exited(Some(failure)), _) => {
+                    print_warning(&format!("{failure}; it runs again at the next change"));
+                }
+                (Ended::Exited(None), _) => {}
+            }
+            rows = tokio::select! {
+                rows = self.settled(&mut mirror, &rows) => rows?,
+                _ = signals.next_end() => break,
+            };
+        }
+        Ok(())
+    }
+
+    /// Loads the keys, and waits for a cluster that is down.
+    async fn load(&self) -> Result<Mirror, CommandError> {
+        let began = tokio::time::Instant::now();
+        loop {
+            match self.client.mirror(&self.ns, &self.prefix).await {
+                Err(error) if error.is_transient() && began.elapsed() < self.patience => {
+                    self.client.notify_retry(&error);
+                    sleep(WATCH_CHECK_EVERY).await;
+                }
+                mirror => return mirror.map_err(|error| CommandError::read(&error)),
+            }
+        }
+    }
+
+    fn rows(&self, mirror: &Mirror) -> Result<Vec<Row>, CommandError> {
+        let all = mirror.snapshot().map_err(|error| CommandError::read(&error))?;
+        Ok(all.values().filter(|row| !self.is_one_key || row.key == self.prefix).cloned().collect())
+    }
+
+    /// Waits until the rows differ from those of the last run, and have not changed for a moment.
+    async fn settled(&self, mirror: &mut Mirror, last: &[Row]) -> Result<Vec<Row>, CommandError> {
+        let failed = |error: ClientError| CommandError::read(&error);
+        let mut is_outage = false;
+        loop {
+            if let Ok(changed) = timeout(WATCH_CHECK_EVERY, mirror.changed()).await {
+                changed.map_err(failed)?;
+                // An error of the mirror is returned with its rows.
+                let pause = async {
+                    while let Ok(Ok(())) = timeout(self.settle, mirror.changed()).await {}
+                };
+                timeout(self.settle.saturating_mul(WATCH_SETTLE_TIMES_MAX), pause).await.ok();
+                let rows = self.rows(mirror)?;
+                if rows != last {
+                    return Ok(rows);
+                }
+            }
+            let age = mirror.age();
+            let silence = format!("no node has responded for {} s", age.as_secs());
+            if age > self.patience.max(2 * WATCH_CHECK_EVERY) {
+                return Err(CommandError::failed(format!(
+                    "{silence}: run `tetrarch cluster health`"
+                )));
+            } else if age > WATCH_OUTAGE_NOTE_AFTER && !is_outage {
+                print_waiting(&silence);
+            }
+            is_outage = age > WATCH_OUTAGE_NOTE_AFTER;
+        }
+    }
+
+    async fn run_once(&self, rows: &[Row], signals: &mut Signals) -> Result<Ended, CommandError> {
+        let (program, arguments) = self.words.split_first().expect("the caller has a command");
+        let failed = |error| CommandError::failed(format!("cannot run {program}: {error}"));
+        let input = format!("{}\n", serde_json::Value::from_iter(rows.iter().map(Row::to_json)));
+        let mut child =
+            Command::new(program).args(arguments).stdin(Stdio::piped()).spawn().map_err(failed)?;
+        let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        let mut stdin = child.stdin.take().expect("it is piped");
+        let mut write = std::pin::pin!(async move {
+            // The command need not read its input.
+            stdin.write_all(input.as_bytes()).await.ok();
+            drop(stdin);
+            std::future::pending::<()>().await;
+        });
+        let mut is_signalled = false;
+        let status = loop {
+            tokio::select! {
+                status = child.wait() => break status.map_err(failed)?,
+                () = &mut write => {}
+                signal = signals.next_end() => {
+                    is_signalled = true;
+                    pid.and_then(|pid| kill_process(pid, signal).ok());
+                }
+            }
+        };
+        Ok(match is_signalled {
+            true => Ended::Signalled,
+            false => {
+                Ended::Exited((!status.success()).then(|| format!("{program} failed ({status})")))
+            }
+        })
+    }
+}
