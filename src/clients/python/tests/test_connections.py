@@ -7,9 +7,12 @@ import shutil
 import socket
 import ssl
 import subprocess
+import tempfile
 from pathlib import Path
 from typing import Any
 from unittest import mock
+
+import uvloop
 
 from support import DROP, HANG, Case, Node, Response, lines, reply, simulated
 from tetrarch.asyncio import Client
@@ -19,6 +22,27 @@ OK = b"HTTP/1.1 200 OK\r\n"
 
 def elapsed() -> float:
     return asyncio.get_running_loop().time()
+
+
+def make_certificates(directory: Path, *names: str) -> None:
+    """Each is its own CA, and serves for both ends."""
+    for name in names:
+        request = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -out {name}.pem -keyout {name}.key"
+        command = [*request.split(), "-addext", "subjectAltName=IP:127.0.0.1"]
+        subprocess.run(command, cwd=directory, check=True, capture_output=True)
+
+
+def server_context(directory: Path, name: str) -> ssl.SSLContext:
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=directory / f"{name}.pem")
+    tls.load_cert_chain(directory / f"{name}.pem", directory / f"{name}.key")
+    tls.verify_mode = ssl.CERT_REQUIRED
+    return tls
+
+
+async def serve_once(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    await reader.readuntil(b"\r\n\r\n")
+    writer.write(reply("x" * 1_000_000, Connection="close").data)
+    writer.close()
 
 
 class Pool(Case):
@@ -104,23 +128,12 @@ class Pool(Case):
             for file in files:
                 shutil.copy(at / f"{name}.{file.replace('ca', 'pem')}", at / file)
 
-        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            await reader.readuntil(b"\r\n\r\n")
-            writer.write(reply(Connection="close").data)
-            writer.close()
-
         async def get_from(name: str) -> None:
-            tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=at / f"{name}.pem")
-            tls.load_cert_chain(at / f"{name}.pem", at / f"{name}.key")
-            tls.verify_mode = ssl.CERT_REQUIRED
-            async with await asyncio.start_unix_server(serve, at / "1", ssl=tls):
+            async with await asyncio.start_unix_server(serve_once, at / "1", ssl=server_context(at, name)):
                 await kv.get("k")
 
         at = Path(self.directory)
-        for name in "old", "new":
-            request = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN={name} -out {name}.pem -keyout {name}.key"
-            command = [*request.split(), "-addext", "subjectAltName=IP:127.0.0.1"]
-            subprocess.run(command, cwd=at, check=True, capture_output=True)
+        make_certificates(at, "old", "new")
         install("old", "ca", "pem", "key")
         files = {"ca_file": at / "ca", "cert_file": at / "pem", "key_file": at / "key"}
         kv = self.client(Node([], address="127.0.0.1:1"), endpoints_only=True, timeout=0.1, **files)
@@ -131,6 +144,17 @@ class Pool(Case):
         await get_from("old")
         install("new", "key")
         await get_from("new")
+
+    def test_tls_works_on_uvloop(self) -> None:
+        async def get() -> None:
+            async with await asyncio.start_server(serve_once, "127.0.0.1", 0, ssl=server_context(at, "a")) as server:
+                address, pem = f"127.0.0.1:{server.sockets[0].getsockname()[1]}", at / "a.pem"
+                async with Client(address, timeout=30, ca_file=pem, cert_file=pem, key_file=at / "a.key") as kv:
+                    self.assertIsNotNone(await kv.get("k"))
+
+        at = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        make_certificates(at, "a")
+        uvloop.run(get())
 
 
 class Framing(Case):

@@ -34,14 +34,19 @@ class Socket(asyncio.Protocol):
 
     @property
     def is_reusable(self) -> bool:
-        if self._failure or self._chunks or not (self._is_complete and self._keeps_alive):
+        if not (self._is_open and self._is_complete and self._keeps_alive) or self._chunks:
             return False
-        return not self._transport.is_closing() and not self._transport.get_write_buffer_size()
+        # A refusal can come before the request is written. Before the first request, only TLS can have written.
+        return self._status is None or not self._transport.get_write_buffer_size()
+
+    @property
+    def _is_open(self) -> bool:
+        return not self._failure and not self._transport.is_closing()
 
     async def request(self, data: bytes) -> int:
         """Returns the status, once the headers have arrived."""
         self._status, self._is_complete, self.headers = None, False, CIMultiDict()
-        if not self._failure:
+        if self._is_open:
             self._transport.write(data)
         while (status := self._status) is None:
             await self._progress()
@@ -51,7 +56,7 @@ class Socket(asyncio.Protocol):
         """Returns the next bytes of the body, or none at its end."""
         while not self._chunks and not self._is_complete:
             await self._progress()
-        if self._unread_bytes > limits.UNREAD_BYTES_MAX and not self._failure:
+        if self._unread_bytes > limits.UNREAD_BYTES_MAX and self._is_open:
             self._transport.resume_reading()
         data, self._chunks, self._unread_bytes = b"".join(self._chunks), [], 0
         return data
@@ -92,7 +97,7 @@ class Socket(asyncio.Protocol):
             return self.close("the response is not valid HTTP")
         if self._framing_bytes > limits.HEADER_BYTES_MAX:
             self.close(f"the headers exceed {limits.HEADER_BYTES_MAX} bytes")
-        elif self._unread_bytes > limits.UNREAD_BYTES_MAX:
+        elif self._unread_bytes > limits.UNREAD_BYTES_MAX and self._is_open:
             self._transport.pause_reading()
         self._wake()
 
