@@ -29,7 +29,7 @@ async function serve(t: TestContext, listener: RequestListener, server: Server =
   server.keepAliveTimeout = 0;
   server.on("request", listener).on("connection", (socket) => sockets.push(socket));
   await once(server.listen(0, "127.0.0.1"), "listening");
-  t.after(() => server.close().closeAllConnections());
+  t.after(() => (server.close(), server.closeAllConnections()));
   const { port } = server.address() as AddressInfo;
   const open = async (options: ConnectOptions = {}) => {
     const kv = await connect({ endpoints: `127.0.0.1:${port}`, endpointsOnly: true, timeoutMs: HANG_MS, ...options });
@@ -61,24 +61,22 @@ for (const fate of ["silent", "reset"]) {
 }
 
 test("a name lookup outlasts the try that began it, is shared, and is not kept", async (t) => {
-  const { port, sockets, open } = await serve(t, (_, response) => void response.end());
+  const { port, open } = await serve(t, (_, response) => void response.end());
   const { lookup } = dns;
-  const asked: (() => void)[] = [];
-  t.mock.method(dns, "lookup", (_: string, options: object, done: () => void) => {
-    asked.push(() => lookup("127.0.0.1", options, done));
+  const answers: (() => void)[] = [];
+  const { mock } = t.mock.method(dns, "lookup", (_: string, options: object, done: () => void) => {
+    answers.push(() => lookup("127.0.0.1", options, done));
   });
   const kv = await open({ endpoints: `kv.test:${port}` });
-  await assert.rejects(kv.withTimeout(20).put("k", "v"), { code: "unreachable", outcome: "not_applied" });
-  const calls = Promise.all([kv.put("k", "v"), kv.put("k", "v")]);
-  asked[0]?.();
-  await calls;
-  assert.equal(asked.length, 1);
-  await until(() => sockets.length === 3);
-  sockets.forEach((socket) => socket.destroy());
-  const later = kv.get("k");
-  await until(() => asked.length === 2);
-  asked[1]?.();
-  await later;
+  const unsent = { code: "unreachable", outcome: "not_applied" };
+  for (let n = 0; n < 3 || answers.length === 0; n++) await assert.rejects(kv.withTimeout(20).put("k", "v"), unsent);
+  assert.equal(answers.length, 1);
+  answers[0]?.();
+  await kv.put("k", "v");
+  mock.mockImplementation((_: string, options: object, done: () => void) => lookup("127.0.0.1", options, done));
+  const before = mock.callCount();
+  await Promise.all(Array.from({ length: 50 }, () => kv.get("k")));
+  assert.ok(mock.callCount() > before);
 });
 
 test("new connections use changed TLS files, unless those are broken", async (t) => {
@@ -95,7 +93,7 @@ test("new connections use changed TLS files, unless those are broken", async (t)
   const server = createTlsServer({ ...old, requestCert: true, rejectUnauthorized: false });
   const showClient: RequestListener = ({ socket }, response) =>
     void response.setHeader("connection", "close").end((socket as TLSSocket).getPeerCertificate().subject.CN);
-  const kv = await (await serve(t, showClient, server)).open({ caFile, certFile, keyFile, timeoutMs: 5000 });
+  const kv = await (await serve(t, showClient, server)).open({ caFile, certFile, keyFile });
   assert.equal((await kv.get("k"))?.text, "old");
   const renewed = issue("new");
   server.setSecureContext(renewed);
@@ -146,13 +144,14 @@ test("a dropped client frees its sockets, unless a view or a mirror is left", as
 
 test("a port that browsers block is dialled", async (t) => {
   const lookup = t.mock.method(dns, "lookup", () => {});
-  await using kv = await connect({ endpoints: "kv.test:10080", timeoutMs: 20 });
-  await assert.rejects(kv.get("k"), { code: "unreachable" });
+  const kv = await connect({ endpoints: "kv.test:10080", timeoutMs: HANG_MS });
+  const call = assert.rejects(kv.get("k"), { code: "closed" });
   await until(() => lookup.mock.callCount() > 0);
+  await Promise.all([call, kv.close()]);
 });
 
 test("a runtime that cannot run the HTTP library is not an outage", async (t) => {
-  const kv = await (await serve(t, (_, response) => void response.end())).open({ timeoutMs: 5000 });
+  const kv = await (await serve(t, (_, response) => void response.end())).open();
   t.mock.method(Connection.prototype, "dispatch", () => assert.fail(new TypeError("not a function")));
   await assert.rejects(kv.get("k"), { name: "TypeError", message: /needs Node\.js/ });
 });

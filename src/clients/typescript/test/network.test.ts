@@ -64,7 +64,7 @@ async function listen(t: TestContext, listener: RequestListener) {
   const settings = await loadSettings({ endpoints: address }, {});
   const transport = createTransport(settings);
   const http = new Http(transport, systemClock, settings.token, t.signal);
-  const stop = () => server.close().closeAllConnections();
+  const stop = () => (server.close(), server.closeAllConnections());
   t.after(() => (transport.close(), stop()));
   const put = (path: string) => http.send(address, { method: "PUT", path, body: "v" }, HANG_MS, []);
   return { stop, http, address, put };
