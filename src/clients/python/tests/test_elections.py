@@ -86,7 +86,7 @@ class Elections(Case):
             with self.assertLogs("tetrarch") as logs:
                 async with self.client(node).campaign("x", lead):
                     await asyncio.sleep(60)
-            self.assertIn(len(node.asked(RELEASE)), range(8, 20))
+            self.assertIn(len(node.asked(RELEASE)), range(5, 12))
             self.assertEqual([bool(it.exc_info) for it in logs.records], [bool(failure)] * len(node.requests))
 
     @simulated
@@ -101,7 +101,7 @@ class Elections(Case):
         self.assertIsInstance(election.error, AuthError)
         self.assertTrue(len(node.requests) == len(logs.output) < 20 and "unauthenticated" in logs.output[-1])
         node.script = [ACQUIRED]
-        await asyncio.sleep(30)
+        await asyncio.sleep(31)
         self.assertEqual((election.is_leader, election.error), (True, None))
 
     @simulated

@@ -58,6 +58,7 @@ class Connection:
         # Each open watch, mirror and lease keeps here the function that ends it.
         self.closers: set[Callable[[], Awaitable[None]]] = set()
         self.elections: set["Campaign"] = set()
+        self.is_closing = False
         self._pid: int | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_own_thread = False
@@ -67,10 +68,6 @@ class Connection:
     def is_inherited(self) -> bool:
         """Whether this process is a fork of the one that owns the connection. An unused one has no owner."""
         return self._pid is not None and self._pid != os.getpid()
-
-    @property
-    def is_closing(self) -> bool:
-        return self._closing is not None
 
     @property
     def is_called_by_lead(self) -> bool:
@@ -90,12 +87,13 @@ class Connection:
         elif self._loop is not loop and not self.calls.closed:
             raise RuntimeError("the client belongs to another event loop; create one for each loop")
 
-    def log(self, level: int, message: str) -> None:
+    def warn(self, message: str) -> None:
         """Keeps logging handlers out of a blocking client's thread, because they may call that client."""
         if self._has_own_thread:
-            start_thread("tetrarch log", partial(LOG.log, level, message))
+            with suppress(RuntimeError):  # No thread can be started.
+                start_thread("tetrarch log", partial(LOG.warning, message))
         else:
-            LOG.log(level, message)
+            LOG.warning(message)
 
     def end_when_collected(self, handle: object, end: Callable[[], None]) -> None:
         """Calls `end`, which must not refer to `handle`, in the running loop once the application has dropped that."""
@@ -111,6 +109,7 @@ class Connection:
         if self.is_inherited:
             return
         if self._closing is None:
+            self.is_closing = True
             if not self.elections:
                 self.calls.close()
             self._closing = asyncio.create_task(self._close())

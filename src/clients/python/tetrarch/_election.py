@@ -1,7 +1,6 @@
 """Elections, which campaign in the background and run the application's `lead` during each term."""
 
 import asyncio
-import logging
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -57,7 +56,7 @@ class Campaign:
                     return None if self.stopping.closed else self.lock
             except TetrarchError as error:
                 self.error = error
-                connection.log(logging.WARNING, f"cannot campaign in the election {self._name!r}, will retry: {error}")
+                connection.warn(f"cannot campaign in the election {self._name!r}, will retry: {error}")
             pause = self._backoff.next()
         return None
 
@@ -74,7 +73,7 @@ class Campaign:
         finally:
             LEADING.reset(outside)
             self._is_leading = False
-        if self.stopping.closed:
+        if self.stopping.closed or self._view.connection.is_closing:
             return
         if lock.held:
             LOG.info("the leader of the election %r has returned; campaigning again", self._name)
@@ -99,7 +98,7 @@ class Campaign:
         await self.ended.sleep(limits.LEAD_STOP_MAX)
         if self._is_leading:
             message = f"closed the election {self._name!r}, but `lead` still runs; make it return once its lock is lost"
-            self._view.connection.log(logging.WARNING, message)
+            self._view.connection.warn(message)
 
     def abandon(self) -> None:
         """Lets the lock of a `lead` that has not stopped expire, instead of releasing it."""

@@ -1,7 +1,6 @@
 """Locks, each with a lease of its own."""
 
 import asyncio
-import logging
 from contextlib import suppress
 
 from . import _limits as limits
@@ -123,7 +122,7 @@ class Acquisition:
     def _warn(self, reason: str) -> None:
         if now() >= self._next_warning:
             self._next_warning = now() + limits.LOCK_WARNING_EVERY
-            self._view.connection.log(logging.WARNING, f"still trying to get the lock {self._name!r}: {reason}")
+            self._view.connection.warn(f"still trying to get the lock {self._name!r}: {reason}")
 
     async def _request_and_poll(self, keeper: Keeper) -> int | None:
         """A frozen node is as silent as one that waits for the lock. Only the lock's holder tells them apart."""

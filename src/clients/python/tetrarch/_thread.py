@@ -74,7 +74,7 @@ class LoopThread:
         self._life = Scope()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._id: int | None = None
-        self._is_stopping = self._is_refusing = self._has_ended = False
+        self._is_refusing = self._has_ended = False
 
     @property
     def is_current(self) -> bool:
@@ -108,7 +108,7 @@ class LoopThread:
     def stop(self) -> None:
         """Begins to close the connection, without waiting."""
         if not self.connection.is_inherited:
-            self._is_stopping = True
+            self.connection.is_closing = True
             self._call_soon(self._life.close)
 
     def join(self) -> None:
@@ -119,7 +119,7 @@ class LoopThread:
 
     def _submit(self, job: _Job[Any]) -> None:
         self._jobs.append(job)
-        if self._is_refusing or (self._is_stopping and not self._loop):
+        if self._is_refusing or (self.connection.is_closing and not self._loop):
             for waiting in _take_all(self._jobs):
                 waiting.refuse()
         elif self._loop:
@@ -160,7 +160,7 @@ class LoopThread:
     async def _live(self) -> None:
         try:
             self._begin_jobs()
-            if not self._is_stopping:
+            if not self.connection.is_closing:
                 await self._life.sleep(None)
             await self.connection.close()
         finally:
