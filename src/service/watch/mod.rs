@@ -163,9 +163,10 @@ impl Service {
         context: &Context,
     ) -> Result<Option<Vec<GroupId>>, ServiceError> {
         let catalog = self.query_context.catalog_at(0, context.deadline).await?;
+        let start = WatchStart { service: self, namespace, request, context };
         let text = match &request.since {
             Since::Start if !request.initial => {
-                return Ok(namespace.earlier_groups(&catalog).last());
+                return Box::pin(start.oldest_groups(&catalog)).await.map(Some);
             }
             Since::Cursor(text) => text,
             Since::Now | Since::Start => return Ok(None),
@@ -177,7 +178,7 @@ impl Service {
         }
         if vector.keys().any(|group| catalog.is_dropped(*group)) {
             // The refusal of this cursor names the oldest changes that are kept.
-            return Ok(namespace.earlier_groups(&catalog).last());
+            return Box::pin(start.oldest_groups(&catalog)).await.map(Some);
         }
         Ok(namespace.covers_any(&catalog, &vector).then(|| vector.into_keys().collect()))
     }

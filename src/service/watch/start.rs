@@ -4,6 +4,7 @@ use futures_util::StreamExt;
 
 use tetrarch_model::GroupId;
 use tetrarch_model::change_time::time_of;
+use tetrarch_placement::Catalog;
 use tetrarch_storage::state::Change;
 
 use super::hub::WatchRegistration;
@@ -48,7 +49,13 @@ impl WatchStart<'_> {
             return self.begin_initial_scan().await;
         }
         if self.request.since == Since::Start {
-            return Ok((Position::at(self.floors(&now).await?), None, None));
+            // This node's replicas may be behind an erasure.
+            let erased = self.service.with_catalog(|it| it.erased_indexes(self.namespace.id));
+            let mut floors = self.floors(&now).await?;
+            for (group, index) in erased.unwrap_or_default() {
+                floors.entry(group).and_modify(|floor| *floor = index.max(*floor));
+            }
+            return Ok((Position::at(floors), None, None));
         }
         let seen =
             |(group, index): (GroupId, u64)| (group, index.max(self.context.session.of(group)));
@@ -128,6 +135,26 @@ impl WatchStart<'_> {
         let from = self.request.range.row_bounds(self.namespace.id).0;
         position.initial = Some((scan.query(), from));
         Ok((position, Some(merge), Some(reserved)))
+    }
+
+    /// Returns the groups in which the history begins. It goes back into the parents of a resharding only if it is
+    /// complete in their children: a watch continues at their very start, where it would find erased or expired changes.
+    pub(super) async fn oldest_groups(
+        &self,
+        catalog: &Catalog,
+    ) -> Result<Vec<GroupId>, ServiceError> {
+        let mut groups = self.namespace.groups.clone();
+        let earlier = Vec::from_iter(self.namespace.earlier_groups(catalog));
+        for (past, parents) in catalog.resharding.lineage.iter().rev().zip(earlier) {
+            let mut children: Vector = groups.iter().map(|group| (*group, u64::MAX)).collect();
+            children.retain(|group, _| past.children.contains_key(group));
+            let floors = self.floors(&children).await?;
+            if past.children.iter().any(|(group, (_, start))| floors.get(group) > Some(start)) {
+                break;
+            }
+            groups = parents;
+        }
+        Ok(groups)
     }
 
     /// Returns for each group the oldest position after which all changes are retained.

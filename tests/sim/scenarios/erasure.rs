@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::call::{Call, key_path};
 use super::cluster::{Cluster, Failure};
+use super::resharding::{order, wait_for_groups};
 use super::run;
 
 const HISTORY: &str = "/v1/ns/default/history?key=k";
@@ -38,7 +39,8 @@ async fn assert_erased(cluster: &Cluster, id: &Value) {
         let get = async |path: &str| {
             cluster.decide_at(node, &Call::get(path).header("prefer", "wait=1")).await
         };
-        for path in [HISTORY, "/v1/ns/default/watch?prefix=k&since=start&prev=1"] {
+        let watch = "/v1/ns/default/watch?prefix=k&since=start&prev=1";
+        for path in [HISTORY, watch, &format!("{watch}&units=1")] {
             let response = get(path).await;
             assert!(
                 response.status < 300 && !response.text().contains("secret"),
@@ -80,6 +82,30 @@ fn history_of_zero_erases_values_for_good() {
         assert_erased(cluster, &id).await;
         let page = cluster.expect(200, &Call::get(HISTORY)).await.json();
         assert_eq!(page["versions"][1]["row"]["value"], "harmless", "{page}");
+    });
+}
+
+#[test]
+fn erased_value_is_not_reached_through_retired_groups() {
+    run(async |cluster| {
+        order(cluster, 1).await;
+        wait_for_groups(cluster, 1).await;
+        let id = leak(cluster).await;
+        set_history(cluster, "0s").await;
+        set_history(cluster, "7d").await;
+        assert_erased(cluster, &id).await;
+    });
+}
+
+#[test]
+fn expired_value_is_not_reached_through_retired_groups() {
+    run(async |cluster| {
+        set_history(cluster, "5s").await;
+        order(cluster, 1).await;
+        wait_for_groups(cluster, 1).await;
+        let id = leak(cluster).await;
+        sleep(Duration::from_secs(8)).await;
+        assert_erased(cluster, &id).await;
     });
 }
 

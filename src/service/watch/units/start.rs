@@ -121,12 +121,13 @@ impl WatchStart<'_> {
         let Self { service, namespace, context, .. } = *self;
         let (_, catalog, _) = Box::pin(service.history_of(&namespace.name, context)).await?;
         let now = service.indexes(&namespace.groups, context).await?;
-        let earliest = namespace.earlier_groups(&catalog).last();
-        let groups = earliest.unwrap_or_else(|| namespace.groups.clone());
         if namespace.slot.is_some() {
+            let groups = self.oldest_groups(&catalog).await?;
             let unbounded: Vector = groups.into_iter().map(|group| (group, u64::MAX)).collect();
             return self.floors(&unbounded).await;
         }
+        let earliest = namespace.earlier_groups(&catalog).last();
+        let groups = earliest.unwrap_or_else(|| namespace.groups.clone());
         let first: Vector = groups.into_iter().map(|group| (group, 0)).collect();
         let all = spans(&catalog, &first, &now)?;
         let ends: Vector = all.iter().map(|span| (span.group, span.up_to)).collect();

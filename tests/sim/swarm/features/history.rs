@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use axum::http::Method;
 use serde_json::{Value, json};
 use tetrarch_backup::time_text;
 use tokio::time::sleep;
@@ -126,12 +127,14 @@ async fn erase(user: &User) -> Verdict {
         user.decide(&Call::put("/v1/ns/secrets/keys/k", value)).await?;
     }
     for history in ["0s", "1h"] {
-        user.decide(&Call::patch("/v1/namespaces/secrets", &json!({"history": history}))).await?;
+        let body = json!({"history": history}).to_string();
+        user.decide(&Call::new(Method::PATCH, "/v1/namespaces/secrets", &body)).await?;
     }
     for node in user.world.used() {
+        // A node that answers the first request has learned of the erasure.
         for path in ["history?key=k", "watch?prefix=k&since=start&prev=1"] {
             let read = Call::get(&format!("/v1/ns/secrets/{path}")).header("prefer", "wait=1");
-            let text = user.try_at(node, &read).await.map(|it| it.text()).unwrap_or_default();
+            let Ok(text) = user.try_at(node, &read).await.map(|it| it.text()) else { break };
             ensure!(!text.contains("leaked"), "node {node} serves an erased value: {text}");
         }
     }
