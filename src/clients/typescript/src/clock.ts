@@ -47,6 +47,6 @@ export function stopwatch(clock: Clock): () => number {
 }
 
 /** Returns a pause with jitter, which doubles with the number of earlier pauses. */
-export function backoffMs(pauses: number): number {
-  return Math.min(BACKOFF_MIN_MS * 2 ** pauses, BACKOFF_MAX_MS) * (0.5 + Math.random() / 2);
+export function backoffMs(pauses: number, minMs = BACKOFF_MIN_MS, maxMs = BACKOFF_MAX_MS): number {
+  return Math.min(minMs * 2 ** pauses, maxMs) * (0.5 + Math.random() / 2);
 }

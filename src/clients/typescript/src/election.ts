@@ -4,12 +4,11 @@
 
 import { inspect } from "node:util";
 import { Scope } from "./abort.js";
-import { sleep, stopwatch } from "./clock.js";
+import { backoffMs, sleep, stopwatch } from "./clock.js";
 import { durationText } from "./encoding.js";
 import { notApplied, TetrarchError, warn } from "./errors.js";
 import { ELECTION_PAUSE_MAX_MS, ELECTION_PAUSE_MIN_MS, LEAD_END_MS } from "./limits.js";
 import { Acquisition, type Lock } from "./lock.js";
-import { withJitter } from "./overload.js";
 import type { View } from "./shared.js";
 
 /** The work of a leader. It must end soon after `lock.signal` aborts. */
@@ -78,8 +77,7 @@ export class Election implements AsyncDisposable {
   async #run(acquisition: Acquisition, lead: Lead): Promise<void> {
     const { clock } = this.#view.shared;
     const { signal } = this.#scope;
-    let pauseMs = ELECTION_PAUSE_MIN_MS;
-    while (!signal.aborted) {
+    for (let pauses = 0; !signal.aborted; pauses++) {
       const elapsed = stopwatch(clock);
       try {
         await this.#serve(await acquisition.run(), lead);
@@ -89,9 +87,8 @@ export class Election implements AsyncDisposable {
         const text = error instanceof Error ? error.message : inspect(error);
         warn(`the election "${this.#name}" has failed${signal.aborted ? "" : ", and starts again"}: ${text}`, error);
       }
-      if (elapsed() > ELECTION_PAUSE_MAX_MS) pauseMs = ELECTION_PAUSE_MIN_MS;
-      await sleep(clock, withJitter(pauseMs), signal);
-      pauseMs = Math.min(2 * pauseMs, ELECTION_PAUSE_MAX_MS);
+      if (elapsed() > ELECTION_PAUSE_MAX_MS) pauses = 0;
+      await sleep(clock, backoffMs(pauses, ELECTION_PAUSE_MIN_MS, ELECTION_PAUSE_MAX_MS), signal);
     }
   }
 

@@ -26,6 +26,8 @@ export const CONNECT_MS = 1_000;
 export const CONNECT_TLS_MS = 3_000;
 /** The time for a name lookup, TCP and TLS together. */
 export const SETUP_MAX_MS = 30_000;
+/** The time for TCP alone, which keeps the process running even if no request waits. It allows for two lost packets. */
+export const TCP_MAX_MS = 4_000;
 /** Setups at one address for which no request waits any more. */
 export const SETUPS_MAX = 64;
 export const KEEP_ALIVE_MS = 30_000;
@@ -82,7 +84,7 @@ export const LOCK_REQUEST_WAIT_MS = 45_000;
 export const LOCK_CHECK_EVERY_MS = 3_000;
 export const LOCK_WARNING_EVERY_MS = 60_000;
 export const LOCK_RESPONSE_GRACE_MS = 1_000;
-export const ELECTION_PAUSE_MIN_MS = 250;
-export const ELECTION_PAUSE_MAX_MS = 20_000;
+export const ELECTION_PAUSE_MIN_MS = 500;
+export const ELECTION_PAUSE_MAX_MS = 30_000;
 /** How long closing an election waits for its `lead`, which may itself be waiting for the close. */
 export const LEAD_END_MS = 10_000;

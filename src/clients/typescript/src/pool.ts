@@ -9,7 +9,15 @@ import { connect as connectTls } from "node:tls";
 import { Client } from "undici";
 import { onAbort } from "./abort.js";
 import { systemClock } from "./clock.js";
-import { CONNECT_MS, CONNECT_TLS_MS, HEADER_BYTES_MAX, KEEP_ALIVE_MS, SETUP_MAX_MS, SETUPS_MAX } from "./limits.js";
+import {
+  CONNECT_MS,
+  CONNECT_TLS_MS,
+  HEADER_BYTES_MAX,
+  KEEP_ALIVE_MS,
+  SETUP_MAX_MS,
+  SETUPS_MAX,
+  TCP_MAX_MS,
+} from "./limits.js";
 import type { TlsFiles } from "./tls.js";
 
 /** A socket, and the HTTP/1.1 client that uses it. */
@@ -35,15 +43,20 @@ export class Pool {
   readonly #waiters = new Set<(connection: Connection) => void>();
   readonly #setups = new Set<Setup>();
   readonly #lookups: Parameters<LookupFunction>[2][] = [];
+  /** Why the last setup has failed, unless it has succeeded. */
+  #failure: unknown;
   #isClosed = false;
 
   constructor(
     address: string,
     private readonly tls: TlsFiles,
-    private readonly onEmpty: () => void,
   ) {
     this.#url = new URL(address);
     this.basePath = this.#url.pathname.replace(/\/$/, "");
+  }
+
+  get isEmpty(): boolean {
+    return this.#sockets.size === 0 && this.#setups.size === 0;
   }
 
   takeIdle(): Connection | undefined {
@@ -62,8 +75,8 @@ export class Pool {
         const fail = (error: unknown) => (this.#waiters.delete(resolve), reject(error));
         this.#waiters.add(resolve);
         setup.fail = fail;
-        cleanups.push(systemClock.after(ms, () => fail(new Error(`no connection within ${ms} ms`))));
-        cleanups.push(onAbort(signal, () => fail(signal.reason)));
+        cleanups.push(systemClock.after(ms, () => fail(this.#explain(new Error(`no connection within ${ms} ms`)))));
+        cleanups.push(onAbort(signal, () => fail(this.#explain(signal.reason))));
         void this.#setUp(setup);
       });
     } finally {
@@ -89,16 +102,24 @@ export class Pool {
     this.#sockets.forEach((socket) => socket.destroy());
   }
 
+  /** Adds the last failure to the reason for giving up, since a slow failure comes when its request has ended. */
+  #explain(reason: unknown): unknown {
+    const cause = this.#failure;
+    if (!cause || !(reason instanceof Error)) return reason;
+    return new Error(`${reason.message}; the last connection failed with ${String(cause)}`, { cause });
+  }
+
   async #setUp(setup: Setup): Promise<void> {
     this.#setups.add(setup);
     try {
       if (this.#url.protocol === "https:") await this.tls.reload();
       if (!this.#isClosed) this.release(await this.#connect(setup));
+      this.#failure = undefined;
     } catch (error) {
+      this.#failure = error instanceof AggregateError ? error.errors[0] : error;
       setup.fail?.(error);
     }
     this.#setups.delete(setup);
-    this.#reportIfEmpty();
   }
 
   #connect(setup: Setup): Promise<Connection> {
@@ -111,6 +132,10 @@ export class Pool {
       : connect(options);
     setup.socket = socket;
     this.#sockets.add(socket.setNoDelay().setKeepAlive(true, KEEP_ALIVE_MS).unref());
+    const tcpLimit = setTimeout(() => {
+      if (socket.connecting && this.#lookups.length === 0) socket.destroy(new Error("connect timed out"));
+    }, TCP_MAX_MS).unref();
+    socket.once("lookup", () => tcpLimit.refresh());
     // From the first request on, undici ends an idle connection and decides whether it keeps the process running.
     const expiry = setTimeout(() => socket.destroy(), SETUP_MAX_MS).unref();
     const http = new Client(this.#url.origin, {
@@ -127,11 +152,10 @@ export class Pool {
     return new Promise((resolve, reject) => {
       socket.once(isTls ? "secureConnect" : "connect", () => resolve({ socket, http })).on("error", reject);
       socket.once("close", () => {
-        clearTimeout(expiry);
+        [expiry, tcpLimit].forEach(clearTimeout);
         reject(new Error("the connection was closed"));
         this.#sockets.delete(socket);
         this.#idle = this.#idle.filter((connection) => connection.socket !== socket);
-        this.#reportIfEmpty();
       });
     });
   }
@@ -141,8 +165,4 @@ export class Pool {
     if (this.#lookups.push(done) > 1) return;
     dns.lookup(host, options, (...answer) => this.#lookups.splice(0).forEach((waiting) => waiting(...answer)));
   };
-
-  #reportIfEmpty(): void {
-    if (this.#sockets.size === 0 && this.#setups.size === 0) this.onEmpty();
-  }
 }

@@ -4,7 +4,7 @@ import { pipeline, Readable } from "node:stream";
 import { createBrotliDecompress, createUnzip } from "node:zlib";
 import type { Dispatcher } from "undici";
 import { onAbort } from "./abort.js";
-import { UNREAD_BYTES_MAX } from "./limits.js";
+import { CACHE_ENTRIES_MAX, UNREAD_BYTES_MAX } from "./limits.js";
 import { Pool, type Connection } from "./pool.js";
 import type { Settings } from "./settings.js";
 
@@ -40,7 +40,8 @@ export function createTransport({ scheme, tls }: Settings): Transport {
   const pools = new Map<string, Pool>();
   let isClosed = false;
   const addPool = (address: string): Pool => {
-    const pool = new Pool(address, tls, () => pools.get(address) === pool && pools.delete(address));
+    if (pools.size >= CACHE_ENTRIES_MAX) pools.forEach((pool, at) => pool.isEmpty && pools.delete(at));
+    const pool = new Pool(address, tls);
     pools.set(address, pool);
     return pool;
   };
@@ -139,20 +140,24 @@ class Exchange implements Dispatcher.DispatchHandlers {
   }
 
   async *#read(): AsyncGenerator<Uint8Array> {
-    for (;;) {
-      const chunk = this.#unread.shift();
-      if (chunk) {
-        this.#unreadBytes -= chunk.length;
-        yield chunk;
-      } else if (this.#end) {
-        if (this.#end === "complete") return;
-        throw this.#end.error;
-      } else {
-        await new Promise<void>((resolve) => {
-          this.#wakeReader = resolve;
-          this.#resume();
-        });
+    try {
+      for (;;) {
+        const chunk = this.#unread.shift();
+        if (chunk) {
+          this.#unreadBytes -= chunk.length;
+          yield chunk;
+        } else if (this.#end) {
+          if (this.#end === "complete") return;
+          throw this.#end.error;
+        } else {
+          await new Promise<void>((resolve) => {
+            this.#wakeReader = resolve;
+            this.#resume();
+          });
+        }
       }
+    } finally {
+      if (!this.#end) this.onError(new Error("the rest of the body is not wanted"));
     }
   }
 }

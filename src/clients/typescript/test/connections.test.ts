@@ -7,12 +7,13 @@ import { once } from "node:events";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, type RequestListener, type Server, type ServerResponse } from "node:http";
 import { createServer as createTlsServer } from "node:https";
-import type { AddressInfo, Socket } from "node:net";
+import { createConnection, type AddressInfo, type Socket } from "node:net";
 import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { TLSSocket } from "node:tls";
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
+import { Worker } from "node:worker_threads";
 import { Client as Connection } from "undici";
 import { NDJSON } from "../src/http.js";
 import { connect, type ConnectOptions } from "../src/index.js";
@@ -77,6 +78,39 @@ test("a name lookup outlasts the try that began it, is shared, and is not kept",
   const before = mock.callCount();
   await Promise.all(Array.from({ length: 50 }, () => kv.get("k")));
   assert.ok(mock.callCount() > before);
+});
+
+test("a call names the failure of a setup that outlasted its try", async (t) => {
+  const answers: ((error: Error) => void)[] = [];
+  t.mock.method(dns, "lookup", (_: string, __: object, done: () => void) => void answers.push(done));
+  const kv = await connect({ endpoints: "kv.test:1", timeoutMs: 20 });
+  t.after(() => kv.close());
+  while (answers.length === 0) await assert.rejects(kv.get("k"), { code: "unreachable" });
+  answers[0]?.(new Error("EAI_AGAIN"));
+  await sleep(20);
+  await assert.rejects(kv.get("k"), { code: "unreachable", message: /EAI_AGAIN/ });
+});
+
+test("an address that drops packets does not keep the process running for long", async (t) => {
+  const acceptNothing = `const server = require("node:net").createServer().listen(0, "127.0.0.1", 1, () => {
+    require("node:worker_threads").parentPort.postMessage(server.address().port);
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);
+  });`;
+  const worker = new Worker(acceptNothing, { eval: true });
+  const [port] = await once(worker, "message");
+  const backlog = [1, 2].map(() => createConnection(port, "127.0.0.1"));
+  t.after(() => (backlog.forEach((socket) => socket.destroy()), worker.terminate()));
+  await Promise.all(backlog.map((socket) => once(socket, "connect")));
+  const kv = await connect({ endpoints: `127.0.0.1:${port}`, timeoutMs: 20 });
+  t.after(() => kv.close());
+  await assert.rejects(kv.get("k"));
+  await until(() => !process.getActiveResourcesInfo().includes("ConnectWrap"));
+});
+
+test("an error page that is too long to read does not keep its connection", async (t) => {
+  const { sockets, open } = await serve(t, (_, response) => void response.writeHead(403).write(Buffer.alloc(300_000)));
+  await assert.rejects((await open()).get("k"), { status: 403 });
+  await until(() => sockets[0]?.closed === true);
 });
 
 test("new connections use changed TLS files, unless those are broken", async (t) => {
