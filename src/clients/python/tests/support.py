@@ -159,7 +159,7 @@ class Case(unittest.TestCase):
         return node
 
     async def connect(self, addr_infos: list[Any], **_: object) -> socket.socket:
-        """Replaces the function with which the client opens a TCP connection."""
+        """Replaces the function with which aiohttp opens a TCP connection."""
         _host, port = addr_infos[0][-1]
         await asyncio.sleep(self.setup_seconds(port))
         with socket.socket(socket.AF_UNIX) as connection:
@@ -201,6 +201,7 @@ def simulated(test: Callable[[C], Coroutine[Any, Any, None]]) -> Callable[[C], N
         with (
             tempfile.TemporaryDirectory() as case.directory,
             mock.patch("aiohappyeyeballs.start_connection", case.connect),
+            mock.patch("aiohttp.connector.monotonic", lambda: selector.time),
             mock.patch("tetrarch._time.RANDOM.random", random.Random(0).random),
             mock.patch.object(loop, "time", lambda: selector.time),
             mock.patch("tetrarch._time.read_clocks", lambda: (selector.time + case.suspended,)),

@@ -35,7 +35,26 @@ kv.lease(600)
 OUTLIVE_MAIN = """
 import sys, tetrarch, threading
 kv = tetrarch.Client(sys.argv[1].replace("127.0.0.1", "localhost"), timeout=600, endpoints_only=True)
-threading.Thread(target=lambda: (threading.main_thread().join(), kv.put("k", 1))).start()
+def work():
+    threading.main_thread().join()
+    try:
+        kv.put("k", 1)
+    except RuntimeError as error:
+        assert sys.version_info[:2] == (3, 12) and sys.argv[2] == "unused" and "before the main thread" in str(error)
+if sys.argv[2] == "used":
+    kv.get("k")
+threading.Thread(target=work).start()
+"""
+NEVER_CLOSED = """
+import asyncio, gc, sys, tetrarch, warnings
+warnings.simplefilter("ignore", ResourceWarning)
+def client():
+    return tetrarch.asyncio.Client(sys.argv[1], timeout=600, endpoints_only=True)
+kept, closed_later = client(), client()
+for call in client().get("k"), kept.get("k"), closed_later.get("k"):
+    asyncio.run(call)
+asyncio.run(closed_later.close())
+gc.collect()
 """
 EARLIER_EXIT_HANDLER = """
 import atexit, sys
@@ -235,6 +254,16 @@ class Blocking(unittest.TestCase):
             kv.campaign("x", lambda _: steps.pop()()).wait()
         self.assertEqual((steps, ["ZeroDivisionError" in line for line in logs.output]), ([], [True]))
 
+    def test_lead_that_does_not_stop_holds_up_neither_close_nor_wait(self) -> None:
+        done = threading.Event()
+        self.addCleanup(done.set)
+        with mock.patch("tetrarch._limits.LEAD_STOP_MAX", 0.01), self.client() as kv:
+            election, ended = kv.campaign("x", lambda _: done.wait()), Queue[bool]()
+            threading.Thread(target=lambda: ended.put(election.wait()), daemon=True).start()
+            self.wait_until(lambda: election.is_leader and election._campaign.ended._timeouts)
+            threading.Thread(target=kv.close, daemon=True).start()
+            self.assertTrue(ended.get(timeout=HANG_SECONDS))
+
     def test_finalizer_in_the_clients_thread_closes_but_cannot_wait(self) -> None:
         self.run_program(FINALIZER_IN_THE_CLIENTS_THREAD)
         self.assertEqual([request.line for request in self.node.requests], ["DELETE /v1/leases/L"])
@@ -257,8 +286,13 @@ class Blocking(unittest.TestCase):
             self.run_program(GEVENT, order)
 
     def test_resolves_names_after_the_main_thread_has_ended(self) -> None:
-        self.run_program(OUTLIVE_MAIN)
-        self.assertEqual(len(self.node.requests), 1)
+        self.node.script = [reply(Connection="close")]
+        self.run_program(OUTLIVE_MAIN, "used")
+        self.assertEqual(len(self.node.requests), 2)
+        self.run_program(OUTLIVE_MAIN, "unused")
+
+    def test_asyncio_client_that_outlives_its_loop_logs_nothing(self) -> None:
+        self.run_program(NEVER_CLOSED)
 
     def test_thread_lives_as_long_as_a_handle(self) -> None:
         before = set(threading.enumerate())

@@ -2,11 +2,13 @@
 
 import asyncio
 import gc
+import gzip
 import itertools
 import shutil
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -18,6 +20,22 @@ from support import DROP, HANG, Case, Node, Response, lines, reply, simulated
 from tetrarch.asyncio import Client
 
 OK = b"HTTP/1.1 200 OK\r\n"
+LATE_PATCH = """
+import sys, tetrarch
+def client(ca):
+    files = {"ca_file": f"{sys.argv[2]}/{ca}", "cert_file": f"{sys.argv[2]}/a.pem", "key_file": f"{sys.argv[2]}/a.key"}
+    return tetrarch.Client(f"127.0.0.1:{sys.argv[1]}", timeout=30, endpoints_only=True, **files)
+trusting, distrusting = client("a.pem"), client("b.pem").with_timeout(0.5)
+trusting.get("k")
+from gevent import monkey
+monkey.patch_all()
+trusting.get("k")
+try:
+    distrusting.get("k")
+except tetrarch.UnavailableError as error:
+    sys.exit(error.code != "unreachable")
+sys.exit("not verified")
+"""
 
 
 def elapsed() -> float:
@@ -66,10 +84,13 @@ class Pool(Case):
     async def test_idle_connections_expire(self) -> None:
         node = await self.node(reply())
         kv = self.client(node, endpoints_only=True)
-        for pause, left in (20, 1), (20, 1), (31, 0):
+        used: set[asyncio.StreamWriter] = set()
+        for pause, opened in (20, 1), (20, 1), (31, 1), (61, 2):
             await kv.get("k")
+            used |= node.connections
+            self.assertEqual(len(used), opened)
             await asyncio.sleep(pause)
-            self.assertEqual(len(node.connections), left)
+        self.assertEqual(node.connections, set())
 
     @simulated
     async def test_dropped_client_keeps_only_what_its_handles_need(self) -> None:
@@ -95,6 +116,15 @@ class Pool(Case):
             self.assertEqual(sum(len(node.requests) for node in nodes), 1)
 
     @simulated
+    async def test_slow_setups_serve_a_burst_also_beside_a_working_connection(self) -> None:
+        node = await self.node(Response(reply().data, delay=0.2))
+        kv = self.client(node, endpoints_only=True)
+        await kv.get("k")
+        self.setup_seconds = lambda _: 2.5
+        await asyncio.gather(*(kv.put("k", 1) for _ in range(50)))
+        self.assertEqual(len(node.requests), 51)
+
+    @simulated
     async def test_blackhole_costs_a_second_and_sends_nothing(self) -> None:
         self.setup_seconds = lambda port: 1000 if port == 1 else 0
         hole, other = await self.node(), await self.node(reply())
@@ -116,7 +146,7 @@ class Pool(Case):
             await asyncio.sleep(2.5)
             return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", ports.pop()))]
 
-        self.stack.enter_context(mock.patch("tetrarch._pool.look_up", look_up))
+        self.stack.enter_context(mock.patch("tetrarch._connector.look_up", look_up))
         kv = self.client(Node([], address="kv.test:1"), endpoints_only=True)
         await asyncio.gather(kv.get("k"), kv.get("k"))
         await kv.get("k")
@@ -156,6 +186,17 @@ class Pool(Case):
         make_certificates(at, "a")
         uvloop.run(get())
 
+    def test_tls_is_verified_when_gevent_patches_after_the_client_was_created(self) -> None:
+        async def run() -> None:
+            async with await asyncio.start_server(serve_once, "127.0.0.1", 0, ssl=server_context(at, "a")) as server:
+                command = [sys.executable, "-B", "-c", LATE_PATCH, str(server.sockets[0].getsockname()[1]), str(at)]
+                ended = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=60)
+                self.assertEqual(ended.returncode, 0, ended.stderr)
+
+        at = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        make_certificates(at, "a", "b")
+        asyncio.run(run())
+
 
 class Framing(Case):
     @simulated
@@ -164,6 +205,7 @@ class Framing(Case):
             (Response(OK + b"content-length: 2\r\n\r\nab"), 1),
             (Response(OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n1;x\r\nb\r\n0\r\nETag: late\r\n\r\n"), 1),
             (Response(b"HTTP/1.1 103 Hints\r\nETag: early\r\n\r\n" + OK + b"Content-Length: 2\r\n\r\nab"), 1),
+            (Response(OK + b"Content-Encoding: gzip\r\nContent-Length: 22\r\n\r\n" + gzip.compress(b"ab")), 1),
             (Response(OK + b"\r\nab", "close"), 0),
             (Response(OK + b"Connection: close\r\nContent-Length: 2\r\n\r\nab"), 0),
             (Response(OK + b"Content-Length: 2\r\n\r\nab" + reply("unasked").data), 0),
@@ -182,9 +224,9 @@ class Framing(Case):
             (Response(OK + b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n", "close"), "no_response"),
             (Response(OK + b"Content-Le", "close"), "no_response"),
             (Response(b"SSH-2.0\r\n"), "no_response"),
-            (Response(b"HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"), "no_response"),
+            (Response(b"HTTP/1.1 101 X\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"), "bad_response"),
             (reply(1, Long="x" * 600_000), "no_response"),
-            (reply(1, Content_Encoding="gzip"), "bad_response"),
+            (reply("not compressed", Content_Encoding="gzip"), "no_response"),
         ]:
             await self.fails(self.client(await self.node(response), timeout=0.1).get("k"), code)
 

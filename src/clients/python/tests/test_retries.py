@@ -27,7 +27,7 @@ class Retries(Case):
         node = await self.node(reply(), DROP)
         node.stops_after_script = True
         kv = self.client(node, endpoints_only=True)
-        await kv.get("k")  # HTTP libraries resend on a reused connection.
+        await kv.get("k")  # aiohttp resends on a reused connection.
         error = await self.fails(kv.put("k", "v"), "unreachable", "unknown")
         self.assertEqual(error.idempotency_key, node.header("Idempotency-Key")[1])
         await self.fails(kv.put("k", "v"), "unreachable")

@@ -126,7 +126,8 @@ class Connection:
         await asyncio.gather(*(close() for close in self.closers), return_exceptions=True)
         self.cleanup.close()
         await self.cluster.stopped()
-        await asyncio.gather(*self.http.close(), asyncio.sleep(0), return_exceptions=True)
+        self.http.close()
+        await self.http.stopped()
 
 
 def _abandon(calls: Scope, http: Http) -> None:

@@ -38,6 +38,10 @@ class Campaign:
     def is_called_by_lead(self) -> bool:
         return LEADING.get() is self.stopping
 
+    @property
+    def is_closed(self) -> bool:
+        return self.ended.closed or self._view.connection.calls.closed
+
     async def next_term(self) -> Lock | None:
         """Releases the last term's lock, and waits for the next. Returns None when the election is over."""
         connection, pause = self._view.connection, 0.0
@@ -88,6 +92,12 @@ class Campaign:
             self._view.connection.elections.discard(self)
             self.ended.close()
 
+    async def wait(self, timeout: Duration | None) -> None:
+        """Ends with the client too, which does not wait for a `lead` for ever."""
+        limit = optional_seconds(timeout)
+        with suppress(asyncio.TimeoutError), self._view.connection.calls.limit():
+            await self.ended.sleep(limit)
+
     async def stop(self) -> None:
         self.stopping.close()
         if self.lock:
@@ -134,8 +144,8 @@ class Election(BaseElection):
 
     async def wait(self, timeout: Duration | None = None) -> bool:
         """Waits until the election is closed, and returns whether it is."""
-        await self._campaign.ended.sleep(optional_seconds(timeout))
-        return self._campaign.ended.closed
+        await self._campaign.wait(timeout)
+        return self._campaign.is_closed
 
     async def close(self) -> None:
         """Stops campaigning, cancels `lead`, and releases the lock once that has ended."""

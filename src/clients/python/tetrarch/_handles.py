@@ -183,8 +183,8 @@ class Election(BaseElection):
     def wait(self, timeout: Duration | None = None) -> bool:
         """Waits until the election is closed, and returns whether it is."""
         self._owner.check_process()
-        self._owner.run_if_open(self._campaign.ended.sleep(optional_seconds(timeout)))
-        return self._campaign.ended.closed or self._owner.thread.connection.calls.closed
+        self._owner.run_if_open(self._campaign.wait(timeout))
+        return self._campaign.is_closed
 
     def close(self) -> None:
         """Stops campaigning, shows `lead` its lock as lost, and releases the lock once `lead` has returned."""

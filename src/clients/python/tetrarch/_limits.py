@@ -19,10 +19,9 @@ REQUESTS_PER_ADDRESS_MAX = 256
 CONNECT = 1.0  # How long a try waits for a setup: the name lookup, TCP and TLS.
 TLS_CONNECT = 3.0
 SETUP_MAX = 30.0  # How long the setup goes on, for later tries.
-SPARE_SETUPS_MAX = 8
-HAPPY_EYEBALLS_DELAY = 0.25
-LOOKUP_KEPT = 10.0
+LOOKUP_KEPT = 10
 KEEP_ALIVE = 30.0
+DISCONNECT_MAX = 1.0
 
 # Addresses and routes
 ADDRESS_REST = 0.5
@@ -41,7 +40,7 @@ HEADER_BYTES_MAX = 128 * KIB
 PROBLEM_BYTES_MAX = 64 * KIB
 LINE_BYTES_MAX = 32 * MIB
 BODY_BYTES_MAX = 64 * MIB
-UNREAD_BYTES_MAX = 128 * KIB
+SINGLE_WRITE_BYTES_MAX = MIB  # aiohttp wants larger bodies as files.
 PATH_NAME_BYTES_MAX = 6 * KIB
 VALUE_TEXT_BYTES_MAX = 1_400_000
 NUMBER_DIGITS_MAX = 38

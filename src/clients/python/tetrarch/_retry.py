@@ -91,7 +91,7 @@ class _Tries:
     async def _wait_for_turn(self, address: str) -> tuple[str, asyncio.Semaphore]:
         """Returns an address and its acquired queue. The wait is no part of a try, and no failure of the node."""
         addresses = self._cluster.addresses
-        while (queue := self._view.connection.http.pool(address).queue).locked():
+        while (queue := self._view.connection.http.queue(address)).locked():
             try:
                 with self._scope.limit(self._deadline - now() - _last_try_min(self._timeout)):
                     await queue.acquire()
@@ -141,7 +141,7 @@ class _Tries:
         if go_back and call.kind == "patch" and call.unknown_at and self._cluster.may_use(call.unknown_at[0]):
             return call.unknown_at[0]
         for address in self._unreached:
-            if self._view.connection.http.pool(address).has_idle:
+            if self._view.connection.http.has_late_connection(address):
                 return address
         return self._cluster.choose(self._view.namespace, call.keys, avoid, call.is_urgent)
 

@@ -6,10 +6,13 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from yarl import URL
+
+from . import _limits as limits
 
 File: TypeAlias = str | os.PathLike[str]
 
@@ -63,6 +66,7 @@ class Tls:
             raise ValueError("give both cert_file and key_file, or neither")
         self.has_files = bool(ca or cert)
         self._context: ssl.SSLContext | None = None
+        self._front: ssl.SSLContext | None = None
         self._versions: object = None
         try:
             if self.has_files:
@@ -70,12 +74,21 @@ class Tls:
         except OSError as error:
             raise ValueError(f"cannot load {', '.join(str(file) for file in given if file)}: {error}") from error
 
-    def context(self) -> ssl.SSLContext:
+    def front(self) -> ssl.SSLContext:
+        """Returns a context that trusts nobody itself, and hands each new connection to that of the present files."""
+        # gevent replaces the class, and aiohttp would verify nothing if given an instance of the old one.
+        if not isinstance(self._front, ssl.SSLContext):
+            front = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            setattr(front, "wrap_bio", self._wrap_bio)
+            self._front = front
+        return self._front
+
+    def _wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
         """Reads changed files again. While they are unreadable or do not fit together, the old context stays."""
         with suppress(OSError):
             self._load_if_changed(password="")  # Without one, OpenSSL would ask at the terminal.
         assert self._context is not None
-        return self._context
+        return self._context.wrap_bio(*args, **kwargs)
 
     def _load_if_changed(self, password: str | None) -> None:
         stats = [file.stat() for file in self._files if file]
@@ -125,6 +138,7 @@ def load_settings(
     return Settings(urls, endpoints_only, token, tls)
 
 
+@lru_cache(limits.ADDRESSES_MAX)  # Most responses name a leader.
 def _url(endpoint: str, secure: bool) -> str:
     has_scheme = "://" in endpoint
     url = URL(endpoint if has_scheme else f"{'https' if secure else 'http'}://{endpoint}")

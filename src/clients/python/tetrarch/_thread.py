@@ -125,8 +125,19 @@ class LoopThread:
         elif self._loop:
             self._call_soon(self._begin_jobs)
         else:
-            loop = new_loop()
+            self._start(job)
+
+    def _start(self, job: _Job[Any]) -> None:
+        loop = new_loop()
+        try:
             start_thread("tetrarch", lambda: self._serve(loop) if self._first.acquire(False) else loop.close())
+        except RuntimeError as error:
+            loop.close()
+            with suppress(ValueError):  # Another caller has started the thread, which took the job.
+                self._jobs.remove(job)
+                job.work.close()
+                advice = "on Python 3.12, make the first call before the main thread ends"
+                raise RuntimeError(f"the client cannot start its thread ({error}); {advice}") from None
 
     def _call_soon(self, callback: Callable[[], object]) -> None:
         try:

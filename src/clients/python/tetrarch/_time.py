@@ -69,11 +69,20 @@ class _Timeout:
         self._running = running
         self._task = task
         self._timers: list[asyncio.TimerHandle] = []
+        self._end: float | None = None
         self._has_expired = False
         self._earlier_cancellations = task.cancelling()
 
     def expire_in(self, seconds: float) -> None:
         self._timers.append(self._task.get_loop().call_later(seconds, self._expire))
+
+    def postpone(self, seconds: float) -> None:
+        """Moves the end of its time. That costs a new timer only if the first runs out."""
+        self._end = self._task.get_loop().time() + seconds
+
+    def interrupt(self) -> None:
+        self._end = None
+        self.expire_in(0)
 
     def __enter__(self) -> None:
         self._running.add(self)
@@ -90,7 +99,10 @@ class _Timeout:
             raise asyncio.TimeoutError
 
     def _expire(self) -> None:
-        if not self._has_expired:
+        if self._end is not None:
+            seconds, self._end = self._end - now(), None
+            self.expire_in(seconds)
+        elif not self._has_expired:
             self._has_expired = True
             self._task.cancel()
 
@@ -120,4 +132,4 @@ class Scope:
     def close(self) -> None:
         self.closed = True
         for running in self._timeouts:
-            running.expire_in(0)
+            running.interrupt()
