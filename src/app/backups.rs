@@ -84,6 +84,7 @@ impl Backups {
         let (service, same) = (node.service.clone(), node.service.clone());
         let verifier = std::sync::Arc::clone(&node.verifier);
         let host = Host {
+            process_id: format!("{:016x}", verifier.process_id()),
             founders: Box::new(move || {
                 verifier
                     .identity()

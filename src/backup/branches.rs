@@ -74,7 +74,7 @@ impl Position {
     }
 
     /// Returns whether the members prove another history, where lineages cannot.
-    fn ran_beside(&self, other: &Self) -> bool {
+    pub(super) fn ran_beside(&self, other: &Self) -> bool {
         (self.lineage.is_none() || other.lineage.is_none())
             && self.members.ran_beside(&other.members)
     }
@@ -105,8 +105,9 @@ impl<'a> Ancestry<'a> {
             let mut marked = ancestry.0.iter().rev().filter(|it| it.lineage.is_some()).peekable();
             // A position without a lineage knows of others only their dates.
             let trusts_tip = marked.peek().is_none() || other.lineage.is_none();
-            let is_continued =
-                marked.any(|it| it.continues(other)) || (trusts_tip && tip.continues(other));
+            let is_continued = marked.any(|it| it.continues(other))
+                || (trusts_tip && tip.continues(other))
+                || (other.lineage.is_none() && ancestry.shares_a_process(other));
             if is_continued && !ancestry.0.iter().any(|it| it.ran_beside(other)) {
                 ancestry.0.push(other);
             }
@@ -129,6 +130,25 @@ impl<'a> Ancestry<'a> {
             }
         }
         all
+    }
+
+    fn shares_a_process(&self, other: &Position) -> bool {
+        self.0.iter().any(|it| it.members.share_a_process(&other.members))
+    }
+
+    /// Returns the part without the positions that only their dates put into this past, although they name processes.
+    /// Those may be of an original that has stopped before its copy was started.
+    pub(super) fn proven(&self) -> Self {
+        let mut proven = Self(vec![self.tip()]);
+        for other in self.0.iter().skip(1) {
+            if other.lineage.is_some()
+                || other.members.processes.is_empty()
+                || proven.shares_a_process(other)
+            {
+                proven.0.push(other);
+            }
+        }
+        proven
     }
 
     pub(super) fn tip(&self) -> &'a Position {

@@ -154,6 +154,12 @@ pub enum BackupError {
         "the cluster went back to a snapshot meanwhile, or the endpoints lead to different copies of it: check them, and run the command again"
     )]
     OtherHistory,
+    /// The advertised address of the node with the schedule leads elsewhere.
+    #[error(
+        "another copy of this cluster answers at {0}, the advertised address of this node: correct `advertise`, or \
+         make a separate cluster of the copy with `tetrarch recover`"
+    )]
+    OtherProcess(String),
     /// The cluster cannot add a mark to its lineage.
     #[error(
         "no restore point was made, since the system group takes no writes: `tetrarch cluster health` says why"

@@ -283,6 +283,6 @@ pub const SCHEDULE_ROOM_CHECK_EVERY: Duration = Duration::from_millis(50);
 /// By how many milliseconds the node that records a backup may be behind the one that has dated it.
 pub const NODE_CLOCKS_DIFFER_MS: u64 = 5_000;
 
-/// For how long a schedule keeps the backups from before most nodes got new addresses. It cannot tell a move from a
-/// copy, whose original needs them.
+/// For how long a schedule keeps the backups from before most nodes got new addresses, or those without a lineage
+/// from before all nodes restarted. It cannot tell either from a copy, whose original needs them.
 pub const BEFORE_MOVE_KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3_600);

@@ -2,7 +2,8 @@
 //!
 //! A lineage is stored in the Raft log, so there is none until the upgrade from release 0.4.0 is finalized. But a node
 //! has one process at a time. If two backups show different processes of node 1 that ran at the same time, one of them
-//! is of a copy, even if the copy has the original's addresses in a network of its own.
+//! is of a copy, even if the copy has the original's addresses in a network of its own. If they show the same
+//! process, they are of one cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +50,12 @@ impl Members {
             addresses: nodes.clone().map(|node| node.address.clone()).collect(),
             processes: nodes.filter_map(|node| Some((node.id, Process::of(node)?))).collect(),
         }
+    }
+
+    /// Returns whether these and the other members are proven to be one cluster.
+    pub(super) fn share_a_process(&self, other: &Self) -> bool {
+        let mut processes = self.processes.iter();
+        processes.any(|(node, own)| other.processes.get(node).is_some_and(|it| own.id == it.id))
     }
 
     /// Returns whether these and the other members are proven to be two clusters.

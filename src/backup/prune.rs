@@ -126,7 +126,9 @@ impl PrunePlan {
         };
         let is_before_move = |backup: &Stored| cluster.has_left(backup.position.addresses());
         let has_just_moved = selected.iter().any(|it| is_before_move(it.0) && is_recent(it.0));
+        let proven = own.proven();
         let may_be_shared = |backup: &Stored| match backup.position.addresses().is_empty() {
+            _ if !proven.contains(&backup.position) && is_recent(backup) => true,
             true => cluster.has_left(founders) && is_recent(backup),
             false => has_just_moved && is_before_move(backup),
         };

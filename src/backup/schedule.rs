@@ -72,28 +72,35 @@ pub struct Host {
     pub lineage: Box<dyn Fn() -> Option<Lineage> + Send + Sync>,
     /// Returns the addresses with which it was founded.
     pub founders: Box<dyn Fn() -> BTreeSet<String> + Send + Sync>,
+    /// The id of the node's process, as the cluster's status shows it.
+    pub process_id: String,
     /// The data directory of the node.
     pub data_dir: PathBuf,
 }
 
 impl Host {
     async fn position(&self) -> Result<Position, BackupError> {
-        let mut members = Members::default();
-        if (self.lineage)().is_none() {
-            let what = "cannot read the cluster's state".to_owned();
-            let cluster = self.new_client()?.cluster().await;
-            members =
-                Members::of(&cluster.map_err(|source| BackupError::Cluster { what, source })?);
-        }
+        let members = match (self.lineage)() {
+            Some(_) => Members::default(),
+            None => self.own_client().await?.1,
+        };
         // A node that was starting may have opened its lineage meanwhile.
         Ok(Position::of_cluster((self.lineage)()).with_members(members))
     }
 
-    fn new_client(&self) -> Result<Client, BackupError> {
-        (self.client)().map_err(|source| {
-            let what = "cannot create a client for the backup".to_owned();
+    /// Returns a client of this node's cluster, and its members. The advertised address of a copy may lead to its
+    /// original.
+    async fn own_client(&self) -> Result<(Client, Members), BackupError> {
+        let failed = |source| {
+            let what = "cannot read the cluster's state".to_owned();
             BackupError::Cluster { what, source }
-        })
+        };
+        let client = (self.client)().map_err(failed)?;
+        let cluster = client.cluster().await.map_err(failed)?;
+        if !cluster.nodes.iter().any(|node| node.process_id.as_ref() == Some(&self.process_id)) {
+            return Err(BackupError::OtherProcess(client.endpoints().concat()));
+        }
+        Ok((client, Members::of(&cluster)))
     }
 }
 
@@ -369,7 +376,7 @@ impl Schedule {
         host: &Host,
         env: &Env,
     ) -> Result<(), BackupError> {
-        let client = host.new_client()?;
+        let (client, _) = host.own_client().await?;
         let removal = Removal::Superseded { keep, cluster: cluster.map(str::to_owned) };
         let repository = Repository::open_to_change(&self.place, Change::Remove, env).await?;
         let pruned = async {
@@ -413,7 +420,7 @@ impl Schedule {
     /// Makes a backup; returns `None` if the node stops, or another one makes them now.
     async fn create(&self, host: &Host, env: &Env) -> Result<Option<Manifest>, BackupError> {
         let source = Source {
-            client: host.new_client()?,
+            client: host.own_client().await?.0,
             bytes_per_second: None,
             cut_policy: CutPolicy::IfPossible,
             progress: &|_bytes, _what| {},

@@ -231,13 +231,17 @@ impl Service {
             .filter(|(id, entry)| **id != here && entry.state != NodeState::Removed)
             .map(|(id, _)| self.fetch_report(*id));
         let asked_ms = self.env().clock.wall_ms();
+        let process_of = |node: &NodeId| self.coordinator.groups.process_of(*node);
+        let asked: Vec<_> = routes.catalog.nodes.keys().map(process_of).collect();
         let mut reports: BTreeMap<NodeId, NodeReport> =
             join_all(others).await.into_iter().flatten().collect();
         reports.insert(here, self.report());
         let mut view = merge(&routes.catalog, here, &reports);
-        for node in &mut view.nodes {
-            node.process_id = self.coordinator.groups.process_of(node.id);
-            node.started_ms = reports.get(&node.id).map(|it| asked_ms.saturating_sub(it.uptime_ms));
+        for (node, asked) in view.nodes.iter_mut().zip(asked) {
+            node.process_id = process_of(&node.id);
+            // After a restart meanwhile, the report may be that of another process.
+            let report = reports.get(&node.id).filter(|_| asked == node.process_id);
+            node.started_ms = report.map(|it| asked_ms.saturating_sub(it.uptime_ms));
         }
         view
     }

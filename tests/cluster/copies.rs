@@ -259,3 +259,27 @@ async fn copy_is_told_apart_before_an_upgrade_is_finalized() {
     let members = serde_json::to_value(newest.members).unwrap();
     assert_eq!(members["processes"].as_object().unwrap().len(), 3, "{members}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_advertises_its_original_backs_up_only_itself() {
+    let root = TempDir::with_prefix("tetrarch-test-").unwrap();
+    let mut original = Cluster::start(&Shape::one_node()).await;
+    original.terminate(1).await;
+    let dir = snapshot(&original, 1, root.path());
+    original.restart(1);
+    original.wait_ready(1).await;
+    original.api.put_surely(&original.url(1), b"k", "original".into()).await;
+    let place = root.path().join("backups").display().to_string();
+    let flags =
+        ["--advertise", &original.node(1).address(), "--backup-to", &place].map(str::to_owned);
+    let mut copy = Node::new(1, ports::free(1)[0], &dir, root.path(), &flags);
+    copy.start();
+    logs(&copy, "another copy of this cluster answers", 1).await;
+    assert_eq!(copy.count_in_log(MADE), 0);
+    original.api.put_surely(&copy.url(), b"k", "copy".into()).await;
+    run(&["backup", "create", &place, "--endpoint", &copy.url()]).await;
+    let target = Cluster::start(&Shape::one_node()).await;
+    run(&["backup", "restore", &place, "--endpoint", &target.url(1)]).await;
+    let value = tetrarch(&["kv", "get", "k", "--endpoint", &target.url(1)]).await;
+    assert_eq!(value.stdout.trim(), "copy", "{value:?}");
+}

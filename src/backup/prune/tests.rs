@@ -71,6 +71,15 @@ impl Fixture {
         self.repository.put_manifest(&manifest).await.unwrap();
     }
 
+    /// Adds a backup of cluster `a` on each day, with [`members`] and without a lineage.
+    async fn add_with_members(&self, all: &[&str]) {
+        for (day, nodes) in (1..).zip(all) {
+            let members = Some(members(nodes, day));
+            let manifest = Manifest { members, ..self.manifest(day, Some("a"), day).await };
+            self.repository.put_manifest(&manifest).await.unwrap();
+        }
+    }
+
     /// Stores the chunks of a backup, and returns its manifest.
     async fn manifest(&self, day: u64, cluster: Option<&str>, index: u64) -> Manifest {
         let keys = [self.put("shared".to_owned()).await, self.put(id(day)).await];
@@ -364,11 +373,28 @@ async fn copy_leaves_the_original_its_backups_without_a_lineage() {
 async fn processes_tell_a_copy_with_the_addresses_of_its_original() {
     let (original, copy) = (("", "123@0"), ("", "123@2"));
     let restarted = [original, original, copy, copy];
-    assert_eq!(removed_by_schedule(&restarted, copy, false).await, [1, 2, 3]);
+    assert_eq!(removed_by_schedule(&restarted, copy, false).await, [3]);
     let in_turn = [original, original, copy, original, copy, original, copy];
     assert_eq!(removed_by_schedule(&in_turn, original, false).await, [4]);
     assert_eq!(removed_by_schedule(&in_turn, copy, false).await, [3, 5]);
+    // The original is dead, and the copy has restarted.
+    let later = ("", "123@7");
+    let all = [&in_turn[..], &[later, later]].concat();
+    assert_eq!(removed_by_schedule(&all, later, false).await, [8]);
+    // One node after the other has moved.
+    let moved = ("", "789@0");
+    let fixture = Fixture::with(&[]).await;
+    fixture.add_with_members(&[original.1, moved.1]).await;
+    assert_eq!(fixture.repository.branches("a", NOW_MS).await.unwrap().len(), 1);
     let finalized = ("a", "123@2");
     let all = [&in_turn[..], &[finalized]].concat();
     assert_eq!(removed_by_schedule(&all, finalized, false).await, [3, 5, 7]);
+}
+
+#[tokio::test]
+async fn the_backup_that_shows_a_fork_stays() {
+    let place = Fixture::with(&[]).await;
+    place.add_with_members(&["1@0", "1@1", "1@0", "1@1", "1@4"]).await;
+    place.prune(&keep(1)).await.unwrap();
+    assert_eq!(place.days().await, [3, 4, 5]);
 }
