@@ -143,37 +143,39 @@ impl WatchStart<'_> {
         &self,
         catalog: &Catalog,
     ) -> Result<Vec<GroupId>, ServiceError> {
-        let mut groups = self.namespace.groups.clone();
-        let earlier = Vec::from_iter(self.namespace.earlier_groups(catalog));
-        for (past, parents) in catalog.resharding.lineage.iter().rev().zip(earlier) {
-            let mut children: Vector = groups.iter().map(|group| (*group, u64::MAX)).collect();
-            children.retain(|group, _| past.children.contains_key(group));
-            let floors = self.floors(&children).await?;
-            if past.children.iter().any(|(group, (_, start))| floors.get(group) > Some(start)) {
-                break;
-            }
-            groups = parents;
-        }
-        Ok(groups)
+        let mut all = vec![self.namespace.groups.clone()];
+        all.extend(self.namespace.earlier_groups(catalog));
+        let lineage = &catalog.resharding.lineage;
+        let is_child =
+            |group: &&GroupId| lineage.iter().any(|past| past.children.contains_key(group));
+        let children: Vector =
+            all.iter().flatten().filter(is_child).map(|it| (*it, u64::MAX)).collect();
+        let floors = self.floors(&children).await?;
+        let complete = lineage.iter().rev().take_while(|past| {
+            past.children.iter().all(|(group, (_, start))| floors.get(group) <= Some(start))
+        });
+        Ok(all.swap_remove(complete.count()))
     }
 
     /// Returns for each group the oldest position after which all changes are retained.
     pub(super) async fn floors(&self, now: &Vector) -> Result<Vector, ServiceError> {
-        let query_context = &self.service.query_context;
-        let mut floors = Vector::new();
-        for (group, now) in now {
-            let query = self.changes_query(0);
-            let found =
-                read_changes(query_context.reader.as_ref(), *group, query, self.context.deadline)
-                    .await;
-            let floor = match found {
-                Ok(found) => found.floor,
-                Err(ReplicaReadError::Gone { floor, .. }) => floor.min(*now),
-                Err(error) => return Err(scan_error(error)),
-            };
-            floors.insert(*group, floor);
-        }
-        Ok(floors)
+        let (reader, deadline) =
+            (self.service.query_context.reader.as_ref(), self.context.deadline);
+        let floor = async |(group, now): (GroupId, u64)| match read_changes(
+            reader,
+            group,
+            self.changes_query(0),
+            deadline,
+        )
+        .await
+        {
+            Ok(found) => Ok((group, found.floor)),
+            Err(ReplicaReadError::Gone { floor, .. }) => Ok((group, floor.min(now))),
+            Err(error) => Err(scan_error(error)),
+        };
+        // All at once, since each may wait for a replica that is down and could have more.
+        let floors: Vec<_> = now.iter().map(|(group, now)| floor((*group, *now))).collect();
+        Ok(futures_util::future::try_join_all(floors).await?.into_iter().collect())
     }
 
     /// Succeeds if some replica has the next changes of each group; otherwise the error has a

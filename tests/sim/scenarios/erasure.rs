@@ -110,6 +110,24 @@ fn expired_value_is_not_reached_through_retired_groups() {
 }
 
 #[test]
+fn watch_finds_the_start_of_many_groups_beside_a_dead_node() {
+    run(async |cluster| {
+        order(cluster, 6).await;
+        wait_for_groups(cluster, 6).await;
+        leak(cluster).await;
+        set_history(cluster, "0s").await;
+        set_history(cluster, "7d").await;
+        let _down = cluster.fail(3, Failure::Crash);
+        for units in [0, 1] {
+            let watch = Call::get(&format!("/v1/ns/default/watch?since=start&units={units}"));
+            // The default of a node, which is less than a second for each group.
+            let watch = watch.header("prefer", "wait=1").timeout(Duration::from_secs(5));
+            assert_eq!(cluster.decide_at(1, &watch).await.status, 204);
+        }
+    });
+}
+
+#[test]
 fn history_does_not_reach_back_before_its_namespace() {
     run(async |cluster| {
         cluster.expect(201, &Call::put(&key_path("k"), "v")).await;
