@@ -128,7 +128,8 @@ impl WatchArgs {
             }
         };
         Ok(WatchCommand {
-            client: self.namespace.connection.client(env)?,
+            connection: self.namespace.connection,
+            env: env.clone(),
             ns: self.namespace.ns,
             prefix: prefix.into(),
             is_one_key,
@@ -238,7 +239,13 @@ pub(super) async fn count(args: CountArgs, env: &Env) -> Result<(), CommandError
 pub(super) async fn watch(mut args: WatchArgs, env: &Env) -> Result<(), CommandError> {
     // `kv watch -- -a` names a key that begins with a dash.
     if args.command.len() == 1 && args.key.is_none() && args.settle.is_none() {
+        let word = args.command.concat();
         args.range.selection.take_missing_operand(&mut args.command);
+        if args.command.is_empty() && !word.starts_with('-') {
+            print::note(format!(
+                "watching {word:?}; to run it as a command, give a key prefix before --"
+            ));
+        }
     }
     if !args.command.is_empty() {
         return args.into_command(env)?.run().await;

@@ -7,27 +7,30 @@
 //!
 //! Promises: runs never overlap, and a change during a run causes another one. No shell is involved, and the keys
 //! reach the command only on its standard input, with whole transactions. They are one JSON array, so that a command
-//! cannot take a part for all if this process is killed. A signal is passed on, and the command is waited for.
+//! cannot take a part for all if this process is killed. A signal is passed on to the command's process group, and
+//! the command is waited for.
 
 use std::process::Stdio;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::process::{Pid, kill_process};
+use rustix::process::{Pid, kill_process_group};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::CommandError;
 use super::connection::{print_waiting, print_warning};
 use super::limits::{WATCH_CHECK_EVERY, WATCH_OUTAGE_NOTE_AFTER, WATCH_SETTLE_TIMES_MAX};
 use super::lock::signals::Signals;
-use tetrarch_client::{Client, ClientError, Mirror, Row};
+use super::{CommandError, ConnectionArgs, quote};
+use tetrarch_client::{Mirror, Row};
+use tetrarch_runtime::Env;
 
 /// What is watched, and what is run.
 #[derive(Debug)]
 pub(super) struct WatchCommand {
-    pub(super) client: Client,
+    pub(super) connection: ConnectionArgs,
+    pub(super) env: Env,
     pub(super) ns: String,
     pub(super) prefix: Bytes,
     /// Whether only the key that equals the prefix counts.
@@ -74,13 +77,13 @@ impl WatchCommand {
         Ok(())
     }
 
-    /// Loads the keys, and waits for a cluster that is down.
+    /// Loads the keys with the token that its file has now, and waits for a cluster that is down.
     async fn load(&self) -> Result<Mirror, CommandError> {
-        let began = tokio::time::Instant::now();
+        let (client, began) = (self.connection.client(&self.env)?, tokio::time::Instant::now());
         loop {
-            match self.client.mirror(&self.ns, &self.prefix).await {
+            match client.mirror(&self.ns, &self.prefix).await {
                 Err(error) if error.is_transient() && began.elapsed() < self.patience => {
-                    self.client.notify_retry(&error);
+                    client.notify_retry(&error);
                     sleep(WATCH_CHECK_EVERY).await;
                 }
                 mirror => return mirror.map_err(|error| CommandError::read(&error)),
@@ -95,18 +98,19 @@ impl WatchCommand {
 
     /// Waits until the rows differ from those of the last run, and have not changed for a moment.
     async fn settled(&self, mirror: &mut Mirror, last: &[Row]) -> Result<Vec<Row>, CommandError> {
-        let failed = |error: ClientError| CommandError::read(&error);
         let mut is_outage = false;
         loop {
-            if let Ok(changed) = timeout(WATCH_CHECK_EVERY, mirror.changed()).await {
-                changed.map_err(failed)?;
-                // An error of the mirror is returned with its rows.
+            if timeout(WATCH_CHECK_EVERY, mirror.changed()).await.is_ok() {
                 let pause = async {
                     while let Ok(Ok(())) = timeout(self.settle, mirror.changed()).await {}
                 };
                 timeout(self.settle.saturating_mul(WATCH_SETTLE_TIMES_MAX), pause).await.ok();
+                // The token may have been rotated. Any other error of the mirror is returned with its rows.
+                if mirror.snapshot().is_err_and(|error| error.code() == Some("unauthenticated")) {
+                    *mirror = self.load().await?;
+                }
                 let rows = self.rows(mirror)?;
-                if rows != last {
+                if rows != last || rows.iter().any(is_omitted) {
                     return Ok(rows);
                 }
             }
@@ -126,9 +130,13 @@ impl WatchCommand {
     async fn run_once(&self, rows: &[Row], signals: &mut Signals) -> Result<Ended, CommandError> {
         let (program, arguments) = self.words.split_first().expect("the caller has a command");
         let failed = |error| CommandError::failed(format!("cannot run {program}: {error}"));
-        let input = format!("{}\n", serde_json::Value::from_iter(rows.iter().map(Row::to_json)));
-        let mut child =
-            Command::new(program).args(arguments).stdin(Stdio::piped()).spawn().map_err(failed)?;
+        let input = format!("{}\n", serde_json::Value::from_iter(rows.iter().map(input_of)));
+        let mut child = Command::new(program)
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .map_err(failed)?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         let mut stdin = child.stdin.take().expect("it is piped");
         let mut write = std::pin::pin!(async move {
@@ -144,7 +152,7 @@ impl WatchCommand {
                 () = &mut write => {}
                 signal = signals.next_end() => {
                     is_signalled = true;
-                    pid.and_then(|pid| kill_process(pid, signal).ok());
+                    pid.and_then(|pid| kill_process_group(pid, signal).ok());
                 }
             }
         };
@@ -155,4 +163,21 @@ impl WatchCommand {
             }
         })
     }
+}
+
+/// Returns whether the watch has left out the value, as it does for a large set of an eventual namespace.
+fn is_omitted(row: &Row) -> bool {
+    row.value.is_none() && row.siblings.is_none()
+}
+
+fn input_of(row: &Row) -> serde_json::Value {
+    let mut json = row.to_json();
+    if let Some(fields) = json.as_object_mut().filter(|_| is_omitted(row)) {
+        let key = quote::key(&row.key);
+        print_warning(&format!(
+            "the value of {key} is too large for a watch: the command must read it with `kv get`"
+        ));
+        fields.insert("value_omitted".to_owned(), true.into());
+    }
+    json
 }

@@ -279,6 +279,7 @@ fn unavailable(detail: &str) -> HttpError {
 fn unauthenticated(reason: Unauthenticated, request: RequestHead<'_>) -> HttpError {
     let detail = match (reason, request.extensions.get::<UnfitCertificate>()) {
         (Unauthenticated::Missing, Some(unfit)) => unfit.detail().to_owned(),
+        _ if basic::encoded(request.headers).is_some() => basic::REFUSED.to_owned(),
         _ => reason.to_string(),
     };
     HttpError::refused(ErrorCode::Unauthenticated, detail)

@@ -32,33 +32,31 @@ pub(super) fn check(
     if method.is_safe() || headers.is_empty() {
         return Ok(());
     }
+    if let Some((name, value)) = foreign_page(uri, headers) {
+        return Err(refusal(name, value, headers));
+    }
+    let is_of_page = headers.contains_key(SEC_FETCH_SITE) || headers.contains_key(header::ORIGIN);
+    if is_of_page { check_host(requested_host(uri, headers), is_own_name) } else { Ok(()) }
+}
+
+/// Returns the header by which a browser says that a page of another origin makes the request.
+pub(super) fn foreign_page<'a>(
+    uri: &Uri,
+    headers: &'a HeaderMap,
+) -> Option<(&'static str, &'a HeaderValue)> {
     // `Sec-Fetch-Site` takes precedence over a comparison: it is correct behind any proxy.
     let mut sites = headers.get_all(SEC_FETCH_SITE).iter().peekable();
     if sites.peek().is_some() {
-        let elsewhere = sites.find(|site| is_elsewhere(site));
-        elsewhere.map_or(Ok(()), |site| Err(refusal(SEC_FETCH_SITE, site, headers)))?;
-        return check_host(requested_host(uri, headers), is_own_name);
+        return Some((
+            SEC_FETCH_SITE,
+            sites.find(|site| *site != "same-origin" && *site != "none")?,
+        ));
     }
-    if !headers.contains_key(header::ORIGIN) {
-        return Ok(());
-    }
-    let requested_host = requested_host(uri, headers);
     let is_here = |origin: &HeaderValue| {
         let origin = origin.to_str().ok();
-        origin.zip(requested_host).is_some_and(|(origin, host)| is_same(origin, host))
+        origin.zip(requested_host(uri, headers)).is_some_and(|(origin, host)| is_same(origin, host))
     };
-    let elsewhere = headers.get_all(header::ORIGIN).iter().find(|origin| !is_here(origin));
-    elsewhere.map_or(Ok(()), |origin| Err(refusal("origin", origin, headers)))?;
-    check_host(requested_host, is_own_name)
-}
-
-/// Returns whether a browser says that a page of another origin makes the request.
-pub(super) fn is_from_elsewhere(headers: &HeaderMap) -> bool {
-    headers.get_all(SEC_FETCH_SITE).iter().any(is_elsewhere)
-}
-
-fn is_elsewhere(site: &HeaderValue) -> bool {
-    site != "same-origin" && site != "none"
+    Some(("origin", headers.get_all(header::ORIGIN).iter().find(|origin| !is_here(origin))?))
 }
 
 /// Refuses a name that may have been pointed at this node by somebody else.

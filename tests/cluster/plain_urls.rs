@@ -40,7 +40,7 @@ async fn url_alone_asks_for_the_bytes_and_carries_the_token() {
         let request = request.basic_auth("any", Some(password)).header(header[0], header[1]);
         cluster.api.send(request).await.unwrap()
     };
-    let (accept, path) = (["accept", "application/json"], "default/keys/targets");
+    let (accept, path) = (["accept", "application/json"], "default/keys/targets?raw=1");
     for ns in ["default", "shops"] {
         for (raw, is_value) in [(1, true), (0, false)] {
             let read =
@@ -48,6 +48,8 @@ async fn url_alone_asks_for_the_bytes_and_carries_the_token() {
             assert_eq!((read.status, read.text() == TARGETS), (200, is_value), "{}", read.text());
         }
     }
+    let policy = "cross-origin-resource-policy";
+    assert_eq!(send(Method::GET, path, &token, accept).await.header(policy), Some("same-origin"));
     let wrong = send(Method::GET, path, "wrong", accept).await;
     assert_eq!(
         (wrong.status, wrong.header("www-authenticate")),
@@ -56,11 +58,18 @@ async fn url_alone_asks_for_the_bytes_and_carries_the_token() {
     // A browser may add a password that it remembers to the requests of any page.
     for (method, header, status) in [
         (Method::GET, ["sec-fetch-site", "cross-site"], 401),
+        (Method::GET, ["origin", "http://other.example"], 401),
         (Method::DELETE, ["origin", CHOSEN], 401),
         (Method::DELETE, ["origin", "https://other.example"], 403),
+        (Method::PUT, accept, 204),
         (Method::DELETE, accept, 204),
     ] {
-        assert_eq!(send(method, path, &token, header).await.status, status, "{header:?}");
+        let answer = send(method, path, &token, header).await;
+        assert_eq!(
+            (answer.status, answer.text().contains("Basic")),
+            (status, status == 401),
+            "{header:?}"
+        );
     }
 }
 

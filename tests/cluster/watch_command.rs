@@ -6,13 +6,16 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tetrarch::client::Patch;
+use tetrarch::wire::TokenRequest;
 
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::command::{require_tool, tetrarch};
 use crate::support::node::binary;
 use crate::support::ports;
 use crate::support::wait::wait_until;
+use crate::transactions::client;
 
 const RECIPES: &str = include_str!("../../docs/guides/recipes.md");
 
@@ -139,7 +142,7 @@ async fn recipe_reloads_nginx() {
             .replace("listen 80", &format!("listen 127.0.0.1:{port}"))
     };
     let flags = format!("-e stderr -p {root} -c nginx.conf");
-    let script = printed("```sh\n#!/bin/sh\n").replace("nginx -s", &format!("nginx {flags} -s"));
+    let script = printed("```sh\n#!/bin/sh\n").replace("nginx -", &format!("nginx {flags} -"));
     fs::write(dir.path().join("reload"), script).unwrap();
     let file = crate::support::proxy::whole_nginx_file(&printed("```nginx\n"));
     fs::write(dir.path().join("nginx.conf"), file.replace("master_process off;", "")).unwrap();
@@ -155,12 +158,43 @@ async fn recipe_reloads_nginx() {
     };
     answers(502).await;
     let _watch = watch(&cluster, dir.path(), &["services/web/", "--", "sh", "reload"]);
-    for (key, value) in
-        [("services/web/a", cluster.node(1).address()), ("services/web/b", "x:1; }".into())]
-    {
+    for (key, value) in [
+        ("services/web/a", cluster.node(1).address()),
+        ("services/web/b", "x:1; }".into()),
+        ("services/web/c", "127.0.0.1:99999".into()),
+    ] {
         cluster.api.put_surely(&cluster.url(1), key.as_bytes(), value.into()).await;
     }
     answers(200).await;
     cluster.api.delete(&cluster.url(1), b"services/web/a").await.unwrap();
     answers(502).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_follows_a_large_set_with_a_rotated_token() {
+    let (cluster, dir) = (Cluster::start(&Shape::one_node()).await, tempfile::tempdir().unwrap());
+    let (admin, runs) = (client(cluster.all_urls()), dir.path().join("runs"));
+    let settings = json!({"name": "sets", "mode": "eventual", "type": "set"});
+    admin.create_namespace(&serde_json::from_value(settings).unwrap()).await.unwrap();
+    let request = TokenRequest { user: "admin".to_owned(), ..TokenRequest::default() };
+    let token = admin.require_auth(&request).await.unwrap().token;
+    let admin = admin.with_token(&token).unwrap();
+    let add = async |members: std::ops::Range<u32>| {
+        let patch = Patch::SetEdit {
+            add: members.map(|it| format!("{it:0200}")).collect(),
+            remove: Vec::new(),
+        };
+        admin.patch("sets", b"k", &patch).await.unwrap();
+    };
+    add(0..600).await;
+    let old = admin.create_token(&request).await.unwrap();
+    fs::write(dir.path().join("token"), old.token).unwrap();
+    let args = ["--ns=sets", "--token-file=token", "", "--", "sh", "-c", "cat >> runs"];
+    let _watch = watch(&cluster, dir.path(), &args);
+    assert!(line(&runs, 1).await.contains(r#""value_omitted":true"#));
+    fs::write(dir.path().join("token"), &token).unwrap();
+    admin.revoke_token(&old.id).await.unwrap();
+    line(&runs, 2).await;
+    add(600..601).await;
+    line(&runs, 3).await;
 }

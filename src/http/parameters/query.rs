@@ -65,6 +65,8 @@ pub(crate) const TTL: QueryParameter<KeyExpiry> = custom("ttl", |_, raw| key_ttl
     .pattern("^(keep|(keep,)?[0-9]{1,15}(ms|s|m|h))$");
 pub(crate) const RAW: QueryParameter<bool> =
     flag("raw").describe("`1`: returns the stored bytes, whatever `Accept` says.");
+pub(crate) const IGNORED_RAW: QueryParameter<bool> =
+    flag("raw").describe("Ignored, so that one URL serves reads and writes.");
 pub(crate) const PREV: QueryParameter<bool> =
     flag("prev").describe("`1`: returns the previous value.");
 pub(crate) const ACK: QueryParameter<u64> = number("ack")

@@ -32,6 +32,7 @@ sets! {
     PUT_KEY for "put_key" => [
         query::TTL,
         query::PREV,
+        query::IGNORED_RAW,
         query::ACK,
         headers::IF_MATCH,
         headers::IF_NONE_MATCH,
@@ -42,6 +43,7 @@ sets! {
     ];
     DELETE_KEY for "delete_key" => [
         query::PREV,
+        query::IGNORED_RAW,
         query::ACK,
         headers::IF_MATCH,
         headers::IF_NONE_MATCH,

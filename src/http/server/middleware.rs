@@ -227,6 +227,8 @@ pub(crate) struct RequestInProgress<'a> {
     cors: Option<Box<HeaderValue>>,
     /// Whether the request names a cluster; the response then names that of this node.
     names_cluster: bool,
+    /// Whether its token was the password of Basic authentication.
+    has_password: bool,
     permit: Option<RequestPermit<'a>>,
     /// Its namespace, while it is beyond the limit of requests and has no confirmed permit.
     at_limit: Option<NamespaceId>,
@@ -279,7 +281,6 @@ impl<'a> RequestInProgress<'a> {
             request.extensions_mut().remove::<ClientCertificate>();
             request.extensions_mut().remove::<CertificateOwner>();
         }
-        basic::to_bearer(request.headers_mut(), cors.is_some());
         let mut handling = Self {
             state,
             entry,
@@ -291,6 +292,7 @@ impl<'a> RequestInProgress<'a> {
             audited,
             cors,
             names_cluster,
+            has_password: basic::to_bearer(request),
             permit,
             at_limit,
             _running: running,
@@ -358,6 +360,9 @@ impl<'a> RequestInProgress<'a> {
     pub(crate) fn finish(mut self, mut response: Response) -> Response {
         if self.names_cluster {
             name_cluster(self.state, &mut response);
+        }
+        if self.has_password {
+            basic::forbid_embedding(&mut response);
         }
         let id = std::mem::replace(&mut self.id, HeaderValue::from_static(""));
         response.headers_mut().insert(REQUEST_ID, id);

@@ -76,8 +76,7 @@ impl EventSource {
     }
 
     fn events(&self, status: StatusCode, problem: &Problem) -> Option<String> {
-        let end = |reason: &str| {
-            let cursor = &self.last_event_id;
+        let end = |reason: &str, cursor: Option<&String>| {
             let data =
                 json!({"type": "end", "reason": reason, "cursor": cursor, "problem": problem});
             format!("retry: {RETRY_MS}\n\nevent: end\ndata: {data}\n\n")
@@ -87,12 +86,12 @@ impl EventSource {
             || problem.code == ErrorCode::InvalidCursor.as_str();
         if !is_useless || self.last_event_id.is_none() {
             let is_temporary = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-            return is_temporary.then(|| end("unavailable"));
+            return is_temporary.then(|| end("unavailable", self.last_event_id.as_ref()));
         }
         // A page without `initial=1` reads the keys again, and `now` would miss the changes until it reconnects.
         let id = if self.has_initial { "" } else { problem.restart.as_deref().unwrap_or("start") };
         let reset = json!({"type": "reset"});
-        Some(format!("{}event: reset\nid: {id}\ndata: {reset}\n\n", end("too_slow")))
+        Some(format!("{}event: reset\nid: {id}\ndata: {reset}\n\n", end("too_slow", None)))
     }
 }
 

@@ -11,7 +11,7 @@ fn the_page_shows_the_code_of_the_files() {
     let mut shown = Vec::new();
     for pair in parts.chunks_exact(2) {
         let (language, code) = pair[1].split_once('\n').unwrap();
-        if ["sh", "console", "nginx"].contains(&language) {
+        if ["sh", "console", "nginx", "yaml", "hcl"].contains(&language) {
             continue;
         }
         // The last link before a block names its file.
