@@ -74,15 +74,18 @@ impl Position {
     }
 
     /// Returns whether the members prove another history, where lineages cannot.
-    pub(super) fn ran_beside(&self, other: &Self) -> bool {
+    pub(super) fn conflicts_with(&self, other: &Self) -> bool {
+        let lacks = |one: &Self, other: &Self| {
+            other.lineage.is_none() && one.members.lacks_record(other.recorded_ms)
+        };
         (self.lineage.is_none() || other.lineage.is_none())
-            && self.members.ran_beside(&other.members)
+            && (self.members.ran_beside(&other.members) || lacks(self, other) || lacks(other, self))
     }
 
     /// Returns whether another position is in the past of this one. Without lineages, only the members tell.
     pub(super) fn continues(&self, other: &Self) -> bool {
         match (&self.lineage, &other.lineage) {
-            _ if self.ran_beside(other) => false,
+            _ if self.conflicts_with(other) => false,
             (Some(own), Some(other)) => own.continues(other),
             (Some(own), None) => other.recorded_ms <= own.unmarked_until_ms,
             (None, Some(other)) => {
@@ -108,7 +111,7 @@ impl<'a> Ancestry<'a> {
             let is_continued = marked.any(|it| it.continues(other))
                 || (trusts_tip && tip.continues(other))
                 || (other.lineage.is_none() && ancestry.shares_a_process(other));
-            if is_continued && !ancestry.0.iter().any(|it| it.ran_beside(other)) {
+            if is_continued && !ancestry.0.iter().any(|it| it.conflicts_with(other)) {
                 ancestry.0.push(other);
             }
         }

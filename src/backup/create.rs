@@ -26,7 +26,6 @@ use super::gaps::Gap;
 use super::id::new_id;
 use super::limits::{FOLLOW_EVERY, RESHARDED_RESTARTS_MAX};
 use super::manifest::{FORMAT, Manifest};
-use super::members::Members;
 use super::repository::Repository;
 pub(crate) use patience::{Patience, may_pass, patiently};
 pub(crate) use reader::{BackupReader, is_recorded};
@@ -160,7 +159,7 @@ async fn read_all(
         format: FORMAT,
         id: new_id(env),
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        members: Some(Members::of(&cluster)),
+        members: Some(reader.nodes.first.clone()),
         cluster: cluster.cluster,
         keys: Some(reader.keys_of(&namespaces)),
         namespaces,

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use tetrarch_wire::{ClusterView, NodeView};
+use tetrarch_wire::{NodeView, StatusDocument};
 
 use super::limits::NODE_CLOCKS_DIFFER_MS;
 
@@ -18,6 +18,8 @@ pub struct Members {
     pub(super) addresses: BTreeSet<String>,
     /// By node id. Nodes of release 0.4.0 name no processes in the cluster's status.
     pub(super) processes: BTreeMap<u64, Process>,
+    /// When the cluster had last recorded a backup.
+    pub(super) last_backup_ms: Option<u64>,
 }
 
 /// The process of a node. Times are in milliseconds since 1970.
@@ -30,11 +32,6 @@ pub(super) struct Process {
 }
 
 impl Process {
-    fn of(node: &NodeView) -> Option<Self> {
-        let (id, started_ms) = (node.process_id.clone()?, node.started_ms?);
-        Some(Self { id, started_ms, seen_ms: started_ms.saturating_add(node.uptime_ms?) })
-    }
-
     fn ran_beside(&self, other: &Self) -> bool {
         let outlived_start = |one: &Self, other: &Self| {
             one.seen_ms.saturating_sub(other.started_ms) > NODE_CLOCKS_DIFFER_MS
@@ -44,12 +41,26 @@ impl Process {
 }
 
 impl Members {
-    pub(super) fn of(cluster: &ClusterView) -> Self {
-        let nodes = cluster.nodes.iter().filter(|node| node.state != "removed");
+    pub(super) fn of(cluster: &StatusDocument) -> Self {
+        let nodes = cluster.status.view.nodes.iter().filter(|node| node.state != "removed");
+        let process = |node: &NodeView| {
+            let found = cluster.processes.iter().find(|it| it.node == node.id)?;
+            let (id, started_ms) = (found.process_id.clone(), found.started_ms?);
+            let seen_ms = started_ms.saturating_add(node.uptime_ms?);
+            Some((node.id, Process { id, started_ms, seen_ms }))
+        };
         Self {
             addresses: nodes.clone().map(|node| node.address.clone()).collect(),
-            processes: nodes.filter_map(|node| Some((node.id, Process::of(node)?))).collect(),
+            processes: nodes.filter_map(process).collect(),
+            last_backup_ms: cluster.last_backup_ms,
         }
+    }
+
+    /// Returns whether the cluster has no record of a backup from before all these processes, though it has one of an
+    /// earlier backup. Its disks were copied between the two, or went back.
+    pub(super) fn lacks_record(&self, recorded_ms: u64) -> bool {
+        let started_ms = self.processes.values().map(|process| process.started_ms).min();
+        self.last_backup_ms.is_some_and(|last| last < recorded_ms) && Some(recorded_ms) < started_ms
     }
 
     /// Returns whether these and the other members are proven to be one cluster.

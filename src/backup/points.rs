@@ -279,7 +279,7 @@ impl Archive {
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
         let mut reader = BackupReader::open(repository, source, env).await?;
-        let members = Members::of(&reader.nodes.view);
+        let members = reader.nodes.first.clone();
         let is_continued = match (marked(reader.nodes.lineage.clone())?, &self.lineage) {
             _ if planted::active(Bug::ArchiveIgnoresLineage) => true,
             (Some(now), Some(last)) => last.is_current && now.continues(last),

@@ -152,11 +152,11 @@ impl Repository {
             (*backup, own.reduce(Option::or).unwrap_or(Some(KeptFor::OtherHistory)))
         };
         let mut decisions: Vec<_> = backups.iter().map(decide).collect();
-        // Without lineages, only backups whose processes ran at the same time show that there are two histories.
+        // Without lineages, only the members of some backups show that there are two histories.
         let kept = decisions.iter().filter(|(_, reason)| reason.is_some());
         let kept = Vec::from_iter(kept.map(|(one, _)| &one.position));
         let shows_fork =
-            |(one, _): &&mut Decision<'_>| kept.iter().any(|it| it.ran_beside(&one.position));
+            |(one, _): &&mut Decision<'_>| kept.iter().any(|it| it.conflicts_with(&one.position));
         if let Some((_, reason)) = decisions.iter_mut().rfind(shows_fork) {
             reason.get_or_insert(KeptFor::OtherHistory);
         }

@@ -96,8 +96,8 @@ impl Host {
             BackupError::Cluster { what, source }
         };
         let client = (self.client)().map_err(failed)?;
-        let cluster = client.cluster().await.map_err(failed)?;
-        if !cluster.nodes.iter().any(|node| node.process_id.as_ref() == Some(&self.process_id)) {
+        let cluster = client.status_document().await.map_err(failed)?;
+        if !cluster.processes.iter().any(|it| it.process_id == self.process_id) {
             return Err(BackupError::OtherProcess(client.endpoints().concat()));
         }
         Ok((client, Members::of(&cluster)))

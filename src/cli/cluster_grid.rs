@@ -282,8 +282,6 @@ mod tests {
             moves_left: 0,
             uptime_ms: Some(61_000),
             version: None,
-            process_id: None,
-            started_ms: None,
         };
         let replica = |node, lag| ReplicaView {
             node,

@@ -49,6 +49,15 @@ impl Client {
         self.call(Call::read(CLUSTER_PATH.to_owned())).await?.json()
     }
 
+    /// The same with all that the node adds, such as the processes of the nodes.
+    ///
+    /// # Errors
+    ///
+    /// When no endpoint answered.
+    pub async fn status_document(&self) -> Result<tetrarch_wire::StatusDocument, ClientError> {
+        self.call(Call::read(CLUSTER_PATH.to_owned())).await?.json()
+    }
+
     /// The cluster as one node sees it, with its problems and its load; `None` if the node runs an older
     /// release, which has no such path.
     ///

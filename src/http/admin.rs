@@ -34,6 +34,9 @@ pub(super) async fn cluster(
     let view = state.service.cluster().await;
     let mut document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
     document.drained = cluster_json::drained(&view);
+    document.processes = cluster_json::processes(&view);
+    let last_backup = tetrarch_service::BackupRecords(&state.service).last_backup();
+    document.last_backup_ms = last_backup.map(|last| last.at_ms);
     document.name = state.service.cluster_name();
     document.resharding =
         view.placement.as_ref().map(|info| super::resharding::view(&info.resharding));

@@ -22,6 +22,17 @@ pub(super) fn cluster(view: &ClusterView) -> wire::ClusterStatus {
     wire::ClusterStatus { view, placement, upgrade }
 }
 
+/// Returns the known processes of the nodes.
+pub(super) fn processes(view: &ClusterView) -> Vec<wire::ProcessView> {
+    let convert = |node: &NodeInfo| {
+        let mut view = wire::ProcessView::default();
+        view.process_id = format!("{:016x}", node.process_id?);
+        (view.node, view.started_ms) = (node.id.0, node.started_ms);
+        Some(view)
+    };
+    view.nodes.iter().filter_map(convert).collect()
+}
+
 /// Converts the drained nodes into their JSON type.
 pub(super) fn drained(view: &ClusterView) -> Vec<wire::DrainView> {
     let convert = |drain: Drain| {
@@ -93,8 +104,6 @@ fn node(node: &NodeInfo) -> wire::NodeView {
         moves_left: node.moves_left(),
         uptime_ms,
         version,
-        process_id: node.process_id.map(|id| format!("{id:016x}")),
-        started_ms: node.started_ms,
     }
 }
 

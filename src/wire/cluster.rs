@@ -50,12 +50,6 @@ pub struct NodeView {
     pub uptime_ms: Option<u64>,
     /// The release that it runs; `null` if it did not answer.
     pub version: Option<String>,
-    /// The id of the process that last connected as this node, 16 hex digits. A restart changes it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub process_id: Option<String>,
-    /// When it started, in milliseconds since 1970 by the clock of the answering node; absent if it did not answer.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub started_ms: Option<u64>,
 }
 
 /// A group of the cluster.

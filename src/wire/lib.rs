@@ -112,7 +112,9 @@ pub use scans::{
     WatchRow,
 };
 pub use timeline::{ClusterEvent, LoadPoint, TIMELINE_PATH, TimelineView};
-pub use tolerance::{DiskView, OverviewDocument, StatusDocument, ToleranceView, TransactionLoad};
+pub use tolerance::{
+    DiskView, OverviewDocument, ProcessView, StatusDocument, ToleranceView, TransactionLoad,
+};
 pub use trace::{
     TRACE_PER_KEY, TRACE_RANGE, TRACE_VERSION, TraceEnd, TraceHead, TraceLine, TraceMissed,
     TraceRecord,

@@ -46,6 +46,25 @@ pub struct StatusDocument {
     /// The drained nodes.
     #[serde(default)]
     pub drained: Vec<DrainView>,
+    /// The last process that has connected as each node.
+    #[serde(default)]
+    pub processes: Vec<ProcessView>,
+    /// When the cluster last recorded a backup, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup_ms: Option<u64>,
+}
+
+/// The process of a node, by which backups tell a cluster from its copies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ProcessView {
+    /// The node.
+    pub node: u64,
+    /// 16 hex digits, which a restart changes.
+    pub process_id: String,
+    /// When it started, in milliseconds since 1970 by the clock of the answering node; `null` if it did not answer.
+    pub started_ms: Option<u64>,
 }
 
 impl StatusDocument {
@@ -58,6 +77,8 @@ impl StatusDocument {
             resharding_percent: None,
             name: None,
             drained: Vec::new(),
+            processes: Vec::new(),
+            last_backup_ms: None,
         }
     }
 }

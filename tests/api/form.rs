@@ -4,7 +4,7 @@
 //! the time (indexes, groups, nodes, ids, times, cursors) is replaced by its kind.
 
 /// Members of JSON bodies, and headers, whose numbers differ between clusters.
-const NUMBERS: [&str; 39] = [
+const NUMBERS: [&str; 40] = [
     "group",
     "index",
     "revision",
@@ -33,6 +33,7 @@ const NUMBERS: [&str; 39] = [
     "uptime_ms",
     "process_id",
     "started_ms",
+    "last_backup_ms",
     "seq",
     "content-length",
     "at",

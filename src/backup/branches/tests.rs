@@ -1,6 +1,7 @@
 //! Tests which histories a restore chooses between.
 
 use super::*;
+use crate::members::Process;
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -84,4 +85,22 @@ fn released_client_beside_a_schedule_is_no_fork() {
     let unmarked = |minute: u64| Position::at(None, minute * MINUTE_MS);
     let all = [unmarked(4), marked("ab", 3, true), unmarked(2), marked("a", 1, false)];
     assert_eq!(Ancestry::all(&all.each_ref()).len(), 1);
+}
+
+#[test]
+fn cluster_from_an_old_disk_lacks_the_record_of_a_later_backup() {
+    let restarted = |last_minute: u64| {
+        let process =
+            Process { id: "b".into(), started_ms: 9 * MINUTE_MS, seen_ms: 10 * MINUTE_MS };
+        let (processes, last_backup_ms) = ([(1, process)].into(), Some(last_minute * MINUTE_MS));
+        Position::at(None, 10 * MINUTE_MS).with_members(Members {
+            processes,
+            last_backup_ms,
+            ..Members::default()
+        })
+    };
+    let [second, first] = [2, 1].map(|minute| Position::at(None, minute * MINUTE_MS));
+    for (last_minute, histories) in [(2, 1), (1, 2)] {
+        assert_eq!(Ancestry::all(&[&restarted(last_minute), &second, &first]).len(), histories);
+    }
 }

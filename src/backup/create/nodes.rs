@@ -10,10 +10,11 @@ use futures_util::future::join_all;
 
 use tetrarch_client::{Client, ClientError, ExpectedCluster};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{ClusterStatus, ClusterView, Lineage, NodeView};
+use tetrarch_wire::{ClusterStatus, ClusterView, Lineage, NodeView, ProcessView, StatusDocument};
 
 use super::patiently;
 use crate::error::BackupError;
+use crate::members::Members;
 
 /// The first release whose nodes relay, and name their cluster in responses: major and minor version.
 const RELAYING_RELEASE: (u64, u64) = (0, 3);
@@ -37,6 +38,10 @@ pub(crate) struct Nodes {
     pub(crate) client: Client,
     /// The state of the cluster, as it was last read.
     pub(crate) view: ClusterView,
+    /// The members when the backup began.
+    pub(crate) first: Members,
+    /// The processes that the endpoint last knew; none in a release up to 0.4.0.
+    processes: Vec<ProcessView>,
     /// The lineage with the last mark of this backup.
     pub(crate) lineage: Option<Lineage>,
     /// Whether the nodes read from each other for a client.
@@ -54,19 +59,28 @@ impl Nodes {
             let what = "cannot read the cluster's state".to_owned();
             BackupError::Cluster { what, source }
         };
-        let status = client.cluster_status().await.map_err(failed)?;
+        let document = client.status_document().await.map_err(failed)?;
+        let status = &document.status;
         let Some(id) = status.view.cluster.clone() else {
             let endpoint = client.endpoints().join(", ");
             let reason = "it belongs to no cluster yet".to_owned();
             return Err(failed(ClientError::Unreachable { endpoint, reason }));
         };
-        let relays = relays(&status);
+        let relays = relays(status);
         let known = client.expected_cluster().cloned();
         let mut expected = known.unwrap_or_else(|| ExpectedCluster::new(id));
         expected.is_named_in_responses = relays;
-        let (client, view) = (client.expecting(expected), status.view);
-        let mut nodes =
-            Self { client, view, lineage: None, relays, direct: None, failed: BTreeSet::new() };
+        let (client, view) = (client.expecting(expected), status.view.clone());
+        let mut nodes = Self {
+            client,
+            view,
+            first: Members::of(&document),
+            processes: document.processes,
+            lineage: None,
+            relays,
+            direct: None,
+            failed: BTreeSet::new(),
+        };
         nodes.mark(env).await?;
         Ok(nodes)
     }
@@ -87,9 +101,9 @@ impl Nodes {
 
     /// Reads the state of the cluster again, if it answers: nodes stop, and replicas move.
     pub(crate) async fn refresh(&mut self) {
-        if let Ok(status) = self.client.cluster_status().await {
+        if let Ok(StatusDocument { status, processes, .. }) = self.client.status_document().await {
             self.relays |= relays(&status);
-            self.view = status.view;
+            (self.view, self.processes) = (status.view, processes);
         }
     }
 
@@ -168,13 +182,15 @@ impl Nodes {
     /// address may still lead to the original.
     async fn checked(&self, node: &NodeView) -> Option<(u64, Client)> {
         let client = self.client.at_node(node.id, &node.address).await?;
-        // An endpoint of a release up to 0.4.0 names no processes.
-        if self.members().any(|member| member.process_id.is_some()) {
-            let view = client.cluster().await.ok()?;
-            let found = view.nodes.iter().find(|it| it.id == view.answered_by)?;
-            let is_same = match found.process_id {
-                Some(_) => found.process_id == node.process_id,
-                None => found.version == node.version,
+        if !self.processes.is_empty() {
+            let StatusDocument { status, processes, .. } = client.status_document().await.ok()?;
+            let found = status.view.nodes.iter().find(|it| it.id == status.view.answered_by)?;
+            let process = |all: &[ProcessView]| {
+                all.iter().find(|it| it.node == node.id).map(|it| it.process_id.clone())
+            };
+            let is_same = match processes.is_empty() {
+                true => found.version == node.version,
+                false => process(&processes) == process(&self.processes),
             };
             (is_same && found.id == node.id).then_some(())?;
         }

@@ -315,6 +315,7 @@ fn members(nodes: &str, day: u64) -> Members {
     Members {
         addresses: addresses.chars().map(String::from).collect(),
         processes: started.parse().into_iter().map(|start| (1, process(start))).collect(),
+        last_backup_ms: None,
     }
 }
 

@@ -230,8 +230,6 @@ pub(super) fn led_by(leader: &str, cluster: &str) -> ClusterView {
         moves_left: 0,
         uptime_ms: None,
         version: None,
-        process_id: None,
-        started_ms: None,
     };
     let group = GroupView {
         id: 1,
