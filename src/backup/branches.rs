@@ -5,10 +5,9 @@
 //!          '--- E --- F        a copy of the disks at B; or the cluster after that rollback
 //! ```
 //!
-//! D and F are the tips of two *branches*, and A and B belong to both. A backup from before the upgrade from
-//! release 0.4.0 was finalized has no lineage.
-//! It belongs to each history that has recorded it, or a later one of its kind, unless its nodes ran at the
-//! same time as those of that history (`members`).
+//! D and F are the tips of two *branches*, and A and B belong to both. A backup from before the upgrade from release
+//! 0.4.0 was finalized has no lineage. It belongs to each history that has recorded it, or a later one of its kind,
+//! unless the processes of its nodes prove otherwise (`members`).
 
 use std::collections::BTreeSet;
 use std::fmt;
