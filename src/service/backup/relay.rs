@@ -17,11 +17,6 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_model::eventual::Vector;
-use tetrarch_model::{GroupId, NodeId, codec};
-use tetrarch_peer::PeerStream;
-use tetrarch_placement::{Feature, NodeState};
-
 use super::limits::{RELAY_BYTES, RELAY_STALL_MAX};
 use super::streams::{self, Pieces, holding};
 use super::{RejectionCode, changes_gone, not_here};
@@ -30,8 +25,13 @@ use crate::eventual::EventualNamespace;
 use crate::limits::GROUP_CHANGES_BYTES;
 use crate::memory::Purpose;
 use crate::routing::forward::ceil_ms;
+use crate::routing::route::likeliest_first;
 use crate::rpc_channels::BACKUP_READ;
 use crate::{Context, Coordinator, Service, no_catalog};
+use tetrarch_model::eventual::Vector;
+use tetrarch_model::{GroupId, NodeId, codec};
+use tetrarch_peer::PeerStream;
+use tetrarch_placement::{Feature, NodeState};
 
 /// The header of a stream.
 #[derive(Debug, Serialize, Deserialize)]
@@ -201,9 +201,10 @@ impl Service {
         let transport = &self.coordinator.transport;
         let catalog = self.catalog().filter(|catalog| catalog.allows(Feature::BackupRelay))?;
         let entry = catalog.groups.get(&group)?;
-        let mut others = entry.replicas.clone();
-        others.retain(|node| *node != self.node());
-        others.sort_by_key(|node| (!transport.is_connected(*node), *node != entry.preferred));
+        let others = likeliest_first([None; 2], entry).filter(|node| *node != self.node());
+        let (mut others, unconnected): (Vec<_>, Vec<_>) =
+            others.partition(|node| transport.is_connected(*node));
+        others.extend(unconnected);
         (!others.is_empty()).then_some(others)
     }
 

@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use super::messages::{ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse};
+use super::parts::joined;
+use super::serve::serve_query;
+use super::{DROPPED_FLOOR, ReplicaReadError, ReplicaReader};
 use crate::limits::{
     FORWARD_MARGIN, REPLICA_READ_ATTEMPT_MAX, REPLICA_READ_RETRY, REPLICA_READ_TRIMMED_WAIT_MAX,
 };
 use crate::local_groups::LocalGroups;
 use crate::routing::leaders::{Leaders, RemoteAttempt};
+use crate::routing::route::likeliest_first;
 use crate::rpc_channels::REPLICA_READ;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_runtime::{Env, Moment};
-
-use super::messages::{ReplicaQuery, ReplicaRejection, ReplicaRequest, ReplicaResponse};
-use super::parts::joined;
-use super::serve::serve_query;
-use super::{DROPPED_FLOOR, ReplicaReadError, ReplicaReader};
 
 /// Reads through the local groups and the peer transport.
 #[derive(Debug)]
@@ -49,30 +49,24 @@ impl RoutedReplicaReader {
         let catalog = self.local_groups.catalog().borrow().clone();
         let Some(catalog) = catalog else { return Vec::new() };
         let Some(entry) = catalog.hosted_group(group) else { return Vec::new() };
-        let mut order: Vec<NodeId> = Vec::new();
         let is_local = self.local_groups.hosts(group);
         let is_behind = is_local
             && (self.leaders.is_cut_off(self.node, group) || self.is_far_behind(group, query));
-        if matches!(query, ReplicaQuery::ReadIndex) {
-            order.extend(hint.into_iter().chain(self.leaders.known(group)));
-            order.push(entry.preferred);
-        } else if is_local && !is_behind {
-            order.push(self.node);
-        }
-        let connected = |node: &&NodeId| **node != self.node && self.transport.is_connected(**node);
-        // The preferred leader is least likely to lag.
-        order.extend(Some(&entry.preferred).filter(connected));
-        order.extend(entry.replicas.iter().filter(connected));
-        order.extend(is_behind.then_some(self.node));
-        order.extend(entry.replicas.iter());
-        let mut seen = Vec::new();
-        order.retain(|node| {
-            let new = !seen.contains(node);
-            seen.push(*node);
-            new
+        let needs_leader = matches!(query, ReplicaQuery::ReadIndex);
+        let leader = self.leaders.known(group).filter(|_| needs_leader);
+        let first =
+            if needs_leader { [hint, leader] } else { [is_local.then_some(self.node), None] };
+        let rank = |node: NodeId| match node == self.node {
+            _ if needs_leader && (first.contains(&Some(node)) || node == entry.preferred) => 0,
+            true if is_behind => 1,
+            true if is_local && !needs_leader => 0,
+            false if self.transport.is_connected(node) => 0,
+            _ => 2,
+        };
+        let mut order = Vec::from_iter(likeliest_first(first, entry));
+        order.sort_by_cached_key(|node| {
+            (*node != self.node && self.leaders.is_last_resort(*node, leader), rank(*node))
         });
-        let needed = self.leaders.known(group).filter(|_| matches!(query, ReplicaQuery::ReadIndex));
-        order.sort_by_key(|node| *node != self.node && self.leaders.is_last_resort(*node, needed));
         order
     }
 

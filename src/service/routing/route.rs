@@ -103,6 +103,18 @@ pub(crate) fn eventual(name: &str) -> ErrorKind {
     ErrorKind::ModeUnsupported { reason }
 }
 
+/// Returns the nodes to ask for a group, each once: those in `first`, the preferred leader, which is least likely to
+/// lag, and the other replicas.
+pub(crate) fn likeliest_first(
+    first: [Option<NodeId>; 2],
+    entry: &GroupEntry,
+) -> impl Iterator<Item = NodeId> + Clone {
+    let all =
+        first.into_iter().flatten().chain([entry.preferred]).chain(entry.replicas.iter().copied());
+    let numbered = all.clone().enumerate();
+    numbered.filter_map(move |(at, node)| all.clone().take(at).all(|it| it != node).then_some(node))
+}
+
 /// One pass over the nodes that may execute a request.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaRotation {
@@ -120,11 +132,8 @@ impl ReplicaRotation {
         entry: &GroupEntry,
         is_suspected: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        let mut untried = [self.hint, known, Some(entry.preferred)]
-            .into_iter()
-            .flatten()
-            .chain(entry.replicas.iter().copied())
-            .filter(|node| !self.tried.contains(node));
+        let mut untried =
+            likeliest_first([self.hint, known], entry).filter(|node| !self.tried.contains(node));
         untried.clone().find(|node| !is_suspected(*node)).or_else(|| untried.next())
     }
 
