@@ -25,7 +25,6 @@ mod missing_files;
 mod node;
 mod own_cluster;
 mod platform;
-mod rpc_dispatch;
 mod security;
 
 use std::future::Future;

@@ -12,7 +12,6 @@ use super::from_config::{
     about, http_options, plan, raft_timing, size_memory_budget, warn_of_other_settings,
 };
 use super::platform::Platform;
-use super::rpc_dispatch::RpcDispatcher;
 use super::{address, damage, join, machine, missing_files, own_cluster};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
 use tetrarch_cli::config::limits::SEGMENT_MIB_MIN;
@@ -33,7 +32,7 @@ use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetri
 use tetrarch_http as http;
 use tetrarch_model::{self as model, GroupId};
 use tetrarch_peer::handshake::hello::FlushedBatch;
-use tetrarch_peer::{PeerMetrics, PeerPool, Transport};
+use tetrarch_peer::{Dispatcher, PeerMetrics, PeerPool, Transport};
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::planted::{self, Bug};
@@ -127,11 +126,10 @@ impl Node {
         size_memory_budget(service.memory(), config);
         let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
-        peers.set_inbox(Arc::new(RpcDispatcher {
-            raft: Arc::clone(&consensus_rpc),
-            service: ServiceRpcServer::new(service.clone()),
-            eventual: EventualRpcServer::new(Arc::clone(&streams)),
-        }));
+        let mut dispatcher = Dispatcher::new(Arc::clone(&consensus_rpc) as _);
+        dispatcher.register(Arc::new(ServiceRpcServer::new(service.clone())));
+        dispatcher.register(Arc::new(EventualRpcServer::new(Arc::clone(&streams))));
+        peers.set_inbox(Arc::new(dispatcher));
         let options = http_options(config, security, env)?;
         Ok(Self {
             env: env.clone(),

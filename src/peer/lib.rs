@@ -26,6 +26,7 @@ mod channels;
 mod connection;
 mod data_queues;
 mod dial;
+mod dispatcher;
 mod failure_detector;
 mod fault_injection;
 pub mod frame;
@@ -65,11 +66,12 @@ use tetrarch_runtime::Moment;
 pub use backlog::{Backlog, limit_unsent_bytes};
 pub use channels::{BulkChannel, CallChannel, Encoded, Encoding, StreamChannel, UNKNOWN_CHANNEL};
 pub use dial::{Dialer, Resolver};
+pub use dispatcher::Dispatcher;
 pub use fault_injection::{LAB_PATH, NetworkFaults};
 pub use handshake::PEER_PATH;
 pub use handshake::hello::{Admission, HandshakePolicy, HandshakeRejection, Hello};
 pub use link::LinkStatus;
-pub use memory::{MemoryNetwork, MemoryPeerPool, MemoryTransport};
+pub use memory::{MemoryNetwork, MemoryTransport};
 pub use metrics::PeerMetrics;
 pub use options::PeerOptions;
 pub use pool::TcpPeerPool;
@@ -280,12 +282,19 @@ pub trait PeerPool: Transport {
 /// Handles messages from other nodes.
 #[async_trait]
 pub trait PeerRequestHandler: Send + Sync + Debug {
+    /// Returns whether a [`Dispatcher`] should pass it the requests of a channel.
+    fn takes(&self, _channel: Channel) -> bool {
+        true
+    }
+
     /// Returns the reply to a request. Runs on a task of its own, and is dropped when the caller's
     /// time is over.
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected>;
 
     /// Serves a stream until this function returns. Runs on a task of its own.
-    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream);
+    async fn stream(&self, from: NodeId, channel: Channel, _header: Bytes, _stream: PeerStream) {
+        tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
+    }
 
     /// Receives a large body. The body is complete only if `recv` returned `None` without an `Err`
     /// before; an `Err` is its last item.
@@ -293,7 +302,9 @@ pub trait PeerRequestHandler: Send + Sync + Debug {
         &self,
         from: NodeId,
         channel: Channel,
-        header: Bytes,
-        body: mpsc::Receiver<io::Result<Bytes>>,
-    ) -> Result<Bytes, Rejected>;
+        _header: Bytes,
+        _body: mpsc::Receiver<io::Result<Bytes>>,
+    ) -> Result<Bytes, Rejected> {
+        Err(Rejected::unknown_channel(from, channel))
+    }
 }

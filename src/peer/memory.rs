@@ -15,7 +15,6 @@
 
 mod bandwidth;
 mod link;
-mod pool;
 mod suspects;
 mod transport;
 
@@ -35,7 +34,6 @@ use crate::limits::PEER_SILENCE_MAX;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_runtime::{Env, Moment, Rng};
 
-pub use pool::MemoryPeerPool;
 pub use transport::MemoryTransport;
 
 /// A handshake policy that admits every node and knows every address.
@@ -162,9 +160,10 @@ impl MemoryNetwork {
     ) -> MemoryTransport {
         let node = policy.hello().node;
         self.detach(node);
-        self.inner.lock().members.insert(node, MemoryNode { handler, policy, env: env.clone() });
+        let member = MemoryNode { handler, policy: Arc::clone(&policy), env: env.clone() };
+        self.inner.lock().members.insert(node, member);
         self.inner.lock().suspicions.gone.remove(&node);
-        let transport = MemoryTransport::new(self.clone(), node, env);
+        let transport = MemoryTransport::new(self.clone(), env, policy);
         self.update_suspects();
         transport
     }

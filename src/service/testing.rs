@@ -17,23 +17,23 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::{Service, ServiceMetrics, ServiceParts, ServiceRpcServer};
+use local_groups::FakeLocalGroups;
+use machine::AllRows;
 use tetrarch_consensus::{
     GroupStatus, PendingUpgrade, PlacementReport, ProposeError, Role, VoterSets,
 };
 use tetrarch_model::{
     ClusterId, GroupId, Incarnation, NodeId, OWNED_KEY, Ownership, Slot, SlotRange,
 };
+use tetrarch_peer::{Dispatcher, PeerRequestHandler};
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand};
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Env, Rng, Tasks};
 use tetrarch_storage::state::Change;
-
-pub use etcd::TestEtcd;
-use local_groups::FakeLocalGroups;
-use machine::AllRows;
 use transport::FakeTransport;
 
-use super::{Service, ServiceMetrics, ServiceParts};
+pub use etcd::TestEtcd;
 
 /// The state of the connection to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ struct State {
     pings: BTreeMap<NodeId, Duration>,
     /// The time after which a forwarded proposal arrives, also if its caller has given up.
     proposal_delay: Option<Duration>,
-    services: BTreeMap<NodeId, Service>,
+    services: BTreeMap<NodeId, (Service, Dispatcher)>,
     forwards: Vec<NodeId>,
     age: Option<Duration>,
     pending_upgrade: PendingUpgrade,
@@ -207,8 +207,18 @@ impl World {
                 ..Default::default()
             }),
         });
-        self.state.lock().services.insert(node, service.clone());
+        self.connect(service)
+    }
+
+    fn connect(&self, service: Service) -> Service {
+        let dispatcher = Dispatcher::new(Arc::new(ServiceRpcServer::new(service.clone())));
+        self.state.lock().services.insert(service.node(), (service.clone(), dispatcher));
         service
+    }
+
+    /// Lets a layer above the service answer its channels at a node.
+    pub fn register(&self, node: NodeId, handler: Arc<dyn PeerRequestHandler>) {
+        self.state.lock().services.get_mut(&node).unwrap().1.register(handler);
     }
 
     /// Sets the owned slots of all groups: those that the catalog assigns, within these bounds.
@@ -276,7 +286,7 @@ impl World {
     /// Makes the service of a node follow the catalog that its replicas have from now on.
     fn follow_catalog(&self, node: u64) {
         let service = self.state.lock().services.get(&NodeId(node)).cloned();
-        if let Some(Service { coordinator, .. }) = service {
+        if let Some((Service { coordinator, .. }, _)) = service {
             coordinator.routing_table.follow(coordinator.groups.catalog());
         }
     }

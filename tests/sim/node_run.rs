@@ -18,7 +18,7 @@ use tetrarch::config::{
 };
 use tetrarch::model::NodeId;
 use tetrarch::model::limits::{ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_DEFAULT};
-use tetrarch::peer::MemoryPeerPool;
+use tetrarch::peer::MemoryTransport;
 use tetrarch::runtime::task::panic_text;
 use tetrarch::runtime::{Clock, Env, Moment, Rng, Tasks};
 use tetrarch::storage::disk::SimDisk;
@@ -192,7 +192,7 @@ fn platform(world: &Arc<World>, node_run: &NodeRun) -> Platform {
         admin_token: None,
         security: tetrarch::peer::PeerSecurity::default(),
         build_peer_pool: Box::new(move |env, policy, _metrics| {
-            (Arc::new(MemoryPeerPool::new(network, env, policy)), axum::Router::new())
+            (Arc::new(MemoryTransport::new(network, env, policy)), axum::Router::new())
         }),
     }
 }

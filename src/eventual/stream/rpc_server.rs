@@ -32,11 +32,6 @@ impl EventualRpcServer {
         Self { streams }
     }
 
-    /// Returns whether a channel belongs to the eventual module.
-    pub const fn takes(channel: Channel) -> bool {
-        rpc_channels::is_own(channel)
-    }
-
     async fn serve(
         &self,
         from: NodeId,
@@ -51,6 +46,10 @@ impl EventualRpcServer {
 
 #[async_trait]
 impl PeerRequestHandler for EventualRpcServer {
+    fn takes(&self, channel: Channel) -> bool {
+        rpc_channels::is_own(channel)
+    }
+
     async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         let replica = |namespace| here(&self.streams, namespace);
         serve_calls!(from, channel, &body, {

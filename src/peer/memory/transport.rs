@@ -21,7 +21,10 @@ use super::link::{Sender, carry};
 use super::{MemoryConnection, MemoryNetwork, MemoryNode};
 use crate::bulk::answer_max;
 use crate::limits::{PEER_BULK_QUEUE, PEER_FRAME_BYTES_MAX, PEER_STREAM_QUEUE};
-use crate::{Channel, PeerError, PeerStream, Priority, Rejected, Suspects, Transport};
+use crate::{
+    Channel, HandshakePolicy, PeerError, PeerPool, PeerRequestHandler, PeerStream, Priority,
+    Rejected, Suspects, Transport,
+};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, Moment};
 
@@ -31,12 +34,16 @@ pub struct MemoryTransport {
     network: MemoryNetwork,
     node: NodeId,
     env: Env,
+    policy: Arc<dyn HandshakePolicy>,
     suspects: watch::Receiver<Suspects>,
 }
 
 impl MemoryTransport {
-    pub(super) fn new(network: MemoryNetwork, node: NodeId, env: Env) -> Self {
-        Self { suspects: network.suspects_of(node), network, node, env }
+    /// Creates the transport of the node that this handshake policy belongs to. The node is on the network from
+    /// `set_inbox` on. Connections are made when they are needed, so `set_peers` has nothing to do.
+    pub fn new(network: MemoryNetwork, env: Env, policy: Arc<dyn HandshakePolicy>) -> Self {
+        let node = policy.hello().node;
+        Self { suspects: network.suspects_of(node), network, node, env, policy }
     }
 
     /// Returns the connection to a node. A node that was stopped sends nothing, even if a later run
@@ -95,6 +102,19 @@ impl MemoryTransport {
             Ok(result) => result,
             Err(_) => std::future::pending().await,
         }
+    }
+}
+
+impl PeerPool for MemoryTransport {
+    fn set_inbox(&self, handler: Arc<dyn PeerRequestHandler>) {
+        // The transport that the network returns is equivalent to this one.
+        drop(self.network.attach(self.env.clone(), Arc::clone(&self.policy), handler));
+    }
+
+    fn set_peers(&self, _nodes: &[NodeId]) {}
+
+    fn disconnect(&self, node: NodeId) {
+        self.network.reset(self.node, node);
     }
 }
 

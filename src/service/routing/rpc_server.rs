@@ -6,14 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tracing::Instrument;
-
-use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
-use tetrarch_model::NodeId;
-use tetrarch_peer::{Channel, PeerStream, Rejected, serve_calls};
-use tetrarch_placement::Feature;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound};
 use super::local::{LocalExecution, execute_local};
@@ -21,6 +17,7 @@ use super::peer_memory::{PeerMemory, RequestSize, query_bytes, request_size};
 use super::read_index::read_as_follower;
 use super::shortcut::Shortcut;
 use crate::backup::limits::RELAYED_ROW_STREAMS_MAX;
+use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
 use crate::mode_switch::{RecordPage, handle_freeze};
 use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::replica_read::parts::first_part;
@@ -30,6 +27,9 @@ use crate::rpc_channels::{
     REPLICA_READ, STATUS, SWITCH_FREEZE, SWITCH_PROGRESS, SWITCH_RECORDS, TIMELINE,
 };
 use crate::{Context, Service};
+use tetrarch_model::NodeId;
+use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
+use tetrarch_placement::Feature;
 
 /// The most hops that a request may have when it arrives.
 const HOPS_MAX: u8 = 1;
@@ -42,28 +42,13 @@ pub struct ServiceRpcServer {
     row_permits: Arc<Semaphore>,
 }
 
-impl ServiceRpcServer {
-    /// Creates the server for the service of this node.
-    pub fn new(service: Service) -> Self {
-        Self { service, row_permits: Arc::new(Semaphore::new(RELAYED_ROW_STREAMS_MAX)) }
-    }
-
-    /// Returns whether a channel belongs to the service.
-    pub const fn takes(channel: Channel) -> bool {
+#[async_trait]
+impl PeerRequestHandler for ServiceRpcServer {
+    fn takes(&self, channel: Channel) -> bool {
         rpc_channels::is_own(channel)
     }
 
-    /// Serves a call of another node. Cancel-safe.
-    ///
-    /// # Errors
-    ///
-    /// When the request is unknown, or cannot be decoded.
-    pub async fn call(
-        &self,
-        from: NodeId,
-        channel: Channel,
-        body: Bytes,
-    ) -> Result<Bytes, Rejected> {
+    async fn call(&self, from: NodeId, channel: Channel, body: Bytes) -> Result<Bytes, Rejected> {
         // The bytes of these replies hold a reservation of memory.
         if FORWARD.accepts(channel, &body) {
             return Ok(self.handle(from, FORWARD.decode_request(&body)?).await);
@@ -88,13 +73,19 @@ impl ServiceRpcServer {
         })
     }
 
-    /// Serves a stream of another node. Cancel-safe.
-    pub async fn stream(&self, from: NodeId, channel: Channel, header: &Bytes, stream: PeerStream) {
+    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
         if channel != BACKUP_READ.number() {
             tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
             return;
         }
-        self.service.serve_relay(header, stream, &self.row_permits).await;
+        self.service.serve_relay(&header, stream, &self.row_permits).await;
+    }
+}
+
+impl ServiceRpcServer {
+    /// Creates the server for the service of this node.
+    pub fn new(service: Service) -> Self {
+        Self { service, row_permits: Arc::new(Semaphore::new(RELAYED_ROW_STREAMS_MAX)) }
     }
 
     /// Executes a forwarded request. Cancel-safe: a dropped proposal continues by itself.

@@ -10,7 +10,7 @@ use super::{
 use tetrarch_eventual::{EventualRpcServer, Shards, ShardsConfig, StreamMetrics, Streams};
 use tetrarch_model::NodeId;
 use tetrarch_peer::memory::AcceptAllPeers;
-use tetrarch_peer::{MemoryNetwork, MemoryPeerPool, PeerPool};
+use tetrarch_peer::{MemoryNetwork, MemoryTransport, PeerPool};
 use tetrarch_runtime::Env;
 use tetrarch_runtime::limits::EVENTUAL_LOG_BYTES;
 use tetrarch_runtime::metrics::Metrics;
@@ -38,8 +38,7 @@ impl World {
             health: Box::new(|| None),
             machine: Box::new(crate::health::MachineReport::default),
         });
-        self.state.lock().services.insert(node, service.clone());
-        service
+        self.connect(service)
     }
 
     fn shards(
@@ -76,7 +75,7 @@ impl World {
         // The catalog of a test survives each crash.
         shards.set_stored_epoch(u64::MAX);
         let policy = Arc::new(AcceptAllPeers { node });
-        let peer_pool = Arc::new(MemoryPeerPool::new(network.clone(), env.clone(), policy));
+        let peer_pool = Arc::new(MemoryTransport::new(network.clone(), env.clone(), policy));
         let transport = Arc::clone(&peer_pool) as Arc<_>;
         let streams = Streams::new(Arc::clone(&shards), transport, StreamMetrics::new(&metrics));
         peer_pool.set_inbox(Arc::new(EventualRpcServer::new(Arc::clone(&streams))));

@@ -9,11 +9,12 @@ use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 
 use super::{LinkState, World};
-use crate::ServiceRpcServer;
 use crate::routing::forward::Forwarded;
 use crate::rpc_channels::{FORWARD, FORWARD_BATCH, REPLICA_READ};
 use tetrarch_model::NodeId;
-use tetrarch_peer::{Channel, PeerError, PeerStream, Priority, Suspects, Suspicion, Transport};
+use tetrarch_peer::{
+    Channel, PeerError, PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion, Transport,
+};
 use tetrarch_runtime::Moment;
 
 #[derive(Debug)]
@@ -83,19 +84,20 @@ impl Transport for FakeTransport {
             return Err(PeerError::Unknown { reason: "no answer".into() });
         }
         let closed = || PeerError::NotSent { reason: "no connection".into() };
-        let service = service.filter(|_| link != LinkState::Closed).ok_or_else(closed)?;
+        let (service, handler) =
+            service.filter(|_| link != LinkState::Closed).ok_or_else(closed)?;
         let is_proposal = || Forwarded::decode(&body).is_ok_and(|it| it.request.is_write());
         let delay = self.world.state.lock().proposal_delay;
         if let Some(delay) = delay.filter(|_| channel == FORWARD.number() && is_proposal()) {
             let (from, tasks) = (self.node, service.env().tasks.clone());
             tasks.spawn("late call", async move {
                 tokio::time::sleep(delay).await;
-                drop(ServiceRpcServer::new(service).call(from, channel, body).await);
+                drop(handler.call(from, channel, body).await);
             });
             tokio::time::sleep(timeout).await;
             return Err(PeerError::Unknown { reason: "no answer".into() });
         }
-        let answer = ServiceRpcServer::new(service).call(self.node, channel, body).await.unwrap();
+        let answer = handler.call(self.node, channel, body).await.unwrap();
         match link {
             LinkState::NoResponse => {
                 Err(PeerError::Unknown { reason: "the connection broke".into() })

@@ -17,7 +17,7 @@ use crate::{Shards, ShardsConfig, storage_group_id};
 use tetrarch_model::eventual::{DataType, KeyChange, KeyContent};
 use tetrarch_model::{Incarnation, NamespaceId, NodeId};
 use tetrarch_peer::memory::AcceptAllPeers;
-use tetrarch_peer::{MemoryNetwork, MemoryPeerPool, PeerPool};
+use tetrarch_peer::{MemoryNetwork, MemoryTransport, PeerPool};
 use tetrarch_placement::{
     Catalog, Layout, Mode, NamespaceEntry, NamespaceLimits, NodeEntry, NodeState, Topology,
 };
@@ -251,7 +251,7 @@ impl World {
         // The catalog of a test survives each crash.
         shards.set_stored_epoch(u64::MAX);
         let policy = Arc::new(AcceptAllPeers { node: NodeId(id) });
-        let peer_pool = Arc::new(MemoryPeerPool::new(self.network.clone(), env.clone(), policy));
+        let peer_pool = Arc::new(MemoryTransport::new(self.network.clone(), env.clone(), policy));
         let transport = Arc::clone(&peer_pool) as Arc<_>;
         let stream_metrics = StreamMetrics::new(&metrics);
         let streams = Streams::new(Arc::clone(&shards), transport, stream_metrics);
