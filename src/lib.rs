@@ -10,6 +10,8 @@
 pub mod app;
 
 #[doc(inline)]
+pub use tetrarch_admin as admin;
+#[doc(inline)]
 pub use tetrarch_bench as bench;
 #[doc(inline)]
 pub use tetrarch_cli as cli;
@@ -19,6 +21,8 @@ pub use tetrarch_cli::config;
 pub use tetrarch_client as client;
 #[doc(inline)]
 pub use tetrarch_consensus as consensus;
+#[doc(inline)]
+pub use tetrarch_etcd as etcd;
 #[doc(inline)]
 pub use tetrarch_eventual as eventual;
 #[doc(inline)]

@@ -7,16 +7,15 @@
 use std::fmt;
 use std::path::Path;
 
+use super::error::AppError;
+use crate::app::limits::{ADMIN_TOKEN_RETRY, ADMIN_TOKEN_TIMEOUT};
+use tetrarch_admin::{Admin, TOKEN_FILE_LABEL};
 use tetrarch_cli::config::Config;
 use tetrarch_http::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
 use tetrarch_http::{HttpService, is_token};
 use tetrarch_placement::{AccessCommand, Feature, RejectionCode, TokenEntry};
 use tetrarch_runtime::{causes, read_secret};
-use tetrarch_service::access::TOKEN_FILE_LABEL;
-use tetrarch_service::{Access, Context, Credentials, ErrorKind, Outcome, Service, token_hash};
-
-use super::error::AppError;
-use crate::app::limits::{ADMIN_TOKEN_RETRY, ADMIN_TOKEN_TIMEOUT};
+use tetrarch_service::{Access, Context, Credentials, ErrorKind, Outcome, token_hash};
 
 /// The user whom the token proves.
 const USER: &str = "admin";
@@ -58,7 +57,8 @@ pub(super) fn read_token(file: &Path, setting: &'static str) -> Result<String, A
 }
 
 /// Lets the cluster require tokens and accept this one, now and after every change.
-pub(super) async fn keep(service: Service, api: HttpService, AdminToken(token): AdminToken) {
+pub(super) async fn keep(admin: Admin, api: HttpService, AdminToken(token): AdminToken) {
+    let service = admin.service();
     let (mut last_refusal, mut audited) = (None, None);
     let hash = token_hash(token.as_bytes());
     loop {
@@ -86,7 +86,7 @@ pub(super) async fn keep(service: Service, api: HttpService, AdminToken(token): 
             if let Some(audited) = &mut audited {
                 audited.outcome = Outcome::Unknown;
             }
-            let result = service.change_access(command, &context).await;
+            let result = admin.change_access(command, &context).await;
             let outcome =
                 result.as_ref().map_or_else(|error| error.outcome(), |_| Outcome::Applied);
             if let Some(audited) = &mut audited {

@@ -94,7 +94,7 @@ impl Backups {
                     .map(|it| it.address)
                     .collect()
             }),
-            last_backup: Box::new(move || tetrarch_service::BackupRecords(&service).last_backup()),
+            last_backup: Box::new(move || tetrarch_admin::BackupRecords(&service).last_backup()),
             lineage: Box::new(move || tetrarch_http::local_lineage(&same)),
             data_dir: config.data_dir.clone(),
             lacks_room: Box::new(move || state.disk_budget().available_for_copies() == 0),

@@ -78,7 +78,7 @@ impl EtcdListeners {
         let derived = self.0.iter().map(|(name, bound, _)| (name.to_string(), url(bound)));
         let derived = derived.filter(|(name, _)| given.iter().all(|(known, _)| known != name));
         let urls: EtcdUrls = derived.chain(given.iter().cloned()).collect();
-        tasks.spawn("etcd urls", service.clone().announce_etcd_urls(urls));
+        tasks.spawn("etcd urls", node.etcd.clone().announce_urls(urls));
         if let Some(warning) = shared_ca_warning(config) {
             tracing::warn!("{warning}");
         }
@@ -91,7 +91,7 @@ impl EtcdListeners {
             if let Some(age) = config.etcd.compact_after {
                 tasks.spawn(
                     "etcd compaction",
-                    service.clone().compact_etcd_by_age(Arc::clone(&namespace), age),
+                    node.etcd.clone().compact_by_age(Arc::clone(&namespace), age),
                 );
             }
             let options = EtcdOptions {
@@ -101,7 +101,7 @@ impl EtcdListeners {
                 request_bytes_max: config.etcd.request_bytes_max,
                 txn_ops_max: config.etcd.txn_ops_max,
             };
-            (namespace, listener, tetrarch_etcd::service(api.clone(), options))
+            (namespace, listener, tetrarch_etcd::service(api.clone(), node.etcd.clone(), options))
         };
         self.0.into_iter().map(serve).collect()
     }

@@ -7,13 +7,13 @@ use super::administrator::AdminToken;
 use super::error::AppError;
 use super::security;
 use crate::app::limits::{ANNOUNCE_RETRY, JOIN_RETRIES};
+use tetrarch_admin::cluster::READER_WOULD_VOTE;
 use tetrarch_cli::config::Config;
 use tetrarch_client::{Client, ClientError, ClientOptions, ConnectionOptions};
 use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
-use tetrarch_service::cluster::READER_WOULD_VOTE;
 use tetrarch_wire::{ChangeReply, KnownNode, NewNode, NodeView};
 
 /// Returns a client of these members, which connects as this node does.

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::backups::Backups;
+use tetrarch_admin::health::{
+    BackupPlace, BackupReport, DescribeMachine, MachineReport, RefusedPeer,
+};
 use tetrarch_backup::ScheduleStatus;
 use tetrarch_consensus::Groups;
 use tetrarch_consensus::membership::peer_verifier::PeerVerifier;
 use tetrarch_runtime::machine::{disk_space, memory_bytes};
-use tetrarch_service::health::{
-    BackupPlace, BackupReport, DescribeMachine, MachineReport, RefusedPeer,
-};
 use tetrarch_tls::NodeTls;
 
 /// Returns the function that describes this node. `root` is the data directory; without one, nothing is

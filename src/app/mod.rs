@@ -127,7 +127,7 @@ pub async fn serve(config: Config) -> Result<(), AppError> {
     let node = built.map_err(blame_owner)?;
     watch_for_panics(&env);
     abort_if_stop_hangs(&env);
-    server.listeners.connections.report_to(&node.service);
+    server.listeners.connections.report_to(&node.admin);
     for (namespace, listener, service) in etcd.start(&config, &node) {
         let tls =
             server.listeners.tls.as_ref().map(|it| security::etcd_server(&config, it, &namespace));
@@ -271,7 +271,7 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tasks
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("verification", divergence::run(Arc::clone(groups), config.verify_every));
-    tasks.spawn("etcd deletions", node.service.clone().finish_etcd_deletions());
+    tasks.spawn("etcd deletions", node.etcd.clone().finish_deletions());
     tasks.spawn("history starts", node.service.clone().maintain_history_starts());
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
@@ -282,10 +282,10 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
         .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));
     tasks.spawn("peers", node.track_peers());
     tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
-    tasks.spawn("readiness", tetrarch_service::wait_until_ready(node.service.clone()));
-    tasks.spawn("activation", node.service.clone().activate(limits::ACTIVATION_CHECK_EVERY));
+    tasks.spawn("readiness", node.admin.clone().wait_until_ready());
+    tasks.spawn("activation", node.admin.clone().activate(limits::ACTIVATION_CHECK_EVERY));
     if let Some(token) = &node.admin_token {
-        let keep = administrator::keep(node.service.clone(), node.router.clone(), token.clone());
+        let keep = administrator::keep(node.admin.clone(), node.router.clone(), token.clone());
         tasks.spawn("administrator", keep);
     }
     if let Some(backups) = &node.backups {

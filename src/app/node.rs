@@ -14,6 +14,8 @@ use super::from_config::{
 use super::platform::Platform;
 use super::{address, damage, join, machine, missing_files, own_cluster};
 use crate::app::limits::{ANNOUNCE_RETRY, PEERS_TICK};
+use tetrarch_admin::Admin;
+use tetrarch_admin::timeline::Recorder;
 use tetrarch_cli::config::limits::SEGMENT_MIB_MIN;
 use tetrarch_cli::config::{ClusterEntry, Config};
 use tetrarch_consensus::limits::{CATALOG_PROPOSE_MAX, COMMAND_BYTES_MAX, ENTRY_HEAD_BYTES_MAX};
@@ -27,6 +29,7 @@ use tetrarch_consensus::metrics::ConsensusMetrics;
 use tetrarch_consensus::raft::state_machine::CatalogSender;
 use tetrarch_consensus::rpc_server::ConsensusRpcServer;
 use tetrarch_consensus::{GroupCollector, Groups, GroupsConfig};
+use tetrarch_etcd::EtcdStore;
 use tetrarch_eventual::metrics::ShardCollector;
 use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetrics, Streams};
 use tetrarch_http as http;
@@ -37,7 +40,6 @@ use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{DirectoryLock, Env, causes};
-use tetrarch_service::timeline::Recorder;
 use tetrarch_service::{Context, Service, ServiceMetrics, ServiceParts, ServiceRpcServer, Usage};
 use tetrarch_storage::limits::HEADROOM_SEGMENTS;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions, segment_bytes_for};
@@ -53,6 +55,8 @@ pub struct Node {
     pub(super) consensus_rpc: Arc<ConsensusRpcServer>,
     pub(super) router: http::HttpService,
     pub(super) service: Service,
+    pub(super) admin: Admin,
+    pub(super) etcd: EtcdStore,
     pub(super) recorder: Arc<Recorder>,
     pub(super) shards: Arc<Shards>,
     pub(super) streams: Arc<Streams>,
@@ -120,25 +124,36 @@ impl Node {
             eventual: Arc::new((Arc::clone(&shards), Arc::clone(&streams))),
             transport,
             metrics: ServiceMetrics::new(&metrics),
-            health: Box::new(move || node_storage.log.poisoned()),
-            machine: machine::describe(root, certificate, backups.as_ref(), &groups, &verifier),
         });
+        let machine = machine::describe(root, certificate, backups.as_ref(), &groups, &verifier);
+        let admin =
+            Admin::new(service.clone(), Box::new(move || node_storage.log.poisoned()), machine);
         size_memory_budget(service.memory(), config);
         let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
         let mut dispatcher = Dispatcher::new(Arc::clone(&consensus_rpc) as _);
         dispatcher.register(Arc::new(ServiceRpcServer::new(service.clone())));
         dispatcher.register(Arc::new(EventualRpcServer::new(Arc::clone(&streams))));
+        dispatcher.register(Arc::new(admin.clone()));
         peers.set_inbox(Arc::new(dispatcher));
+        let etcd = EtcdStore::new(admin.clone());
         let options = http_options(config, security, env)?;
         Ok(Self {
             env: env.clone(),
-            recorder: Recorder::open(service.clone(), Arc::clone(&groups), platform.timeline).await,
+            recorder: Recorder::open(admin.clone(), Arc::clone(&groups), platform.timeline).await,
             rollback_detector,
             groups,
             consensus_rpc,
-            router: http::router(service.clone(), &metrics, internal, options),
+            router: http::router(
+                admin.clone(),
+                Arc::new(etcd.clone()),
+                &metrics,
+                internal,
+                options,
+            ),
             service,
+            admin,
+            etcd,
             shards,
             streams,
             bootstrap,
@@ -154,6 +169,11 @@ impl Node {
     /// Returns the HTTP service for clients.
     pub fn router(&self) -> &http::HttpService {
         &self.router
+    }
+
+    /// Returns the namespaces of etcd's API.
+    pub fn etcd(&self) -> &EtcdStore {
+        &self.etcd
     }
 
     /// Returns the groups that run here.
@@ -249,7 +269,7 @@ impl Node {
                     let deadline = self.env.clock.now() + CATALOG_PROPOSE_MAX;
                     let context = Context::new(deadline, "announce");
                     let (node, address) = (identity.node, self.address.clone());
-                    let added = self.service.add_node(node, address, identity.incarnation, context);
+                    let added = self.admin.add_node(node, address, identity.incarnation, context);
                     if let Err(error) = added.await {
                         tracing::info!(%error, "cannot announce the new address, retrying");
                         // A leader that has joined since cannot reach this node before this node connects to it.

@@ -17,22 +17,21 @@ use bytes::Bytes;
 use futures_util::Stream;
 use serde::Serialize;
 
-use tetrarch_etcd_client::messages::ResponseHeader;
-use tetrarch_etcd_client::{Code, Status};
-use tetrarch_http::{ClientCertificate, OtherApi, OtherRequest};
-use tetrarch_model::etcd::Span;
-use tetrarch_placement::Right;
-use tetrarch_runtime::Moment;
-use tetrarch_service::etcd::{EtcdError, EtcdNamespace};
-use tetrarch_service::memory::Reservation;
-use tetrarch_service::{Access, Context, ErrorCode, KeyRange, Service};
-
 use crate::Listener;
 use crate::failure::Failure;
 use crate::limits::{
     CALL_MAX, NAMESPACE_WAIT_MAX, NAMESPACE_WAIT_STEP, QUORUM_CHECK_EVERY, TIMEOUT_MAX,
 };
 use crate::protocol::Protocol;
+use crate::store::{EtcdError, EtcdNamespace};
+use tetrarch_etcd_client::messages::ResponseHeader;
+use tetrarch_etcd_client::{Code, Status};
+use tetrarch_http::{ClientCertificate, OtherApi, OtherRequest};
+use tetrarch_model::etcd::Span;
+use tetrarch_placement::Right;
+use tetrarch_runtime::Moment;
+use tetrarch_service::memory::Reservation;
+use tetrarch_service::{Access, Context, ErrorCode, KeyRange, Service};
 
 pub(crate) use kind::kind_of;
 
@@ -199,10 +198,10 @@ impl<'a> Call<'a> {
 
     /// Returns the namespace of the listener.
     pub(crate) async fn namespace(&mut self) -> Result<EtcdNamespace, Failure> {
-        let (service, context) = (self.service(), self.context());
+        let context = self.context();
         let mut waited = Duration::ZERO;
         loop {
-            match service.etcd(&self.listener.options.namespace, &context).await {
+            match self.listener.store.namespace(&self.listener.options.namespace, &context).await {
                 Err(EtcdError::Service(error))
                     if error.error_code() == ErrorCode::NamespaceNotFound
                         && waited < NAMESPACE_WAIT_MAX =>
@@ -264,7 +263,7 @@ impl<'a> Call<'a> {
         tokio::select! {
             done = work => Ok(done),
             failure = self.ended() => Err(failure),
-            () = self.service().env().tasks.waits_ended() => Err(tetrarch_service::etcd::WatchEnd::Stopping.into()),
+            () = self.service().env().tasks.waits_ended() => Err(crate::store::WatchEnd::Stopping.into()),
         }
     }
 

@@ -1,5 +1,9 @@
 //! What a client asks about the cluster and itself: members, status, alarms, and authentication.
 
+use crate::call::{Call, TERM, header};
+use crate::failure::Failure;
+use crate::limits::ETCD_VERSION;
+use crate::store::EtcdNamespace;
 use tetrarch_etcd_client::Code;
 use tetrarch_etcd_client::messages::{
     AlarmMember, AlarmRequest, AlarmResponse, AuthStatusRequest, AuthStatusResponse,
@@ -7,11 +11,6 @@ use tetrarch_etcd_client::messages::{
     MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 use tetrarch_service::Access;
-use tetrarch_service::etcd::EtcdNamespace;
-
-use crate::call::{Call, TERM, header};
-use crate::failure::Failure;
-use crate::limits::ETCD_VERSION;
 
 /// `AlarmRequest::action` that raises an alarm.
 const ACTIVATE: i32 = 1;

@@ -7,6 +7,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::StreamExt;
 
+use crate::call::{Call, header};
+use crate::failure::Failure;
+use crate::store::{Candidacy, Election, ElectionError, EtcdError, EtcdNamespace};
+use crate::{convert, kv};
 use tetrarch_etcd_client::messages::{
     CampaignRequest, CampaignResponse, DeleteRangeRequest, HeaderResponse, LeaderKey,
     LeaderRequest, LeaderResponse, LockRequest, LockResponse, ObserveRequest, ProclaimRequest,
@@ -15,13 +19,8 @@ use tetrarch_etcd_client::messages::{
 use tetrarch_etcd_client::{Code, Status};
 use tetrarch_model::etcd::{Put, Refusal, Span};
 use tetrarch_placement::Right;
-use tetrarch_service::etcd::{Candidacy, Election, ElectionError, EtcdError, EtcdNamespace};
 use tetrarch_service::request_counts::RequestKind;
 use tetrarch_service::{ErrorCode, ErrorKind, Outcome};
-
-use crate::call::{Call, header};
-use crate::failure::Failure;
-use crate::{convert, kv};
 
 /// The time to live of the lease that etcd grants for a request without one.
 const SESSION_TTL_S: i64 = 60;

@@ -3,11 +3,11 @@
 //! Promises: of the errors with the code `UNAVAILABLE`, only `request timed out` leaves the outcome open. Where the
 //! text of etcd says less than we know, the header `kv-detail` has the rest.
 
+use crate::store::{EtcdError, WatchEnd};
 use tetrarch_etcd_client::{Code, Status};
 use tetrarch_http::Refused;
 use tetrarch_model::etcd::Refusal;
 use tetrarch_placement::RejectionCode;
-use tetrarch_service::etcd::{EtcdError, WatchEnd};
 use tetrarch_service::{ErrorCode, ErrorKind, Outcome, ServiceError};
 
 /// The failure of a call.

@@ -7,16 +7,15 @@ use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use serde_json::json;
 
-use tetrarch_etcd_client::messages::{HealthCheckRequest, HealthCheckResponse, HealthWatchRequest};
-use tetrarch_etcd_client::{Code, Status};
-use tetrarch_service::etcd::WatchEnd;
-use tetrarch_service::{Access, Context, Service};
-
 use crate::Listener;
 use crate::call::Call;
 use crate::failure::Failure;
 use crate::limits::HEALTH_TIMEOUT;
 use crate::protocol::Protocol;
+use crate::store::WatchEnd;
+use tetrarch_etcd_client::messages::{HealthCheckRequest, HealthCheckResponse, HealthWatchRequest};
+use tetrarch_etcd_client::{Code, Status};
+use tetrarch_service::{Access, Context, Service};
 
 // The values of `HealthCheckResponse::status`.
 const SERVING: i32 = 1;
@@ -106,13 +105,14 @@ impl Test {
         let service = listener.api.service();
         let context = Context::new(service.env().clock.now() + HEALTH_TIMEOUT, "health");
         match self {
-            Self::Storage if service.has_storage_failed() => Err(Failure::new(
+            Self::Storage if listener.store.admin.has_storage_failed() => Err(Failure::new(
                 Code::UNAVAILABLE,
                 "the storage of this node has failed: see its log",
             )),
             Self::Process | Self::Storage => Ok(()),
             Self::SerializableRead | Self::LinearizableRead => {
-                let namespace = service.etcd(&listener.options.namespace, &context).await?;
+                let namespace =
+                    listener.store.namespace(&listener.options.namespace, &context).await?;
                 Ok(namespace.probe(self == Self::SerializableRead, &context).await?)
             }
         }

@@ -8,18 +8,17 @@ use axum::response::Response;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::call::{Call, header};
+use crate::convert;
+use crate::failure::Failure;
+use crate::store::{EtcdNamespace, Written};
 use tetrarch_etcd_client::messages::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use tetrarch_model::etcd::{Put, Refusal, Span, Step, Txn};
 use tetrarch_placement::Right;
-use tetrarch_service::etcd::{EtcdNamespace, Written};
 use tetrarch_service::request_counts::RequestKind;
-
-use crate::call::{Call, header};
-use crate::convert;
-use crate::failure::Failure;
 
 fn check_length(call: &Call<'_>, length: usize) -> Result<(), Refusal> {
     if length > call.listener.options.request_bytes_max { Err(Refusal::TooLarge) } else { Ok(()) }

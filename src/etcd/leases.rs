@@ -4,6 +4,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 
+use crate::call::{Call, header};
+use crate::failure::Failure;
+use crate::limits::{RENEWALS_PARALLEL_MAX, TIMEOUT_MAX};
+use crate::store::{EtcdNamespace, WatchEnd};
 use tetrarch_etcd_client::messages::{
     HeaderResponse, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseResponse, LeaseRevokeRequest, LeaseStatus, LeaseTimeToLiveRequest,
@@ -11,12 +15,7 @@ use tetrarch_etcd_client::messages::{
 };
 use tetrarch_model::etcd::Span;
 use tetrarch_placement::Right;
-use tetrarch_service::etcd::{EtcdNamespace, WatchEnd};
 use tetrarch_service::{Access, Context};
-
-use crate::call::{Call, header};
-use crate::failure::Failure;
-use crate::limits::{RENEWALS_PARALLEL_MAX, TIMEOUT_MAX};
 
 /// Refuses a client that may write nothing in the namespace.
 async fn require_writer(call: &mut Call<'_>, namespace: &EtcdNamespace) -> Result<(), Failure> {

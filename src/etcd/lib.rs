@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   the HTTP server ---> `routes` ---> a `Call` (limits, user, audit log) ---> kv, leases, watch, elections, cluster
-//!                                        '-- `protocol`: gRPC or JSON          '--> service::etcd
+//!                                        '-- `protocol`: gRPC or JSON          '--> store
 //! ```
 //!
 //! Promises: a request that is invalid gets the code and the text that etcd has for it. Rights are checked for all
 //! branches of a transaction. A call that is not served names what does its job.
 //! Does not know: connections and TLS, where keys are stored.
-//! Relies on: `http` for the connections, the users and the audit log; `service::etcd` for every operation.
+//! Relies on: `http` for the connections, the users and the audit log; `service` for routing; `admin` for the disks of other nodes.
 
 mod call;
 mod cluster;
@@ -21,6 +21,7 @@ mod leases;
 pub mod limits;
 mod protocol;
 mod routes;
+pub mod store;
 mod watch;
 
 use std::sync::Arc;
@@ -28,6 +29,8 @@ use std::time::Duration;
 
 use tetrarch_http::{HttpService, OtherApi};
 use tetrarch_service::SharedPlaces;
+
+pub use store::EtcdStore;
 
 /// The settings of a listener.
 #[derive(Clone, Debug)]
@@ -48,15 +51,16 @@ pub struct EtcdOptions {
 #[derive(Debug)]
 struct Listener {
     api: OtherApi,
+    store: EtcdStore,
     options: EtcdOptions,
     health_watches: SharedPlaces,
 }
 
 /// Creates the HTTP service of a listener.
-pub fn service(api: OtherApi, options: EtcdOptions) -> HttpService {
+pub fn service(api: OtherApi, store: EtcdStore, options: EtcdOptions) -> HttpService {
     let rules = api.grpc_rules(call::kind_of);
     let health_watches = SharedPlaces::new(limits::HEALTH_WATCHES_MAX, 0);
-    let listener = Arc::new(Listener { api, options, health_watches });
+    let listener = Arc::new(Listener { api, store, options, health_watches });
     HttpService::of_handler(rules, Some(listener.api.clone()), move |request| {
         listener.api.traced(&listener.options.namespace, request, |request| {
             Box::pin(routes::handle(Arc::clone(&listener), request))

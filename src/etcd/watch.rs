@@ -17,23 +17,22 @@ use futures_util::future::OptionFuture;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use tetrarch_etcd_client::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
-use tetrarch_etcd_client::{Code, messages};
-use tetrarch_http::OtherAudit;
-use tetrarch_model::etcd::{Refusal, Span};
-use tetrarch_placement::Right;
-use tetrarch_service::etcd::{
-    Delivery, EtcdError, EtcdNamespace, EtcdWatches, LargeDelivery, Progress, WatchEnd, WatchSpec,
-};
-use tetrarch_service::limits::ETCD_READ_BYTES_MAX;
-use tetrarch_service::{Context, Service};
-
 use crate::call::{Call, allows, header};
 use crate::convert;
 use crate::failure::Failure;
 use crate::limits::{TIMEOUT_MAX, WATCH_KEY_BYTES_MAX};
 use crate::protocol::Incoming;
+use crate::store::limits::ETCD_READ_BYTES_MAX;
+use crate::store::{
+    Delivery, EtcdError, EtcdNamespace, EtcdWatches, LargeDelivery, Progress, WatchEnd, WatchSpec,
+};
 use outbox::{Outbox, SizedDelivery, resumable};
+use tetrarch_etcd_client::Code;
+use tetrarch_etcd_client::messages::{self, WatchCreateRequest, WatchRequest, WatchResponse};
+use tetrarch_http::OtherAudit;
+use tetrarch_model::etcd::{Refusal, Span};
+use tetrarch_placement::Right;
+use tetrarch_service::{Context, Service};
 
 /// The id in a response that belongs to no watch, or to all.
 const NO_WATCH: i64 = -1;

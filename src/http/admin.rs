@@ -31,13 +31,13 @@ pub(super) async fn cluster(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let view = state.service.cluster().await;
+    let view = state.admin.cluster().await;
     let mut document = StatusDocument::new(cluster_json::cluster(&view), tolerance::view(&view));
     document.drained = cluster_json::drained(&view);
     document.processes = cluster_json::processes(&view);
-    let last_backup = tetrarch_service::BackupRecords(&state.service).last_backup();
+    let last_backup = tetrarch_admin::BackupRecords(&state.service).last_backup();
     document.last_backup_ms = last_backup.map(|last| last.at_ms);
-    document.name = state.service.cluster_name();
+    document.name = state.admin.cluster_name();
     document.resharding =
         view.placement.as_ref().map(|info| super::resharding::view(&info.resharding));
     document.resharding_percent = view.placement.as_ref().and_then(|info| info.resharding.percent);
@@ -53,7 +53,7 @@ pub(super) async fn digest(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let made = state.service.digests(&request_ctx.context()).await?;
+    let made = state.admin.digests(&request_ctx.context()).await?;
     let groups = made.into_iter().map(|(group, digest)| GroupDigest {
         group: group.0,
         applied: digest.applied,
@@ -131,11 +131,11 @@ pub(super) async fn join(
     let (node, incarnation) = (NodeId(id), Incarnation(incarnation));
     let is_proven = matches!(owner, Some(CertificateOwner::Nodes(_)));
     if !is_proven && (requires_proof || state.candidates.is_required()) {
-        state.service.check_new_node(node, &address, incarnation)?;
+        state.admin.check_new_node(node, &address, incarnation)?;
         check_candidate(state, node, &address).await?;
     }
     let attributes = NodeAttributes { zone, is_reader: reader };
-    let joined = state.service.join(node, address, incarnation, attributes, context);
+    let joined = state.admin.join(node, address, incarnation, attributes, context);
     Ok(changed(state, request_ctx, &joined.await?))
 }
 
@@ -170,8 +170,8 @@ pub(super) async fn replace(
         read_change(state, request_ctx, request).await?;
     let (old, new) = (NodeId(old), NodeId(new));
     let change = match drop_writes {
-        true => state.service.drop_node(old, Some(new), context).await?,
-        false => state.service.replace(old, new, context).await?,
+        true => state.admin.drop_node(old, Some(new), context).await?,
+        false => state.admin.replace(old, new, context).await?,
     };
     Ok(changed(state, request_ctx, &change))
 }

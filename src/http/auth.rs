@@ -35,7 +35,7 @@ pub(super) async fn show(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let access = state.service.access_state(&request_ctx.context()).await?;
+    let access = state.admin.access_state(&request_ctx.context()).await?;
     Ok(answer(state, request_ctx, view(&access)))
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn require(
     let (requested, context) = read_change::<TokenRequest>(state, request_ctx, request).await?;
     if requested.token.is_none() {
         // The response has the only copy of the token, and many clients discard the body of an error.
-        state.service.check_groups_respond(&request_ctx.context()).await?;
+        state.admin.check_groups_respond(&request_ctx.context()).await?;
     }
     create(state, request_ctx, &context, requested, |hash, token| AccessCommand::Require {
         hash,
@@ -228,7 +228,7 @@ async fn change(
     command: AccessCommand,
     context: &Context,
 ) -> Result<Response, HttpError> {
-    Ok(changed(state, request_ctx, &state.service.change_access(command, context).await?))
+    Ok(changed(state, request_ctx, &state.admin.change_access(command, context).await?))
 }
 
 async fn create(
@@ -254,7 +254,7 @@ async fn create(
     };
     let hash = token_hash(token.as_bytes());
     request_ctx.audit.detail("token_id", &hash.id());
-    let mut changed = state.service.change_access(command(hash, entry), context).await;
+    let mut changed = state.admin.change_access(command(hash, entry), context).await;
     // A replayed change may be this node's own first attempt, which had this token.
     if let Ok(change) = &changed
         && change.replayed

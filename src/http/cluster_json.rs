@@ -1,10 +1,10 @@
 //! The cluster's state as JSON.
 
+use tetrarch_admin::cluster::{Drain, GroupInfo, NodeInfo, ReplicaInfo};
+use tetrarch_admin::{ClusterView, PlacementInfo, UpgradeInfo};
 use tetrarch_consensus::Role;
 use tetrarch_model::NodeId;
 use tetrarch_placement::NodeState;
-use tetrarch_service::cluster::{Drain, GroupInfo, NodeInfo, ReplicaInfo};
-use tetrarch_service::{ClusterView, PlacementInfo, UpgradeInfo};
 use tetrarch_wire as wire;
 
 /// Converts the state of the cluster into its JSON type.

@@ -11,15 +11,15 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Unit;
 
-use tetrarch_service::overview::Overview;
-use tetrarch_service::{Access, BackupRecords, BackupTimes};
-use tetrarch_wire::{BackupRecorded, BackupReport, BackupView, public_place};
-
 use super::admin::answer;
 use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
 use crate::limits::{ADMIN_BODY_BYTES_MAX, BACKUP_EVERY_S_MAX};
+use tetrarch_admin::overview::Overview;
+use tetrarch_admin::{BackupRecords, BackupTimes};
+use tetrarch_service::Access;
+use tetrarch_wire::{BackupRecorded, BackupReport, BackupView, public_place};
 
 /// Records that a backup of this cluster is complete.
 ///

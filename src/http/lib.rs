@@ -23,6 +23,7 @@ mod batch;
 mod cluster_change;
 mod cluster_json;
 mod cors;
+mod etcd_loader;
 mod eventual;
 mod exact;
 mod finish;
@@ -75,12 +76,21 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 
 use crate::limits::HTTP_REQUESTS_MAX;
+use cors::ChosenOrigins;
+use namespace_metrics::NamespaceCollector;
+use overview::SharedDocument;
+use server::concurrency_limits::ConcurrencyLimits;
+use server::middleware::RequestContext;
+use server::response_headers::NodeUrls;
+use tetrarch_admin::Admin;
 use tetrarch_peer::handshake::candidate::CandidateCheck;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_service::Service;
+use trace::TraceRecorder;
 
 pub use audit::{AuditLog, AuditedTokenFile};
 pub use auth::is_token;
+pub use etcd_loader::EtcdLoader;
 pub use limited::Starting;
 pub use lineage::local_lineage;
 pub use metrics::HttpMetrics;
@@ -92,14 +102,6 @@ pub use server::client_certificate::ClientCertificate;
 pub use server::dispatch::HttpService;
 pub use server::grpc_rules::{CallKind, GrpcRules};
 pub use server::urgent::OtherCall;
-
-use cors::ChosenOrigins;
-use namespace_metrics::NamespaceCollector;
-use overview::SharedDocument;
-use server::concurrency_limits::ConcurrencyLimits;
-use server::middleware::RequestContext;
-use server::response_headers::NodeUrls;
-use trace::TraceRecorder;
 
 /// The state that all handlers share. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -117,6 +119,8 @@ impl Deref for ApiState {
 #[derive(Debug)]
 pub(crate) struct ApiParts {
     service: Service,
+    admin: Admin,
+    etcd: Arc<dyn EtcdLoader>,
     metrics: HttpMetrics,
     registry: Metrics,
     permits: ConcurrencyLimits,
@@ -178,15 +182,19 @@ impl Default for HttpOptions {
 /// Creates the HTTP service with all routes for clients. `internal` has the routes for other nodes.
 /// It is mounted outside the limits, since nodes must get through when clients are refused.
 pub fn router(
-    service: Service,
+    admin: Admin,
+    etcd: Arc<dyn EtcdLoader>,
     registry: &Metrics,
     internal: Router,
     options: HttpOptions,
 ) -> HttpService {
-    NamespaceCollector::register(registry, &service);
+    let service = admin.service().clone();
+    NamespaceCollector::register(registry, &admin);
     service.set_watches_max(options.watches_max);
     let state = ApiState(Arc::new(ApiParts {
         service,
+        admin,
+        etcd,
         metrics: HttpMetrics::new(registry),
         registry: registry.clone(),
         permits: ConcurrencyLimits::new(&options),
@@ -201,7 +209,7 @@ pub fn router(
         audit: options.audit,
         candidates: options.candidates,
     }));
-    state.permits.report_to(&state.service);
+    state.permits.report_to(&state.admin);
     let router = routes::router()
         .layer(from_fn_with_state(state.clone(), server::middleware::gate))
         .with_state(state.clone())

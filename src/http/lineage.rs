@@ -3,13 +3,13 @@
 use axum::extract::Request;
 use axum::response::Response;
 
-use tetrarch_service::{BackupRecords, ErrorCode, Service};
-use tetrarch_wire::Lineage;
-
 use super::admin::answer;
 use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
+use tetrarch_admin::BackupRecords;
+use tetrarch_service::{ErrorCode, Service};
+use tetrarch_wire::Lineage;
 
 /// Returns the lineage, which tells this cluster from its copies.
 #[utoipa::path(get, path = "/v1/cluster/lineage", operation_id = "get_lineage", tag = "cluster",

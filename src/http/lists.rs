@@ -6,14 +6,6 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 
-use tetrarch_model::rows::{DATA, LOCK};
-use tetrarch_model::{LeaseId, LockRow};
-use tetrarch_service::etcd::lease_text;
-use tetrarch_service::{ErrorCode, ceil_ms};
-use tetrarch_wire::{
-    LeaseDetails, LeaseDetailsPage, LeaseKey, LeaseKeys, LeaseView, LockHolder, LockList, LockView,
-};
-
 use super::admin::answer;
 use super::keys::envelope::text_or_64;
 use super::leases::{check_may_read, id_in};
@@ -23,6 +15,13 @@ use super::{ApiState, RequestContext};
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use crate::parameters::query::{CURSOR, LIMIT, PREFIX, PREFIX64};
 use crate::parameters::sets;
+use tetrarch_model::etcd::lease_text;
+use tetrarch_model::rows::{DATA, LOCK};
+use tetrarch_model::{LeaseId, LockRow};
+use tetrarch_service::{ErrorCode, ceil_ms};
+use tetrarch_wire::{
+    LeaseDetails, LeaseDetailsPage, LeaseKey, LeaseKeys, LeaseView, LockHolder, LockList, LockView,
+};
 
 pub(super) fn invalid_cursor() -> HttpError {
     let detail = "the cursor is not `next` of a page of this list: begin again without it";

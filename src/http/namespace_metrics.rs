@@ -11,9 +11,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::exemplar::Exemplar;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use tetrarch_admin::Admin;
+use tetrarch_admin::health::MachineReport;
 use tetrarch_runtime::metrics::{Metrics, NamesShown};
-use tetrarch_service::Service;
-use tetrarch_service::health::MachineReport;
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
 
 /// The name of the namespaces together that have no counts of their own. No namespace can have it.
@@ -21,7 +21,7 @@ const OTHERS: &str = "(others)";
 
 /// Reads the counts at each scrape.
 #[derive(Debug)]
-pub(super) struct NamespaceCollector(Service, NamesShown);
+pub(super) struct NamespaceCollector(Admin, NamesShown);
 
 type MachineGauge = (&'static str, &'static str, fn(&MachineReport) -> Option<u64>);
 
@@ -45,14 +45,14 @@ const MACHINE: [MachineGauge; 7] = [
 
 impl NamespaceCollector {
     /// Registers the metrics.
-    pub(super) fn register(metrics: &Metrics, service: &Service) {
-        let collector = Self(service.clone(), metrics.names());
+    pub(super) fn register(metrics: &Metrics, admin: &Admin) {
+        let collector = Self(admin.clone(), metrics.names());
         metrics.register(|r| r.register_collector(Box::new(collector)));
     }
 
     fn counts(&self) -> Vec<(String, NamespaceRequests)> {
-        let Some(catalog) = self.0.catalog() else { return Vec::new() };
-        let (mut all, others) = self.0.request_counts().read(&catalog);
+        let Some(catalog) = self.0.service().catalog() else { return Vec::new() };
+        let (mut all, others) = self.0.service().request_counts().read(&catalog);
         if !self.1.get() {
             all.iter_mut().for_each(|(name, one)| *name = one.namespace.to_string());
         }
@@ -79,7 +79,7 @@ impl Collector for NamespaceCollector {
             }
         }
         if let Some(times) =
-            tetrarch_service::BackupRecords(&self.0).backup_times(machine.backups.as_ref())
+            tetrarch_admin::BackupRecords(self.0.service()).backup_times(machine.backups.as_ref())
         {
             super::last_backup::encode_metrics(times, &mut encoder)?;
         }

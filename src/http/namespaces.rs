@@ -10,21 +10,19 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 
-use crate::limits::ADMIN_BODY_BYTES_MAX;
-use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
-use tetrarch_placement::{Layout, Mode, NamespaceLimits, Right};
-use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest};
-use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespaceDetailsList};
-
 use super::access::check_namespace;
-use super::idempotency;
 use super::keys::envelope::json;
 use super::parse::refuse_query;
 use super::parse::time::{duration_of, duration_text};
 use super::server::body::read_json_and_bytes;
 use super::server::error::HttpError;
 use super::server::response_headers::KvHeaders;
-use super::{ApiState, RequestContext};
+use super::{ApiState, RequestContext, idempotency};
+use crate::limits::ADMIN_BODY_BYTES_MAX;
+use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
+use tetrarch_placement::{Layout, Mode, NamespaceLimits, Right};
+use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest, Namespaces};
+use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespaceDetailsList};
 
 /// Lists all namespaces.
 #[utoipa::path(get, path = "/v1/namespaces", operation_id = "list_namespaces", tag = "namespaces",
@@ -36,7 +34,7 @@ pub(super) async fn list(
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
     refuse_query(parts.uri.query())?;
-    let namespaces = state.service.namespaces(request_ctx.context()).await?;
+    let namespaces = Namespaces(&state.service).list(request_ctx.context()).await?;
     let is_known =
         |found: &&service::NamespaceView| request_ctx.access.knows_namespace(&found.name);
     let namespaces = namespaces.iter().filter(is_known).map(view).collect();
@@ -67,7 +65,7 @@ pub(super) async fn create(
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     check_namespace(&request_ctx.access, Right::Admin, &requested.name)?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let made = state.service.create_namespace(parse_create(requested)?, context).await?;
+    let made = Namespaces(&state.service).create(parse_create(requested)?, context).await?;
     let status = if made.created { StatusCode::CREATED } else { StatusCode::OK };
     let mut response =
         namespace_response(status, &view(&made.view), made.replayed, state, request_ctx);
@@ -88,7 +86,7 @@ pub(super) async fn describe(
 ) -> Result<Response, HttpError> {
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let found = state.service.namespace(&name, request_ctx.context()).await?;
+    let found = Namespaces(&state.service).get(&name, request_ctx.context()).await?;
     let document = wire::NamespaceDetailsDocument::new(view(&found), found.history_bytes);
     Ok(namespace_response(StatusCode::OK, &document, false, state, request_ctx))
 }
@@ -109,7 +107,7 @@ pub(super) async fn change(
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     let requested = parse_change(requested)?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let changed = state.service.change_namespace(&name, requested, context).await?;
+    let changed = Namespaces(&state.service).change(&name, requested, context).await?;
     Ok(namespace_response(
         StatusCode::OK,
         &view(&changed.view),
@@ -132,7 +130,7 @@ pub(super) async fn delete(
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
-    let gone = state.service.delete_namespace(&name, context).await?;
+    let gone = Namespaces(&state.service).delete(&name, context).await?;
     let body = NamespaceDeleted { state: "deleting".to_owned() };
     Ok(namespace_response(StatusCode::ACCEPTED, &body, gone.replayed, state, request_ctx))
 }

@@ -15,17 +15,6 @@ use axum::response::Response;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use tetrarch_placement::Mode;
-use tetrarch_runtime::clock::sleep_until;
-use tetrarch_service::health::{BACKUP_LATE, NamespaceFacts, Problem};
-use tetrarch_service::overview::{Overview, health};
-use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
-use tetrarch_service::{Access, Place};
-use tetrarch_wire::{
-    ClusterOverview, DiskView, EventualSummary, LatencyView, NDJSON, NamespaceLoad,
-    NamespaceSummary, NodeLoad, OverviewDocument, ProblemView, TransactionLoad,
-};
-
 use super::parse::Query;
 use super::scan::line;
 use super::server::error::HttpError;
@@ -34,6 +23,16 @@ use super::{ApiState, RequestContext, cluster_json, last_backup, tolerance};
 use crate::limits::{OVERVIEW_EVERY_MAX, OVERVIEW_EVERY_MIN};
 use crate::parameters::query::FOLLOW;
 use crate::parameters::sets;
+use tetrarch_admin::health::{BACKUP_LATE, NamespaceFacts, Problem};
+use tetrarch_admin::overview::{Overview, health};
+use tetrarch_placement::Mode;
+use tetrarch_runtime::clock::sleep_until;
+use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
+use tetrarch_service::{Access, Place};
+use tetrarch_wire::{
+    ClusterOverview, DiskView, EventualSummary, LatencyView, NDJSON, NamespaceLoad,
+    NamespaceSummary, NodeLoad, OverviewDocument, ProblemView, TransactionLoad,
+};
 
 /// Returns the state of the cluster, its problems and its load.
 ///
@@ -58,7 +57,7 @@ pub(super) async fn overview(
         headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
         response
     } else {
-        let overview = state.service.overview(Duration::ZERO).await;
+        let overview = state.admin.overview(Duration::ZERO).await;
         let mut response = Response::new(Body::from(text(state, &overview, &request_ctx.access)));
         let json = HeaderValue::from_static("application/json");
         response.headers_mut().insert(header::CONTENT_TYPE, json);
@@ -124,7 +123,7 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
     whole.resharding = placement.map(|info| super::resharding::view(&info.resharding));
     whole.resharding_percent = placement.and_then(|info| info.resharding.percent);
     whole.drained = cluster_json::drained(&overview.facts.view);
-    whole.name = state.service.cluster_name();
+    whole.name = state.admin.cluster_name();
     line(&mut text, &whole);
     overview.add_work(clock.now().since(began));
     text.into()
@@ -139,7 +138,7 @@ fn follow(
         let env = state.service.env().clone();
         let mut shown: Option<(u64, tetrarch_runtime::Moment)> = None;
         while !env.tasks.are_waits_ended() {
-            let overview = state.service.overview(OVERVIEW_EVERY_MIN).await;
+            let overview = state.admin.overview(OVERVIEW_EVERY_MIN).await;
             let now = env.clock.now();
             let is_due = shown.is_none_or(|(changes, at)| {
                 changes != overview.changes || now.since(at) >= OVERVIEW_EVERY_MAX

@@ -6,18 +6,17 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::response::Response;
 
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_service::{ClusterSettings, SettingsChange as Change};
-use tetrarch_wire::{
-    CancelRemovalRequest, ChangeReply, ClusterName, DrainRequest, FinalizeRequest,
-    GroupExplanation, MoveRequest, RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
-};
-
 use super::admin::answer;
 use super::cluster_change::{changed, read_change};
 use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
+use tetrarch_admin::{ClusterSettings, SettingsChange as Change};
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_wire::{
+    CancelRemovalRequest, ChangeReply, ClusterName, DrainRequest, FinalizeRequest,
+    GroupExplanation, MoveRequest, RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
+};
 
 /// Removes a node: its replicas move to the other nodes.
 #[utoipa::path(post, path = "/v1/cluster/remove", operation_id = "remove_node", tag = "cluster",
@@ -32,8 +31,8 @@ pub(super) async fn remove(
         read_change(state, request_ctx, request).await?;
     let node = NodeId(node);
     let change = match drop_writes {
-        true => state.service.drop_node(node, None, context).await?,
-        false => state.service.remove_node(node, context).await?,
+        true => state.admin.drop_node(node, None, context).await?,
+        false => state.admin.remove_node(node, context).await?,
     };
     Ok(changed(state, request_ctx, &change))
 }
@@ -48,7 +47,7 @@ pub(super) async fn cancel_removal(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (CancelRemovalRequest { node }, context) = read_change(state, request_ctx, request).await?;
-    let change = state.service.cancel_removal(NodeId(node), context).await?;
+    let change = state.admin.cancel_removal(NodeId(node), context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 
@@ -65,7 +64,7 @@ pub(super) async fn drain(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (DrainRequest { node }, context) = read_change(state, request_ctx, request).await?;
-    let change = state.service.set_drained(NodeId(node), true, context).await?;
+    let change = state.admin.set_drained(NodeId(node), true, context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 
@@ -79,7 +78,7 @@ pub(super) async fn undrain(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (DrainRequest { node }, context) = read_change(state, request_ctx, request).await?;
-    let change = state.service.set_drained(NodeId(node), false, context).await?;
+    let change = state.admin.set_drained(NodeId(node), false, context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 
@@ -95,7 +94,7 @@ pub(super) async fn move_replica(
     let (MoveRequest { group, from, to }, context) =
         read_change(state, request_ctx, request).await?;
     let (from, to) = (NodeId(from), NodeId(to));
-    let change = state.service.move_replica(GroupId(group), from, to, context).await?;
+    let change = state.admin.move_replica(GroupId(group), from, to, context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 
@@ -110,7 +109,7 @@ pub(super) async fn finalize(
 ) -> Result<Response, HttpError> {
     let (FinalizeRequest { without }, context) = read_change(state, request_ctx, request).await?;
     let without = without.map(NodeId);
-    let change = state.service.finalize_upgrade(without, context).await?;
+    let change = state.admin.finalize_upgrade(without, context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 
@@ -123,7 +122,7 @@ pub(super) async fn settings(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let settings = state.service.settings(&request_ctx.context()).await?;
+    let settings = state.admin.settings(&request_ctx.context()).await?;
     Ok(answer(state, request_ctx, view(&settings)))
 }
 
@@ -143,7 +142,7 @@ pub(super) async fn change_settings(
         leader_zone: asked.leader_zone,
         copy_bytes_per_s: asked.copy_bytes_per_s,
     };
-    let change = state.service.change_settings(change, context).await?;
+    let change = state.admin.change_settings(change, context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 
@@ -156,7 +155,7 @@ pub(super) async fn name(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let name = state.service.newest_cluster_name(&request_ctx.context()).await?;
+    let name = state.admin.newest_cluster_name(&request_ctx.context()).await?;
     Ok(answer(state, request_ctx, ClusterName { name }))
 }
 
@@ -170,7 +169,7 @@ pub(super) async fn set_name(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (ClusterName { name }, context) = read_change(state, request_ctx, request).await?;
-    let change = state.service.set_cluster_name(name.unwrap_or_default(), &context).await?;
+    let change = state.admin.set_cluster_name(name.unwrap_or_default(), &context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 
@@ -193,7 +192,7 @@ pub(super) async fn explain(
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
     let group = group_in(request.uri().path())?;
-    let (explained, leader) = state.service.explain(group).await?;
+    let (explained, leader) = state.admin.explain(group).await?;
     let reasons = explained.replicas.into_iter();
     let view = GroupExplanation {
         group: group.0,

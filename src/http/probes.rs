@@ -6,17 +6,15 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
-use tetrarch_placement::Mode;
-use tetrarch_service as service;
-use tetrarch_service::ErrorCode;
-use tetrarch_wire::{KV_CLUSTER, Problem, Readiness, Serves};
-
 use super::access::knows_all_namespaces;
 use super::keys::envelope::json;
 use super::parse::accept::Accept;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
 use crate::parameters::query::SERVES;
+use tetrarch_placement::Mode;
+use tetrarch_service::ErrorCode;
+use tetrarch_wire::{KV_CLUSTER, Problem, Readiness, Serves};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain";
@@ -70,8 +68,8 @@ pub(super) async fn readyz(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
-    let service::Readiness { overall, linearizable, stale, eventual, obstacles } =
-        state.service.readiness();
+    let tetrarch_admin::Readiness { overall, linearizable, stale, eventual, obstacles } =
+        state.admin.readiness();
     let parameters = parts.uri.query().unwrap_or_default().split('&');
     let mode = parameters.filter_map(|pair| SERVES.value_in(pair)).next_back();
     let ready = match mode.map(|raw| SERVES.parse(raw)).transpose()? {

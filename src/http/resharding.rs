@@ -3,16 +3,15 @@
 use axum::extract::Request;
 use axum::response::Response;
 
-use tetrarch_consensus::resharding::ReshardStage;
-use tetrarch_model::GroupId;
-use tetrarch_service::ReshardingInfo;
-use tetrarch_wire::{ChangeReply, ReshardOrder, ReshardingView};
-
 use super::admin::answer;
 use super::cluster_change::{changed, read_change};
 use super::parse::refuse_query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
+use tetrarch_admin::ReshardingInfo;
+use tetrarch_consensus::resharding::ReshardStage;
+use tetrarch_model::GroupId;
+use tetrarch_wire::{ChangeReply, ReshardOrder, ReshardingView};
 
 /// Returns the number of groups, and the progress of resharding.
 #[utoipa::path(get, path = "/v1/cluster/resharding", operation_id = "get_resharding", tag = "cluster",
@@ -23,7 +22,7 @@ pub(super) async fn read(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let info = state.service.resharding(&request_ctx.context()).await?;
+    let info = state.admin.resharding(&request_ctx.context()).await?;
     Ok(answer(state, request_ctx, view(&info)))
 }
 
@@ -37,7 +36,7 @@ pub(super) async fn set(
     request: Request,
 ) -> Result<Response, HttpError> {
     let (ReshardOrder { groups }, context) = read_change(state, request_ctx, request).await?;
-    let change = state.service.set_groups(groups, &context).await?;
+    let change = state.admin.set_groups(groups, &context).await?;
     Ok(changed(state, request_ctx, &change))
 }
 

@@ -10,6 +10,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
+use super::keys::envelope::json;
+use super::namespaces::{name_without_query, parse_create};
+use super::parse::{media_type, refuse_query};
+use super::server::body::{read_body, read_json_and_bytes};
+use super::server::error::HttpError;
+use super::{ApiState, RequestContext, idempotency};
 use crate::limits::{ADMIN_BODY_BYTES_MAX, RESTORE_BODY_BYTES_MAX, RESTORE_KEYS_BYTES_MAX};
 use tetrarch_model::etcd::{GrantKind, KeyValue};
 use tetrarch_model::limits::{BLOCK_BYTES_MAX, BLOCK_ROWS_MAX};
@@ -20,15 +26,7 @@ use tetrarch_placement::restore::{
 };
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_service::NamespaceRequest;
-use tetrarch_service::etcd::EtcdError;
 use tetrarch_wire as wire;
-
-use super::keys::envelope::json;
-use super::namespaces::{name_without_query, parse_create};
-use super::parse::{media_type, refuse_query};
-use super::server::body::{read_body, read_json_and_bytes};
-use super::server::error::HttpError;
-use super::{ApiState, RequestContext, idempotency};
 
 /// Lists the namespaces whose restore is not finished.
 #[utoipa::path(get, path = "/v1/restores", operation_id = "list_restores", tag = "namespaces",
@@ -164,16 +162,12 @@ pub(super) async fn load(
         return Err(HttpError::invalid("a lease has the id 0, which means none"));
     }
     let (alias, context) = (restore_alias(run, &asked.namespace).into(), request_ctx.context());
-    let loaded =
-        async { state.service.etcd(&alias, &context).await?.load(leases, keys, &context).await };
-    match loaded.await {
-        Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
+    match state.etcd.load(&alias, leases, keys, &context).await {
+        Ok(Ok(())) => Ok(StatusCode::NO_CONTENT.into_response()),
+        Ok(Err(refusal)) => Err(HttpError::invalid(refusal.to_string())),
         // Other parts of the request may be written.
-        Err(EtcdError::Service(error)) if error.error_code().status() >= 500 => {
-            Err(error.of_part().into())
-        }
-        Err(EtcdError::Service(error)) => Err((*error).into()),
-        Err(EtcdError::Refused(refusal)) => Err(HttpError::invalid(refusal.to_string())),
+        Err(error) if error.error_code().status() >= 500 => Err(error.of_part().into()),
+        Err(error) => Err(error.into()),
     }
 }
 

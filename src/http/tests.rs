@@ -1,5 +1,6 @@
 //! Tests of `http`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes, to_bytes};
@@ -9,7 +10,9 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
 use super::*;
+use tetrarch_model::etcd::{GrantKind, KeyValue, Refusal};
 use tetrarch_service::testing::{LinkState, World};
+use tetrarch_service::{Context, ServiceError};
 use tetrarch_wire::{KV_GROUP, KV_INDEX, KV_LEADER, KV_READ, KV_SERVED_BY, Problem, REQUEST_ID};
 
 mod access;
@@ -37,6 +40,35 @@ pub(super) struct TestApi {
     pub(super) service: Service,
     pub(super) world: Arc<World>,
     pub(super) router: HttpService,
+}
+
+/// Returns the layers above the service of a node, which answer the other nodes.
+fn complete_node(world: &World, service: Service) -> Admin {
+    let admin = Admin::new(service, Box::new(|| None), Box::new(Default::default));
+    world.register(admin.service().node(), Arc::new(admin.clone()));
+    admin
+}
+
+pub(crate) fn router_of(world: &World, service: Service, options: HttpOptions) -> HttpService {
+    let admin = complete_node(world, service);
+    router(admin, Arc::new(NoEtcd), &Metrics::default(), Router::new(), options)
+}
+
+/// The package with etcd's semantics lies above this one.
+#[derive(Debug)]
+struct NoEtcd;
+
+#[async_trait::async_trait]
+impl EtcdLoader for NoEtcd {
+    async fn load(
+        &self,
+        _: &Arc<str>,
+        _: BTreeMap<i64, (u64, GrantKind)>,
+        _: Vec<KeyValue>,
+        _: &Context,
+    ) -> Result<Result<(), Refusal>, ServiceError> {
+        Ok(Err(Refusal::EmptyKey))
+    }
 }
 
 /// A response that was read to its end.
@@ -74,7 +106,7 @@ impl TestApi {
     }
 
     fn of(service: Service, world: Arc<World>, options: HttpOptions) -> Self {
-        let router = router(service.clone(), &Metrics::default(), Router::new(), options);
+        let router = router_of(&world, service.clone(), options);
         Self { service, world, router }
     }
 

@@ -7,17 +7,16 @@ use std::collections::BTreeSet;
 use axum::extract::Request;
 use axum::response::Response;
 
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::NodeState;
-use tetrarch_service::timeline::{Event, NamespaceChange, TimedEvent, Window};
-use tetrarch_wire::{ClusterEvent, LoadPoint, TimelineView};
-
 use super::admin::answer;
 use super::parse::Query;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
 use crate::parameters::query::RANGE;
 use crate::parameters::sets;
+use tetrarch_admin::timeline::{Event, NamespaceChange, TimedEvent, Window};
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::NodeState;
+use tetrarch_wire::{ClusterEvent, LoadPoint, TimelineView};
 
 /// Returns the recent events of the cluster, and its load over up to a day.
 #[utoipa::path(get, path = "/v1/cluster/timeline", operation_id = "get_timeline", tag = "cluster",
@@ -29,7 +28,7 @@ pub(super) async fn timeline(
 ) -> Result<Response, HttpError> {
     let range = Query::of(request.uri().query(), sets::TIMELINE.names())?.get(&RANGE)?;
     let _permit = state.permits.overview(&request_ctx.access)?;
-    let timeline = state.service.timeline(range.unwrap_or_default()).await?;
+    let timeline = state.admin.timeline(range.unwrap_or_default()).await?;
     let rounded = |rate: f64| (rate * 1e3).round() / 1e3;
     let load = timeline.load.iter().map(|(at_ms, rates)| LoadPoint {
         at_ms: *at_ms,

@@ -6,8 +6,8 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use tetrarch_admin::ClusterView;
 use tetrarch_placement::{FaultTolerance, ZoneTolerance};
-use tetrarch_service::ClusterView;
 use tetrarch_wire::ToleranceView;
 
 /// Converts what the cluster can lose into its JSON type.

@@ -5,19 +5,18 @@ use std::collections::BTreeSet;
 use axum::extract::Request;
 use axum::response::Response;
 
-use tetrarch_model::rows::split_data_key;
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_service::verify::{NoDigest, Pass};
-use tetrarch_wire::{
-    GroupComparison, ReplicaDifference, UncomparedReplica, VerifyPage, VerifyRequest,
-};
-
 use super::admin::answer;
 use super::keys::envelope::text_or_64;
 use super::server::body::read_json;
 use super::server::error::HttpError;
 use super::{ApiState, RequestContext};
 use crate::limits::ADMIN_BODY_BYTES_MAX;
+use tetrarch_admin::verify::{NoDigest, Pass};
+use tetrarch_model::rows::split_data_key;
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_wire::{
+    GroupComparison, ReplicaDifference, UncomparedReplica, VerifyPage, VerifyRequest,
+};
 
 /// Compares the replicas of the groups at equal log indexes.
 ///
@@ -34,7 +33,7 @@ pub(super) async fn verify(
     let VerifyRequest { group, cursor } =
         read_json(state, request_ctx, request, ADMIN_BODY_BYTES_MAX).await?;
     let context = request_ctx.context();
-    let verified = state.service.verify(group.map(GroupId), cursor.as_deref(), &context).await?;
+    let verified = state.admin.verify(group.map(GroupId), cursor.as_deref(), &context).await?;
     let page = VerifyPage {
         groups: verified.finished.iter().map(|pass| comparison(state, pass)).collect(),
         rows: verified.rows,

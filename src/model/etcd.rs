@@ -303,3 +303,8 @@ impl EtcdOp {
         }
     }
 }
+
+/// Formats the id of a lease as etcdctl does.
+pub fn lease_text(id: i64) -> String {
+    if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
+}

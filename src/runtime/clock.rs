@@ -173,6 +173,11 @@ impl Clock for ManualClock {
     }
 }
 
+/// Returns a duration in whole milliseconds.
+pub fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,7 +5,6 @@
 //! executes a request with the earlier rights, whatever catalog its node has (`admission`, `changes`).
 
 pub(crate) mod admission;
-pub(crate) mod changes;
 pub(crate) mod changes_epoch;
 pub(crate) mod confirmation;
 mod limits;
@@ -14,15 +13,13 @@ pub(crate) mod token_expiry;
 
 use std::sync::Arc;
 
-use tetrarch_placement::{AccessState, Grant, Right};
-
 use super::Service;
 use super::error::ServiceError;
 use super::request::Context;
 use super::scan::KeyRange;
+use tetrarch_placement::{Grant, Right};
 
 pub use admission::Admission;
-pub use changes::TOKEN_FILE_LABEL;
 pub use tetrarch_placement::token_hash;
 
 /// What a client presents to prove who it is.
@@ -80,7 +77,7 @@ impl Access {
     }
 
     /// Returns what tells the user from all earlier and later ones; `None` if there is no user.
-    pub(crate) fn identity(&self) -> Option<String> {
+    pub fn identity(&self) -> Option<String> {
         match self {
             Self::Open => None,
             Self::Of(grant) => Some(grant.identity()),
@@ -187,14 +184,5 @@ impl Service {
     /// `Unavailable` when it learns of none in time.
     pub async fn wait_for_catalog(&self, context: &Context) -> Result<(), ServiceError> {
         self.coordinator.wait_for_catalog(context).await.map(drop)
-    }
-
-    /// Returns users, tokens and roles, with every change that was acknowledged before.
-    ///
-    /// # Errors
-    ///
-    /// `Unavailable` when the system group does not respond in time.
-    pub async fn access_state(&self, context: &Context) -> Result<AccessState, ServiceError> {
-        Ok(self.newest_routes(context).await?.catalog.access.clone())
     }
 }

@@ -14,6 +14,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use super::access::admission::catalog_behind;
+use super::error::{ErrorKind, ExpiredCursor, ServiceError};
+use super::limits::{GROUP_CHANGES_BYTES, SCAN_LIMIT_MAX};
+use super::local_groups::LocalGroups;
+use super::replica_read::ttl_states::{TtlReader, TtlState, TtlVersion, marked_deadlines};
+use super::replica_read::{read_index, scan_error};
+use super::request::Context;
+use super::{Coordinator, Service, internal};
+use crate::etcd::deletions::EtcdDeletions;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::etcd::Partition;
 use tetrarch_model::load::history_gap;
@@ -23,15 +32,6 @@ use tetrarch_model::{GroupId, LeaseId, LeaseRow, NodeId, Row, split_data_key};
 use tetrarch_placement::RejectionCode;
 use tetrarch_storage::checkpoint::{ChangePage, CheckpointRows, KeyChange, RowStream};
 use tetrarch_storage::state::HistoryTrimmed;
-
-use super::access::admission::catalog_behind;
-use super::error::{ErrorKind, ExpiredCursor, ServiceError};
-use super::limits::{GROUP_CHANGES_BYTES, SCAN_LIMIT_MAX};
-use super::local_groups::LocalGroups;
-use super::replica_read::ttl_states::{TtlReader, TtlState, TtlVersion, marked_deadlines};
-use super::replica_read::{read_index, scan_error};
-use super::request::Context;
-use super::{Coordinator, Service, internal};
 
 /// The rows of a local replica, which no checkpoint has yet.
 pub struct GroupRows {
@@ -80,7 +80,7 @@ impl GroupRows {
                 .map_err(|it| unreadable(&it))?;
             for (key, row) in rows {
                 if Partition::of_row(Some(&row), 0).map_err(|it| unreadable(&it))?.is_deleting {
-                    return Err(Service::deletion_runs());
+                    return Err(EtcdDeletions::deletion_runs());
                 }
                 rest.start = crate::scan::range::after(&key);
             }
@@ -140,7 +140,7 @@ impl Service {
         context: &Context,
     ) -> Result<GroupRows, ServiceError> {
         self.wait_for_newest(group, context).await?;
-        self.wait_for_deletions(group, &kind_rows(ETCD_PARTITION), context).await?;
+        EtcdDeletions(self).wait_for_deletions(group, &kind_rows(ETCD_PARTITION), context).await?;
         Ok(GroupRows { coordinator: Arc::clone(&self.coordinator), group })
     }
 

@@ -5,8 +5,7 @@
 //! response and takes effect once. It has a [strict deadline](super::strict_deadline), so it cannot undo a
 //! change that was begun after it had timed out.
 
-use tetrarch_model::{Action, NamespaceId, Reply};
-use tetrarch_placement::{CatalogCommand, CatalogReply, NamespaceEntry};
+use std::sync::Arc;
 
 use super::error::{ErrorKind, ServiceError};
 use super::keys::write::ProposalResult;
@@ -15,6 +14,11 @@ use super::request::Context;
 use super::routing::retry::{execute_with_retry, wait_until};
 use super::routing::route::{RoutingTable, Target};
 use super::{Service, internal};
+use crate::restore::restoring;
+use tetrarch_model::{Action, NamespaceId, Reply};
+use tetrarch_placement::{
+    CatalogCommand, CatalogReply, NamespaceEntry, RejectionCode, not_finalized,
+};
 
 /// The changes of the catalog belong to no namespace: their idempotency keys share one scope.
 const SCOPE: NamespaceId = NamespaceId(0);
@@ -34,21 +38,21 @@ pub struct CatalogChange {
 
 impl CatalogChange {
     /// Returns the result of a request for what the catalog of this epoch already has.
-    pub(crate) const fn needless(epoch: u64) -> Self {
+    pub const fn needless(epoch: u64) -> Self {
         Self { epoch, replayed: false, made: false, entry: None }
     }
 }
 
 impl Context {
     /// Returns the context of a second change of one request: the client's key belongs to the first.
-    pub(crate) fn for_second_change(&self) -> Self {
+    pub fn for_second_change(&self) -> Self {
         Self { idempotency_key: None, ..self.clone() }
     }
 }
 
 impl Service {
     /// Changes the catalog. The next request to this node sees the change.
-    pub(crate) async fn change(
+    pub async fn change(
         &self,
         command: &CatalogCommand,
         context: &Context,
@@ -95,11 +99,89 @@ impl Service {
 
     /// Returns whether the request is the retry of a change that was made. Its first result counts, whatever
     /// a check says now.
-    pub(crate) async fn is_retried_change(&self, context: &Context) -> Result<bool, ServiceError> {
+    pub async fn is_retried_change(&self, context: &Context) -> Result<bool, ServiceError> {
         match context.key_of_user() {
             Some(key) => self.has_record(Target::System, SCOPE, &key, context).await,
             None => Ok(false),
         }
+    }
+
+    /// Refuses what needs a newer format than the newest catalog has.
+    pub async fn require_format(
+        &self,
+        min_format: u64,
+        context: &Context,
+    ) -> Result<(), ServiceError> {
+        // This node's catalog may be old.
+        if self.coordinator.wait_for_catalog(context).await?.catalog.format() >= min_format
+            || self.newest_routes(context).await?.catalog.format() >= min_format
+        {
+            return Ok(());
+        }
+        let (code, reason) = (RejectionCode::NotFinalized, not_finalized(min_format));
+        Err(ErrorKind::Refused { code, reason }.into())
+    }
+
+    /// Returns a routing table with every change that was acknowledged before.
+    pub async fn newest_routes(
+        &self,
+        context: &Context,
+    ) -> Result<Arc<RoutingTable>, ServiceError> {
+        self.coordinator.wait_for_catalog(context).await?;
+        self.coordinator.catalog_refresher.catalog(context.deadline).await?;
+        self.coordinator.wait_for_catalog(context).await
+    }
+
+    /// Returns the routing table of this node after a change that was made in this epoch.
+    pub(crate) async fn routes_at_epoch(
+        &self,
+        epoch: u64,
+        context: &Context,
+    ) -> Result<Arc<RoutingTable>, ServiceError> {
+        self.wait_for_epoch(epoch, context).await;
+        let routes = self.coordinator.wait_for_catalog(context).await?;
+        if routes.catalog.epoch < epoch {
+            let reason = "the change is made, but this node's catalog does not show it".to_owned();
+            return Err(ErrorKind::OutcomeUnknown { reason }.into());
+        }
+        Ok(routes)
+    }
+
+    /// Starts a mode switch or a restore, or advances one by a step; returns the epoch of the change,
+    /// once the catalog of this node has it.
+    pub(super) async fn step_switch(
+        &self,
+        name: &str,
+        command: &CatalogCommand,
+        context: &Context,
+    ) -> Result<u64, ServiceError> {
+        let CatalogChange { epoch, .. } =
+            self.apply_namespace_command(name, command, context).await?;
+        self.routes_at_epoch(epoch, context).await?;
+        Ok(epoch)
+    }
+
+    /// Changes the catalog, and gives the rejections that concern the namespace their own errors.
+    pub(crate) async fn apply_namespace_command(
+        &self,
+        name: &str,
+        command: &CatalogCommand,
+        context: &Context,
+    ) -> Result<CatalogChange, ServiceError> {
+        self.change_catalog(command, context).await.map_err(|error| {
+            let ErrorKind::Refused { code, .. } = &error.kind else { return error };
+            let kind = match code {
+                RejectionCode::NamespaceExists => {
+                    ErrorKind::NamespaceExists { name: name.to_owned() }
+                }
+                RejectionCode::UnknownNamespace => {
+                    ErrorKind::NamespaceNotFound { name: name.to_owned() }
+                }
+                RejectionCode::Restoring => restoring(name),
+                _ => return error,
+            };
+            ServiceError { kind, ..error }
+        })
     }
 
     /// Waits until the catalog of this node has reached the epoch: the next request to this node

@@ -8,13 +8,13 @@ use super::{Context, Coordinator, ErrorKind, RoutingTable, ServiceError, no_cata
 
 impl Coordinator {
     /// Returns the routing table of a bootstrapped cluster.
-    pub(crate) fn routing_table(&self) -> Option<Arc<RoutingTable>> {
+    pub fn routing_table(&self) -> Option<Arc<RoutingTable>> {
         self.routing_table.get()
     }
 
     /// Returns a routing table that contains this linearizable namespace; the newest catalog is
     /// requested if this node's lacks it.
-    pub(crate) async fn linearizable_routing_table(
+    pub async fn linearizable_routing_table(
         &self,
         namespace: &str,
         context: &Context,
@@ -48,7 +48,7 @@ impl Coordinator {
     }
 
     /// Returns the routing table, and waits for it while the node starts.
-    pub(crate) async fn wait_for_catalog(
+    pub async fn wait_for_catalog(
         &self,
         context: &Context,
     ) -> Result<Arc<RoutingTable>, ServiceError> {

@@ -20,7 +20,7 @@ const SCAN: u8 = 0x11;
 const WATCH: u8 = 0x21;
 const WATCH_IN_UNITS: u8 = 0x22;
 pub(super) const EVENTUAL_WATCH: u8 = 0x28;
-pub(super) const VERIFY: u8 = 0x61;
+pub const VERIFY: u8 = 0x61;
 
 /// The bytes that suffice for most cursors, so that their buffer is allocated once.
 const USUAL_BYTES: usize = 128;
@@ -28,8 +28,8 @@ const USUAL_BYTES: usize = 128;
 /// The cursor is not valid for this request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cursor is not valid for this request: {why}")]
-pub(super) struct CursorError {
-    pub(super) why: &'static str,
+pub struct CursorError {
+    pub why: &'static str,
 }
 
 /// The index of each group, in the order of their ids.
@@ -226,7 +226,7 @@ pub(super) fn query_hash(parts: &[&[u8]]) -> u64 {
     hash.digest()
 }
 
-pub(super) fn seal(version: u8, cursor: &impl Serialize) -> String {
+pub fn seal(version: u8, cursor: &impl Serialize) -> String {
     let mut bytes = Vec::with_capacity(USUAL_BYTES);
     bytes.push(version);
     let bytes = postcard::to_io(cursor, bytes);
@@ -235,7 +235,7 @@ pub(super) fn seal(version: u8, cursor: &impl Serialize) -> String {
     )
 }
 
-pub(super) fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
+pub fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
     open_within(version, text, CURSOR_TEXT_BYTES_MAX)
 }
 

@@ -21,18 +21,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_consensus::raft::write_hold::{HoldRequest, HoldScope};
-use tetrarch_model::rows::{ETCD_PARTITION, kind_rows};
-use tetrarch_model::transaction::{Decisions, LockTable, Locks, TxnId};
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::planted::{self, Bug};
-
 use super::error::{ErrorKind, ServiceError};
 use super::limits::{CUT_READINGS_MAX, CUT_READS_MAX};
 use super::replica_read::{read_index, scan_error};
 use super::request::Context;
 use super::{Service, no_catalog};
-use crate::resharding::across_resharding;
+use crate::across_resharding;
+use crate::etcd::deletions::EtcdDeletions;
+use tetrarch_consensus::raft::write_hold::{HoldRequest, HoldScope};
+use tetrarch_model::rows::{ETCD_PARTITION, kind_rows};
+use tetrarch_model::transaction::{Decisions, LockTable, Locks, TxnId};
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::planted::{self, Bug};
 
 /// One index of each group but the system group, all of one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +119,7 @@ impl Service {
     /// `Unavailable` when a group has no majority, or leaders change all the time.
     pub async fn cut(&self, context: &Context) -> Result<Cut, ServiceError> {
         // A deletion cannot end while the writes are held.
-        self.wait_for_all_deletions(&kind_rows(ETCD_PARTITION), context).await?;
+        EtcdDeletions(self).wait_for_all_deletions(&kind_rows(ETCD_PARTITION), context).await?;
         across_resharding!(self.coordinator, context, self.cut_of_present_groups(context).await)
     }
 
@@ -176,13 +176,18 @@ impl Service {
         context: &Context,
     ) -> Result<(), ServiceError> {
         let states = kind_rows(ETCD_PARTITION);
-        let read = |at| self.has_deletion(at, &states, context);
+        let deletions = EtcdDeletions(self);
+        let read = |at| deletions.has_deletion(at, &states, context);
         let reads = stream::iter(indexes.clone()).map(read).buffer_unordered(CUT_READS_MAX);
-        if reads.try_any(std::future::ready).await? { Err(Self::deletion_runs()) } else { Ok(()) }
+        if reads.try_any(std::future::ready).await? {
+            Err(EtcdDeletions::deletion_runs())
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the read index of each group.
-    pub(crate) async fn indexes(
+    pub async fn indexes(
         &self,
         groups: &[GroupId],
         context: &Context,

@@ -17,19 +17,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use tetrarch_model::{GroupId, NamespaceId, Row, Slot, data_key};
-use tetrarch_placement::{Catalog, Feature};
-use tetrarch_storage::state::TimeIndex;
-
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::ttl_states::TtlVersion;
 use crate::replica_read::{
     DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, scan_error, unexpected_response,
 };
-use crate::resharding::across_resharding;
-use crate::{Context, ErrorCode, ErrorKind, Kind, ReadMode, ReadResult, Service, ServiceError};
+use crate::{
+    Context, ErrorCode, ErrorKind, Kind, ReadMode, ReadResult, Service, ServiceError,
+    across_resharding,
+};
 use deadlines::Deadlines;
 use limits::{PARENT_MARGIN_MS, RETRY_MARGIN_MS_MAX};
+use tetrarch_model::{GroupId, NamespaceId, Row, Slot, data_key};
+use tetrarch_placement::{Catalog, Feature};
+use tetrarch_storage::state::TimeIndex;
 use walk::{KeyLog, Source};
 
 pub use limits::{HISTORY_PAGE_VERSIONS_MAX, HISTORY_READ_BYTES};

@@ -5,9 +5,8 @@
 //!   get, lock_get -> read_index --------> execute_local   the local replica, at the read index
 //!      '-----.                                 ^
 //!   write, txn, batch, lease_*, lock_*,        |
-//!   namespaces, nodes ---> execute_with_retry -'
+//!   namespaces ----------> execute_with_retry -'
 //!   route                         '-----> FORWARD  `rpc_server` of another node
-//!   cluster ----------------------------> STATUS   every node
 //!   eventual namespaces: `shards`, on this node alone
 //! ```
 //!
@@ -19,57 +18,44 @@
 
 pub mod access;
 mod backup;
-mod backup_records;
 mod catalog_change;
 mod causal_cut;
-mod changes;
-pub mod cluster;
 mod current_routes;
-mod cursor;
+pub mod cursor;
 mod cut;
-mod digest;
-mod error;
+pub mod error;
 pub mod etcd;
 pub mod eventual;
 mod floors;
-pub mod health;
 mod history;
 mod history_starts;
 mod keys;
 pub mod limits;
 mod local_groups;
-mod locks;
-mod majority;
+pub mod locks;
+pub mod majority;
 pub mod memory;
 pub mod metrics;
 pub mod mode_switch;
 mod namespaces;
-mod nodes;
 pub mod overload;
-pub mod overview;
-mod placement;
 mod query_context;
-mod readiness;
-mod replica_read;
-mod request;
+pub mod replica_read;
+pub mod request;
 pub mod request_counts;
-mod resharding;
+pub mod resharding;
 mod response;
 mod restore;
 mod rollback;
-mod routing;
+pub mod routing;
 mod rpc_channels;
-mod scan;
+pub mod scan;
 mod session;
 mod shared_places;
 mod strict_deadline;
-pub mod timeline;
 pub mod transactions;
-mod upgrade;
 pub mod usage;
-pub mod verify;
-mod waits;
-mod watch;
+pub mod watch;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -84,13 +70,10 @@ use tetrarch_peer::Transport;
 use tetrarch_placement::{Catalog, NamespaceLimits, slot_of};
 use tetrarch_runtime::{Env, Moment};
 
-use access::changes::AccessChanges;
 use access::confirmation::AccessConfirmation;
 pub use access::{Access, Admission, Credentials, Unauthenticated, token_hash};
 pub use backup::GroupRows;
-pub use backup_records::{BackupRecords, BackupTimes};
 pub use catalog_change::CatalogChange;
-pub use cluster::ClusterView;
 pub use cut::Cut;
 pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
 pub use eventual::LocalShards;
@@ -102,15 +85,13 @@ pub use locks::lease_keys::{Dependent, DependentPage};
 pub use locks::list::{LeasePage, ListedLease, LockPage};
 pub use metrics::ServiceMetrics;
 pub use mode_switch::{BlockedKey, Precheck, SwitchView};
-pub use placement::{ClusterSettings, PlacementInfo, SettingsChange};
-pub use readiness::{Readiness, wait_until_ready};
+pub use namespaces::Namespaces;
 pub use replica_read::{LocalReader, RowFields};
 pub use request::{
     BatchOp, Comparison, Condition, Context, EntityTag, IdempotencyKey, KeyRequest, KeyStep,
     KeyTest, Lateness, LockLifetime, LockRequest, NamespaceChange, NamespaceRequest, ReadMode,
     RequestId, Step, TxnRequest,
 };
-pub use resharding::ReshardingInfo;
 pub use response::{
     BatchOpResult, BatchResult, LeaseGranted, LeaseRevoked, LeaseView, LockAcquired, LockView,
     NamespaceChangeResult, NamespaceRemoved, NamespaceView, ReadResult, Route, TxnResult,
@@ -124,23 +105,18 @@ pub use scan::{
     CountResult, CursorRoom, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
 };
 pub use session::{Session, SessionError, SessionOrigin};
-pub use shared_places::{Place, SharedPlaces};
-pub use upgrade::UpgradeInfo;
+pub use shared_places::{LimitUsage, Place, SharedPlaces};
 pub use usage::Usage;
-pub use waits::ChangeWait;
 pub use watch::limits::WATCH_UNCONFIRMED_MAX;
 pub use watch::{
     EndReason, Kind, Kinds, Since, Watch, WatchEvent, WatchMemory, WatchRequest, WatchReservation,
     WatchShare, Watched,
 };
 
-use digest::DigestLimiter;
-use health::{DescribeMachine, MachineReport};
 use keys::idempotency::repeats::KnownIndexes;
 use locks::lease_access::LeaseApprovals;
 use memory::MemoryBudget;
 use overload::AdmissionControl;
-use overview::OverviewCache;
 use request_counts::{CountedNamespace, RequestCounts};
 use routing::catalog_refresh::CatalogRefresher;
 use routing::current_table::CurrentTable;
@@ -149,10 +125,6 @@ use routing::leaders::Leaders;
 use routing::ownership_cache::OwnershipCache;
 use routing::read_index::ReadIndexBatcher;
 use routing::route::{RoutingTable, Target};
-
-/// Returns the reason why this node must not be given work, if there is one: a poisoned log, for
-/// example.
-pub type HealthCheck = Box<dyn Fn() -> Option<String> + Send + Sync>;
 
 /// The components that a service is created from.
 pub struct ServiceParts {
@@ -168,10 +140,6 @@ pub struct ServiceParts {
     pub transport: Arc<dyn Transport>,
     /// The metrics of the service.
     pub metrics: ServiceMetrics,
-    /// The health check of this node.
-    pub health: HealthCheck,
-    /// Describes what only the layers above know of this node.
-    pub machine: DescribeMachine,
 }
 
 impl fmt::Debug for ServiceParts {
@@ -183,8 +151,8 @@ impl fmt::Debug for ServiceParts {
 /// The service of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
-    coordinator: Arc<Coordinator>,
-    query_context: Arc<query_context::QueryContext>,
+    pub coordinator: Arc<Coordinator>,
+    pub query_context: Arc<query_context::QueryContext>,
 }
 
 impl fmt::Debug for Service {
@@ -194,46 +162,37 @@ impl fmt::Debug for Service {
 }
 
 /// The state that all clones of a service share.
-struct Coordinator {
-    env: Env,
-    node: NodeId,
-    groups: Arc<dyn LocalGroups>,
-    shards: Arc<dyn LocalShards>,
-    transport: Arc<dyn Transport>,
-    leaders: Arc<Leaders>,
+pub struct Coordinator {
+    pub env: Env,
+    pub node: NodeId,
+    pub groups: Arc<dyn LocalGroups>,
+    pub shards: Arc<dyn LocalShards>,
+    pub transport: Arc<dyn Transport>,
+    pub leaders: Arc<Leaders>,
     forward_queue: Arc<ForwardQueue>,
-    admission_control: AdmissionControl,
-    memory: MemoryBudget,
-    metrics: ServiceMetrics,
-    health: HealthCheck,
-    machine: DescribeMachine,
-    request_counts: RequestCounts,
-    overview: OverviewCache,
-    timeline: timeline::TimelineState,
-    started: Moment,
-    process_clock: strict_deadline::ProcessClock,
+    pub admission_control: AdmissionControl,
+    pub memory: MemoryBudget,
+    pub metrics: ServiceMetrics,
+    pub request_counts: RequestCounts,
+    pub started: Moment,
+    pub process_clock: strict_deadline::ProcessClock,
     routing_table: CurrentTable,
-    usage: Usage,
+    pub usage: Usage,
     ownership: OwnershipCache,
     known_indexes: KnownIndexes,
-    catalog_refresher: Arc<CatalogRefresher>,
+    pub catalog_refresher: Arc<CatalogRefresher>,
     access_confirmation: AccessConfirmation,
-    access_changes: AccessChanges,
-    token_expiry: access::token_expiry::TokenExpiry,
+    pub token_expiry: access::token_expiry::TokenExpiry,
     /// When this node last took a user's keyed write to an eventual namespace. Its first keyed write
     /// counts too, since it may have taken one before it started.
     keyed_by_user_at: parking_lot::Mutex<Option<Moment>>,
     read_index: ReadIndexBatcher,
-    digest_limiter: DigestLimiter,
     lease_approvals: LeaseApprovals,
     large_key_reads: tokio::sync::Semaphore,
     switch_progress: mode_switch::JobProgress,
-    transactions: transactions::Transactions,
-    etcd: etcd::EtcdState,
-    watches: SharedPlaces,
-    reported_limits: health::ReportedLimits,
-    /// When the node has first served everything since its start.
-    first_ready: std::sync::OnceLock<Moment>,
+    pub transactions: transactions::Transactions,
+    etcd_counts: Arc<parking_lot::Mutex<etcd::count_cache::Counts>>,
+    pub watches: SharedPlaces,
     /// Held from the check of a user's share of the namespaces until its namespace is in the catalog.
     namespace_creation: tokio::sync::Mutex<()>,
 }
@@ -280,11 +239,7 @@ impl Service {
             leaders,
             memory,
             metrics,
-            health: parts.health,
-            machine: parts.machine,
             request_counts: RequestCounts::default(),
-            overview: OverviewCache::default(),
-            timeline: timeline::TimelineState::default(),
             started,
             process_clock: strict_deadline::ProcessClock::default(),
             routing_table,
@@ -293,19 +248,15 @@ impl Service {
             known_indexes: KnownIndexes::default(),
             catalog_refresher: newest,
             access_confirmation: AccessConfirmation::default(),
-            access_changes: AccessChanges::default(),
             token_expiry: access::token_expiry::TokenExpiry::default(),
             keyed_by_user_at: parking_lot::Mutex::default(),
             read_index: ReadIndexBatcher::default(),
-            digest_limiter: DigestLimiter::default(),
             lease_approvals: LeaseApprovals::default(),
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             switch_progress: mode_switch::JobProgress::default(),
             transactions: transactions::Transactions::default(),
-            etcd: etcd::EtcdState::default(),
+            etcd_counts: Arc::default(),
             watches: query_context.hub.places.clone(),
-            reported_limits: health::ReportedLimits::default(),
-            first_ready: std::sync::OnceLock::new(),
             namespace_creation: tokio::sync::Mutex::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }
@@ -339,11 +290,6 @@ impl Service {
     /// Returns the counts of clients' requests at this node.
     pub fn request_counts(&self) -> &RequestCounts {
         &self.coordinator.request_counts
-    }
-
-    /// Returns what the layers above know of this node.
-    pub fn machine(&self) -> MachineReport {
-        (self.coordinator.machine)()
     }
 
     /// Returns the id of this node.
@@ -442,11 +388,11 @@ impl Service {
     }
 }
 
-fn no_catalog() -> ServiceError {
+pub fn no_catalog() -> ServiceError {
     ErrorKind::Unavailable { reason: "this node knows no catalog yet".into() }.into()
 }
 
-fn internal(group: GroupId, reason: &str) -> ServiceError {
+pub fn internal(group: GroupId, reason: &str) -> ServiceError {
     ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() }).with_group(group, None)
 }
 

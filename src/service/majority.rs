@@ -13,7 +13,7 @@ use super::{Coordinator, ErrorCode, Service};
 impl Coordinator {
     /// Returns the sets of voters that the local replica of a group uses if it votes, and otherwise the
     /// voters that the catalog records. A replica that is still being copied knows earlier voters.
-    pub(super) fn known_voter_sets(
+    pub fn known_voter_sets(
         &self,
         catalog: &Catalog,
         group: GroupId,
@@ -27,7 +27,7 @@ impl Coordinator {
     }
 
     /// Returns a sentence that names the unreachable voters and the remedy.
-    pub(super) fn describe_unreachable(&self, silent: &[&NodeId]) -> String {
+    pub fn describe_unreachable(&self, silent: &[&NodeId]) -> String {
         format!(
             "node {} does not reach {}: start what is stopped, or restore the network between the nodes; if their \
              disks are permanently lost, see `tetrarch recover`",
@@ -64,7 +64,7 @@ impl Service {
 }
 
 /// Returns `node 1`, or `nodes 1 and 3`.
-pub(super) fn names(nodes: &[&NodeId]) -> String {
+pub fn names(nodes: &[&NodeId]) -> String {
     let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     match ids.split_last() {
         Some((last, [])) => format!("node {last}"),

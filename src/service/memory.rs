@@ -22,11 +22,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use tokio::sync::oneshot;
 
-use tetrarch_runtime::metrics::AddMetric;
-
+use crate::LimitUsage;
 use crate::error::{ErrorKind, ServiceError};
-use crate::health::LimitUsage;
 use crate::limits::{MEMORY_BUDGET_BYTES_DEFAULT, MEMORY_BUDGET_BYTES_MIN, MEMORY_SMALL_BYTES};
+use tetrarch_runtime::metrics::AddMetric;
 
 pub(crate) use results::command_result_bytes;
 pub use results::{ReadAllowance, result_bytes, step_result_bytes, txn_result_bytes, view_bytes};
@@ -245,7 +244,7 @@ impl MemoryBudget {
     }
 
     /// Returns the bytes of the purpose that holds most, and those from which it would wait.
-    pub(crate) fn usage(&self) -> LimitUsage {
+    pub fn usage(&self) -> LimitUsage {
         let account = self.0.account.lock();
         let most = account.reserved.into_iter().max().unwrap_or(0);
         LimitUsage::of(most, account.room(most))
@@ -260,7 +259,7 @@ impl MemoryBudget {
     }
 
     /// Returns whether a reservation waits.
-    pub(crate) fn has_waiters(&self) -> bool {
+    pub fn has_waiters(&self) -> bool {
         !self.0.account.lock().waiters.is_empty()
     }
 

@@ -62,9 +62,9 @@ impl FastPathMetrics {
 
 /// The metrics of transactions across groups.
 #[derive(Clone, Debug)]
-pub(crate) struct TransactionMetrics {
-    pub(crate) committed: Counter,
-    pub(crate) conflicts: Counter,
+pub struct TransactionMetrics {
+    pub committed: Counter,
+    pub conflicts: Counter,
     pub(crate) batched: Counter,
     pub(crate) refused: Counter,
     pub(crate) resolved: Counter,
@@ -120,7 +120,7 @@ pub struct ServiceMetrics {
     overviews: Counter,
     pub(crate) fast_paths: FastPathMetrics,
     pub(crate) memory: MemoryMetrics,
-    pub(crate) transactions: TransactionMetrics,
+    pub transactions: TransactionMetrics,
 }
 
 impl ServiceMetrics {
@@ -159,7 +159,7 @@ impl ServiceMetrics {
         counter.inc_by(requests as u64);
     }
 
-    pub(super) fn computed_overview(&self) {
+    pub fn computed_overview(&self) {
         self.overviews.inc();
     }
 

@@ -20,13 +20,13 @@ use super::watch::{WatchHub, WatchMemory};
 
 /// The replica reader and the watch hub of this node.
 #[derive(Debug)]
-pub(super) struct QueryContext {
+pub struct QueryContext {
     pub(super) env: Env,
     pub(super) local_groups: Arc<dyn LocalGroups>,
-    pub(super) reader: Arc<dyn ReplicaReader>,
+    pub reader: Arc<dyn ReplicaReader>,
     /// The reader of changes for watches; it is the same as `reader`.
     pub(super) changes_reader: Arc<EpochReader>,
-    pub(super) hub: Arc<WatchHub>,
+    pub hub: Arc<WatchHub>,
     catalog_refresher: Arc<CatalogRefresher>,
 }
 
@@ -47,7 +47,7 @@ impl QueryContext {
     }
 
     /// Looks a namespace up, and waits for the catalog first.
-    pub(super) async fn namespace_groups(
+    pub async fn namespace_groups(
         &self,
         name: &str,
         deadline: Moment,

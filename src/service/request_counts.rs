@@ -84,7 +84,7 @@ impl NamespaceRequests {
         self.reads.count() + self.writes.count()
     }
 
-    pub(crate) fn add(&mut self, other: &Self) {
+    pub fn add(&mut self, other: &Self) {
         self.reads.add(&other.reads);
         self.writes.add(&other.writes);
     }
@@ -307,7 +307,7 @@ impl RequestCounts {
     }
 
     /// Returns the counts of the namespaces with the most requests, and the sum of all others.
-    pub(crate) fn report(
+    pub fn report(
         &self,
         catalog: &Catalog,
         max: usize,

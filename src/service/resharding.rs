@@ -1,5 +1,5 @@
-//! Resharding, as requests and operators meet it: the repetition of a request whose groups were replaced, the
-//! groups in ETags, and the wanted number of groups.
+//! Resharding, as requests meet it: the repetition of a request whose groups were replaced, and the groups in
+//! ETags.
 //!
 //! Promises: a request that depends on the division into groups starts again, within its deadline, when that
 //! division changes. An ETag names the group that owned the key's slot when the cluster was founded, so it is
@@ -9,40 +9,35 @@ pub(crate) mod stale_reads;
 
 use std::sync::Arc;
 
-use tetrarch_consensus::resharding::{ReshardProgress, ReshardStage};
-use tetrarch_model::reshard::SealState;
-use tetrarch_model::rows::SEAL_KEY;
-use tetrarch_model::transaction::decode_table;
-use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_placement::resharding::founding_group;
-use tetrarch_placement::{
-    Catalog, CatalogCommand, Layout, NamespaceEntry, ReshardCommand, slot_of,
-};
-use tetrarch_runtime::planted::{self, Bug};
-
-use crate::CatalogChange;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::RESHARDED_PAUSE;
 use crate::local_groups::LocalGroups;
 use crate::routing::retry::wait_until;
 use crate::routing::route::RoutingTable;
-use crate::{Context, Coordinator, Service};
+use crate::{Context, Coordinator};
+use tetrarch_model::reshard::SealState;
+use tetrarch_model::rows::SEAL_KEY;
+use tetrarch_model::transaction::decode_table;
+use tetrarch_model::{GroupId, NamespaceId};
+use tetrarch_placement::resharding::founding_group;
+use tetrarch_placement::{Catalog, Layout, NamespaceEntry, slot_of};
+use tetrarch_runtime::planted::{self, Bug};
 
 /// Evaluates an attempt again until it no longer fails with [`ErrorKind::Resharded`], or the deadline passes.
+#[macro_export]
 macro_rules! across_resharding {
     ($coordinator:expr, $context:expr, $attempt:expr) => {
         loop {
             match $attempt {
-                Err(error) if matches!(error.kind, $crate::error::ErrorKind::Resharded) => {}
+                Err(error) if matches!(error.kind, $crate::ErrorKind::Resharded) => {}
                 result => break result,
             }
             if !Box::pin($coordinator.pause_for_resharding($context)).await {
-                break Err($crate::error::ServiceError::from($crate::error::ErrorKind::Resharded));
+                break Err($crate::ServiceError::from($crate::ErrorKind::Resharded));
             }
         }
     };
 }
-pub(crate) use across_resharding;
 
 /// Finds the groups that the ETags of a namespace name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +90,7 @@ impl Coordinator {
     }
 
     /// Waits a moment for other groups; returns whether there is time for another attempt.
-    pub(crate) async fn pause_for_resharding(&self, context: &Context) -> bool {
+    pub async fn pause_for_resharding(&self, context: &Context) -> bool {
         let epoch = |catalog: &Option<Arc<Catalog>>| catalog.as_ref().map(|catalog| catalog.epoch);
         let catalog = self.groups.catalog();
         let seen = epoch(&catalog.borrow());
@@ -126,82 +121,4 @@ impl Coordinator {
 pub(crate) fn sealed_at(groups: &dyn LocalGroups, group: GroupId) -> Option<u64> {
     let row = groups.get(group, SEAL_KEY).ok()?.value;
     decode_table::<SealState>(row.as_ref()).ok()?.sealed_at()
-}
-
-/// The number of groups, and how it changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReshardingInfo {
-    /// Whether the number follows the nodes.
-    pub is_auto: bool,
-    /// Whether the cluster has the wanted groups.
-    pub is_done: bool,
-    /// The present number.
-    pub groups: u64,
-    /// The wanted number.
-    pub wanted: u64,
-    /// The number of nodes that may lead.
-    pub leaders: u64,
-    /// The groups that are being replaced.
-    pub parents: Vec<GroupId>,
-    /// The groups that replace them.
-    pub children: Vec<GroupId>,
-    /// The replaced groups that still serve old cursors.
-    pub retired: Vec<GroupId>,
-    /// What the driver does; `None` if it does not answer.
-    pub progress: Option<ReshardProgress>,
-    /// The progress of all operations together; `None` if the cluster has the wanted groups.
-    pub percent: Option<u64>,
-    /// Why the last operation was aborted, if it was.
-    pub last_abort: Option<String>,
-}
-
-impl Service {
-    /// Sets the wanted number of groups, or makes it automatic. Returns the epoch of the change.
-    ///
-    /// # Errors
-    ///
-    /// `Refused` when the number is invalid, or an upgrade is not finalized.
-    pub async fn set_groups(
-        &self,
-        groups: Option<u64>,
-        context: &Context,
-    ) -> Result<CatalogChange, ServiceError> {
-        self.change(&CatalogCommand::Reshard(ReshardCommand::SetGroups(groups)), context).await
-    }
-
-    /// Returns the number of groups and its changes, with every order that was acknowledged before.
-    ///
-    /// # Errors
-    ///
-    /// `Unavailable` when the system group does not respond in time.
-    pub async fn resharding(&self, context: &Context) -> Result<ReshardingInfo, ServiceError> {
-        let catalog = Arc::clone(&self.newest_routes(context).await?.catalog);
-        Ok(self.resharding_in(&catalog).await)
-    }
-
-    pub(crate) async fn resharding_in(&self, catalog: &Catalog) -> ReshardingInfo {
-        let (state, operation) = (&catalog.resharding, catalog.resharding.operation.as_ref());
-        let progress = match catalog.has_wanted_groups() && operation.is_none() {
-            true => {
-                Some(ReshardProgress { stage: ReshardStage::Idle, ..ReshardProgress::default() })
-            }
-            false => Arc::clone(&self.coordinator.groups).reshard_progress().await,
-        };
-        let (copied, total) =
-            progress.as_ref().map_or((0, 0), |it| (it.copied_bytes, it.total_bytes));
-        ReshardingInfo {
-            percent: (!catalog.has_wanted_groups())
-                .then(|| catalog.resharded_percent(copied, total)),
-            is_auto: catalog.has_auto_groups(),
-            is_done: catalog.has_wanted_groups(),
-            groups: catalog.data_groups(),
-            wanted: catalog.groups_wanted(),
-            leaders: catalog.possible_leaders().len() as u64,
-            parents: operation.iter().flat_map(|it| it.parents.keys()).copied().collect(),
-            children: operation.iter().flat_map(|it| it.children.keys()).copied().collect(),
-            retired: state.lineage.iter().flat_map(|past| past.parents.keys()).copied().collect(),
-            progress,
-            last_abort: state.last_abort.clone().filter(|_| !catalog.has_wanted_groups()),
-        }
-    }
 }

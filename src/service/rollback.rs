@@ -22,15 +22,15 @@ mod tests;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use tetrarch_model::WriteOp;
-use tetrarch_placement::{Catalog, NamespaceLimits};
-
 use self::cursor::{Cursor, Plan};
 use self::limits::{ROLLBACK_KEY_MEMORY_BYTES, ROLLBACK_MEMORY_BYTES};
 use crate::memory::Reservation;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::resharding::across_resharding;
-use crate::{Context, EntityTag, KeyRange, Service, ServiceError, Session, VersionAt};
+use crate::{
+    Context, EntityTag, KeyRange, Service, ServiceError, Session, VersionAt, across_resharding,
+};
+use tetrarch_model::WriteOp;
+use tetrarch_placement::{Catalog, NamespaceLimits};
 
 pub use self::limits::{ROLLBACK_CLOCK_MARGIN, ROLLBACK_CURSOR_BYTES_MAX};
 

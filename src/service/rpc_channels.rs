@@ -2,11 +2,7 @@
 //!
 //! `docs/internals/peer-protocol.md` says what older releases do with each.
 
-use bytes::Bytes;
-
 use crate::backup::RelayRequest;
-use crate::cluster::NodeReport;
-use crate::health::HealthReport;
 use crate::mode_switch::{FreezeReply, FreezeRequest, Progress, RecordPage};
 use crate::replica_read::first_pages::{FirstPages, FirstPagesRequest, decode_pages, encode_pages};
 use crate::replica_read::messages::{ReplicaRequest, ReplicaResponse};
@@ -14,14 +10,13 @@ use crate::routing::forward::{
     ForwardError, Forwarded, GroupResponse, decode_response, encode_response,
 };
 use crate::routing::forward_batch::{self, Answer, WriteBatch};
-use crate::timeline::{NodeTimeline, Window};
-use tetrarch_model::{NamespaceId, codec};
+use tetrarch_model::NamespaceId;
 use tetrarch_peer::Priority::Data;
 use tetrarch_peer::{CallChannel, Channel, Encoding, StreamChannel};
 
 /// Returns whether a number is one of those that the service may use.
 pub(crate) const fn is_own(channel: Channel) -> bool {
-    matches!(channel.0, 16..=19 | 22 | 24 | 40..=63)
+    matches!(channel.0, 16 | 18 | 19 | 24 | 41..=63)
 }
 
 /// A client's request, forwarded to the leader of its group.
@@ -32,22 +27,6 @@ pub(crate) const FORWARD: CallChannel<Forwarded, Result<GroupResponse, ForwardEr
         Encoding::new(Forwarded::encode, Forwarded::decode),
         Encoding::new(encode_response, decode_response),
     );
-/// A node's report about itself, with the sets of voters. Releases before 0.3.0 ignore the byte of the
-/// request, and leave the sets out.
-pub(crate) const STATUS: CallChannel<(), NodeReport> = CallChannel::new(
-    17,
-    Data,
-    Encoding::new(|()| Bytes::from_static(&[1]), |_| Ok(())).starting_with(&[1]),
-    Encoding::new(NodeReport::encode, NodeReport::decode),
-);
-/// That report without the sets, for the releases that reject appended fields. It accepts every request on
-/// the channel, so a server tries it after [`STATUS`].
-pub(crate) const PLAIN_STATUS: CallChannel<(), NodeReport> = CallChannel::new(
-    17,
-    Data,
-    Encoding::EMPTY,
-    Encoding::new(|report| codec::seal(report, &[]), NodeReport::decode),
-);
 /// A request of a scan or a watch to a replica.
 pub(crate) const REPLICA_READ: CallChannel<ReplicaRequest, ReplicaResponse> =
     CallChannel::new(18, Data, Encoding::POSTCARD_EXACT, Encoding::POSTCARD_EXACT);
@@ -61,18 +40,9 @@ pub(crate) const SWITCH_PROGRESS: CallChannel<u64, Progress> =
 /// format 3.
 pub(crate) const SWITCH_RECORDS: CallChannel<(NamespaceId, Option<u64>), RecordPage> =
     CallChannel::new(19, Data, Encoding::tagged::<2>(), Encoding::POSTCARD_EXACT);
-/// A node's report about its health.
-pub(crate) const HEALTH_REPORT: CallChannel<(), HealthReport> = CallChannel::new(
-    22,
-    Data,
-    Encoding::EMPTY,
-    Encoding::new(HealthReport::encode, HealthReport::decode),
-);
 /// Rows, changes or an export, which another node relays to a backup.
 pub(crate) const BACKUP_READ: StreamChannel<RelayRequest> =
     StreamChannel::new(24, Encoding::POSTCARD);
-/// The events and the load that a node has recorded. Needs catalog format 4.
-pub(crate) const TIMELINE: CallChannel<Window, NodeTimeline> = CallChannel::postcard(40, Data);
 /// A request of a scan for a short page of each of several groups. Needs catalog format 4.
 pub(crate) const FIRST_PAGES: CallChannel<FirstPagesRequest, FirstPages> = CallChannel::new(
     41,
@@ -87,22 +57,12 @@ pub(crate) const FORWARD_BATCH: CallChannel<WriteBatch, Vec<Answer>> =
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::encoded_request as request;
     use tetrarch_model::eventual::Vector;
-
-    fn request<Q, R>(call: &CallChannel<Q, R>, request: &Q) -> (u8, Vec<u8>) {
-        let bytes = call.encode_request(request).into_bytes();
-        assert!(is_own(call.number()) && call.accepts(call.number(), &bytes));
-        call.decode_request(&bytes).unwrap();
-        (call.number().0, bytes.to_vec())
-    }
 
     #[test]
     fn requests_have_the_bytes_that_released_nodes_send() {
         let namespace = NamespaceId(3);
-        assert_eq!(request(&STATUS, &()), (17, vec![1]));
-        assert_eq!(request(&PLAIN_STATUS, &()), (17, vec![]));
-        assert!(!STATUS.accepts(STATUS.number(), &[]));
-        assert_eq!(request(&HEALTH_REPORT, &()), (22, vec![]));
         let close = FreezeRequest::Close { namespace, epoch: 9, sealed: true };
         assert_eq!(request(&SWITCH_FREEZE, &close), (19, vec![1, 0, 0, 3, 9, 1]));
         let has = FreezeRequest::Has { namespace, vector: Vector::default() };

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::Access;
-use crate::health::LimitUsage;
 
 /// Returns whether a user that holds `held` of the `used` places gets another one.
 pub(crate) const fn has_share(held: usize, used: usize, limit: usize, reserve: usize) -> bool {
@@ -82,5 +82,30 @@ impl Drop for Place {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(account.held.remove(user)),
         }
+    }
+}
+
+/// How much of a limit is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitUsage {
+    /// What counts against it.
+    pub used: u64,
+    /// The limit, without its reserve.
+    pub max: u64,
+}
+
+impl LimitUsage {
+    /// Returns the usage of a limit of this process.
+    pub const fn of(used: usize, max: usize) -> Self {
+        Self { used: used as u64, max: max as u64 }
+    }
+
+    pub fn percent(self) -> u64 {
+        self.used.saturating_mul(100) / self.max.max(1)
+    }
+
+    /// Returns what orders usages from the emptiest to the fullest.
+    pub fn fullness(self) -> (u64, u64) {
+        (self.percent(), self.used)
     }
 }

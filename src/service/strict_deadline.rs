@@ -43,7 +43,7 @@ impl ProcessTime {
 
 /// The clock of this process as other nodes see it, and when the process was frozen.
 #[derive(Debug, Default)]
-pub(crate) struct ProcessClock {
+pub struct ProcessClock {
     process: OnceLock<u64>,
     /// The moment of the last check for a freeze; 0 before the first one.
     checked_at: AtomicU64,
@@ -61,7 +61,7 @@ impl ProcessClock {
 
     /// Returns a number that changes with the process, after a freeze, and when the wall clock jumps. So a virtual
     /// machine that is resumed from a snapshot has another one than its original.
-    pub(crate) fn continuity_id(&self, env: &Env) -> u64 {
+    pub fn continuity_id(&self, env: &Env) -> u64 {
         let ProcessTime { process, nanos } = self.now(env);
         let started_s = env.clock.wall_ms().wrapping_sub(nanos / 1_000_000) / 1_000;
         process ^ started_s ^ self.thawed_at.load(Ordering::Acquire).rotate_left(32)

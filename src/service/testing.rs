@@ -33,7 +33,8 @@ use tetrarch_runtime::{Env, Rng, Tasks};
 use tetrarch_storage::state::Change;
 use transport::FakeTransport;
 
-pub use etcd::TestEtcd;
+pub use requests::{finalize, put, value, within};
+pub use transport::encoded_request;
 
 /// The state of the connection to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +47,6 @@ pub enum LinkState {
     Hangs,
 }
 
-mod etcd;
 mod eventual;
 mod held_catalog;
 mod histories;
@@ -54,6 +54,7 @@ pub(crate) mod key_histories;
 mod local_groups;
 mod machine;
 mod proposals;
+mod requests;
 mod transport;
 
 /// The state of a node that has stopped applying entries.
@@ -129,13 +130,30 @@ pub struct World {
     /// The newest index.
     newest: watch::Sender<u64>,
     suspects: watch::Sender<tetrarch_peer::Suspects>,
-    /// The nodes that report a full disk.
-    full_disks: Arc<Mutex<Vec<u64>>>,
+    /// Whether blocking work runs on the thread of the test.
+    is_inline: bool,
 }
 
 impl World {
     /// Creates three nodes and eight groups; node 1 leads all of them.
+    /// The tests of this package run on one thread, so that they repeat; a server may need threads for blocking work.
     pub fn new() -> Arc<Self> {
+        Self::create(cfg!(test))
+    }
+
+    /// Creates them on one thread.
+    pub fn inline() -> Arc<Self> {
+        Self::create(true)
+    }
+
+    fn env(&self) -> Env {
+        Env {
+            tasks: if self.is_inline { Tasks::inline() } else { Tasks::default() },
+            ..Env::tokio()
+        }
+    }
+
+    fn create(is_inline: bool) -> Arc<Self> {
         let nodes = (1..=3u64).map(|n| (NodeId(n), format!("127.0.0.1:710{n}"), Incarnation(n)));
         let mut catalog = Catalog::unfounded();
         let found = CatalogCommand::FoundInFormat {
@@ -179,7 +197,7 @@ impl World {
             applied: watch::Sender::new(0),
             newest: watch::Sender::new(1),
             suspects: watch::Sender::default(),
-            full_disks: Arc::default(),
+            is_inline,
         });
         world.own(1, 0, Slot::COUNT - 1);
         world
@@ -187,9 +205,8 @@ impl World {
 
     /// Creates the service of a node, with replicas if `hosts` is true.
     pub fn service(self: &Arc<Self>, node: u64, hosts: bool) -> Service {
-        let (env, node) = (test_env(), NodeId(node));
+        let (env, node) = (self.env(), NodeId(node));
         let local_groups = FakeLocalGroups::new(self, node, hosts, &env);
-        let full_disks = Arc::clone(&self.full_disks);
         let service = Service::new(ServiceParts {
             env,
             node,
@@ -201,11 +218,6 @@ impl World {
                 life: self.life(node),
             }),
             metrics: ServiceMetrics::new(&Metrics::default()),
-            health: Box::new(|| None),
-            machine: Box::new(move || crate::health::MachineReport {
-                disk_usage: full_disks.lock().contains(&node.0).then(Default::default),
-                ..Default::default()
-            }),
         });
         self.connect(service)
     }
@@ -308,10 +320,6 @@ impl World {
         self.state.lock().voter_sets = sets;
     }
 
-    pub fn report_full_disks(&self, nodes: &[u64]) {
-        *self.full_disks.lock() = nodes.to_vec();
-    }
-
     pub fn set_age(&self, age: Option<Duration>) {
         self.state.lock().age = age;
     }
@@ -359,11 +367,4 @@ pub fn status(group: u64, leader: Option<NodeId>, role: Role) -> GroupStatus {
         learners: vec![],
         waiting: 0,
     }
-}
-
-/// Returns the environment of a node. The tests of this package run on one thread, so that they
-/// repeat; the layers above may need a thread for blocking work.
-fn test_env() -> Env {
-    let tasks = if cfg!(test) { Tasks::inline() } else { Tasks::default() };
-    Env { tasks, ..Env::tokio() }
 }

@@ -4,20 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::testing::{LinkState, World};
+use super::testing::{LinkState, World, finalize, put, value, within};
 use super::*;
 use tetrarch_consensus::ProposeError;
-use tetrarch_model::{Incarnation, KeyExpiry, KeyReply, Slot, WriteOp};
-use tetrarch_placement::RejectionCode;
+use tetrarch_model::{KeyExpiry, KeyReply, Slot, WriteOp};
 
-mod changes;
 mod contexts;
 mod failover;
 mod forward_batches;
 mod idempotency;
 mod lease_access;
 mod locks;
-mod membership;
 mod memory;
 mod multi_key;
 mod namespaces;
@@ -28,25 +25,6 @@ mod restore;
 mod scans;
 mod switch;
 mod switch_with_shards;
-mod upgrade;
-
-fn within(service: &Service, ms: u64) -> Context {
-    let deadline = service.env().clock.now() + Duration::from_millis(ms);
-    Context::new(deadline, "test")
-}
-
-async fn put(service: &Service, ms: u64) -> Result<WriteResult, ServiceError> {
-    let context = within(service, ms);
-    service.write("default", Bytes::from_static(b"k"), value("v").into(), context).await
-}
-
-fn value(text: &'static str) -> WriteOp {
-    WriteOp::Put {
-        value: Bytes::from_static(text.as_bytes()),
-        content_type: None,
-        expiry: KeyExpiry::None,
-    }
-}
 
 fn is_put(written: &WriteResult, as_new: bool) -> bool {
     matches!(written.reply, KeyReply::Put { created, .. } if created == as_new)
@@ -252,39 +230,4 @@ async fn invalid_requests_are_never_proposed() {
         assert_eq!(write(namespace, key, value).await.unwrap_err().code(), code);
     }
     assert_eq!(world.proposals(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn catalog_changes_are_forwarded_to_the_leader() {
-    let world = World::new();
-    let (_leader, service) = (world.service(1, true), world.service(2, true));
-    let add = |id: u64, incarnation| {
-        let context = within(&service, 1_000);
-        service.add_node(NodeId(id), "127.0.0.1:7109".into(), Incarnation(incarnation), context)
-    };
-    let before = service.catalog().unwrap().epoch;
-    assert!(add(9, 9).await.unwrap() > before);
-    let error = add(1, 77).await.unwrap_err();
-    let ErrorKind::Refused { code, .. } = &error.kind else { panic!("{error}") };
-    assert_eq!((*code, error.outcome()), (RejectionCode::IdTaken, Outcome::NotApplied));
-    service.replace(NodeId(3), NodeId(9), within(&service, 1_000)).await.unwrap();
-    let view = service.cluster().await;
-    let remaining = view.nodes.iter().find(|node| node.id == NodeId(3)).unwrap().moves_left();
-    assert!(remaining > 0, "the replaced node still holds groups");
-}
-
-#[tokio::test(start_paused = true)]
-async fn request_waits_for_the_first_catalog() {
-    let world = World::new();
-    let service = world.service(1, true);
-    let catalog = world.catalog.send_replace(None);
-    assert!(service.readiness().obstacles.iter().any(|o| o.contains("catalog")));
-    assert_eq!(put(&service, 100).await.unwrap_err().code(), "unavailable");
-    let publish = async {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        world.catalog.send_replace(catalog);
-    };
-    let (written, ()) = tokio::join!(put(&service, 10_000), publish);
-    assert!(written.is_ok());
-    assert_eq!(service.readiness().obstacles, [] as [String; 0]);
 }

@@ -21,11 +21,15 @@ use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use crate::limits::{HISTORY_FREE_BYTES, USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK};
+use crate::Service;
+use crate::limits::{
+    HISTORY_FREE_BYTES, USAGE_FIRST_MAX, USAGE_PAUSE, USAGE_REQUESTED_TICKS, USAGE_TICK,
+};
+use crate::request::Context;
 use tetrarch_consensus::Groups;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_placement::Catalog;
+use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
 
 /// The source of usage reports.
 #[async_trait]
@@ -247,6 +251,27 @@ impl GroupReports {
             *sum = (sum.0.saturating_add(*bytes), sum.1.saturating_add(*keys));
         }
         sums
+    }
+}
+
+impl Service {
+    /// Waits a moment for the usage of these namespaces, if it was not requested lately.
+    pub async fn wait_for_usage(&self, namespaces: &[NamespaceId], context: &Context) {
+        // Half of the time at most: a response without usage is better than none.
+        let remaining = context.deadline.since(self.coordinator.env.clock.now()) / 2;
+        self.coordinator.usage.known(namespaces, remaining.min(USAGE_FIRST_MAX)).await;
+    }
+
+    /// Returns the number of keys and the bytes of a namespace, as far as they are known.
+    pub fn size_of(&self, entry: &NamespaceEntry) -> (Option<u64>, Option<u64>) {
+        let used = self.coordinator.usage.of(entry.id);
+        // Only cells are counted as they are added and removed, keys are not: a set of many
+        // elements is one key.
+        let held = (entry.mode == Mode::Eventual).then(|| {
+            self.coordinator.shards.shard(entry.id).map_or(0, |shard| shard.stats().bytes)
+        });
+        let keys = used.filter(|_| held.is_none()).map(|(_, keys)| keys);
+        (keys, held.or(used.map(|(bytes, _)| bytes)))
     }
 }
 

@@ -156,7 +156,8 @@ pub async fn exchange_while(
             request_bytes_max: ETCD_REQUEST_BYTES_DEFAULT,
             txn_ops_max: ETCD_TXN_OPS_DEFAULT,
         };
-        router = tetrarch_etcd::service(router.other_api().expect("the node is built"), options);
+        let api = router.other_api().expect("the node is built");
+        router = tetrarch_etcd::service(api, up.etcd().clone(), options);
     }
     drop(up);
     let response = async {

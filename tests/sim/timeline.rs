@@ -6,7 +6,8 @@
 use std::io;
 
 use parking_lot::Mutex;
-use tetrarch::service::timeline::limits::{COARSE_SAMPLES_MAX, EVENTS_MAX, FINE_SAMPLES_MAX};
+
+use tetrarch::admin::timeline::limits::{COARSE_SAMPLES_MAX, EVENTS_MAX, FINE_SAMPLES_MAX};
 use tetrarch::storage::engine::{SideRows, SideStore};
 
 /// A store in memory. A violation panics, which fails the node and so the simulation.

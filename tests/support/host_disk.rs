@@ -2,7 +2,7 @@
 //!
 //! Promises: no other problem is accepted, and this one only if the test measures it too.
 
-use tetrarch::service::limits::HEALTH_DISK_FREE_PERCENT;
+use tetrarch::admin::limits::HEALTH_DISK_FREE_PERCENT;
 
 /// What a node with little data may reserve. It counts that as used.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;

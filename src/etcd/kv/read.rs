@@ -17,18 +17,17 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use serde::Serialize;
 
-use tetrarch_etcd_client::Code;
-use tetrarch_etcd_client::messages::{self as wire, RangeResponse, TxnResponse};
-use tetrarch_model::etcd::KeyValue;
-use tetrarch_service::ErrorCode;
-use tetrarch_service::etcd::{EtcdError, EtcdNamespace, ReadOptions, SizedRead};
-use tetrarch_service::request_counts::RequestKind;
-
 use crate::call::{Call, header};
 use crate::convert;
 use crate::failure::Failure;
 use crate::limits::CALL_MAX;
 use crate::protocol::Protocol;
+use crate::store::{EtcdError, EtcdNamespace, ReadOptions, SizedRead};
+use tetrarch_etcd_client::Code;
+use tetrarch_etcd_client::messages::{self as wire, RangeResponse, TxnResponse};
+use tetrarch_model::etcd::KeyValue;
+use tetrarch_service::ErrorCode;
+use tetrarch_service::request_counts::RequestKind;
 
 // The numbers of the fields that lead to keys.
 const RANGE_KVS: u32 = 2;

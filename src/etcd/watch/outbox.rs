@@ -15,16 +15,15 @@ use prost::encoding::message;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use tetrarch_etcd_client::messages::{Event, WatchResponse};
-use tetrarch_etcd_client::{Code, frames};
-use tetrarch_model::etcd::EventPosition;
-use tetrarch_service::etcd::{EtcdError, LargeDelivery};
-use tetrarch_service::{Context, WatchMemory, WatchReservation, WatchShare};
-
 use crate::convert;
 use crate::failure::Failure;
 use crate::limits::{WATCH_CHUNK_WAIT_MAX, WATCH_SEND_BYTES, WATCH_STALL_MAX};
 use crate::protocol::Protocol;
+use crate::store::{EtcdError, LargeDelivery};
+use tetrarch_etcd_client::messages::{Event, WatchResponse};
+use tetrarch_etcd_client::{Code, frames};
+use tetrarch_model::etcd::EventPosition;
+use tetrarch_service::{Context, WatchMemory, WatchReservation, WatchShare};
 
 /// The number of the field `events` of a response.
 const EVENTS_TAG: u32 = 11;

@@ -10,18 +10,20 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
+use tetrarch_admin::{Admin, Readiness};
 use tetrarch_placement::catalog::DEFAULT_NAMESPACE;
-use tetrarch_service::{Readiness, Service};
+use tetrarch_service::Service;
 
 /// Writes the metrics. Namespaces have their ids in place of their names unless `has_names` is set.
 pub(crate) fn encode(
-    service: &Service,
+    admin: &Admin,
     has_names: bool,
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
     let help = "1, with the release that the node runs";
     family(encoder, "build_info", help, "version", [(env!("CARGO_PKG_VERSION"), 1)])?;
-    let Readiness { overall, linearizable, stale, eventual, .. } = service.readiness();
+    let service = admin.service();
+    let Readiness { overall, linearizable, stale, eventual, .. } = admin.readiness();
     single(encoder, "ready", "1 while `/readyz` responds with 200", u64::from(overall))?;
     let help = "1 while this node can serve `linearizable`, `stale` or `eventual` requests";
     let serves = [("linearizable", linearizable), ("stale", stale), ("eventual", eventual)];
@@ -30,7 +32,7 @@ pub(crate) fn encode(
     single(encoder, "watches", help, service.open_watches())?;
     let help = "Tokens that are in use at this node and about to expire";
     single(encoder, "tokens_expiring", help, service.expiring_tokens() as u64)?;
-    let limits = service.limit_usage();
+    let limits = admin.limit_usage();
     let help = "Usage of a limit that all users share; `leases` and `once_records` are those of the fullest group";
     family(encoder, "limit_used", help, "limit", limits.iter().map(|(name, it)| (name, it.used)))?;
     let help = "The value from which a shared limit refuses new work, except from its reserve";

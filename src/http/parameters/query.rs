@@ -4,20 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use tetrarch_model::eventual::Vector;
-use tetrarch_model::{KeyExpiry, LeaseId};
-use tetrarch_placement::Mode;
-use tetrarch_runtime::limits::{KEY_BYTES_MAX, TRACE_RECORDS_MAX};
-use tetrarch_service::Kinds;
-use tetrarch_service::limits::SCAN_LIMIT_MAX;
-use tetrarch_service::timeline::TimeRange;
-
 use super::path::{LEASE_PATTERN, NAMESPACE_PATTERN};
 use super::{Location, Parameter, Parser, QueryParameter};
 use crate::limits::DELIMITER_BYTES_MAX;
 use crate::parse::time::duration_of;
 use crate::parse::{base64url, form_decoded, form_text, key_ttl, lease_id, parse_u64};
 use crate::server::error::HttpError;
+use tetrarch_admin::timeline::TimeRange;
+use tetrarch_model::eventual::Vector;
+use tetrarch_model::{KeyExpiry, LeaseId};
+use tetrarch_placement::Mode;
+use tetrarch_runtime::limits::{KEY_BYTES_MAX, TRACE_RECORDS_MAX};
+use tetrarch_service::Kinds;
+use tetrarch_service::limits::SCAN_LIMIT_MAX;
 
 /// The longest cursor that is described.
 pub(super) const CURSOR_LENGTH_MAX: u64 = 32_768;

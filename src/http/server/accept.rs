@@ -39,16 +39,6 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{
-    HTTP_ACCEPT_PAUSE, HTTP_BACKLOG_MAX, HTTP_DRAIN_MAX, HTTP_EVICT_AGAIN, HTTP_EVICT_AT_ONCE,
-    HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_SPARE_TIMEOUT, TCP_KEEPALIVE_AFTER,
-    TCP_KEEPALIVE_EVERY,
-};
-use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
-use tetrarch_runtime::{Env, Tasks, WhenWoken};
-use tetrarch_service::Service;
-use tetrarch_service::health::LimitUsage;
-
 use super::client_certificate::ClientIdentity;
 use super::client_stream::ClientStream;
 use super::connection_activity::http2::Http2Requests;
@@ -58,8 +48,17 @@ use super::connection_activity::{
 };
 use super::dispatch::HttpService;
 use crate::limited::without_permit;
+use crate::limits::{
+    HTTP_ACCEPT_PAUSE, HTTP_BACKLOG_MAX, HTTP_DRAIN_MAX, HTTP_EVICT_AGAIN, HTTP_EVICT_AT_ONCE,
+    HTTP_HEAD_BYTES_MAX, HTTP_HEADERS_MAX, HTTP_SPARE_TIMEOUT, TCP_KEEPALIVE_AFTER,
+    TCP_KEEPALIVE_EVERY,
+};
 use connection_limits::ConnectionLimits;
 use linger::linger;
+use tetrarch_admin::Admin;
+use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
+use tetrarch_runtime::{Env, Tasks, WhenWoken};
+use tetrarch_service::LimitUsage;
 use tls::TlsListener;
 
 pub use tls::ServerTls;
@@ -125,10 +124,10 @@ pub struct ClientConnections {
 }
 
 impl ClientConnections {
-    /// Lets the service warn before the limit is reached.
-    pub fn report_to(&self, service: &Service) {
+    /// Lets the administration warn before the limit is reached.
+    pub fn report_to(&self, admin: &Admin) {
         let (permits, max) = (Arc::clone(&self.permits), self.limits.connections);
-        service.report_limit("connections", move || {
+        admin.report_limit("connections", move || {
             LimitUsage::of(max - permits.available_permits(), max)
         });
     }

@@ -12,19 +12,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{
-    BATCHES_MAX, HTTP_SLOW_BODIES_MAX, IMPORTS_MAX, LOCK_WAITS_MAX, OVERVIEWS_MAX, RESERVE_DIVISOR,
-    ROW_STREAMS_MAX, SCAN_STREAMS_MAX,
-};
-use tetrarch_runtime::descriptors::Descriptors;
-use tetrarch_service::health::LimitUsage;
-use tetrarch_service::limits::WATCHES_RESERVE_DIVISOR;
-use tetrarch_service::{Access, ErrorCode, Place, Service, SharedPlaces};
-
 use super::body::SlowBodies;
 use super::error::HttpError;
 use super::urgent::Precedence;
 use crate::HttpOptions;
+use crate::limits::{
+    BATCHES_MAX, HTTP_SLOW_BODIES_MAX, IMPORTS_MAX, LOCK_WAITS_MAX, OVERVIEWS_MAX, RESERVE_DIVISOR,
+    ROW_STREAMS_MAX, SCAN_STREAMS_MAX,
+};
+use tetrarch_admin::Admin;
+use tetrarch_runtime::descriptors::Descriptors;
+use tetrarch_service::limits::WATCHES_RESERVE_DIVISOR;
+use tetrarch_service::{Access, ErrorCode, LimitUsage, Place, SharedPlaces};
 
 /// The limit that a route counts against before its handler runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,10 +116,10 @@ impl ConcurrencyLimits {
         }
     }
 
-    /// Lets the service warn before one of the limits is reached.
-    pub(crate) fn report_to(&self, service: &Service) {
+    /// Lets the administration warn before one of the limits is reached.
+    pub(crate) fn report_to(&self, admin: &Admin) {
         let (running, max) = (Arc::clone(&self.requests), self.requests_max);
-        service
+        admin
             .report_limit("requests", move || LimitUsage::of(running.load(Ordering::Relaxed), max));
         for (name, places) in [
             ("batches", &self.batches),
@@ -131,7 +130,7 @@ impl ConcurrencyLimits {
             ("watches", &self.watches),
         ] {
             let places = places.clone();
-            service.report_limit(name, move || places.usage());
+            admin.report_limit(name, move || places.usage());
         }
     }
 

@@ -84,7 +84,7 @@ impl HttpService {
             log.register(&state.registry);
         }
         if state.must_require_auth {
-            state.service.insist_on_tokens();
+            state.admin.insist_on_tokens();
         }
         let origins = state.cors.clone();
         Self(Arc::new(Inner { state: Some(state), router, origins, ..Inner::default() }))

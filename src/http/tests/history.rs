@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::TestApi;
 use super::access::{ask, secure};
+use super::{TestApi, complete_node};
 use tetrarch_wire::KeyHistory;
 
 const KEY: &str = "/v1/ns/default/keys/%ff";
@@ -43,7 +43,7 @@ async fn versions_of_a_recreated_key_are_listed_and_read() {
     assert_eq!(get(initial.id).await.body, "one");
     // A replica that does not respond may have a longer history.
     assert_eq!(api.request("GET", &format!("{KEY}?at=4m"), "").await.status, 503);
-    let _others = [2, 3].map(|node| api.world.service(node, true));
+    let _others = [2, 3].map(|node| complete_node(&api.world, api.world.service(node, true)));
     let gone = api.request("GET", &format!("{KEY}?at=4m"), "").await;
     let (problem, earliest) = (gone.problem(), initial.time.unwrap());
     assert!(problem.code == "history_trimmed" && problem.detail.contains(&earliest));

@@ -78,7 +78,7 @@ async fn a_recovered_cluster_has_no_backup_of_its_predecessor() {
 async fn backup_from_the_future_does_not_count_as_recent() {
     let api = finalized();
     assert_eq!(report(&api, json!({"place": "/b"})).await.status, 200);
-    let mut last = tetrarch_service::BackupRecords(&api.service).last_backup().unwrap();
+    let mut last = tetrarch_admin::BackupRecords(&api.service).last_backup().unwrap();
     last.at_ms += 365 * 86_400_000;
     let row = tetrarch_model::codec::seal_whole(&last, 64);
     let key = tetrarch_model::rows::LAST_BACKUP_KEY;

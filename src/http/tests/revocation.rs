@@ -175,8 +175,8 @@ async fn a_token_that_expires_ends_a_waiting_request() {
     administer(&api, ("POST", "/v1/auth/tokens"), body).await;
     let admission = api.service.admit(|| tetrarch_service::Credentials::Token(token.as_bytes()));
     let admission = admission.unwrap().unwrap().until(clock.wall_ms());
-    let context = tetrarch_service::Context::new(clock.now() + MOMENT, "late");
-    let context = tetrarch_service::Context { admission, ..context };
+    let context = Context::new(clock.now() + MOMENT, "late");
+    let context = Context { admission, ..context };
     let read = api.service.get("default", "other/k".into(), Default::default(), context).await;
     assert_eq!(read.unwrap_err().code(), "unauthenticated");
 }
@@ -267,14 +267,18 @@ async fn a_short_timeout_does_not_skip_the_first_confirmation() {
 async fn no_node_opens_a_cluster_beside_a_token_file() {
     let (first, _third) = two_nodes(true).await;
     let open = async || ask(&first, "admin", ("POST", "/v1/auth/open"), "").await;
-    first.world.service(2, true).insist_on_tokens();
+    complete_node(&first.world, first.world.service(2, true)).insist_on_tokens();
     assert!(open().await.problem().detail.contains("node 2 runs with admin-token-file"));
     first.world.set_link(2, LinkState::Closed);
     let body = json!({"user": "admin", "label": "admin-token-file"});
     administer(&first, ("POST", "/v1/auth/tokens"), body).await;
     assert!(open().await.problem().detail.contains("node 2 does not respond"));
     first.world.set_link(2, LinkState::Open);
-    assert_eq!(first.world.service(2, true).node(), NodeId(2), "restarted without the file");
+    assert_eq!(
+        complete_node(&first.world, first.world.service(2, true)).service().node(),
+        NodeId(2),
+        "restarted without the file"
+    );
     assert_eq!(open().await.status, 200);
 }
 

@@ -36,11 +36,11 @@ async fn user_gets_a_whole_limit_and_leaves_a_reserve() {
     ] {
         for first in [user(&api, "other"), Access::Open] {
             let held = Vec::from_iter(std::iter::from_fn(|| take(permits, &first).ok()));
-            let usage = api.service.limit_usage()[name];
+            let usage = api.router.state().unwrap().admin.limit_usage()[name];
             assert_eq!([usage.used, usage.max], [held.len() as u64; 2], "{name}");
             assert!(take(permits, &user(&api, "reader")).is_ok(), "{name}");
         }
-        assert_eq!(api.service.limit_usage()[name].used, 0, "{name}");
+        assert_eq!(api.router.state().unwrap().admin.limit_usage()[name].used, 0, "{name}");
     }
 }
 
@@ -52,7 +52,10 @@ async fn requests_of_one_user_do_not_stop_another() {
         let mut permit = permits.of(LimitClass::Request).ok()??;
         permit.confirm(&other).ok().map(|()| permit)
     }));
-    assert_eq!((held.len(), api.service.limit_usage()["requests"].used), (18, 18));
+    assert_eq!(
+        (held.len(), api.router.state().unwrap().admin.limit_usage()["requests"].used),
+        (18, 18)
+    );
     for (path, status) in [(KEY, 404), ("/v1/namespaces", 200)] {
         assert_eq!(ask(&api, "other", ("GET", path), "").await.problem().code, "overloaded");
         assert_eq!(ask(&api, "reader", ("GET", path), "").await.status, status);
@@ -125,7 +128,7 @@ async fn records_count_by_namespace_and_memory_by_purpose() {
     assert_eq!(api.request("POST", "/v1/leases", r#"{"ttl":"1h"}"#).await.status, 201);
     let memory = api.service.memory();
     let _held = Vec::from_iter(std::iter::from_fn(|| memory.try_reserve(1 << 20).ok()));
-    let usage = api.service.limit_usage();
+    let usage = api.router.state().unwrap().admin.limit_usage();
     assert_eq!([usage["once_records"].used, usage["leases"].used], [3, 1]);
     assert!(usage["memory_budget"].max - usage["memory_budget"].used < 1 << 20);
 }

@@ -183,7 +183,7 @@ impl Coordinator {
     }
 
     /// Waits a moment until the catalog of this node has an epoch that a group demands.
-    pub(crate) async fn wait_for_min_epoch(&self, epoch: u64) -> Result<(), ServiceError> {
+    pub async fn wait_for_min_epoch(&self, epoch: u64) -> Result<(), ServiceError> {
         if self.routing_table().is_some_and(|routes| routes.catalog.epoch >= epoch) {
             return Ok(());
         }

@@ -13,12 +13,6 @@ pub(super) const ACCESS_FIRST_CONFIRM_CUT_OFF_MAX: Duration = Duration::from_sec
 /// Longest wait for the catalog that a group demands, before data of that group is sent.
 pub(super) const ACCESS_CATALOG_WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Longest attempt to make one group enforce a change of access.
-pub(super) const ACCESS_FENCE_ATTEMPT_MAX: Duration = Duration::from_secs(5);
-
-/// Pause before the groups are tried again that do not enforce a change of access yet.
-pub(super) const ACCESS_FENCE_PAUSE: Duration = Duration::from_millis(200);
-
 /// Health warns of a token in this last part of its lifetime.
 pub(super) const TOKEN_WARNING_DIVISOR: u64 = 5;
 

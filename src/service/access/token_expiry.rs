@@ -12,7 +12,7 @@ use super::limits::{TOKEN_UNUSED_DIVISOR, TOKEN_WARNING_DIVISOR, TOKEN_WARNING_M
 
 /// When this node last admitted each token that is about to expire, in milliseconds since 1970.
 #[derive(Debug, Default)]
-pub(crate) struct TokenExpiry(Mutex<BTreeMap<TokenHash, u64>>);
+pub struct TokenExpiry(Mutex<BTreeMap<TokenHash, u64>>);
 
 /// Returns the end of a token and the length of its warning period, if that period is running.
 fn warning(token: &TokenEntry, now_ms: u64) -> Option<(u64, u64)> {
@@ -33,7 +33,7 @@ impl TokenExpiry {
     }
 
     /// Returns the ends and the ids of these tokens, the earliest first.
-    pub(crate) fn expiring(&self, access: &AccessState, now_ms: u64) -> Vec<(u64, String)> {
+    pub fn expiring(&self, access: &AccessState, now_ms: u64) -> Vec<(u64, String)> {
         let in_use = |(hash, used_ms): (&TokenHash, &u64)| {
             let (end, period) = warning(access.tokens.get(hash)?, now_ms)?;
             (now_ms.saturating_sub(*used_ms) <= period / TOKEN_UNUSED_DIVISOR)

@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::*;
 use crate::testing::World;
 use crate::{IdempotencyKey, Lateness, Outcome};
-use tetrarch_model::NodeId;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -14,7 +13,7 @@ fn context(service: &Service) -> Context {
 }
 
 async fn rename(service: &Service, name: &str, context: &Context) -> Result<bool, Outcome> {
-    let change = service.set_cluster_name(name.to_owned(), context).await;
+    let change = service.change(&CatalogCommand::SetName(name.to_owned()), context).await;
     change.map(|change| change.replayed).map_err(|error| error.outcome())
 }
 
@@ -36,19 +35,6 @@ async fn node_retries_a_change_whose_response_is_lost() {
     let leader = world.service(1, true);
     world.lose_next(1);
     assert_eq!(rename(&leader, "first", &context(&leader)).await, Ok(true));
-}
-
-#[tokio::test(start_paused = true)]
-async fn retried_removal_gets_its_first_result_despite_a_failing_check() {
-    let world = World::new();
-    let leader = world.service(1, true);
-    let key = Some(IdempotencyKey::new("k".into(), [1; 16]));
-    let keyed = || Context { idempotency_key: key.clone(), ..context(&leader) };
-    let command = CatalogCommand::SetName("stands for the removal".to_owned());
-    leader.change(&command, &keyed()).await.unwrap();
-    // No other node answers, so a new order is refused.
-    assert!(leader.remove_node(NodeId(2), context(&leader)).await.is_err());
-    assert!(leader.remove_node(NodeId(2), keyed()).await.unwrap().replayed);
 }
 
 #[tokio::test(start_paused = true)]

@@ -51,7 +51,7 @@ impl ServiceError {
     }
 
     /// Returns the error for a request that only reads, and so has no effect whatever became of its proposal.
-    pub(crate) fn of_read(self) -> Self {
+    pub fn of_read(self) -> Self {
         match self.kind {
             ErrorKind::OutcomeUnknown { reason } => {
                 Self { kind: ErrorKind::Unavailable { reason }, ..self }

@@ -20,7 +20,7 @@ type Key = (Scope, u64, Bytes);
 
 /// The cached counts of a node.
 #[derive(Debug, Default)]
-pub(super) struct Counts {
+pub(crate) struct Counts {
     by_start: BTreeMap<Key, Counted>,
     by_age: VecDeque<(Key, usize)>,
     bytes: usize,

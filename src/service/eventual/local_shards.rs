@@ -8,15 +8,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use crate::ceil_ms;
 use tetrarch_eventual::{ConvergenceReport, NamespaceSync, Shard, Shards, Streams};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::LinkMode;
 use tetrarch_runtime::Moment;
-
-use crate::ceil_ms;
-use crate::health::EventualHealth;
 
 /// The shards of this node.
 #[async_trait]
@@ -166,4 +165,26 @@ impl LocalShards for NoLocalShards {
     async fn convergence(&self, _: NamespaceId, _: Moment) -> Option<ConvergenceReport> {
         None
     }
+}
+
+/// The state of an eventual namespace on a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventualHealth {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// Operations that other nodes have and this one lacks.
+    pub lag_ops: u64,
+    /// For how many milliseconds another node has lacked operations of this one.
+    pub behind_ms: Option<u64>,
+    /// Recorded losses.
+    pub lost: u64,
+    /// Writes that were removed unseen, and whose fate is not final.
+    pub open_losses: u64,
+    /// Keys with several values beside each other.
+    pub siblings: u64,
+    /// Whether another node has the same operations but holds different data, or the rows here do not match their digests.
+    pub is_diverged: bool,
+    /// The actors in its vector. All nodes have the same, so the number is not sent.
+    #[serde(skip)]
+    pub actors: usize,
 }

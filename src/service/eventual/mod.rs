@@ -37,6 +37,7 @@ use super::{Coordinator, Service, check_key, no_catalog};
 
 pub use batch::{EventualBatchOp, EventualBatchResult, EventualBatchStep};
 pub use keys::{EventualRead, EventualWrite, EventualWriteResult};
+pub use local_shards::EventualHealth;
 pub use local_shards::LocalShards;
 #[cfg(any(test, feature = "testing"))]
 pub use local_shards::NoLocalShards;

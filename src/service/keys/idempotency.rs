@@ -121,7 +121,7 @@ impl Coordinator {
 
     /// Returns the request for a proposal, routed by this catalog. With an idempotency key it may
     /// be repeated, once the upgrade is finalized.
-    pub(crate) fn proposal(
+    pub fn proposal(
         &self,
         routes: &RoutingTable,
         target: Target,

@@ -11,14 +11,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
-use crate::resharding::across_resharding;
-use tetrarch_model::txn_outcome::{StepKind, TxnShape};
-use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp, WriteOp};
-use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
-
 use super::write::ProposalResult;
 use crate::error::{ErrorKind, ServiceError};
+use crate::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 use crate::request::{Comparison, Context, KeyStep, KeyTest, Step, TxnRequest};
 use crate::response::TxnResult;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
@@ -26,7 +21,10 @@ use crate::routing::route::{RoutingTable, Target};
 use crate::transactions::coordinate::Transaction;
 use crate::transactions::plan;
 use crate::transactions::replay::{Answer, TxnCall};
-use crate::{Coordinator, Service, check_key, internal};
+use crate::{Coordinator, Service, across_resharding, check_key, internal};
+use tetrarch_model::txn_outcome::{StepKind, TxnShape};
+use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp, WriteOp};
+use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
 
 impl Service {
     /// Compares, and executes one list of operations or the other, atomically. The transaction may take effect

@@ -8,38 +8,35 @@
 use bytes::Bytes;
 use futures_util::FutureExt;
 
+use super::rejection::rejection_kind;
+use crate::error::{ErrorKind, ServiceError};
+use crate::locks::lease::{NamespaceSlot, check_ttl_is_known};
+use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
+use crate::response::WriteResult;
+use crate::routing::forward::GroupResponse;
+use crate::routing::retry::{GroupResult, execute_with_retry};
+use crate::routing::route::{RoutingTable, Target};
+use crate::transactions::replay::not_kept;
+use crate::{Coordinator, Service, across_resharding, check_key, internal};
 use tetrarch_model::txn_outcome::Evidence;
 use tetrarch_model::{
     Action, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceSpec, NodeId, Reply, WriteOp,
 };
 use tetrarch_placement::{Feature, NamespaceEntry, NamespaceLimits, slot_of};
 
-use super::rejection::rejection_kind;
-use crate::error::{ErrorKind, ServiceError};
-use crate::locks::lease::NamespaceSlot;
-use crate::locks::lease::check_ttl_is_known;
-use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
-use crate::resharding::across_resharding;
-use crate::response::WriteResult;
-use crate::routing::forward::GroupResponse;
-use crate::routing::retry::{GroupResult, execute_with_retry};
-use crate::routing::route::{RoutingTable, Target};
-use crate::transactions::replay::not_kept;
-use crate::{Coordinator, Service, check_key, internal};
-
 /// The result of a proposal.
 #[derive(Debug)]
-pub(crate) struct ProposalResult {
-    pub(crate) group: GroupId,
+pub struct ProposalResult {
+    pub group: GroupId,
     pub(crate) by: NodeId,
-    pub(crate) index: u64,
-    pub(crate) reply: Reply,
+    pub index: u64,
+    pub reply: Reply,
     pub(crate) replayed: bool,
 }
 
 impl GroupResult {
     /// Returns the reply to a proposal; for a known idempotency key, that of the first execution.
-    pub(crate) fn proposal_result(self) -> Result<ProposalResult, ServiceError> {
+    pub fn proposal_result(self) -> Result<ProposalResult, ServiceError> {
         let Self { group, node: by, response, reply } = self;
         let (GroupResponse::Applied { index, .. }, Some(reply)) = (response, reply) else {
             return Err(internal(group, "a write got the response of a read"));
@@ -71,7 +68,7 @@ impl ProposalResult {
         }
     }
 
-    pub(crate) fn unexpected(&self) -> ServiceError {
+    pub fn unexpected(&self) -> ServiceError {
         internal(self.group, &format!("a request got an unexpected reply: {:?}", self.reply))
     }
 }
@@ -189,11 +186,7 @@ impl Coordinator {
     /// Returns the specification of a namespace that groups take in commands. A namespace that has
     /// reached its quota gets the quota 0, so that no group lets it grow: the group checks this,
     /// since it knows what a write replaces and what was executed before.
-    pub(crate) fn namespace_spec(
-        &self,
-        routes: &RoutingTable,
-        entry: &NamespaceEntry,
-    ) -> NamespaceSpec {
+    pub fn namespace_spec(&self, routes: &RoutingTable, entry: &NamespaceEntry) -> NamespaceSpec {
         let spec = namespace_spec(&routes.catalog, entry);
         let used = || self.usage.of(entry.id).map_or(0, |(used, _keys)| used);
         match entry.quota {

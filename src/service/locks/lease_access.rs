@@ -25,11 +25,6 @@ use futures_util::future::try_join;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use tetrarch_model::rows::{lease_user_key, split_attached_key, split_lock_key};
-use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
-use tetrarch_placement::Right;
-use tetrarch_runtime::Moment;
-
 use super::lease::living_lease;
 use super::lease_keys::{attachments_of, groups_of};
 use crate::access::{Access, token_hash};
@@ -37,14 +32,17 @@ use crate::error::{ErrorCode, ErrorKind, ServiceError};
 use crate::limits::{LEASE_APPROVAL_KEEP, LEASE_APPROVALS_MAX, LEASE_GROUPS_AT_ONCE};
 use crate::replica_read::{Pages, read_index, scan_error};
 use crate::request::Context;
-use crate::resharding::across_resharding;
 use crate::routing::forward::{GroupResponse, RowRead, StalenessBound};
 use crate::routing::route::RoutingTable;
-use crate::{Service, internal};
+use crate::{Service, across_resharding, internal};
+use tetrarch_model::rows::{lease_user_key, split_attached_key, split_lock_key};
+use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
+use tetrarch_placement::Right;
+use tetrarch_runtime::Moment;
 
 /// What a client wants to do with a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseUse {
+pub enum LeaseUse {
     Renew,
     Attach,
     End,
@@ -52,7 +50,7 @@ pub(crate) enum LeaseUse {
 
 /// The result of a check that did not refuse the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseCheck {
+pub enum LeaseCheck {
     /// The client may use the lease.
     Allowed,
     /// The lease does not exist. A lease that gets this id later is not the client's.
@@ -79,7 +77,7 @@ impl LeaseApprovals {
 }
 
 /// Returns the form in which a user is stored as the owner of a lease.
-pub(crate) fn lease_user(name: &str) -> LeaseUser {
+pub fn lease_user(name: &str) -> LeaseUser {
     let hash = token_hash(name.as_bytes()).0;
     LeaseUser(*hash.first_chunk().expect("a SHA-256 has 32 bytes"))
 }
@@ -141,7 +139,7 @@ fn may_end_any_lease(access: &Access) -> bool {
 
 impl Service {
     /// Refuses a client that may not use a lease in this way.
-    pub(crate) async fn check_lease_use(
+    pub async fn check_lease_use(
         &self,
         id: LeaseId,
         wanted: LeaseUse,

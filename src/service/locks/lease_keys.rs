@@ -8,17 +8,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
+use crate::error::ServiceError;
+use crate::limits::{LEASE_COUNT_MAX, LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX};
+use crate::replica_read::{PageQuery, Pages, read_index, scan_error};
+use crate::routing::route::RoutingTable;
+use crate::{Context, Service, across_resharding};
 use tetrarch_model::limits::LEASE_KEYS_MAX;
 use tetrarch_model::rows::{attached_rows, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, split_data_key};
 use tetrarch_placement::Right;
-
-use crate::error::ServiceError;
-use crate::limits::{LEASE_COUNT_MAX, LEASE_GROUPS_AT_ONCE, LEASE_PAGE_BYTES, LIST_ITEMS_MAX};
-use crate::replica_read::{PageQuery, Pages, read_index, scan_error};
-use crate::resharding::across_resharding;
-use crate::routing::route::RoutingTable;
-use crate::{Context, Service};
 
 /// A key or a lock that depends on a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +116,7 @@ impl Service {
     }
 
     /// Returns whether these groups have a dependent of a range of leases whose row key passes a test, linearizably.
-    pub(crate) async fn has_dependent(
+    pub async fn has_dependent(
         &self,
         (first, last): (LeaseId, LeaseId),
         groups: Vec<GroupId>,
@@ -143,7 +141,7 @@ impl Service {
     }
 
     /// Returns for each group the row keys of the dependents of a lease, linearizably.
-    pub(crate) fn dependents(
+    pub fn dependents(
         &self,
         id: LeaseId,
         groups: Vec<GroupId>,

@@ -10,13 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_model::rows::{
-    LEASE, LOCK, kind_rows, lease_user_key, lock_key, namespace_rows, split_lease_key,
-    split_lock_key,
-};
-use tetrarch_model::{GroupId, LeaseId, LeaseRow, LockRow, Slot, end_of_prefix, lease_key};
-use tetrarch_placement::Catalog;
-
 use super::lease_access::lease_user;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{
@@ -26,9 +19,14 @@ use crate::limits::{
 use crate::replica_read::{
     PageQuery, PageResponse, Pages, ReplicaQuery, RowFields, read_index, read_page, scan_error,
 };
-use crate::resharding::across_resharding;
 use crate::routing::epoch_fence::holders_of;
-use crate::{Context, Service, internal, no_catalog};
+use crate::{Context, Service, across_resharding, internal, no_catalog};
+use tetrarch_model::rows::{
+    LEASE, LOCK, kind_rows, lease_user_key, lock_key, namespace_rows, split_lease_key,
+    split_lock_key,
+};
+use tetrarch_model::{GroupId, LeaseId, LeaseRow, LockRow, Slot, end_of_prefix, lease_key};
+use tetrarch_placement::Catalog;
 
 /// A lease that a client was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 mod etcd_names;
 pub(crate) mod lease;
-pub(crate) mod lease_access;
+pub mod lease_access;
 pub(crate) mod lease_keys;
 pub(crate) mod list;
 pub(crate) mod lock;

@@ -5,13 +5,11 @@
 
 use futures_util::TryStreamExt;
 
-use tetrarch_model::{LeaseId, NamespaceId, split_data_key};
-use tetrarch_placement::{Catalog, Mode};
-
 use super::lease_keys::groups_of;
 use crate::error::{ErrorKind, ServiceError};
-use crate::resharding::across_resharding;
-use crate::{Context, Service};
+use crate::{Context, Service, across_resharding};
+use tetrarch_model::{LeaseId, NamespaceId, split_data_key};
+use tetrarch_placement::{Catalog, Mode};
 
 /// Returns the namespaces that a switch copies or has copied to eventual mode, and that are not purged.
 pub(super) fn switched_namespaces(catalog: &Catalog) -> Vec<NamespaceId> {

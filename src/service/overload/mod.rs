@@ -41,7 +41,7 @@ use crate::{Coordinator, ErrorKind, Service, ServiceError};
 pub use limits::STREAM_WAIT_MAX;
 use limits::{DISTANCE_INTERVAL, READ_DELAY_TARGET, REQUEST_COST, WRITE_DELAY_TARGET};
 use queue::{Arrival, FairQueue, Ticket};
-pub(crate) use reads::{ReadKind, ReadPermit, count_cost};
+pub use reads::{ReadKind, ReadPermit, count_cost};
 pub use refusals::SustainedRefusals;
 pub(crate) use service_time::ServiceTime;
 use window::Flight;
@@ -232,7 +232,7 @@ impl AdmissionControl {
         self.0.refusals.lock().total(namespace)
     }
 
-    pub(crate) fn sustained_refusals(&self) -> Vec<SustainedRefusals> {
+    pub fn sustained_refusals(&self) -> Vec<SustainedRefusals> {
         self.0.refusals.lock().sustained(self.0.env.clock.now())
     }
 

@@ -20,13 +20,13 @@ use crate::limits::SCAN_PAGE_BYTES_MAX;
 
 /// What a read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadKind {
+pub enum ReadKind {
     Key,
     Page,
 }
 
 /// Returns as how many bytes a count of keys is charged.
-pub(crate) fn count_cost(keys: u64) -> usize {
+pub fn count_cost(keys: u64) -> usize {
     usize::try_from(keys)
         .unwrap_or(usize::MAX)
         .saturating_mul(COUNTED_KEY_COST)
@@ -75,7 +75,7 @@ impl ResultSizes {
 }
 
 /// An admitted read. `F` looks up its namespace, which most reads of keys do not need.
-pub(crate) struct ReadPermit<'a, F> {
+pub struct ReadPermit<'a, F> {
     sizes: &'a ResultSizes,
     kind: ReadKind,
     namespace: F,
@@ -85,7 +85,7 @@ pub(crate) struct ReadPermit<'a, F> {
 
 impl AdmissionControl {
     /// Waits until a read may begin. Cancel-safe.
-    pub(crate) async fn admit_read<F: Fn() -> Option<NamespaceId>>(
+    pub async fn admit_read<F: Fn() -> Option<NamespaceId>>(
         &self,
         kind: ReadKind,
         namespace: F,
@@ -106,7 +106,7 @@ impl AdmissionControl {
 
 impl<F: Fn() -> Option<NamespaceId>> ReadPermit<'_, F> {
     /// Records the size of a result, and returns that result.
-    pub(crate) fn finish<T, E>(
+    pub fn finish<T, E>(
         self,
         result: Result<T, E>,
         bytes_of: impl Fn(&T) -> usize,

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::limits::{NAMESPACES_KEPT_MAX, REFUSALS_REPORTED_MAX, REFUSALS_SUSTAINED};
 use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Moment;
-
-use super::limits::{NAMESPACES_KEPT_MAX, REFUSALS_REPORTED_MAX, REFUSALS_SUSTAINED};
-use crate::health::report::ms;
+use tetrarch_runtime::clock::ms;
 
 /// Refusals that have been going on at a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -50,7 +50,7 @@ pub(super) const DROPPED_FLOOR: u64 = u64::MAX - 1;
 
 /// The reason why a group did not execute a query.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ReplicaReadError {
+pub enum ReplicaReadError {
     /// No replica has a history that reaches back so far.
     #[error("the history of group {group} begins after index {floor}")]
     Gone {
@@ -87,7 +87,7 @@ pub(super) enum ReplicaReadError {
 
 /// Returns the service error for an error of a group.
 #[allow(clippy::needless_pass_by_value, reason = "it is what map_err gives")]
-pub(super) fn scan_error(error: ReplicaReadError) -> ServiceError {
+pub fn scan_error(error: ReplicaReadError) -> ServiceError {
     let reason = error.to_string();
     let (kind, group) = match error {
         ReplicaReadError::Gone { group, .. } => {
@@ -103,7 +103,7 @@ pub(super) fn scan_error(error: ReplicaReadError) -> ServiceError {
 
 /// Reads of groups, wherever their replicas are.
 #[async_trait]
-pub(super) trait ReplicaReader: Send + Sync + Debug {
+pub trait ReplicaReader: Send + Sync + Debug {
     /// Executes a query on a replica: the nearest, or another one when that one cannot.
     /// Cancel-safe.
     async fn query(
@@ -196,7 +196,7 @@ pub(super) async fn read_changes(
 }
 
 /// Returns the index that a linearizable read of the group must reflect.
-pub(super) async fn read_index(
+pub async fn read_index(
     reader: &dyn ReplicaReader,
     group: GroupId,
     deadline: Moment,

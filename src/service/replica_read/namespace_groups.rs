@@ -13,7 +13,7 @@ use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of
 
 /// A namespace and its groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct NamespaceGroups {
+pub struct NamespaceGroups {
     pub(crate) name: String,
     pub(crate) id: NamespaceId,
     /// The groups, in the order of their ids.

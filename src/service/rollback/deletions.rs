@@ -7,17 +7,15 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 
-use tetrarch_model::{GroupId, NamespaceId, Slot, split_data_key};
-use tetrarch_placement::Catalog;
-
 use super::RollbackStep;
 use super::cursor::gone;
 use super::limits::{ROLLBACK_HISTORY_READS_MAX, ROLLBACK_READ_BYTES};
 use crate::cursor::Vector;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{ChangesQuery, read_changes, scan_error};
-use crate::resharding::across_resharding;
-use crate::{Context, KeyRange, Service, ServiceError};
+use crate::{Context, KeyRange, Service, ServiceError, across_resharding};
+use tetrarch_model::{GroupId, NamespaceId, Slot, split_data_key};
+use tetrarch_placement::Catalog;
 
 /// A search for deletions of the keys that one step creates.
 pub(super) struct Deletions<'a> {

@@ -25,7 +25,7 @@ use crate::replica_read::{ReplicaReader, read_index, scan_error};
 
 /// The requests for the newest catalog.
 #[derive(Debug)]
-pub(crate) struct CatalogRefresher {
+pub struct CatalogRefresher {
     env: Env,
     local_groups: Arc<dyn LocalGroups>,
     reader: Arc<dyn ReplicaReader>,
@@ -53,7 +53,7 @@ impl CatalogRefresher {
     /// # Errors
     ///
     /// `Unavailable` when the system group does not respond in time.
-    pub(crate) async fn catalog(&self, deadline: Moment) -> Result<Arc<Catalog>, ServiceError> {
+    pub async fn catalog(&self, deadline: Moment) -> Result<Arc<Catalog>, ServiceError> {
         let started_before = self.started.load(Ordering::SeqCst);
         let remaining = deadline.since(self.env.clock.now());
         let late = || unavailable("the system group did not confirm the newest catalog in time");

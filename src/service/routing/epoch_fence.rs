@@ -24,13 +24,13 @@ use crate::request::Context;
 use crate::{Coordinator, no_catalog};
 
 /// Returns all groups that can hold keys.
-pub(crate) fn groups_with_keys(catalog: &Catalog) -> Vec<GroupId> {
+pub fn groups_with_keys(catalog: &Catalog) -> Vec<GroupId> {
     let holds = catalog.groups.iter().filter(|(_, entry)| !entry.ranges.is_empty());
     holds.map(|(group, _)| *group).collect()
 }
 
 /// Returns the groups that can hold keys of a namespace.
-pub(crate) fn holders_of(catalog: &Catalog, entry: &NamespaceEntry) -> Vec<GroupId> {
+pub fn holders_of(catalog: &Catalog, entry: &NamespaceEntry) -> Vec<GroupId> {
     match entry.layout {
         Layout::Ordered | Layout::Etcd => {
             let slot = slot_of(entry.id, entry.layout, b"");
@@ -55,7 +55,7 @@ impl Coordinator {
     /// # Errors
     ///
     /// When one of them does not confirm it in time; the others may have.
-    pub(crate) async fn raise_epoch(
+    pub async fn raise_epoch(
         &self,
         groups: Vec<GroupId>,
         epoch: u64,

@@ -10,12 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_consensus::FollowerVote;
-use tetrarch_model::codec::{self, CodecError};
-use tetrarch_model::transaction::{Settle, TxnId};
-use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
-use tetrarch_peer::{Encoded, PeerError};
-
 use super::leaders::RemoteAttempt;
 use super::shortcut::Shortcut;
 use crate::Coordinator;
@@ -24,10 +18,15 @@ use crate::limits::{FORWARD_MARGIN, READ_INDEX_WAIT_MAX};
 use crate::metrics::{ForwardOutcome, ServiceMetrics};
 use crate::rpc_channels::FORWARD;
 use crate::strict_deadline::ProcessTime;
+use tetrarch_consensus::FollowerVote;
+use tetrarch_model::codec::{self, CodecError};
+use tetrarch_model::transaction::{Settle, TxnId};
+use tetrarch_model::{GroupId, LeaseId, NodeId, Slot};
+use tetrarch_peer::{Encoded, PeerError};
 
 /// A request that a replica executes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum GroupRequest {
+pub enum GroupRequest {
     /// Proposes an encoded command. Only the leader can.
     Propose(Bytes),
     /// Reads a row.
@@ -134,7 +133,7 @@ pub(crate) struct Forwarded {
 
 /// The response to an executed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum GroupResponse {
+pub enum GroupResponse {
     /// The command is applied, with this encoded reply.
     Applied { index: u64, reply: Bytes },
     /// The encoded row, the index that it reflects, its greatest possible age, and from catalog format 4 on
@@ -156,7 +155,7 @@ pub(crate) enum GroupResponse {
 
 /// The reason why a request was not executed. All but `Unknown` are certain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ForwardError {
+pub enum ForwardError {
     /// This node has no replica of the group.
     NotHere,
     /// Another node leads, or none does.

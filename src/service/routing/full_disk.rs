@@ -12,16 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::forward::ForwardError;
+use super::local::{LocalExecution, propose_rejection, read_rejection};
+use crate::etcd::replica::ReplicaRows;
+use crate::limits::{FULL_DISK_WAIT_MAX, UNLOGGED_READ_TRIES};
 use tetrarch_consensus::ProposeError;
 use tetrarch_model::etcd::{EtcdOp, Step};
 use tetrarch_model::{Action, Command, GroupId, MetadataCache, OWNED_KEY, Reply, apply};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
-
-use super::forward::ForwardError;
-use super::local::{LocalExecution, propose_rejection, read_rejection};
-use crate::etcd::replica::ReplicaRows;
-use crate::limits::{FULL_DISK_WAIT_MAX, UNLOGGED_READ_TRIES};
 
 /// Until when the log entries of one request wait for each group with a full disk. If each waited until its own
 /// deadline, the client would give up before it learns the reason.
@@ -80,7 +79,7 @@ impl crate::Coordinator {
 }
 
 /// Returns whether an operation of etcd's API is a transaction that cannot write.
-pub(crate) fn is_etcd_read(op: &EtcdOp) -> bool {
+pub fn is_etcd_read(op: &EtcdOp) -> bool {
     let reads = |step: &Step| matches!(step, Step::Range(_) | Step::Txn(_));
     matches!(op, EtcdOp::Txn(txn) if txn.all_steps().into_iter().all(reads))
 }

@@ -48,11 +48,11 @@ pub(crate) struct RemoteAttempt {
 
 /// What a node knows of the leaders of all groups.
 #[derive(Debug)]
-pub(crate) struct Leaders {
+pub struct Leaders {
     env: Env,
     groups: Arc<dyn LocalGroups>,
     transport: Arc<dyn Transport>,
-    pub(crate) detours: Detours,
+    pub detours: Detours,
     assessment: watch::Receiver<Assessment>,
     /// The groups without a replica here.
     remembered: RwLock<BTreeMap<GroupId, Remembered>>,
@@ -78,7 +78,7 @@ impl Leaders {
     }
 
     /// Returns the leader of a group, as far as this node knows.
-    pub(crate) fn known(&self, group: GroupId) -> Option<NodeId> {
+    pub fn known(&self, group: GroupId) -> Option<NodeId> {
         let remembered = || self.remembered(group).filter(|_| !self.groups.hosts(group));
         self.groups.leader(group).or_else(remembered)
     }
@@ -102,7 +102,7 @@ impl Leaders {
 
     /// Returns whether a node should get only the requests that no other can serve: it is unfit, or not reached
     /// directly.
-    pub(crate) fn is_avoided(&self, node: NodeId) -> bool {
+    pub fn is_avoided(&self, node: NodeId) -> bool {
         self.transport.suspicion(node).is_some() || self.assessment.borrow().is_unfit(node)
     }
 

@@ -30,13 +30,13 @@ use crate::keys::idempotency::large_replies;
 
 /// The group, the epoch of the catalog that routed the request, and the deadline.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LocalExecution<'a> {
-    pub(crate) coordinator: &'a Coordinator,
-    pub(crate) group: GroupId,
-    pub(crate) epoch: u64,
-    pub(crate) deadline: Moment,
+pub struct LocalExecution<'a> {
+    pub coordinator: &'a Coordinator,
+    pub group: GroupId,
+    pub epoch: u64,
+    pub deadline: Moment,
     /// The ticket of the follower that has forwarded a proposal.
-    pub(crate) ticket: Option<&'a Ticket>,
+    pub ticket: Option<&'a Ticket>,
 }
 
 /// Executes the request on this node; `memory` is that of a forwarded one. Cancel-safe: a dropped proposal continues by itself.

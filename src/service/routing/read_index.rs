@@ -93,7 +93,7 @@ pub(crate) async fn read_as_follower(
 
 /// Waits until the local replica has the read index and `min_index`, if there is one that follows and keeps up.
 /// Returns the end of the time that the read may take.
-pub(crate) async fn catch_up_as_follower(
+pub async fn catch_up_as_follower(
     coordinator: &Arc<Coordinator>,
     group: GroupId,
     min_index: u64,

@@ -38,7 +38,7 @@ use super::route::{ReplicaRotation, RoutingTable};
 use crate::error::{ErrorKind, ServiceError};
 use crate::overload::{Permit, Resource};
 use crate::{Context, Coordinator};
-pub(crate) use routed::{GroupResult, RequestRouter, Routed, RoutedRequest};
+pub use routed::{GroupResult, RequestRouter, Routed, RoutedRequest};
 
 /// The state of one request between its attempts.
 struct RetryLoop<'a> {
@@ -69,7 +69,7 @@ struct RetryLoop<'a> {
 }
 
 /// Executes a request within the deadline of the context. Cancel-safe as `execute_local` is.
-pub(crate) async fn execute_with_retry(
+pub async fn execute_with_retry(
     coordinator: &Coordinator,
     context: &Context,
     router: RequestRouter<'_>,
@@ -479,10 +479,7 @@ impl<'a> RetryLoop<'a> {
 
 /// Waits until the watched value fulfils the condition; never returns when the value cannot change
 /// any more.
-pub(crate) async fn wait_until<T>(
-    mut watch: watch::Receiver<T>,
-    condition: impl FnMut(&T) -> bool,
-) {
+pub async fn wait_until<T>(mut watch: watch::Receiver<T>, condition: impl FnMut(&T) -> bool) {
     if watch.wait_for(condition).await.is_err() {
         std::future::pending::<()>().await;
     }

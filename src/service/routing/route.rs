@@ -15,7 +15,7 @@ use crate::session::SessionOrigin;
 
 /// The destination of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+pub enum Target {
     /// The group that owns a slot.
     Slot(Slot),
     /// The system group.
@@ -26,8 +26,8 @@ pub(crate) enum Target {
 
 /// A catalog with an index from slots to groups.
 #[derive(Debug)]
-pub(crate) struct RoutingTable {
-    pub(crate) catalog: Arc<Catalog>,
+pub struct RoutingTable {
+    pub catalog: Arc<Catalog>,
     pub(crate) access: AccessTable,
     pub(crate) session_origin: SessionOrigin,
     table: SlotTable,
@@ -43,7 +43,7 @@ impl RoutingTable {
     }
 
     /// Returns the group of a target, with its entry.
-    pub(crate) fn group_entry(&self, target: Target) -> Option<(GroupId, &GroupEntry)> {
+    pub fn group_entry(&self, target: Target) -> Option<(GroupId, &GroupEntry)> {
         let group = match target {
             Target::Slot(slot) => self.table.group_of(slot)?,
             Target::System => GroupId::SYSTEM,
@@ -53,7 +53,7 @@ impl RoutingTable {
     }
 
     /// Returns the group of a slot.
-    pub(crate) fn group(&self, slot: Slot) -> Option<GroupId> {
+    pub fn group(&self, slot: Slot) -> Option<GroupId> {
         self.table.group_of(slot)
     }
 
@@ -84,7 +84,7 @@ impl RoutingTable {
     }
 
     /// Returns a linearizable namespace.
-    pub(crate) fn namespace(&self, name: &str) -> Result<&NamespaceEntry, ServiceError> {
+    pub fn namespace(&self, name: &str) -> Result<&NamespaceEntry, ServiceError> {
         let entry =
             self.catalog.namespace(name).ok_or_else(|| missing_namespace(&self.catalog, name))?;
         match entry.mode {

@@ -1,4 +1,4 @@
-//! Serves the requests of other nodes: forwarded requests, replica reads, mode switches and status.
+//! Serves the requests of other nodes: forwarded requests, replica reads and mode switches.
 //!
 //! Promises: executes a request on this node or rejects it; forwards it only as a relay
 //! (`shortcut`), so a request is forwarded twice at most, whatever each node knows of the others.
@@ -23,8 +23,8 @@ use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaRes
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
 use crate::rpc_channels::{
-    self, BACKUP_READ, FIRST_PAGES, FORWARD, FORWARD_BATCH, HEALTH_REPORT, PLAIN_STATUS,
-    REPLICA_READ, STATUS, SWITCH_FREEZE, SWITCH_PROGRESS, SWITCH_RECORDS, TIMELINE,
+    self, BACKUP_READ, FIRST_PAGES, FORWARD, FORWARD_BATCH, REPLICA_READ, SWITCH_FREEZE,
+    SWITCH_PROGRESS, SWITCH_RECORDS,
 };
 use crate::{Context, Service};
 use tetrarch_model::NodeId;
@@ -63,10 +63,6 @@ impl PeerRequestHandler for ServiceRpcServer {
         let coordinator = &self.service.coordinator;
         serve_calls!(from, channel, &body, {
             FORWARD_BATCH(batch) => coordinator.execute_batch(from, batch).await,
-            STATUS(()) => self.service.report(),
-            PLAIN_STATUS(()) => self.service.report(),
-            HEALTH_REPORT(()) => coordinator.health_report(),
-            TIMELINE(window) => coordinator.timeline.report(window),
             SWITCH_FREEZE(request) => handle_freeze(coordinator, request).await,
             SWITCH_PROGRESS(job) => coordinator.switch_progress.progress(job),
             SWITCH_RECORDS((namespace, after)) => RecordPage::read(coordinator, namespace, after).await,

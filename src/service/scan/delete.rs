@@ -12,19 +12,17 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
 use self::cutoff::Cutoff;
+use super::{Item, KeyRange, Scan, ScanRequest, item};
 use crate::error::{ErrorKind, Outcome, ServiceError};
 use crate::limits::{BATCH_PORTION, CHANGED_DELETES_PARALLEL_MAX, SCAN_PAGE_BYTES_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{RowFields, scan_error};
-use crate::resharding::across_resharding;
 use crate::session::Session;
 use crate::{
     BatchOp, Comparison, Condition, Context, EntityTag, KeyRequest, KeyStep, KeyTest, ReadMode,
-    Service, Step, TxnRequest,
+    Service, Step, TxnRequest, across_resharding,
 };
 use tetrarch_model::{Cmp, GroupId, KeyReply, WriteOp};
-
-use super::{Item, KeyRange, Scan, ScanRequest, item};
 
 /// Returns the error to report of several: the first with an unknown outcome, or else the first.
 pub(crate) fn error_to_report(errors: Vec<ServiceError>) -> Option<ServiceError> {

@@ -15,7 +15,7 @@
 mod count;
 pub(crate) mod delete;
 pub(super) mod merge;
-pub(super) mod range;
+pub mod range;
 mod short_cursor;
 mod start;
 mod stream;
@@ -28,10 +28,6 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 
-use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
-use tetrarch_model::{GroupId, Row, split_data_key};
-use tetrarch_runtime::Moment;
-
 use super::cursor::{ScanCursor, Vector, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
 use super::history::deadlines::Deadlines;
@@ -40,12 +36,16 @@ use super::overload::{ReadKind, count_cost};
 use super::query_context::QueryContext;
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::replica_read::{PrefixGrouping, RowFields, scan_error};
-use super::resharding::{TagGroups, across_resharding};
+use super::resharding::TagGroups;
 use super::session::Session;
 use super::{Context, ReadMode, Service};
+use crate::across_resharding;
+use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
+use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
+use tetrarch_model::{GroupId, Row, split_data_key};
+use tetrarch_runtime::Moment;
 
 pub use delete::RangeDeleted;
-use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
 pub use range::KeyRange;
 pub use short_cursor::CursorRoom;
 pub use stream::ScanStream;

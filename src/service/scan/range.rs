@@ -76,7 +76,7 @@ impl KeyRange {
 }
 
 /// Returns the smallest key above `key`.
-pub(crate) fn after(key: &[u8]) -> Bytes {
+pub fn after(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.push(0);

@@ -4,9 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{
-    FakeLocalGroups, FakeTransport, Service, ServiceMetrics, ServiceParts, World, test_env,
-};
+use super::{FakeLocalGroups, FakeTransport, Service, ServiceMetrics, ServiceParts, World};
 use tetrarch_eventual::{EventualRpcServer, Shards, ShardsConfig, StreamMetrics, Streams};
 use tetrarch_model::NodeId;
 use tetrarch_peer::memory::AcceptAllPeers;
@@ -21,7 +19,7 @@ use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 impl World {
     /// Creates the service of a node with replicas of both modes.
     pub fn service_of_both(self: &Arc<Self>, node: u64, network: &MemoryNetwork) -> Service {
-        let (env, node) = (test_env(), NodeId(node));
+        let (env, node) = (self.env(), NodeId(node));
         let (shards, streams) = self.shards(node, network, &env);
         let local_groups = FakeLocalGroups::new(self, node, true, &env);
         let service = Service::new(ServiceParts {
@@ -35,8 +33,6 @@ impl World {
                 life: self.life(node),
             }),
             metrics: ServiceMetrics::new(&Metrics::default()),
-            health: Box::new(|| None),
-            machine: Box::new(crate::health::MachineReport::default),
         });
         self.connect(service)
     }

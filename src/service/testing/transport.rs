@@ -13,7 +13,8 @@ use crate::routing::forward::Forwarded;
 use crate::rpc_channels::{FORWARD, FORWARD_BATCH, REPLICA_READ};
 use tetrarch_model::NodeId;
 use tetrarch_peer::{
-    Channel, PeerError, PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion, Transport,
+    CallChannel, Channel, PeerError, PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion,
+    Transport,
 };
 use tetrarch_runtime::Moment;
 
@@ -141,4 +142,12 @@ impl Transport for FakeTransport {
     fn suspects(&self) -> watch::Receiver<Suspects> {
         self.world.suspects.subscribe()
     }
+}
+
+/// Returns the channel and the bytes of a request.
+pub fn encoded_request<Q, R>(call: &CallChannel<Q, R>, request: &Q) -> (u8, Vec<u8>) {
+    let bytes = call.encode_request(request).into_bytes();
+    assert!(call.accepts(call.number(), &bytes));
+    call.decode_request(&bytes).unwrap();
+    (call.number().0, bytes.to_vec())
 }

@@ -1,6 +1,7 @@
 //! Tests of writes to eventual namespaces whose causal context names versions that the node lacks.
 
 use super::*;
+use crate::Namespaces;
 use crate::eventual::{EventualNamespace, EventualWrite};
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Context as Seen, DataType, Dot, KeyChange, KeyContent};
@@ -45,7 +46,7 @@ async fn cluster(world: &Arc<World>, network: &MemoryNetwork, ty: DataType) -> [
         data_type: Some(ty),
         topology: Topology::Mesh,
     };
-    nodes[0].create_namespace(request, within(&nodes[0], 5_000)).await.unwrap();
+    Namespaces(&nodes[0]).create(request, within(&nodes[0], 5_000)).await.unwrap();
     for node in [1, 2] {
         network.cut(NodeId(node), NodeId(3));
         network.cut(NodeId(3), NodeId(node));

@@ -81,7 +81,7 @@ async fn quoted_key_finds_results_of_an_older_release() {
     assert!(add(quoted("a", b"\"a\"")).await);
     assert!(!add(quoted("b", b"\"b\"")).await);
     assert!(add(quoted("b", b"\"b\"")).await && add(key("b")).await);
-    service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+    finalize(&service).await;
     assert!(add(quoted("a", b"\"a\"")).await && add(quoted("b", b"\"b\"")).await);
 }
 

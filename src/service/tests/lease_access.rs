@@ -217,7 +217,7 @@ async fn use_leases_without_an_owner(finalizes: bool) {
     let bob = User::new(&service, "bob", "bob/", &Right::ALL);
     let before_upgrade = ann.grant().await;
     if finalizes {
-        service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+        finalize(&service).await;
     }
     let before_tokens = service.lease_grant(TTL, None, within(&service, 1_000)).await.unwrap().id;
     for (id, name) in [(before_tokens, "ann/a"), (before_upgrade, "ann/b")] {

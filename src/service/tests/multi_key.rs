@@ -1,6 +1,7 @@
 //! Tests of transactions, batches and namespaces: rejections, order, and lost responses.
 
 use super::*;
+use crate::Namespaces;
 use tetrarch_model::Cmp;
 use tetrarch_placement::{Layout, Mode, NamespaceLimits, Topology};
 
@@ -240,19 +241,19 @@ async fn namespace_changes_are_visible_at_once() {
         topology: Topology::Mesh,
     };
     let context = || within(&service, 1_000);
-    let made = service.create_namespace(request.clone(), context()).await.unwrap();
+    let made = Namespaces(&service).create(request.clone(), context()).await.unwrap();
     assert!(made.created && made.view.groups == 1);
-    assert!(!service.create_namespace(request.clone(), context()).await.unwrap().created);
+    assert!(!Namespaces(&service).create(request.clone(), context()).await.unwrap().created);
     let other = NamespaceRequest { layout: Layout::Spread, ..request };
-    let error = service.create_namespace(other, context()).await.unwrap_err();
+    let error = Namespaces(&service).create(other, context()).await.unwrap_err();
     assert_eq!(error.code(), "namespace_exists");
     let change = NamespaceChange { quota: Some(Some(5_000)), ..NamespaceChange::default() };
-    let view = service.change_namespace("jobs", change, context()).await.unwrap().view;
+    let view = Namespaces(&service).change("jobs", change, context()).await.unwrap().view;
     assert_eq!((view.quota, view.history), (Some(5_000), Duration::from_secs(300)));
-    service.delete_namespace("jobs", context()).await.unwrap();
-    let error = service.namespace("jobs", context()).await.unwrap_err();
+    Namespaces(&service).delete("jobs", context()).await.unwrap();
+    let error = Namespaces(&service).get("jobs", context()).await.unwrap_err();
     assert_eq!(error.code(), "namespace_not_found");
-    assert_eq!(service.namespaces(context()).await.unwrap().len(), 1);
+    assert_eq!(Namespaces(&service).list(context()).await.unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use tokio::sync::watch;
 
 use super::*;
+use crate::Namespaces;
 use crate::cursor::ScanCursor;
 use crate::usage::UsageSource;
 use tetrarch_consensus::maintenance::usage_reports::GroupUsage;
@@ -26,13 +27,15 @@ fn namespace_request(layout: Layout) -> NamespaceRequest {
 }
 
 async fn create(service: &Service, layout: Layout) {
-    let made =
-        service.create_namespace(namespace_request(layout), within(service, 2_000)).await.unwrap();
+    let made = Namespaces(&service)
+        .create(namespace_request(layout), within(service, 2_000))
+        .await
+        .unwrap();
     assert!(made.created);
 }
 
 async fn remove(service: &Service) -> Result<NamespaceRemoved, ServiceError> {
-    service.delete_namespace(NAME, within(service, 1_000)).await
+    Namespaces(&service).delete(NAME, within(service, 1_000)).await
 }
 
 async fn put_in(service: &Service, key: &str) -> Result<WriteResult, ServiceError> {
@@ -162,7 +165,7 @@ async fn unknown_namespace_refreshes_the_catalog() {
         };
         other.watch(NAME, request, within(&other, 5_000)).await
     };
-    let described = other.namespace(NAME, within(&other, 5_000));
+    let described = Namespaces(&other).get(NAME, within(&other, 5_000));
     let requests = async {
         tokio::join!(
             put_in(&other, "k"),
@@ -240,39 +243,37 @@ async fn repeated_namespace_change_is_replayed() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
     let make = || {
-        leader.create_namespace(
-            namespace_request(Layout::Ordered),
-            idempotent_context(&leader, "make", 1),
-        )
+        Namespaces(&leader)
+            .create(namespace_request(Layout::Ordered), idempotent_context(&leader, "make", 1))
     };
     let first = make().await.unwrap();
-    let again = other.create_namespace(
-        namespace_request(Layout::Ordered),
-        idempotent_context(&other, "make", 1),
-    );
+    let again = Namespaces(&other)
+        .create(namespace_request(Layout::Ordered), idempotent_context(&other, "make", 1));
     let again = again.await.unwrap();
     assert!(first.created && !first.replayed && again.created && again.replayed);
     assert_eq!(first.view.id, again.view.id);
     let quota = |quota, key| {
         let change = NamespaceChange { quota: Some(Some(quota)), ..NamespaceChange::default() };
-        leader.change_namespace(NAME, change, idempotent_context(&leader, key, 2))
+        Namespaces(&leader).change(NAME, change, idempotent_context(&leader, key, 2))
     };
     quota(5_000, "one").await.unwrap();
     quota(6_000, "two").await.unwrap();
     let repeated = quota(5_000, "one").await.unwrap();
     assert!(repeated.replayed && repeated.view.quota == Some(5_000), "as it was then");
-    let now = leader.namespace(NAME, within(&leader, 1_000)).await.unwrap();
+    let now = Namespaces(&leader).get(NAME, within(&leader, 1_000)).await.unwrap();
     assert_eq!(now.quota, Some(6_000));
-    let gone = leader.delete_namespace(NAME, idempotent_context(&leader, "gone", 3)).await.unwrap();
+    let gone =
+        Namespaces(&leader).delete(NAME, idempotent_context(&leader, "gone", 3)).await.unwrap();
     create(&leader, Layout::Spread).await;
     put_in(&leader, "k").await.unwrap();
-    let late = other.delete_namespace(NAME, idempotent_context(&other, "gone", 3)).await.unwrap();
+    let late =
+        Namespaces(&other).delete(NAME, idempotent_context(&other, "gone", 3)).await.unwrap();
     assert!(!gone.replayed && late.replayed && late.epoch == gone.epoch);
     assert!(row_in(&leader, "k").await.is_some(), "the new namespace keeps its keys");
     let late = make().await.unwrap();
     assert!(late.replayed && late.view.id == first.view.id, "also when that one is gone");
-    let other = leader
-        .delete_namespace("default", idempotent_context(&leader, "gone", 4))
+    let other = Namespaces(&leader)
+        .delete("default", idempotent_context(&leader, "gone", 4))
         .await
         .unwrap_err();
     assert_eq!(other.code(), "idempotency_mismatch");
@@ -337,8 +338,8 @@ async fn first_namespace_description_has_its_usage() {
     let source = Arc::new(OneKeyInEachGroup(world.catalog.subscribe()));
     let described = async {
         put(&service, 1_000).await.unwrap();
-        let all = service.namespaces(within(&service, 5_000)).await.unwrap();
-        let one = service.namespace("default", within(&service, 5_000)).await.unwrap();
+        let all = Namespaces(&service).list(within(&service, 5_000)).await.unwrap();
+        let one = Namespaces(&service).get("default", within(&service, 5_000)).await.unwrap();
         [all.into_iter().find(|view| view.name == "default").unwrap(), one]
     };
     tokio::select! {
@@ -383,7 +384,7 @@ async fn forged_cursor_stays_in_its_range() {
             history: Duration::from_secs(history),
             ..namespace_request(Layout::Spread)
         };
-        service.create_namespace(request, within(&service, 2_000)).await.unwrap();
+        Namespaces(&service).create(request, within(&service, 2_000)).await.unwrap();
         for key in ["a", "b1", "b2", "c"] {
             put_in(&service, key).await.unwrap();
         }
@@ -433,7 +434,7 @@ async fn cursors_expire_when_history_is_disabled() {
     for history in [0, 300] {
         let history = Some(Duration::from_secs(history));
         let change = NamespaceChange { history, ..NamespaceChange::default() };
-        service.change_namespace(NAME, change, within(&service, 2_000)).await.unwrap();
+        Namespaces(&service).change(NAME, change, within(&service, 2_000)).await.unwrap();
         put_in(&service, "unseen").await.unwrap();
     }
     let error = watch(Since::Cursor(cursor)).await.unwrap_err();

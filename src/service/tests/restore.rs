@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::*;
+use crate::Namespaces;
 use crate::eventual::{EventualScanRequest, EventualWrite};
 use tetrarch_model::eventual::{Actor, DataType, KeyChange, Vector};
 use tetrarch_model::load::BlockRow;
@@ -71,7 +72,7 @@ async fn with_visits() -> (Arc<World>, [Service; 3]) {
         data_type: Some(DataType::Counter),
         topology: Topology::Mesh,
     };
-    services[0].create_namespace(request, within(&services[0], 5_000)).await.unwrap();
+    Namespaces(&services[0]).create(request, within(&services[0], 5_000)).await.unwrap();
     for service in &services {
         assert!(!has_counter(service).await.unwrap());
     }
@@ -91,7 +92,7 @@ async fn node_with_a_stale_catalog_neither_writes_nor_shows_keys() {
     world.release_catalog(2);
     let refused = put(&stale, 500).await.unwrap_err();
     assert_eq!((refused.code(), refused.outcome()), ("restoring", Outcome::NotApplied));
-    assert!(service.namespaces(within(&service, 1_000)).await.unwrap().is_empty());
+    assert!(Namespaces(&service).list(within(&service, 1_000)).await.unwrap().is_empty());
     finish(&service, run, "default", None).await;
     let read = get(&stale, ReadMode::Linearizable, 500).await.unwrap();
     assert_eq!(read.row.unwrap().value, "restored");

@@ -43,7 +43,7 @@ async fn cluster_in(world: Arc<World>, data_type: Option<DataType>) -> (Arc<Worl
         data_type,
         topology: Topology::Mesh,
     };
-    services[0].create_namespace(request, within(&services[0], 5_000)).await.unwrap();
+    Namespaces(&services[0]).create(request, within(&services[0], 5_000)).await.unwrap();
     if data_type.is_some() {
         for service in &services {
             // Returns once the namespace is open on that node.

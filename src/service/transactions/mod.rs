@@ -44,7 +44,7 @@ use crate::limits::TXN_FORGET_MAX;
 
 /// What a node knows of transactions across groups, beside the rows of its groups.
 #[derive(Debug, Default)]
-pub(crate) struct Transactions {
+pub struct Transactions {
     /// The transactions that this node coordinates now.
     running: Mutex<BTreeSet<TxnId>>,
     /// The id of the last one.
@@ -54,7 +54,7 @@ pub(crate) struct Transactions {
     pub(crate) queues: KeyQueues,
     turns: turns::TurnQueues,
     /// Since when the oldest intent in the groups led here is known.
-    pub(crate) oldest: Mutex<Option<Moment>>,
+    pub oldest: Mutex<Option<Moment>>,
     snapshots: snapshot::SharedCut,
 }
 

@@ -16,15 +16,10 @@ use futures_util::future::join;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use tetrarch_consensus::raft::write_hold::HoldScope;
-use tetrarch_model::transaction::Locks;
-use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_runtime::Moment;
-use tetrarch_runtime::planted::{self, Bug};
-
 use crate::cursor::Vector;
 use crate::cut::WriteHold;
 use crate::error::ServiceError;
+use crate::etcd::deletions::EtcdDeletions;
 use crate::limits::{
     CUT_READINGS_MAX, CUT_READS_MAX, RETRY_PAUSE_FIRST, SNAPSHOT_PAUSES_MAX,
     SNAPSHOT_READINGS_BESIDE_LEASES,
@@ -33,6 +28,11 @@ use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::{ChangesQuery, read_changes, scan_error};
 use crate::scan::KeyRange;
 use crate::{Context, ErrorKind, Service};
+use tetrarch_consensus::raft::write_hold::HoldScope;
+use tetrarch_model::transaction::Locks;
+use tetrarch_model::{GroupId, NamespaceId};
+use tetrarch_runtime::Moment;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// The last cut that this node has made of each namespace, for as long as one of its scans may need it.
 #[derive(Debug, Default)]
@@ -65,7 +65,12 @@ impl Service {
         }
         self.wait_for_history_enabled(namespace, context).await?;
         let choose = Box::pin(self.snapshot_of_rows(namespace, range, context));
-        Box::pin(self.between_deletions((namespace.id, &namespace.groups), choose, context)).await
+        Box::pin(EtcdDeletions(self).between_deletions(
+            (namespace.id, &namespace.groups),
+            choose,
+            context,
+        ))
+        .await
     }
 
     async fn snapshot_of_rows(
@@ -187,7 +192,7 @@ impl Service {
     }
 
     /// Holds back the writes of a namespace until some indexes show one state of it.
-    pub(crate) async fn cut_of_namespace(
+    pub async fn cut_of_namespace(
         &self,
         namespace: &NamespaceGroups,
         context: &Context,

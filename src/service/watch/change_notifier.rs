@@ -14,8 +14,8 @@ use tetrarch_model::GroupId;
 
 /// The first and the last entry of a group that may concern a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EntryRange {
-    pub(crate) first: u64,
+pub struct EntryRange {
+    pub first: u64,
     pub(super) last: u64,
 }
 

@@ -49,7 +49,7 @@ use super::position::Position;
 
 /// The watches of a node.
 #[derive(Debug)]
-pub(crate) struct WatchHub {
+pub struct WatchHub {
     pub(super) env: Env,
     pub(super) local_groups: Arc<dyn LocalGroups>,
     pub(super) reader: Arc<EpochReader>,
@@ -178,10 +178,7 @@ impl WatchHub {
     }
 
     /// Registers a watch, unless its user has its share of them.
-    pub(crate) fn register(
-        self: &Arc<Self>,
-        access: &Access,
-    ) -> Result<WatchRegistration, ServiceError> {
+    pub fn register(self: &Arc<Self>, access: &Access) -> Result<WatchRegistration, ServiceError> {
         let too_many = || ErrorKind::TooManyWatches { limit: self.places.limit() };
         Ok(self.register_at(Some(self.places.take(access).ok_or_else(too_many)?)))
     }
@@ -356,9 +353,9 @@ impl WatchHub {
 
 /// The registration of a watch, which ends when it is dropped.
 #[derive(Debug)]
-pub(crate) struct WatchRegistration {
+pub struct WatchRegistration {
     pub(super) hub: Arc<WatchHub>,
-    pub(crate) id: u64,
+    pub id: u64,
     pub(super) groups: Vec<Arc<FollowedGroup>>,
     _place: Option<Place>,
 }

@@ -18,7 +18,7 @@ use crate::causal_cut::is_txn_mark;
 
 /// The watches by namespace and prefix.
 #[derive(Debug)]
-pub(crate) struct WatchIndex<T = Arc<ChangeNotifier>> {
+pub struct WatchIndex<T = Arc<ChangeNotifier>> {
     namespaces: BTreeMap<NamespaceId, Prefixes<T>>,
 }
 
@@ -37,7 +37,7 @@ struct Prefixes<T> {
 
 impl<T> WatchIndex<T> {
     /// Adds a watch.
-    pub(crate) fn add(&mut self, namespace: NamespaceId, prefix: &Bytes, id: u64, notifier: T) {
+    pub fn add(&mut self, namespace: NamespaceId, prefix: &Bytes, id: u64, notifier: T) {
         let none = || Prefixes { lengths: BTreeMap::new(), watches: BTreeMap::new() };
         let prefixes = self.namespaces.entry(namespace).or_insert_with(none);
         if !prefixes.watches.contains_key(prefix) {
@@ -47,7 +47,7 @@ impl<T> WatchIndex<T> {
     }
 
     /// Removes a watch.
-    pub(crate) fn remove(&mut self, namespace: NamespaceId, prefix: &Bytes, id: u64) {
+    pub fn remove(&mut self, namespace: NamespaceId, prefix: &Bytes, id: u64) {
         let Some(prefixes) = self.namespaces.get_mut(&namespace) else { return };
         let Some(watches) = prefixes.watches.get_mut(prefix) else { return };
         watches.remove(&id);
@@ -79,7 +79,7 @@ impl<T> WatchIndex<T> {
 
     /// Calls `visit` once for each watch that these changes may concern, with the first and the last number of those
     /// changes. A change is a namespace, a key and a number.
-    pub(crate) fn find<'a>(
+    pub fn find<'a>(
         &self,
         changes: impl Iterator<Item = (NamespaceId, &'a [u8], u64)>,
         visit: impl Fn(&T, EntryRange),
@@ -104,7 +104,7 @@ impl<T> WatchIndex<T> {
     }
 
     /// Returns all watches.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &T> {
+    pub fn all(&self) -> impl Iterator<Item = &T> {
         self.namespaces
             .values()
             .flat_map(|prefixes| prefixes.watches.values())

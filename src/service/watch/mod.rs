@@ -38,26 +38,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use tetrarch_model::GroupId;
-
 use super::cursor::WatchCursor;
 use super::error::{ErrorKind, ServiceError};
 use super::replica_read::RowFields;
 use super::replica_read::namespace_groups::NamespaceGroups;
-use super::resharding::across_resharding;
 use super::scan::merge::{MergeScan, ScanStart};
 use super::scan::{KeyRange, Scan, ScanRequest};
 use super::{Context, ReadMode, Service};
-
+use crate::across_resharding;
 use change_notifier::ChangeNotifier;
-pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
-pub(super) use hub::{WatchHub, WatchRegistration};
-pub(super) use index::WatchIndex;
-pub use memory::{WatchMemory, WatchReservation, WatchShare};
 use position::Position;
 use start::WatchStart;
-pub(super) use wakeup::Wakeup;
+use tetrarch_model::GroupId;
 use watcher::Filter;
+
+pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
+pub use hub::{WatchHub, WatchRegistration};
+pub use index::WatchIndex;
+pub use memory::{WatchMemory, WatchReservation, WatchShare};
+pub use wakeup::Wakeup;
 pub use watcher::Watch;
 
 /// The start of a watch.

@@ -306,7 +306,7 @@ async fn watches_of_one_user_do_not_stop_another() {
     };
     let (hub, ann) = (&service.query_context.hub, of("ann"));
     let held = Vec::from_iter(std::iter::from_fn(|| hub.register(&ann.access).ok()));
-    assert_eq!((held.len(), service.limit_usage()["watches"].used), (20_000, 20_000));
+    assert_eq!((held.len(), service.coordinator.watches.usage().used), (20_000, 20_000));
     let watch = |context| service.watch("default", request("", Since::Now), context);
     assert_eq!(watch(ann).await.unwrap_err().error_code(), crate::ErrorCode::TooManyWatches);
     watch(of("bob")).await.unwrap();

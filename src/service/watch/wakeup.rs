@@ -14,7 +14,7 @@ use super::hub::{WatchHub, WatchRegistration};
 
 /// A registration at the hub. Only the watches that it serves count toward their limit.
 #[derive(Debug)]
-pub(crate) struct Wakeup {
+pub struct Wakeup {
     registration: WatchRegistration,
     namespace: NamespaceId,
     prefix: Bytes,
@@ -23,7 +23,7 @@ pub(crate) struct Wakeup {
 
 impl Wakeup {
     /// Registers at the hub.
-    pub(crate) fn new(hub: &Arc<WatchHub>, namespace: NamespaceId, prefix: Bytes) -> Self {
+    pub fn new(hub: &Arc<WatchHub>, namespace: NamespaceId, prefix: Bytes) -> Self {
         let (registration, notifier) = (hub.register_at(None), Arc::new(ChangeNotifier::default()));
         hub.index.write().add(namespace, &prefix, registration.id, Arc::clone(&notifier));
         Self { registration, namespace, prefix, notifier }
@@ -31,17 +31,17 @@ impl Wakeup {
 
     /// Follows this group and no other. Returns whether its leader has confirmed in time that this node has its
     /// changes.
-    pub(crate) async fn follow(&mut self, group: GroupId, deadline: Moment) -> bool {
+    pub async fn follow(&mut self, group: GroupId, deadline: Moment) -> bool {
         self.registration.follow(&[group], deadline).await.is_ok()
     }
 
     /// Returns whether that was confirmed recently.
-    pub(crate) fn is_confirmed(&self) -> bool {
+    pub fn is_confirmed(&self) -> bool {
         self.registration.is_confirmed()
     }
 
     /// Waits for changes in a group, and returns an index that covers them. Cancel-safe.
-    pub(crate) async fn changed(&self, group: GroupId) -> u64 {
+    pub async fn changed(&self, group: GroupId) -> u64 {
         loop {
             match self.notifier.take(GroupId::SYSTEM) {
                 Some((changed, entries)) if changed == group => return entries.last,
@@ -52,7 +52,7 @@ impl Wakeup {
     }
 
     /// Waits until the node ends its watches.
-    pub(crate) async fn closed(&self) {
+    pub async fn closed(&self) {
         self.registration.hub.closing.cancelled().await;
     }
 }

@@ -5,13 +5,12 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use futures_util::future::{join, join_all};
 
+use super::*;
+use crate::store::testing::TestEtcd;
+use crate::store::{Delivery, EtcdWatches, WatchSpec};
 use tetrarch_etcd_client::messages::ResponseHeader;
 use tetrarch_placement::Layout;
-use tetrarch_service::etcd::{Delivery, EtcdWatches, WatchSpec};
 use tetrarch_service::limits::MEMORY_BUDGET_BYTES_MIN;
-use tetrarch_service::testing::TestEtcd;
-
-use super::*;
 
 const KEYS: u8 = 6;
 const VALUE_BYTES: usize = 300_000;

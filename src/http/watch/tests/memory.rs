@@ -7,8 +7,7 @@ use axum::response::Response;
 use tower::ServiceExt;
 
 use super::*;
-use crate::{HttpOptions, HttpService, router};
-use tetrarch_runtime::metrics::Metrics;
+use crate::{HttpOptions, HttpService};
 use tetrarch_service::testing::World;
 use tetrarch_service::{Service, WatchShare};
 
@@ -19,8 +18,9 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new() -> Self {
-        let (service, options) = (World::new().service(1, true), HttpOptions::default());
-        let router = router(service.clone(), &Metrics::default(), axum::Router::new(), options);
+        let world = World::new();
+        let (service, options) = (world.service(1, true), HttpOptions::default());
+        let router = crate::tests::router_of(&world, service.clone(), options);
         Self { service, router }
     }
 

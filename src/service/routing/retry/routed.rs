@@ -11,43 +11,43 @@ use crate::routing::route::{RoutingTable, Target};
 
 /// The response to a request, with the group and the node that executed it.
 #[derive(Debug)]
-pub(crate) struct GroupResult {
-    pub(crate) group: GroupId,
+pub struct GroupResult {
+    pub group: GroupId,
     pub(crate) node: NodeId,
-    pub(crate) response: GroupResponse,
+    pub response: GroupResponse,
     /// The decoded reply, if the request was a proposal.
     pub(crate) reply: Option<Reply>,
 }
 
 /// A request, routed by one epoch of the catalog.
 #[derive(Debug)]
-pub(crate) struct RoutedRequest {
-    pub(crate) target: Target,
-    pub(crate) request: GroupRequest,
+pub struct RoutedRequest {
+    pub target: Target,
+    pub request: GroupRequest,
     /// Whether a write may be proposed again although it may have been executed: it has an
     /// idempotency key.
-    pub(crate) repeatable: bool,
+    pub repeatable: bool,
     /// Set for a write with an idempotency key until the upgrade is finalized.
-    pub(crate) earlier: Option<Box<Version1Write>>,
+    pub earlier: Option<Box<Version1Write>>,
     /// The namespace of a write that needs admission.
-    pub(crate) queued_for: Option<NamespaceId>,
+    pub queued_for: Option<NamespaceId>,
 }
 
 impl RoutedRequest {
     /// Creates a request that is not a write.
-    pub(crate) fn read(target: Target, request: GroupRequest) -> Self {
+    pub fn read(target: Target, request: GroupRequest) -> Self {
         Self { target, request, repeatable: false, earlier: None, queued_for: None }
     }
 
     /// Creates a write that is harmless to repeat, and needs no admission.
-    pub(crate) fn idempotent(target: Target, request: GroupRequest) -> Self {
+    pub fn idempotent(target: Target, request: GroupRequest) -> Self {
         Self { repeatable: true, ..Self::read(target, request) }
     }
 }
 
 /// A request, and the table by which it was routed.
-pub(crate) type Routed = (Arc<RoutingTable>, RoutedRequest);
+pub type Routed = (Arc<RoutingTable>, RoutedRequest);
 
 /// Routes a request by a catalog; called again for each newer one.
-pub(crate) type RequestRouter<'a> =
+pub type RequestRouter<'a> =
     &'a (dyn Fn(&RoutingTable) -> Result<RoutedRequest, ServiceError> + Send + Sync);

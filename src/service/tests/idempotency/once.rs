@@ -6,6 +6,7 @@ mod batches;
 use std::sync::Arc;
 
 use super::*;
+use crate::Namespaces;
 use crate::eventual::EventualWrite;
 use crate::routing::route::Target;
 use tetrarch_model::eventual::{DataType, KeyChange};
@@ -146,7 +147,7 @@ async fn writes_and_leases_from_before_finalization_are_found() {
     let context = || by("ann", keyed(&service, "a"));
     let lease = service.lease_grant(TTL, None, context()).await.unwrap();
     write(&service, context()).await.unwrap();
-    service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+    finalize(&service).await;
     let again = service.lease_grant(TTL, None, context()).await.unwrap();
     assert_eq!((again.id, again.replayed), (lease.id, true));
     assert!(write(&service, context()).await.unwrap().replayed);
@@ -251,7 +252,7 @@ async fn keys_of_namespaces_and_eventual_writes_belong_to_users() {
             data_type: Some(DataType::Lww),
             topology: Topology::Mesh,
         };
-        service.create_namespace(request, by(user, keyed(service, "new"))).await.unwrap();
+        Namespaces(&service).create(request, by(user, keyed(service, "new"))).await.unwrap();
     }
     let namespace = service.eventual("bob", &within(service, 5_000)).await.unwrap().unwrap();
     let replays = async |context: Context| {

@@ -10,13 +10,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
-use tetrarch::model::limits::{ETCD_CHANGES_MAX, ETCD_ITEM_BYTES, ETCD_TXN_OPS_DEFAULT};
-use tetrarch::service::limits::ETCD_ONE_PASS_BYTES_MAX;
 use tokio::time::sleep;
 
 use super::etcd::{create_namespace, encode, kv, number, text};
 use super::{Feature, Step};
 use crate::simulation::swarm::user::{RETRY, User, Verdict, ensure};
+use tetrarch::etcd::store::limits::ETCD_ONE_PASS_BYTES_MAX;
+use tetrarch::model::limits::{ETCD_CHANGES_MAX, ETCD_ITEM_BYTES, ETCD_TXN_OPS_DEFAULT};
 
 /// More keys than one log entry may delete.
 const KEYS: u64 = ETCD_CHANGES_MAX + 100;

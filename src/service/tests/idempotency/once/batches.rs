@@ -90,7 +90,7 @@ async fn lines_from_before_finalization_are_found() {
     let service = world.service(1, true);
     run(&service, puts(1..3, 1)).await;
     assert_eq!(world.proposals(), 2);
-    service.finalize_upgrade(None, within(&service, 5_000)).await.unwrap();
+    finalize(&service).await;
     let before = world.proposals();
     assert_eq!(replays(run(&service, puts(0..4, 1)).await), [false, true, true, false]);
     assert_eq!(world.proposals(), before + 1);

@@ -1,0 +1,128 @@
+//! Lets a node join with its zone and role.
+//!
+//! Promises: each request may be repeated without harm. A reader is refused where the catalog could not
+//! keep it from voting. Relies on the system group to decide.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Admin;
+use crate::limits::READY_AGE_MAX;
+use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
+use tetrarch_model::{GroupId, Incarnation, NodeId};
+use tetrarch_placement::planner::estimate::{is_spare, may_be_spare};
+use tetrarch_placement::{
+    Catalog, CatalogCommand, CatalogReply, Feature, NodeAttributes, NodeState, PlacementCommand,
+    RejectionCode,
+};
+use tetrarch_service::{CatalogChange, Context, ErrorKind, ServiceError, no_catalog};
+
+/// Why a reader may not join a cluster whose catalog cannot record its role at once.
+pub const READER_WOULD_VOTE: &str = "the cluster would give this read replica votes, since it has fewer voting nodes \
+    than copies and follows the rules of release 0.2.0: upgrade all nodes and run `tetrarch cluster finalize`, or \
+    add voting nodes first";
+
+impl Admin {
+    /// Refuses a node that the catalog of this node would refuse for good.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` when the address is invalid, or the id or the data directory is taken.
+    pub fn check_new_node(
+        &self,
+        node: NodeId,
+        address: &str,
+        incarnation: Incarnation,
+    ) -> Result<(), ServiceError> {
+        let mut catalog = Catalog::clone(&*self.service.catalog().ok_or_else(no_catalog)?);
+        let address = address.to_owned();
+        match catalog.apply(&CatalogCommand::AddNode { node, address, incarnation }) {
+            CatalogReply::Refused { code, reason } if code != RejectionCode::TooMany => {
+                Err(ErrorKind::Refused { code, reason }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Adds a node with its zone and role, as [`Admin::add_node`] does.
+    ///
+    /// # Errors
+    ///
+    /// `Refused` when the system group rejects the node, or a reader would get votes.
+    pub async fn join(
+        &self,
+        node: NodeId,
+        address: String,
+        incarnation: Incarnation,
+        attributes: NodeAttributes,
+        context: Context,
+    ) -> Result<CatalogChange, ServiceError> {
+        if attributes == NodeAttributes::default() {
+            return self
+                .service
+                .change(&CatalogCommand::AddNode { node, address, incarnation }, &context)
+                .await;
+        }
+        let catalog = Arc::clone(&self.service.newest_routes(&context).await?.catalog);
+        if catalog.allows(Feature::JoinWithRole) {
+            let join = CatalogCommand::Join { node, address, incarnation, attributes };
+            return self.service.change(&join, &context).await;
+        }
+        let is_new = !catalog.nodes.contains_key(&node);
+        if is_new && attributes.is_reader && !catalog.accepts_reader() {
+            let (code, reason) = (RejectionCode::NotFinalized, READER_WOULD_VOTE.to_owned());
+            return Err(ErrorKind::Refused { code, reason }.into());
+        }
+        let add = CatalogCommand::AddNode { node, address, incarnation };
+        let added = self.service.change(&add, &context).await?;
+        // The driver of replica changes also describes a node, before it plans anything for it.
+        if !is_new || catalog.placement.is_none() {
+            return Ok(added);
+        }
+        let describe = PlacementCommand::DescribeNode { node, attributes };
+        self.service
+            .change(&CatalogCommand::Placement(describe), &context.for_second_change())
+            .await
+    }
+
+    /// Records that this node has joined, if no vote in a group will make it active. Returns when the
+    /// node is active or removed.
+    ///
+    /// Only the node itself proposes that, because it must first store which eventual namespaces it
+    /// awaits. It begins that list only while it is joining.
+    pub async fn activate(self, check_every: Duration) {
+        let (coordinator, node) = (&self.coordinator, self.coordinator.node);
+        loop {
+            tokio::time::sleep(check_every).await;
+            let Some(catalog) = self.service.catalog() else { continue };
+            match catalog.nodes.get(&node).map(|entry| entry.state) {
+                Some(NodeState::Active | NodeState::Removed) => return,
+                Some(NodeState::Joining) if catalog.allows(Feature::JoinWithRole) => {}
+                _ => continue,
+            }
+            if coordinator.shards.obstacle().is_none() && self.awaits_no_replica(catalog).await {
+                let deadline = coordinator.env.clock.now() + CATALOG_PROPOSE_MAX;
+                let (activate, context) =
+                    (CatalogCommand::Activate { node }, Context::new(deadline, "activate"));
+                if let Err(error) = self.service.change(&activate, &context).await {
+                    tracing::info!(%error, "cannot record that this node has joined, retrying");
+                }
+            }
+        }
+    }
+
+    /// Returns whether this node is a reader with all its copies, or the planner has no replica for it.
+    async fn awaits_no_replica(&self, catalog: Arc<Catalog>) -> bool {
+        let (groups, node) = (&self.coordinator.groups, self.coordinator.node);
+        if catalog.is_reader(node) {
+            let is_current =
+                |group: &GroupId| groups.staleness(*group).is_some_and(|age| age <= READY_AGE_MAX);
+            return catalog.groups.keys().all(is_current);
+        }
+        if !may_be_spare(&catalog, node) {
+            return false;
+        }
+        let Some(report) = groups.placement().await else { return false };
+        self.coordinator.env.tasks.blocking(move || is_spare(&catalog, &report.facts, node)).await
+    }
+}

@@ -1,0 +1,145 @@
+//! Tests of the merged cluster status.
+
+use super::*;
+use crate::tests::admin;
+use tetrarch_service::testing::{LinkState, World, status};
+
+fn report(groups: Vec<GroupStatus>) -> NodeReport {
+    NodeReport { uptime_ms: 1, version: "0".into(), groups }
+}
+
+/// Returns the sets of a group that loses the voter 2.
+fn joint() -> VoterSets {
+    VoterSets::Joint(vec![[1, 2, 3].map(NodeId).into(), [1, 3].map(NodeId).into()])
+}
+
+fn catalog() -> Catalog {
+    World::inline().catalog.borrow().as_deref().unwrap().clone()
+}
+
+fn group(view: &ClusterView, id: u64) -> &GroupInfo {
+    view.groups.iter().find(|group| group.id == GroupId(id)).unwrap()
+}
+
+#[test]
+fn a_report_reads_back_as_written() {
+    let changing = GroupStatus { voter_sets: joint(), ..status(2, None, Role::Follower) };
+    let report = report(vec![status(1, None, Role::Learner), changing]);
+    assert_eq!(NodeReport::decode(&report.encode()).unwrap(), report);
+    assert!(NodeReport::decode(&Bytes::from_static(&[9])).is_err());
+}
+
+#[test]
+fn a_released_node_gets_a_report_without_appended_fields() {
+    let changing = GroupStatus { voter_sets: joint(), ..status(2, None, Role::Follower) };
+    let bytes = crate::rpc_server::PLAIN_STATUS.encode_reply(&report(vec![changing]));
+    assert!(codec::open::<NodeReport>(WHAT, &bytes).unwrap().1.is_empty());
+    assert_eq!(NodeReport::decode(&bytes).unwrap().groups[0].voter_sets, VoterSets::Unknown);
+}
+
+#[test]
+fn sets_of_voters_are_the_leaders_or_those_of_the_longest_log() {
+    let sets = |role, last| {
+        let first = GroupStatus { voter_sets: joint(), last: Some(last), ..status(1, None, role) };
+        let second = status(1, None, Role::Follower);
+        let reports = [(NodeId(1), report(vec![first])), (NodeId(2), report(vec![second]))];
+        group(&merge(&catalog(), NodeId(1), &reports.into()), 1).voter_sets.len()
+    };
+    assert_eq!(
+        [sets(Role::Leader, 4), sets(Role::Follower, 6), sets(Role::Follower, 4)],
+        [2, 2, 1]
+    );
+}
+
+#[test]
+fn sets_of_voters_are_inferred_only_if_no_replica_names_them() {
+    let mut catalog = catalog();
+    let removal = tetrarch_placement::ReplicaChange::new(None, Some(NodeId(2)));
+    catalog.placement.as_mut().unwrap().changes.insert(GroupId(1), removal);
+    let stopped = |voter_sets| {
+        let leader = GroupStatus {
+            voter_sets: VoterSets::Unknown,
+            ..status(1, Some(NodeId(1)), Role::Leader)
+        };
+        let follower = GroupStatus { voter_sets, ..status(1, Some(NodeId(1)), Role::Follower) };
+        let reports = [(NodeId(1), report(vec![leader])), (NodeId(2), report(vec![follower]))];
+        let tolerance = merge(&catalog, NodeId(1), &reports.into()).fault_tolerance.unwrap();
+        tolerance.without_majority.contains(&GroupId(1))
+    };
+    assert!(stopped(VoterSets::Unknown) && !stopped(VoterSets::Uniform));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_display_needs_a_majority_of_both_sets_of_a_joint_change() {
+    let world = World::inline();
+    // The leader is another node, whose sets come with its report.
+    let service = admin(&world, world.service(2, true));
+    drop((admin(&world, world.service(1, true)), admin(&world, world.service(3, true))));
+    world.set_link(3, LinkState::Closed);
+    world.set_age(None);
+    for (sets, has_majority) in [(VoterSets::Uniform, true), (joint(), false)] {
+        world.set_voter_sets(sets);
+        let overview = service.overview(std::time::Duration::ZERO).await;
+        for view in [&service.cluster().await, &overview.facts.view] {
+            assert_eq!(group(view, 1).leader.is_some(), has_majority);
+            assert_eq!(view.fault_tolerance.as_ref().unwrap().nodes.is_some(), has_majority);
+        }
+        assert_eq!(overview.problems.iter().all(|one| one.code != "no_majority"), has_majority);
+        assert_eq!(service.local_fault_tolerance().unwrap().nodes.is_some(), has_majority);
+        let readiness = format!("{:?}", service.readiness());
+        assert_eq!(!readiness.contains("does not reach node 3"), has_majority, "{readiness}");
+        let cause =
+            service.missing_majority(tetrarch_service::ErrorCode::Unavailable, Some(GroupId(1)));
+        let expected = "1 of its 2 voters answers and 2 are needed; node 2 does not reach node 3";
+        assert_eq!(cause.map(|cause| cause.contains(expected)), (!has_majority).then_some(true));
+        tokio::time::advance(
+            overview.next_at(std::time::Duration::ZERO).since(overview.computed_at),
+        )
+        .await;
+    }
+}
+
+#[test]
+fn leader_with_the_newer_term_wins() {
+    let old = GroupStatus { term: 1, ..status(1, Some(NodeId(1)), Role::Leader) };
+    let new = GroupStatus { term: 3, last: Some(9), ..status(1, Some(NodeId(2)), Role::Leader) };
+    let reports = BTreeMap::from([(NodeId(1), report(vec![old])), (NodeId(2), report(vec![new]))]);
+    let view = merge(&catalog(), NodeId(1), &reports);
+    let group = group(&view, 1);
+    assert_eq!((group.leader, group.term, group.last), (Some(NodeId(2)), 3, 9));
+    let leads: Vec<_> = view.nodes.iter().map(|node| node.leads).collect();
+    assert_eq!(leads, [0, 1, 0]);
+}
+
+#[test]
+fn lag_prefers_the_leaders_view() {
+    let replication = BTreeMap::from([(NodeId(1), 5), (NodeId(3), 2)]);
+    let leader = GroupStatus { replication, ..status(1, Some(NodeId(1)), Role::Leader) };
+    let behind = GroupStatus { last: Some(4), ..status(1, Some(NodeId(1)), Role::Follower) };
+    let reports =
+        BTreeMap::from([(NodeId(1), report(vec![leader])), (NodeId(2), report(vec![behind]))]);
+    let view = merge(&catalog(), NodeId(1), &reports);
+    let mut lags: Vec<_> = group(&view, 1).replicas.iter().map(|r| (r.node.0, r.lag)).collect();
+    lags.sort_unstable();
+    assert_eq!(lags, [(1, Some(0)), (2, Some(1)), (3, Some(3))]);
+}
+
+#[test]
+fn groups_without_a_report_are_shown_without_a_leader() {
+    let view = merge(&catalog(), NodeId(1), &BTreeMap::new());
+    assert_eq!(view.groups.len(), 9);
+    assert!(view.groups.iter().all(|g| g.leader.is_none() && g.replicas.len() == 3));
+    assert!(view.nodes.iter().all(|node| node.answered.is_none()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_node_is_shown_without_a_report() {
+    let world = World::inline();
+    let service = admin(&world, world.service(1, true));
+    drop((admin(&world, world.service(2, true)), admin(&world, world.service(3, true))));
+    world.set_link(3, LinkState::Closed);
+    let view = service.cluster().await;
+    let answered: Vec<_> = view.nodes.iter().map(|node| node.answered.is_some()).collect();
+    assert_eq!(answered, [true, true, false]);
+    assert_eq!(view.nodes.first().unwrap().leads, 9);
+}

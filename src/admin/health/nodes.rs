@@ -1,0 +1,337 @@
+//! Problems of nodes: unreachable ones, releases, too few of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::groups::{Assessment, Availability};
+use super::text::{capitalized, count, count_groups, names, nodes, unserved_keys};
+use super::{Facts, Problem, Severity, Subject, sick};
+use crate::cluster::NodeInfo;
+use crate::limits::HEALTH_RECONNECT_MAX;
+use tetrarch_model::NodeId;
+use tetrarch_placement::NodeState;
+use tetrarch_placement::waits::Wait;
+
+/// The fewest voters of which one can fail.
+const VOTERS_FOR_A_FAILURE: usize = 3;
+
+pub(super) fn problems(facts: &Facts, groups: &Assessment<'_>) -> Vec<Problem> {
+    let mut found = Vec::from_iter(starting(facts));
+    let is_down = |node: &&NodeInfo| !facts.runs(node.id) && !sick::explains(facts, node.id);
+    for node in facts.present_nodes().filter(is_down) {
+        found.push(unreachable(facts, groups, node));
+    }
+    found.extend(disconnected(facts));
+    found.extend(silent(facts));
+    found.extend(super::clocks::problems(facts));
+    found.extend(releases(facts));
+    found.extend(upgrade(facts));
+    found.extend(too_few(facts));
+    found
+}
+
+/// Returns the problem that the node that responds does not take part in the cluster yet.
+fn starting(facts: &Facts) -> Option<Problem> {
+    let (id, is_alone) = (facts.view.answered_by, facts.view.cluster.is_none());
+    let progress = facts.progress.as_deref().or(is_alone.then_some("it waits for the catalog"))?;
+    Some(Problem {
+        code: "node_starting",
+        severity: if is_alone { Severity::Critical } else { Severity::Warning },
+        subject: id.into(),
+        title: format!("Node {id} does not take part in the cluster yet"),
+        since_ms: None,
+        effect: if is_alone {
+            "It knows no cluster, and serves no requests.".to_owned()
+        } else {
+            "It serves only what other nodes answer.".to_owned()
+        },
+        remedy: format!("At the moment {progress}."),
+        command: None,
+    })
+}
+
+fn unreachable(facts: &Facts, groups: &Assessment<'_>, node: &NodeInfo) -> Problem {
+    let id = node.id;
+    let held: Vec<_> =
+        groups.groups.iter().filter(|group| group.info.voters.contains(&id)).collect();
+    let is_critical = held.iter().any(|group| group.is_stopped());
+    let (remedy, command) = remedy(facts, node, is_critical);
+    let mut effect = unserved_keys(groups.unserved_slots(), facts.has_eventual());
+    let elects = held.iter().filter(|group| group.availability == Availability::Electing);
+    if elects.clone().next().is_some() {
+        let them = count_groups(elects.map(|group| group.info.id));
+        effect = format!("Failover is in progress for {them}: requests wait for a few seconds.");
+    }
+    // The groups with the fewest copies say most.
+    if let Some(weakest) = held.iter().min_by_key(|group| group.running) {
+        let (running, of) = (weakest.running, weakest.voters.len());
+        let alike = held.iter().filter(|group| group.running == running);
+        let (has, them) = if alike.clone().count() == 1 { ("has", "it") } else { ("have", "them") };
+        let alike = capitalized(&count_groups(alike.map(|group| group.info.id)));
+        effect.push_str(&format!(" {alike} {has} {running} of {of} copies"));
+        let slow = weakest.voters.iter().copied().filter(|node| is_slow(facts, *node));
+        let slow: Vec<NodeId> = slow.collect();
+        if !slow.is_empty() {
+            let does = if slow.len() == 1 { "does" } else { "do" };
+            effect
+                .push_str(&format!(", counting {}, which {does} not answer in time", nodes(slow)));
+        }
+        if running == weakest.needed() {
+            effect.push_str(&format!(": the failure of one more node would stop {them}"));
+        }
+        effect.push('.');
+    }
+    Problem {
+        code: "node_unreachable",
+        severity: if is_critical { Severity::Critical } else { Severity::Warning },
+        subject: id.into(),
+        title: format!("Node {id} does not answer"),
+        since_ms: facts.silent_ms(id).map(|age| facts.at(age)),
+        effect,
+        remedy,
+        command,
+    }
+}
+
+/// Returns what to do about a node that does not answer.
+fn remedy(facts: &Facts, node: &NodeInfo, is_critical: bool) -> (String, Option<String>) {
+    let (id, address) = (node.id, &node.address);
+    let progress = || Some("tetrarch cluster status --watch".to_owned());
+    let mut waits = facts.view.placement.iter().flat_map(|placement| &placement.waits);
+    let is_held_up = waits.any(|wait| match &wait.cause {
+        Wait::Groups { leaving, .. } => leaving.contains(&id),
+        Wait::DropOrder(node) => *node == id,
+        Wait::Handover(_) | Wait::Silence(_) => false,
+    });
+    match node.state {
+        NodeState::Replaced { .. } | NodeState::Leaving if is_held_up => {
+            let text = format!("Start the node at {address} again if you can: its removal waits.");
+            return (text, progress());
+        }
+        NodeState::Replaced { by } => {
+            return (format!("Nothing to do: node {by} takes over its replicas."), progress());
+        }
+        NodeState::Leaving => {
+            let text =
+                "Nothing to do: it is being removed, and its replicas are rebuilt elsewhere.";
+            return (text.to_owned(), progress());
+        }
+        NodeState::Active | NodeState::Joining | NodeState::Removed => {}
+    }
+    if super::forks::explains(facts, id) {
+        return (format!("See the problem \"Node {id} is refused\"."), None);
+    }
+    let start = format!("Start the node at {address} again, with the same command as before.");
+    if is_critical {
+        // Without a majority, no replica can move.
+        return (start, None);
+    }
+    // The writes that only this node has are lost with its disk.
+    let order = if facts.has_eventual() { " --drop-writes" } else { "" };
+    let rescue =
+        " If it refuses to start, save its eventual writes with `tetrarch inspect --export`.";
+    let start = if facts.has_eventual() { start + rescue } else { start };
+    let is_able = |other: &&NodeInfo| {
+        let is_other = other.id != id && other.state == NodeState::Active;
+        is_other && !other.is_reader && other.answered.is_some()
+    };
+    if facts.present_nodes().filter(is_able).count() as u64 >= facts.replicas {
+        let text = "If its disk is lost, remove the node: the others take over its replicas.";
+        return (format!("{start} {text}"), Some(format!("tetrarch cluster remove {id}{order}")));
+    }
+    let text = "If its disk is lost, start a new node (`tetrarch init --add`, or `tetrarch serve --join`), and \
+                let it take \
+                over the replicas.";
+    (
+        format!("{start} {text}"),
+        Some(format!("tetrarch cluster replace {id} --with NEW_NODE{order}")),
+    )
+}
+
+/// Returns pairs of nodes that both run, but do not reach each other.
+fn disconnected(facts: &Facts) -> Vec<Problem> {
+    let max = tetrarch_runtime::clock::ms(HEALTH_RECONNECT_MAX);
+    let mut pairs: BTreeMap<(NodeId, NodeId), Option<u64>> = BTreeMap::new();
+    for (from, report) in &facts.reports {
+        // A node that has just started connects at the moment.
+        let known = facts.view.nodes.iter().find(|node| node.id == *from);
+        let uptime = known.and_then(|node| node.answered.as_ref()).map_or(0, |answered| answered.0);
+        for (to, age) in &report.lost_nodes {
+            let is_explained = sick::explains(facts, *from) || sick::explains(facts, *to);
+            if facts.runs(*to) && !is_explained && age.unwrap_or(uptime) > max {
+                let pair = (*from.min(to), *from.max(to));
+                let longest = pairs.entry(pair).or_default();
+                *longest = (*longest).max(*age);
+            }
+        }
+    }
+    let problem = |((one, other), age): ((NodeId, NodeId), Option<u64>)| Problem {
+        code: "nodes_disconnected",
+        severity: Severity::Warning,
+        subject: one.into(),
+        title: format!("Nodes {one} and {other} do not reach each other"),
+        since_ms: age.map(|age| facts.at(age)),
+        effect:
+            "Both run and reach other nodes, so requests and replication go through a third node, \
+             and take longer. If none reaches both, or during an upgrade, groups may lack a copy \
+             that counts."
+                .to_owned(),
+        remedy: "Check the network and the firewalls between the two, and their logs: a node says \
+             there why it refuses another one."
+            .to_owned(),
+        command: None,
+    };
+    pairs.into_iter().map(problem).collect()
+}
+
+/// Returns whether a node is connected to the one that responds, but has not answered it in time.
+fn is_slow(facts: &Facts, node: NodeId) -> bool {
+    let own = facts.reports.get(&facts.view.answered_by);
+    own.is_some_and(|report| report.is_connected_to(node)) && !facts.answers(node)
+}
+
+/// Returns the nodes that are connected, but have not answered in time.
+fn silent(facts: &Facts) -> Vec<Problem> {
+    let silent = facts.present_nodes().filter(|node| is_slow(facts, node.id));
+    // A sick node gets late answers from all others.
+    let is_explained =
+        |node| [node, facts.view.answered_by].iter().any(|it| sick::explains(facts, *it));
+    let silent = silent.filter(|node| !is_explained(node.id));
+    let problem = |node: &NodeInfo| {
+        Problem {
+        code: "node_slow",
+        severity: Severity::Warning,
+        subject: node.id.into(),
+        title: format!("Node {} does not answer in time", node.id),
+        since_ms: None,
+        effect: "It is connected, but has not answered within a second: it is overloaded, or hangs. \
+                 Requests that it receives may fail."
+            .to_owned(),
+        remedy: "Check the load, the memory and the disk of its machine. If it stays so, restart the node."
+            .to_owned(),
+        command: None,
+    }
+    };
+    silent.map(problem).collect()
+}
+
+fn releases(facts: &Facts) -> Option<Problem> {
+    let mut releases: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for node in facts.present_nodes() {
+        if let Some((_, release)) = &node.answered {
+            releases.entry(release).or_default().push(node.id);
+        }
+    }
+    if releases.len() < 2 {
+        return None;
+    }
+    let list: Vec<String> = releases
+        .iter()
+        .map(|(release, on)| format!("{release} on {}", nodes(on.iter().copied())))
+        .collect();
+    Some(Problem {
+        code: "releases_differ",
+        severity: Severity::Notice,
+        subject: Subject::default(),
+        title: "The nodes run different releases".to_owned(),
+        since_ms: None,
+        effect: format!("All requests are served. The releases are {}.", list.join(", ")),
+        remedy:
+            "Continue the upgrade: restart the other nodes with the new release, one after the other."
+                .to_owned(),
+        command: None,
+    })
+}
+
+fn upgrade(facts: &Facts) -> Option<Problem> {
+    let upgrade = facts.view.upgrade.as_ref()?;
+    let also_off = match upgrade.format {
+        1 => {
+            "moving replicas, zones, changes of users and settings, idempotency records that last whatever \
+             other clients write, ttls that survive a restart, and "
+        }
+        2 => {
+            "idempotency records that last whatever other clients write, ttls that survive a restart, and "
+        }
+        _ => "",
+    };
+    Some(Problem {
+        code: "upgrade_not_finalized",
+        severity: Severity::Notice,
+        subject: Subject::default(),
+        title: "The upgrade is not finalized".to_owned(),
+        since_ms: None,
+        effect: format!(
+            "All requests are served, and every node can still go back to the older release. What \
+             that release does not know is off: {also_off}the protection against late changes of the \
+             cluster and late deletions of a prefix."
+        ),
+        remedy: match &upgrade.waits_for {
+            Some(reason) => format!("It cannot be finalized yet: {reason}."),
+            None => "Finalize it when you are sure that no node must go back.".to_owned(),
+        },
+        command: upgrade.waits_for.is_none().then(|| "tetrarch cluster finalize".to_owned()),
+    })
+}
+
+fn too_few(facts: &Facts) -> Option<Problem> {
+    let holds = |node: &&NodeInfo| {
+        matches!(node.state, NodeState::Active | NodeState::Joining) && !node.is_reader
+    };
+    let holders: BTreeSet<&NodeId> = facts.present_nodes().filter(holds).map(|n| &n.id).collect();
+    let (nodes, wanted) = (holders.len(), usize::try_from(facts.replicas).unwrap_or(usize::MAX));
+    if nodes == 0 || nodes >= wanted {
+        return None;
+    }
+    let holders: Vec<&NodeId> = holders.into_iter().collect();
+    let readers = facts.present_nodes().filter(|node| node.is_reader).map(|node| node.id);
+    let readers: Vec<NodeId> = readers.collect();
+    if nodes < VOTERS_FOR_A_FAILURE && !readers.is_empty() {
+        return Some(too_few_voters(&holders, readers));
+    }
+    let effect = match nodes {
+        1 => {
+            "If the disk of this node is lost, all data is lost. While the node is down, nothing is served."
+        }
+        2 => "Each write needs both nodes: if one of them fails, nothing can be written.",
+        _ => "The cluster survives fewer failures than intended.",
+    };
+    Some(Problem {
+        code: "too_few_nodes",
+        severity: Severity::Notice,
+        subject: Subject::default(),
+        title: format!(
+            "Each key has {nodes} instead of {wanted} copies: {} hold{} all data",
+            names(&holders),
+            if nodes == 1 { "s" } else { "" }
+        ),
+        since_ms: None,
+        effect: effect.to_owned(),
+        remedy: format!(
+            "Start {} more with `tetrarch serve --join`: the replicas are then created automatically. If a lower \
+             replication factor is enough, change the setting.",
+            count(wanted - nodes, "node")
+        ),
+        command: Some(format!("tetrarch cluster set --replicas {nodes}")),
+    })
+}
+
+/// Returns the problem that the cluster survives no failure, although readers could vote.
+fn too_few_voters(voters: &[&NodeId], readers: Vec<NodeId>) -> Problem {
+    let (vote, one) = if voters.len() == 1 { ("votes", "it") } else { ("vote", "one of them") };
+    Problem {
+        code: "too_few_nodes",
+        severity: Severity::Warning,
+        subject: Subject::default(),
+        title: format!("Only {} {vote}", names(voters)),
+        since_ms: None,
+        effect: format!(
+            "While {one} is down, nothing can be written to linearizable namespaces. Read replicas have copies, but \
+             do not take over."
+        ),
+        remedy: format!(
+            "Restart {} without `--reader`, or start more nodes with `tetrarch serve --join`.",
+            nodes(readers)
+        ),
+        command: None,
+    }
+}

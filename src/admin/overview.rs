@@ -1,0 +1,389 @@
+//! The overview of the cluster for operators: its state, its problems, its load.
+//!
+//! ```text
+//!   viewer --.
+//!   viewer ---> OverviewCache ---> all nodes: STATUS, HEALTH_REPORT ---> Facts ---> problems
+//!   viewer --'
+//! ```
+//!
+//! Promises: nothing is computed while nobody asks. All viewers of a node share one computation, and
+//! after each one there is a pause of [`OVERVIEW_PAUSE_FACTOR`] times the work that it took.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use crate::cluster::{NodeReport, merge};
+use crate::health::{
+    BackupReport, Facts, HealthReport, NamespaceFacts, Problem, Severity, Sickness, problems,
+};
+use crate::limits::{HEALTH_RECONNECT_MAX, OVERVIEW_PAUSE_FACTOR, STATUS_TIMEOUT};
+use crate::rpc_server::{HEALTH_REPORT, STATUS};
+use crate::{Admin, BackupRecords, ClusterView};
+use tetrarch_consensus::fitness::{Diagnosis, Symptom};
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_peer::{CallChannel, Encoded, Suspicion};
+use tetrarch_placement::{Catalog, Mode, NodeState};
+use tetrarch_runtime::Moment;
+use tetrarch_runtime::clock::ms;
+use tetrarch_service::eventual::EventualHealth;
+use tetrarch_service::limits::USAGE_FIRST_MAX;
+use tetrarch_service::request_counts::NamespaceRequests;
+
+/// The state, the problems and the load of the cluster at one moment.
+#[derive(Debug)]
+pub struct Overview {
+    /// From what the problems follow.
+    pub facts: Facts,
+    /// The problems, the worst first.
+    pub problems: Vec<Problem>,
+    /// Increases when a later overview differs from the one before it, apart from values that change
+    /// all the time.
+    pub changes: u64,
+    /// When it was computed.
+    pub computed_at: Moment,
+    /// The work that it took, in nanoseconds.
+    work: AtomicU64,
+}
+
+impl Overview {
+    /// Returns whether a node runs release 0.1.0, which logs a warning for each request that it does not
+    /// know.
+    fn runs_first_release(&self, node: NodeId) -> bool {
+        let mut nodes = self.facts.view.nodes.iter().filter(|known| known.id == node);
+        nodes.any(|node| {
+            node.answered.as_ref().is_some_and(|(_, release)| release.starts_with("0.1."))
+        })
+    }
+
+    /// Returns whether the node that leads the system group runs release 0.1.0.
+    fn has_first_release_as_leader(&self) -> bool {
+        let system = self.facts.view.groups.iter().find(|group| group.id == GroupId::SYSTEM);
+        system.and_then(|group| group.leader).is_some_and(|leader| self.runs_first_release(leader))
+    }
+
+    /// Adds to the work that the overview took: turning it into text is a part of that.
+    pub fn add_work(&self, work: Duration) {
+        self.work.fetch_add(nanos(work), Ordering::Relaxed);
+    }
+
+    /// Returns when the next one is computed, for callers to whom this one is new enough until `max_age`.
+    pub fn next_at(&self, max_age: Duration) -> Moment {
+        let work = Duration::from_nanos(self.work.load(Ordering::Relaxed));
+        self.computed_at + max_age.max(work * OVERVIEW_PAUSE_FACTOR)
+    }
+
+    /// Returns the backups that the nodes make at intervals.
+    pub fn backups(&self) -> Option<BackupReport> {
+        crate::health::schedule(&self.facts)
+    }
+
+    /// Returns the state of an eventual namespace: of each number the largest that a node reports.
+    pub fn eventual(&self, namespace: &NamespaceFacts) -> Option<EventualHealth> {
+        if namespace.mode != Mode::Eventual {
+            return None;
+        }
+        let states = crate::health::eventual(&self.facts, namespace);
+        let sum = EventualHealth { namespace: namespace.id, ..EventualHealth::default() };
+        Some(states.iter().fold(sum, |sum, (_, state)| EventualHealth {
+            namespace: sum.namespace,
+            lag_ops: sum.lag_ops.max(state.lag_ops),
+            behind_ms: sum.behind_ms.max(state.behind_ms),
+            lost: sum.lost.max(state.lost),
+            open_losses: sum.open_losses.max(state.open_losses),
+            siblings: sum.siblings.max(state.siblings),
+            actors: sum.actors.max(state.actors),
+            is_diverged: sum.is_diverged || state.is_diverged,
+        }))
+    }
+
+    /// Returns the requests that clients sent to a node, of all namespaces together.
+    pub fn requests(report: &HealthReport) -> NamespaceRequests {
+        let mut sum = report.other_requests.clone();
+        report.requests.iter().for_each(|one| sum.add(one));
+        sum
+    }
+}
+
+/// The newest overview of a node.
+#[derive(Debug, Default)]
+pub(crate) struct OverviewCache(tokio::sync::Mutex<Option<Arc<Overview>>>);
+
+impl Admin {
+    /// Returns the overview of the cluster: the newest one if it is younger than `max_age`, or during the
+    /// pause after it; else a new one. Callers that come meanwhile get the same.
+    pub async fn overview(&self, max_age: Duration) -> Arc<Overview> {
+        let mut newest = self.state.overview.0.lock().await;
+        let now = self.coordinator.env.clock.now();
+        if let Some(known) = newest.as_ref().filter(|known| now < known.next_at(max_age)) {
+            return Arc::clone(known);
+        }
+        let computed = Arc::new(self.compute_overview(newest.clone()).await);
+        *newest = Some(Arc::clone(&computed));
+        computed
+    }
+
+    async fn compute_overview(&self, before: Option<Arc<Overview>>) -> Overview {
+        let coordinator = &self.coordinator;
+        coordinator.metrics.computed_overview();
+        let clock = Arc::clone(&coordinator.env.clock);
+        let catalog = self.service.catalog();
+        let replies = async {
+            match &catalog {
+                Some(catalog) => self.fetch_reports(catalog, before.as_deref()).await,
+                None => Vec::new(),
+            }
+        };
+        let usage = async {
+            if let (Some(catalog), None) = (&catalog, &before) {
+                let ids: Vec<_> = catalog.namespaces.values().map(|entry| entry.id).collect();
+                coordinator.usage.known(&ids, USAGE_FIRST_MAX).await;
+            }
+        };
+        let is_leader_old = before.as_ref().is_some_and(|b| b.has_first_release_as_leader());
+        let (replies, (placement, upgrade), ()) =
+            tokio::join!(replies, self.placement(is_leader_old), usage);
+        let planning = placement.as_ref().map_or(Duration::ZERO, |placement| placement.planning);
+        let admin = self.clone();
+        let compute = move || {
+            let began = clock.now();
+            let (view, reports, clock_leads) = admin.merged(catalog.as_deref(), &replies);
+            let sick = sick_nodes(&admin.coordinator, &view, &reports);
+            let mut facts = Facts {
+                now_ms: clock.wall_ms(),
+                view: ClusterView { placement, upgrade, ..view },
+                replicas: catalog.as_ref().map_or(0, |catalog| catalog.replicas),
+                leader_zone: catalog
+                    .as_ref()
+                    .and_then(|c| c.placement.as_ref()?.settings.leader_zone.clone()),
+                sick,
+                reports,
+                clock_leads,
+                namespaces: catalog.as_ref().map_or_else(Vec::new, |c| admin.sizes(c)),
+                progress: admin.coordinator.env.tasks.progress().text(),
+                last_backup: BackupRecords(&admin.service).last_backup(),
+                backups_forked_ms: BackupRecords(&admin.service)
+                    .lineage()
+                    .and_then(|it| Some(it.forked_place?.1)),
+            };
+            facts.view.forget_leaders_without_majority(&facts.running());
+            let mut problems = problems(&facts);
+            let changes = before.as_ref().map_or(0, |before| {
+                keep_start_times(&mut problems, &before.problems);
+                let is_new = problems != before.problems || differs(&facts, &before.facts);
+                before.changes + u64::from(is_new)
+            });
+            let computed_at = clock.now();
+            let work = computed_at.since(began) + planning;
+            Overview { facts, problems, changes, computed_at, work: AtomicU64::new(nanos(work)) }
+        };
+        coordinator.env.tasks.blocking(compute).await
+    }
+
+    /// Requests the reports of all other nodes. Release 0.1.0 has no report about health.
+    async fn fetch_reports(&self, catalog: &Catalog, before: Option<&Overview>) -> Vec<Replies> {
+        let here = self.coordinator.node;
+        let others = catalog
+            .nodes
+            .iter()
+            .filter(|(id, entry)| **id != here && entry.state != NodeState::Removed);
+        join_all(others.map(|(node, _)| async {
+            let clock = &self.coordinator.env.clock;
+            let sent_ms = clock.wall_ms();
+            let health = async {
+                let health = if before.is_some_and(|before| before.runs_first_release(*node)) {
+                    None
+                } else {
+                    self.call_node(*node, &HEALTH_REPORT).await
+                };
+                (health, clock.wall_ms())
+            };
+            let (status, (health, received_ms)) =
+                tokio::join!(self.call_node(*node, &STATUS), health);
+            Replies { node: *node, status, health, sent_ms, received_ms }
+        }))
+        .await
+    }
+
+    /// Requests a report of another node; `None` if it does not answer, or does not know the channel.
+    /// The caller decodes it, since an overview does that off the async threads.
+    pub async fn call_node<R>(
+        &self,
+        node: NodeId,
+        call: &CallChannel<(), R>,
+    ) -> Option<Encoded<R>> {
+        let transport = &self.coordinator.leaders.detours;
+        let call = call.call_encoded(transport, node, call.encode_request(&()), STATUS_TIMEOUT);
+        // The transport has a timeout of its own; this one holds even if that one does not.
+        tokio::time::timeout(STATUS_TIMEOUT, call).await.ok()?.ok()
+    }
+
+    /// Merges the reports of all nodes, with that of this one.
+    fn merged(
+        &self,
+        catalog: Option<&Catalog>,
+        replies: &[Replies],
+    ) -> (ClusterView, BTreeMap<NodeId, HealthReport>, BTreeMap<NodeId, i64>) {
+        let here = self.coordinator.node;
+        let mut statuses: BTreeMap<NodeId, NodeReport> = [(here, self.report())].into();
+        let mut reports: BTreeMap<NodeId, HealthReport> = [(here, self.health_report())].into();
+        let mut clock_leads: BTreeMap<NodeId, i64> = [(here, 0)].into();
+        for reply in replies {
+            let status =
+                reply.status.as_ref().and_then(|status| NodeReport::read(reply.node, status));
+            statuses.extend(status.map(|status| (reply.node, status)));
+            let health = reply.health.as_ref().map(Encoded::decode);
+            match health {
+                // A node without a catalog knows nothing yet, also not which nodes it has lost.
+                Some(Ok(report)) if report.wall_ms == 0 => {}
+                Some(Ok(report)) => {
+                    clock_leads.insert(reply.node, reply.clock_lead(report.wall_ms));
+                    reports.insert(reply.node, report);
+                }
+                Some(Err(error)) => {
+                    tracing::warn!(node = %reply.node, %error, "cannot decode the health report of a node");
+                }
+                None => {}
+            }
+        }
+        let view = match catalog {
+            Some(catalog) => merge(catalog, here, &statuses),
+            None => ClusterView::unknown(here),
+        };
+        (view, reports, clock_leads)
+    }
+
+    /// Returns the namespaces with their sizes.
+    fn sizes(&self, catalog: &Catalog) -> Vec<NamespaceFacts> {
+        let namespaces = catalog.namespaces.iter();
+        let facts = namespaces.map(|(name, entry)| {
+            let (keys, bytes) = self.service.size_of(entry);
+            NamespaceFacts {
+                id: entry.id,
+                name: name.clone(),
+                mode: entry.mode,
+                layout: entry.layout,
+                keys,
+                bytes,
+                history_bytes: self.coordinator.usage.history_bytes(entry.id).unwrap_or(0),
+                quota: entry.quota,
+                links: crate::health::listed_links(catalog, entry),
+                restored_from: catalog.restore_of(name).map(|one| one.target.source.backup.clone()),
+            }
+        });
+        facts.collect()
+    }
+}
+
+/// Returns the nodes that this one holds sick.
+fn sick_nodes(
+    node: &tetrarch_service::Coordinator,
+    view: &ClusterView,
+    reports: &BTreeMap<NodeId, HealthReport>,
+) -> BTreeMap<NodeId, Sickness> {
+    let (now, assessment) = (node.env.clock.now(), node.groups.assessment());
+    let sickness = |(id, found): (&NodeId, &Diagnosis)| {
+        let age_ms = ms(now.since(found.since));
+        (*id, Sickness { symptom: found.symptom, age_ms, time_ms: found.time_ms })
+    };
+    let (suspects, assessment) = (node.transport.suspects().borrow().clone(), assessment.borrow());
+    let mut sick: BTreeMap<_, _> = assessment.nodes.iter().map(sickness).collect();
+    // Beside a dead node there is no healthy majority to compare with, but nobody must take this one for dead too.
+    if !assessment.is_unfit(node.node) {
+        let is_blocked = |(id, why): &(&NodeId, &Suspicion)| {
+            **why == Suspicion::Unreachable && !assessment.relays.contains_key(id)
+        };
+        let age = |id| node.transport.lost_since(id).map_or(0, |at| ms(now.since(at)));
+        let blocked = suspects.iter().filter(is_blocked).map(|(id, _)| (*id, age(*id)));
+        // The same holds for this node, if all that answer it have lost their connections to it.
+        let others = reports.iter().filter(|(id, _)| **id != node.node);
+        let lost = others.map(|(from, report)| {
+            let uptime = || Some(view.nodes.iter().find(|it| it.id == *from)?.answered.as_ref()?.0);
+            report.lost_nodes.iter().find(|(id, _)| *id == node.node)?.1.or_else(uptime)
+        });
+        let has_run = now.since(node.started) > HEALTH_RECONNECT_MAX;
+        let own = lost.min().flatten().filter(|age| has_run && *age > ms(HEALTH_RECONNECT_MAX));
+        for (id, age_ms) in blocked.chain(own.map(|age| (node.node, age))) {
+            sick.entry(id).or_insert(Sickness {
+                symptom: Symptom::Unreachable,
+                age_ms,
+                time_ms: 0,
+            });
+        }
+    }
+    sick
+}
+
+/// The replies of a node.
+struct Replies {
+    node: NodeId,
+    status: Option<Encoded<NodeReport>>,
+    health: Option<Encoded<HealthReport>>,
+    sent_ms: u64,
+    received_ms: u64,
+}
+
+impl Replies {
+    /// Returns by how much the clock of the node is at least ahead of the own one: its time belongs to
+    /// some moment between request and reply.
+    fn clock_lead(&self, theirs_ms: u64) -> i64 {
+        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+        let theirs = signed(theirs_ms);
+        theirs - theirs.clamp(signed(self.sent_ms), signed(self.received_ms.max(self.sent_ms)))
+    }
+}
+
+/// Gives problems that continue the time that was reported before: times are computed from ages, and so
+/// they differ a little each time.
+fn keep_start_times(problems: &mut [Problem], before: &[Problem]) {
+    for problem in problems {
+        let is_it = |old: &&Problem| old.code == problem.code && old.subject == problem.subject;
+        let old = before.iter().find(is_it).and_then(|old| old.since_ms);
+        if let Some((since, old)) = problem.since_ms.zip(old)
+            && since.abs_diff(old) < 1_000
+        {
+            problem.since_ms = Some(old);
+        }
+    }
+}
+
+/// Returns whether a viewer sees a difference, apart from times and from the use of memory and disk.
+fn differs(now: &Facts, before: &Facts) -> bool {
+    let nodes = |facts: &Facts| {
+        let release = |answered: &Option<(u64, String)>| answered.as_ref().map(|a| a.1.clone());
+        let nodes = facts.view.nodes.iter();
+        nodes
+            .map(|n| (n.id, n.state, n.leads, n.replicas, release(&n.answered)))
+            .collect::<Vec<_>>()
+    };
+    let requests = |facts: &Facts| {
+        let reports = facts.reports.iter();
+        reports
+            .map(|(node, report)| (*node, Overview::requests(report).count(), report.transactions))
+            .collect::<Vec<_>>()
+    };
+    let moves = |facts: &Facts| facts.view.placement.as_ref().map(|p| (p.left, p.changes.clone()));
+    now.view.epoch != before.view.epoch
+        || now.view.groups != before.view.groups
+        || now.namespaces != before.namespaces
+        || now.last_backup != before.last_backup
+        || nodes(now) != nodes(before)
+        || requests(now) != requests(before)
+        || moves(now) != moves(before)
+}
+
+/// Returns how well the cluster is, by its problems.
+pub fn health<'a>(problems: impl IntoIterator<Item = &'a Problem>) -> &'static str {
+    match problems.into_iter().map(|problem| problem.severity).min() {
+        Some(Severity::Critical) => "critical",
+        Some(Severity::Warning) => "warning",
+        Some(Severity::Notice) | None => "ok",
+    }
+}
+
+fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
+}

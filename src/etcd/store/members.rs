@@ -1,0 +1,134 @@
+//! What the clients of etcd's API learn of the cluster: its id, its members and their status.
+//!
+//! Promises: the id changes when revisions may have been lost: at a recovery, and when the name gets another
+//! namespace.
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{EtcdError, EtcdNamespace};
+use crate::store::EtcdStore;
+use crate::store::limits::{ETCD_STATUS_CONFIRM_MAX, ETCD_STEP_MAX};
+use crate::store::query::Freshness;
+use tetrarch_model::NodeId;
+use tetrarch_model::etcd::Wanted;
+use tetrarch_placement::{CatalogCommand, EtcdUrls, Feature};
+use tetrarch_service::Context;
+use tetrarch_service::error::{ErrorKind, ServiceError};
+use tetrarch_service::routing::retry::wait_until;
+
+/// A node that serves a namespace through etcd's API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EtcdMember {
+    /// The node.
+    pub node: NodeId,
+    /// Its native address, `host:port`.
+    pub address: String,
+    /// The URLs of its listeners for the namespace.
+    pub urls: Vec<String>,
+}
+
+/// The status of a namespace, as far as this node knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EtcdStatus {
+    /// The revision of the home partition.
+    pub revision: u64,
+    /// The leader of that partition's group.
+    pub leader: Option<NodeId>,
+    /// The applied index of that group.
+    pub index: u64,
+    /// The bytes of keys and history.
+    pub bytes: u64,
+}
+
+impl EtcdNamespace {
+    /// Returns the id of the cluster that clients see.
+    pub fn cluster_id(&self) -> u64 {
+        let numbers = self.service.with_catalog(|it| [it.cluster.0, it.recoveries(), self.id.0]);
+        xxh3_64(numbers.unwrap_or_default().map(u64::to_be_bytes).as_flattened()).max(1)
+    }
+
+    /// Returns the nodes that serve the namespace, also those that are down.
+    pub fn members(&self) -> Vec<EtcdMember> {
+        let Some(catalog) = self.service.catalog() else { return Vec::new() };
+        let members = catalog.present_nodes().filter_map(|(node, entry)| {
+            let own =
+                catalog.etcd_listeners.get(&node)?.iter().filter(|(name, _)| **name == *self.name);
+            let urls: Vec<String> = own.map(|(_, url)| url.clone()).collect();
+            (!urls.is_empty()).then(|| EtcdMember { node, address: entry.address.clone(), urls })
+        });
+        members.collect()
+    }
+
+    /// Returns whether the namespace has used up its quota or its disks.
+    ///
+    /// # Errors
+    ///
+    /// When it has a quota, and a group does not report its usage in time.
+    pub async fn is_full(&self, context: &Context) -> Result<bool, EtcdError> {
+        if self.has_full_disks().await {
+            return Ok(true);
+        }
+        let quota =
+            self.service.with_catalog(|catalog| catalog.namespace(&self.name)?.quota).flatten();
+        let Some(quota) = quota else { return Ok(false) };
+        self.service.wait_for_usage(&[self.id], context).await;
+        let reason = "a group has not reported its usage, so the quota may be used up".to_owned();
+        let unknown = || ServiceError::from(ErrorKind::Unavailable { reason });
+        Ok(self.service.usage().of(self.id).ok_or_else(unknown)?.0 >= quota)
+    }
+
+    /// Makes the shortest read of the home partition, for a health check.
+    ///
+    /// # Errors
+    ///
+    /// When it does not succeed in time.
+    pub async fn probe(&self, is_serializable: bool, context: &Context) -> Result<(), EtcdError> {
+        let freshness = if is_serializable { Freshness::Any } else { Freshness::Linearizable };
+        self.read(self.home(), &Wanted::State, freshness, context).await.map(drop)
+    }
+
+    /// Returns the status.
+    ///
+    /// # Errors
+    ///
+    /// When no replica responds in time.
+    pub async fn status(&self, context: &Context) -> Result<EtcdStatus, EtcdError> {
+        let soon = self.service.env().clock.now() + ETCD_STATUS_CONFIRM_MAX;
+        let short = Context { deadline: context.deadline.min(soon), ..context.clone() };
+        let is_led = self.revision(&short).await.is_ok();
+        let (answer, seen) =
+            self.read(self.home(), &Wanted::State, Freshness::Any, context).await?;
+        let (leader, index) = match seen {
+            Freshness::AtLeast(group, index) => {
+                (self.service.coordinator.leaders.known(group).filter(|_| is_led), index)
+            }
+            Freshness::Linearizable | Freshness::Any => (None, 0),
+        };
+        self.service.wait_for_usage(&[self.id], context).await;
+        let bytes = self.service.usage().of(self.id).map_or(0, |(bytes, _)| bytes);
+        Ok(EtcdStatus { revision: answer.state.revision, leader, index, bytes })
+    }
+}
+
+impl EtcdStore {
+    /// Keeps the URLs at which this node serves etcd's API in the catalog, for ever.
+    pub async fn announce_urls(self, urls: EtcdUrls) {
+        let node = self.service().node();
+        loop {
+            wait_until(self.service().coordinator.groups.catalog(), |catalog| {
+                let catalog = catalog.as_ref().filter(|catalog| catalog.allows(Feature::Etcd));
+                catalog.is_some_and(|it| {
+                    it.etcd_listeners.get(&node).map_or(&[][..], Vec::as_slice) != urls
+                })
+            })
+            .await;
+            let context =
+                Context::new(self.service().env().clock.now() + ETCD_STEP_MAX, "announce");
+            let command = CatalogCommand::SetEtcdUrls { node, urls: urls.clone() };
+            if let Err(error) = self.service().change(&command, &context).await {
+                tracing::info!(%error, "cannot announce the listeners for etcd's API, retrying");
+                tokio::time::sleep(tetrarch_service::limits::RETRY_PAUSE_MAX).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Short requests for tests.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::{Context, Service, ServiceError, WriteResult};
+use tetrarch_model::{KeyExpiry, WriteOp};
+use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
+
+pub fn within(service: &Service, ms: u64) -> Context {
+    let deadline = service.env().clock.now() + Duration::from_millis(ms);
+    Context::new(deadline, "test")
+}
+
+pub async fn put(service: &Service, ms: u64) -> Result<WriteResult, ServiceError> {
+    let context = within(service, ms);
+    service.write("default", Bytes::from_static(b"k"), value("v").into(), context).await
+}
+
+pub fn value(text: &'static str) -> WriteOp {
+    WriteOp::Put {
+        value: Bytes::from_static(text.as_bytes()),
+        content_type: None,
+        expiry: KeyExpiry::None,
+    }
+}
+
+/// Finalizes an upgrade, whatever it waits for.
+pub async fn finalize(service: &Service) {
+    let command = CatalogCommand::Finalize { format: CATALOG_FORMAT };
+    service.change(&command, &within(service, 5_000)).await.unwrap();
+}
