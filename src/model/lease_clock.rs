@@ -1,12 +1,25 @@
-//! The lease clock of a group, as its rows store it.
+//! The lease clock of a Raft group, as its rows store it.
 //!
-//! Why it exists: a time to live must survive changes of leader and restarts, and no wall clock can
-//! be trusted. So each group has a clock of its own, which its leader advances and records in the
-//! log. *Marks* tie log indexes to this clock: a lease counts from the first mark at or after its
-//! newest renewal, unless its row states a time ([`renewed_at`]).
+//! A time to live (TTL) must survive changes of leader and restarts, and no wall clock can be trusted. If each new
+//! leader began all TTLs anew, frequent elections would keep a lease alive for ever. So each group has a clock of its
+//! own, which its leader advances and records in the log. The newest recorded time is the *reading*; the next leader
+//! continues from it.
 //!
-//! Promises: the entries up to a mark were committed at least `time_ms` of the reading minus the
-//! time of the mark ago. Relies on leaders never to advance the clock faster than time passes.
+//! The state machine has no clock, so a lease stores only the log index of its newest renewal. *Lease checkpoints* tie
+//! log indexes to the lease clock: each has an index, and a time at which that entry had been applied. A lease counts
+//! from the first checkpoint at or after its renewal:
+//!
+//! ```text
+//! entry 38   renews a lease with a TTL of 60 s
+//! entry 40   renews another lease
+//! entry 41   reading 101 s, checkpoint (index 40, 100 s)   both leases count from 100 s
+//! entry 90   reading 130 s                                 a new leader knows that the first has used 30 s
+//! ```
+//!
+//! The lease of a key in the on-disk TTL index needs no checkpoint: its row states a time in place of the index.
+//!
+//! Invariant: the entries up to a checkpoint were committed at least (reading - time of the checkpoint) ago, so a lease
+//! never seems older than it is. Relies on leaders never to advance the clock faster than time passes.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,21 @@
-//! The marks in the history that link the parts of a transaction across groups.
+//! The control records in the change history that link the parts of a transaction across groups.
 //!
-//! A mark is the last recorded change of its entry. It has the empty key of its namespace, which no client can
-//! write, and so is retained as long as the changes that it describes. It is no row.
+//! Each Raft group has its own history, and such a transaction changes keys in several of them, at unrelated log
+//! indexes. A reader that wants whole transactions must know which entries belong together. So the entry in which the
+//! primary group decides (commits) the transaction, and each entry in which a participant finishes (applies) its part,
+//! add a control record:
 //!
-//! Promises: each `Finish` that a [`TxnMark::Decided`] counts leaves a [`TxnMark::Finished`]. Marks name log indexes
-//! and slots, which keep their meaning in a resharding.
+//! ```text
+//! group B   20: stores the intent, and locks the keys   no record
+//! group A   11: decides                                 Decided  { parts: the intent at 20 in B }
+//! group B   23: finishes                                Finished { intent at 20, decided at 11 in A }
+//! ```
+//!
+//! Such a record is the last recorded change of its entry. It has the empty key of its namespace, which no client can
+//! write, and so is retained as long as the changes that it describes. It is only in the history, and is no row.
+//!
+//! Invariants: each finish that a `Decided` record counts leaves a `Finished` record. Records name log indexes and
+//! slots, not groups, because these keep their meaning in a resharding.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,11 +1,21 @@
 //! The TTL index of a group: its keys with a TTL, on disk and in the order of their deadlines.
 //!
-//! The state machine has no clock, so a write cannot know its deadline. Its single-key lease begins in memory, like
-//! any lease. Soon afterwards the leader says from which time of the [lease clock](crate::lease_clock) it counts
-//! ([`IndexTtls`]), which moves it from memory into the index. A renewal moves it back.
+//! Each key with a TTL has a lease of its own, a *single-key lease*. A group can have too many of them to keep in
+//! memory, so they are stored by deadline, and the leader reads only those that are due soon.
 //!
-//! Promises: the index has one row for each lease for which [`TtlEntry::of`] has an entry, and the [`TtlSummary`]
-//! counts them. All of it needs catalog format 4.
+//! A write cannot add its key to the index itself: the replicated state machine has no clock, so the write does not
+//! know its deadline. Its lease therefore begins in memory, like any lease. Soon afterwards the leader says in another
+//! log entry from which time the TTL counts, which moves the lease from memory into the index. A renewal moves it back.
+//! Times are those of the group's *lease clock*, which the leader advances and records in the log, not of a wall clock.
+//!
+//! ```text
+//! entry 40   put k with a TTL of 60 s                      the lease is in memory
+//! entry 43   "the TTL written at 40 counts from 100 s"     the index has the row (deadline 160 s, lease)
+//! at 160 s   the leader finds the row due, and proposes the expiry of k
+//! ```
+//!
+//! Invariants: the index has exactly one row for each single-key lease whose own row states a start time, and a summary
+//! row counts them. All of it needs catalog format 4.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,23 @@
-//! The mark in the history that says when values would have expired, had an entry not replaced or deleted them.
+//! The control record in the change history that says when a replaced or deleted value would have expired.
 //!
-//! A row only names its single-key lease, which ends when the key gets another TTL or none. The entry that ends the
-//! lease therefore records its deadline, with all renewals. So each version of a key has a deadline: that of its lease
-//! while this lives, and afterwards the one in the mark, or the time of its `expire` change.
+//! Histories and rollbacks need the deadline of an old version of a key. But the row of a version has no deadline: it
+//! only names the key's own lease (a *single-key lease*), which ends when the key gets another TTL or none. The log
+//! entry that ends the lease therefore records its deadline, with all renewals:
 //!
-//! Promises: a deadline is never early by the wall clock. That of a renewed lease is late by at most the age of the
-//! lease clock's newest reading. No mark is written before catalog format 4, and release 0.4.0 wrote none for a write
-//! that replaced one TTL by another.
+//! ```text
+//! 12:00   put k=1 with a TTL of 10 minutes   creates lease 7
+//! 12:02   put k=2 without a TTL              ends lease 7, and records (lease 7, deadline 12:10)
+//! ```
+//!
+//! So each version with a TTL has a deadline: that of its lease while this lives, and afterwards the one in the control
+//! record, or the time of its `expire` change. Leases count by the group's *lease clock*, which the leader stores from
+//! time to time, so the deadline by the wall clock is an estimate.
+//!
+//! Invariant: a deadline is never early by the wall clock. That of a renewed lease is late by at most the age of the
+//! lease clock's newest stored reading.
+//!
+//! No such record is written before catalog format 4, and release 0.4.0 wrote none for a write that replaced one TTL by
+//! another.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,30 @@
-//! Finds an index of each group at which a namespace has no half of a transaction.
+//! Finds a causal cut: a log index in each Raft group at which a namespace has no half of a transaction.
 //!
-//! A transaction across groups is prepared, decided and finished, in this order. A *causal cut* has the intents of each
-//! of its decisions, and the decision of each of its finishes. Its state is the view at its indexes plus the *late*
-//! finishes of its decisions, whose keys were locked until then.
+//! Each group has its own log, and a transaction across groups has entries in several of them (two-phase commit). Each
+//! participant *prepares* it by storing an intent, which locks the keys. The primary group *decides* it and applies its
+//! own part. Then each participant *finishes* it by applying its part. So a snapshot position (one index for each
+//! group) that is chosen group by group, for example by wall clock time, can show some writes of a transaction without
+//! the others. This module moves such a position forward, as little as possible, until it does not.
 //!
-//! Promises: the result depends on no clock, and no writer waits. Relies on the marks of transactions, so no cut is
-//! before the finalization of the upgrade that brought them, or before a recovery.
+//! ```text
+//! group A (primary)                   11: decide T
+//! group B             20: prepare T                  23: finish T
+//!
+//! A=10, B=23   has the finish without the decision    moves to A=11, B=23
+//! A=11, B=19   has the decision without the intent    moves to A=11, B=20
+//! A=11, B=20   is a causal cut; entry 23 of B is a late finish
+//! ```
+//!
+//! A finish is *late* if it is after the cut and its decision is within it. The state of a cut is the rows at its
+//! indexes plus the writes of its late finishes. Their keys were locked until the finish, so no other write lies in
+//! between.
+//!
+//! Invariant: a causal cut has the intents of each of its decisions, and the decision of each of its finishes. The
+//! result depends on no clock, and no writer waits for the search.
+//!
+//! Relies on the control records in the change history that link decisions, intents and finishes. So no cut is before
+//! the finalization of the upgrade that introduced these records, or before a recovery, which finishes transactions
+//! outside the history.
 
 mod limits;
 pub(crate) mod lineage;

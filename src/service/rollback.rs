@@ -1,12 +1,24 @@
-//! Takes a key or a key prefix back to an earlier state, with conditional writes.
+//! Rolls a key or a key prefix back to an earlier state (point-in-time restore), while other clients keep writing.
+//!
+//! A rollback rewinds no log: it makes new, conditional writes. It first fixes a *plan* with two states: the earlier
+//! one, and a snapshot of the present. It then compares them key by key, and writes the differences.
 //!
 //! ```text
-//!   plan: the earlier state, and a snapshot of now ---> diff of both ---> one transaction, or batches
+//! key   earlier   snapshot   write      condition
+//! a     1         2          put a=1    a still has the ETag of the snapshot
+//! b     -         5          delete b   b still has the ETag of the snapshot
+//! c     7         -          put c=7    c is still missing
+//! d     3         3          none
 //! ```
 //!
-//! Promises: the earlier state of a prefix has no half of a transaction, whatever the clocks say. A key is written
-//! only if it is as in the snapshot. A node keeps nothing between two steps: the cursor has the plan, so any node can
-//! make or repeat a step. Does not promise atomicity for more than fits into one transaction.
+//! If all writes fit into one transaction, the rollback is atomic. Otherwise they are written in batches, and it is
+//! not. A large prefix takes several requests, called *steps*; each returns the cursor for the next.
+//!
+//! # Invariants
+//!
+//! * The earlier state of a prefix has no half of a transaction, whatever the clocks say.
+//! * A key is written only if it is as in the snapshot.
+//! * A node keeps nothing between two steps: the cursor has the plan, so any node can make or repeat a step.
 
 mod cursor;
 mod deletions;

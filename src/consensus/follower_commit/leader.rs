@@ -1,8 +1,18 @@
-//! Sends the flush notices of a leader whose followers are distant.
+//! The leader's side of follower commits: sends flush notices to distant followers, and withdraws them.
 //!
-//! Promises: a notice is recorded before it is sent. It names a flushed entry of this leader's term, and goes
-//! only to a follower that is a quorum with the leader. Notices whose entries are not committed in time are
-//! withdrawn, so that reads do not wait for followers whose disks hang or are full.
+//! A *flush notice* says how far the leader has flushed its log. A follower that has flushed the same entries commits
+//! them without waiting for the leader. Linearizable reads at the leader must then wait until it has committed these
+//! entries too, which may never happen if the followers' disks hang or are full. So notices whose entries are not
+//! committed in time are withdrawn:
+//!
+//! ```text
+//! leader     records and sends "flushed up to 7"       reads wait for entry 7
+//! leader     is still at 6 after the time limit        ends its streams of notices
+//! followers  each answer "committed at most 6"         reads go on; notices pause until 7 is committed
+//! ```
+//!
+//! Invariants: a notice is recorded before it is sent. It names a flushed entry of this leader's term, and goes only to
+//! a follower that is a quorum with the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

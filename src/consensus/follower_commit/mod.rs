@@ -1,5 +1,10 @@
-//! Lets a follower commit entries and answer the writes that it has forwarded, one round trip before the
-//! leader's reply arrives.
+//! Lets a Raft follower commit and answer the writes that it has forwarded, a round trip before the leader's reply.
+//!
+//! A write at a follower normally takes two round trips: one to the leader, and one from there to a quorum. Between
+//! distant nodes that is most of its latency. But with up to three voters, the leader and one follower are a quorum: an
+//! entry is committed once both have flushed it to disk. So the leader sends a *flush notice* after its own flush, and
+//! the follower applies Raft's commit rule itself. A *ticket* that was sent with the write tells which entry is its
+//! own.
 //!
 //! ```text
 //! follower  -- write, ticket -->  leader   appends and flushes
@@ -8,10 +13,18 @@
 //! flushes, commits, applies, answers
 //! ```
 //!
-//! Promises: a follower commits only what the leader could commit on its acknowledgement. The read index and
-//! the commit reports cover every entry that a follower may have committed. A lost notice costs only time,
-//! and no clock decides a result. `docs/internals/decisions/follower-commit.md` has the safety argument.
-//! Relies on: a restarted leader never resumes its term, since it has forgotten its notices.
+//! A client can now have an answer before the leader knows of the commit. So the leader remembers its notices, and
+//! linearizable reads take them into account.
+//!
+//! # Invariants
+//!
+//! * A follower commits only what the leader could commit on its acknowledgement.
+//! * The read index, and the leader's reports of its commit index, cover every entry that a follower may have
+//!   committed.
+//! * A lost notice costs only time, since the leader's reply still comes. No clock decides a result.
+//!
+//! Relies on a restarted leader never to resume its term, since it has forgotten its notices.
+//! `docs/internals/decisions/follower-commit.md` has the safety argument.
 
 pub(crate) mod leader;
 mod pending;

@@ -1,7 +1,18 @@
-//! The flush notices of one term whose entries the leader does not know to be committed.
+//! The leader's record of how far its followers may have committed without it.
 //!
-//! Promises: no follower has committed an entry of that term above both [`PendingNotices::bound`] and the
-//! leader's commit index. Does not promise: that the entries up to the bound are ever committed.
+//! A *flush notice* tells a follower how far the leader has flushed its log, and lets it commit up to there by itself.
+//! A linearizable read must see such entries, so the leader keeps the notices of its term until it knows that their
+//! entries are committed. The highest index in them is the *bound*. A follower can give up its notices by answering how
+//! far it has used them:
+//!
+//! ```text
+//! both followers get a notice for entry 12        the bound is 12
+//! the first answers "committed at most 11"        the bound is still 12
+//! the second answers "committed nothing"          the bound is 11
+//! ```
+//!
+//! Invariant: no follower has committed an entry of that term above both the bound and the leader's commit index. It is
+//! not promised that the entries up to the bound are ever committed.
 
 use std::collections::VecDeque;
 

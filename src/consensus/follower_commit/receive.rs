@@ -1,8 +1,20 @@
-//! Commits the entries that a follower and its leader have both flushed.
+//! The follower's side of follower commits: commits the entries that it and its leader have both flushed.
 //!
-//! Promises: the answer at the end of a stream is at least the last entry that was committed because of it.
-//! openraft gets a request only for a higher index, since each request renews the leader's lease.
-//! Relies on: openraft's flush progress under a leader's vote covers only entries that match that leader's log.
+//! The leader streams *flush notices*, which say how far it has flushed its log, and from which entry on the two nodes
+//! are a quorum. The follower commits the lower of the two flushed indexes, if that entry is of the leader's term and
+//! within that range. It does so by giving its own openraft an empty AppendEntries request with this commit index.
+//!
+//! ```text
+//! the leader has flushed 9, the follower 7    commits 7
+//! the leader has flushed 9, the follower 12   commits 9
+//! ```
+//!
+//! When the stream ends, the follower answers how far it has committed, so that the leader's reads need not wait for
+//! more.
+//!
+//! Invariants: that answer is at least the last entry that was committed because of the stream. openraft gets a request
+//! only for a higher index, since each request renews the leader's lease. Relies on openraft's flush progress under a
+//! leader's vote to cover only entries that match that leader's log.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;

@@ -1,8 +1,18 @@
-//! The forwarded writes that wait for their reply from the follower's own state machine.
+//! Answers a forwarded write from the follower's own state machine, without waiting for the leader's reply.
 //!
-//! Promises: a write gets only the reply of the entry that the leader has named for its ticket, by term and
-//! index. `Locked` is not passed on, since the leader may propose the command again. There is one waiter for
-//! each request in progress.
+//! A follower can commit and apply an entry before the leader's reply arrives. The state machine is deterministic, so
+//! it computes the same reply, but the follower must know which entry is its write. It sends a random *ticket* with the
+//! write, and the leader names the entry of that ticket when it reports its flush:
+//!
+//! ```text
+//! forward the write with ticket 77         a waiter is registered
+//! leader of term 3: "77 is entry 5"        the waiter expects (term 3, index 5)
+//! (term 3, index 5) is applied here        the waiter gets the reply; (term 4, index 5) would give none
+//! ```
+//!
+//! Invariants: a write gets only the reply of the entry that the leader has named for its ticket, by term and index.
+//! The reply `Locked` (a transaction holds the key) is not passed on, since the leader may propose the command again.
+//! There is one waiter for each request in progress.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,10 +1,24 @@
-//! The deadlines of one group's leases, at its leader.
+//! The deadlines of one group's leases, in the memory of its leader.
 //!
-//! Promises: a lease expires no earlier than its full ttl after a leader saw its newest renewal
-//! applied, by the lease clock of the group; every lease that is not renewed expires. The
-//! cost of a check depends on the number of changed and expired leases, not on the number of all
-//! leases. Remote leases have no deadline here: their owner group decides. Relies on: the caller
-//! reads the time *after* the leases, because a renewal must never count as older than it is.
+//! The replicated state machine has no clock: it stores only the TTL of a lease and the log index of its newest
+//! renewal. The leader notes when it sees each renewal applied, and keeps the leases sorted by deadline. Times are
+//! those of the group's lease clock, which continues across changes of leader.
+//!
+//! ```text
+//! 10 s   the renewal at index 5 is seen, with a TTL of 60 s   due at 70 s
+//! 50 s   the same renewal is seen again                       still due at 70 s
+//! 65 s   a renewal at index 8 is seen                         due at 125 s
+//! ```
+//!
+//! A new leader computes the deadlines from the stored *lease checkpoints*, which give log indexes a time. A lease
+//! without one gets its full TTL. Remote leases have no deadline here: another group owns them, and decides. The lease
+//! of a single key is here only until it moves to the TTL index on disk.
+//!
+//! Invariants: a lease expires no earlier than its full TTL after a leader saw its newest renewal applied, and every
+//! lease that is not renewed expires. The cost of a check depends on the number of changed and expired leases, not on
+//! the number of all leases.
+//!
+//! Relies on the caller to read the time *after* the leases, because a renewal must never count as older than it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

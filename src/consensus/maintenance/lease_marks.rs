@@ -1,8 +1,19 @@
-//! The marks of a group's lease clock, at its leader: from when each lease counts, which mark is
-//! missing, and which ones are unused.
+//! The lease checkpoints of a group, at its leader: from when each lease counts, and which to add or remove.
 //!
-//! Promises: a new mark has a time at which its entry was already applied. A mark is reported as
-//! unused only when no lease counts from it, so the marks are about as many as the leases at most.
+//! A lease stores only the log index of its newest renewal, so a new leader could not tell how old it is. A *lease
+//! checkpoint* is a stored pair of a log index and a time of the group's lease clock. A lease counts from the first
+//! checkpoint at or after its renewal, so one checkpoint serves many leases:
+//!
+//! ```text
+//! checkpoint          leases renewed at
+//! (index 20, 80 s)    -                   unused: it can be removed
+//! (index 40, 100 s)   38 and 40           both count from 100 s
+//! -                   45                  missing: one for index 45 is to be added
+//! ```
+//!
+//! Invariants: a new checkpoint has a time at which its entry was already applied. A checkpoint is reported as unused
+//! only when no lease counts from it. Unused ones are removed, so there are at most about as many checkpoints as
+//! leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

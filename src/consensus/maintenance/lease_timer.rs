@@ -1,18 +1,21 @@
-//! Runs the lease clock of a group at its leader, and decides when the leader records it.
+//! Runs the lease clock of a group at its leader, and decides when the leader records it in the log.
+//!
+//! TTLs are measured by this clock, since the clocks of different nodes cannot be compared. The leader records its time
+//! (a *reading*) at intervals of a twentieth of the group's shortest TTL, normally between a second and a minute.
+//!
+//! A new leader continues from the newest reading. It adds the time since it applied that reading, but at most one
+//! interval: so a failover costs a holder that could not renew at most a twentieth of its TTL, however long the
+//! election takes. With a TTL of 60 s, the interval is 3 s:
 //!
 //! ```text
-//!   leader:      ...--record--------record----x
-//!   next leader:                       '--credit--'  (no leader)  record--record----record--...
+//! old leader   records 97 s, records 100 s, fails
+//!              20 s pass without a leader
+//! new leader   continues at 103 s, not at 120 s
 //! ```
 //!
-//! A new leader continues from the newest recorded reading. It adds the time since it applied that
-//! reading, but at most one interval between records: so a failover costs a holder that could not
-//! renew at most a twentieth of its ttl, however long the election takes.
-//!
-//! Promises: between two readings the clock advances no more than time passes, whichever nodes
-//! record them. A change of leader sets the clock back by one interval at most, and a leader that
-//! lasts for two seconds advances it. Relies on: the state machine, which ignores a record that was
-//! counted from an outdated reading.
+//! Invariants: between two readings the clock advances no more than time passes, whichever nodes record them. A change
+//! of leader sets the clock back by one interval at most, and a leader that lasts for two seconds advances it. Relies
+//! on the state machine, which ignores a record that was counted from an outdated reading.
 
 use std::time::Duration;
 

@@ -1,7 +1,16 @@
-//! Records the lease clock of the group, and adds keys to the TTL index.
+//! Applies the command by which a leader records the group's lease clock, and adds keys to the TTL index.
 //!
-//! Promises: the readings form one chain, in which each was counted from the one before. All deadlines in the index
-//! are times of that chain.
+//! The lease clock measures TTLs. Each leader continues it from the newest stored time, the *reading*. Times that were
+//! counted from different readings cannot be compared, so a command names the log index of the reading from which it
+//! was counted, and has no effect if another one is stored (compare-and-swap):
+//!
+//! ```text
+//! entry 50   counted from the reading of entry 41   becomes the reading
+//! entry 52   counted from the reading of entry 41   has no effect
+//! ```
+//!
+//! Invariant: the readings form one chain, in which each was counted from the one before. All deadlines in the TTL
+//! index, which has the keys with a TTL in the order of their expiry, are times of that chain.
 
 use bytes::Bytes;
 

@@ -1,6 +1,17 @@
-//! Follows the indexes of a namespace with keys in all groups through reshardings.
+//! Carries a snapshot position (one log index for each group) through reshardings.
 //!
-//! Relies on the indexes of a child being above those of its parents. Pure.
+//! A resharding seals some groups, the *parents*, and continues their slots in new groups, the *children*. So an old
+//! position may name groups that take no writes any more, and the entries after it are in several logs:
+//!
+//! ```text
+//! group 1 is sealed at index 50 and split into groups 2 and 3, which start at index 60
+//!
+//! entries from {1: 40} to {2: 70, 3: 65}:       41..=50 of group 1, 61..=70 of group 2, 61..=65 of group 3
+//! {1: 40} moved on to entry 63 of group 2:      {2: 63, 3: 60}
+//! ```
+//!
+//! Invariant: a position has either the parents of a resharding or its children, never both. Relies on the indexes of a
+//! child being above those of its parents. The functions are for namespaces with keys in all groups, and do no I/O.
 
 use tetrarch_model::{GroupId, Slot, SlotRange};
 use tetrarch_placement::{Catalog, Lineage};

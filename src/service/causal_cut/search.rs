@@ -1,8 +1,27 @@
-//! Reads the marks after a vector, and finds those that are linked to an entry within it.
+//! One round of the search for a causal cut: finds the entries that a snapshot position lacks for whole transactions.
 //!
-//! The marks also order the logs: a decision follows its intents, a finish its decision, and a child its parents. Once
-//! an entry of a group is known to follow the whole vector, and all intents up to it have ended, no later mark of that
-//! group is linked to the vector. Its reading stops there. Without such an entry it goes on to the present.
+//! A snapshot position (one log index for each group) can fall between the steps of a two-phase commit: the intents of
+//! the participants, the decision of the primary group, and the finishes of the participants. Decisions and finishes
+//! leave control records in the change history. The search reads the records after the position, and looks for links
+//! back into it:
+//!
+//! ```text
+//! record after the position   within the position           result
+//! decision                    one of its finishes           the decision is needed
+//! finish                      its decision, not its intent  the intent is needed
+//! finish                      its decision and its intent   a late finish: its writes belong to the cut
+//! ```
+//!
+//! Where the history cannot tell, the entry counts as needed. The caller repeats the round with the needed entries
+//! added, until there are none.
+//!
+//! Reading each group up to the present would cost more the older the position is. But the records also order entries
+//! across logs (happens-before): a decision follows its intents, and a finish follows its decision. After a resharding,
+//! a child group follows its parents.
+//!
+//! Invariant: once an entry of a group is known to follow the whole position, and all intents up to that entry have
+//! ended, no later record of the group links into the position. Reading of that group stops there. Without such an
+//! entry it goes on to the present.
 
 use futures_util::future::try_join_all;
 

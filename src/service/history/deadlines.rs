@@ -1,6 +1,17 @@
-//! Reads when versions of keys expire, for scans, histories and rollbacks.
+//! Reads when versions of keys expire or would have expired, for scans, histories and rollbacks.
 //!
-//! Promises: a deadline is that of the version, also if the key was written since; it is unknown rather than that of
+//! The row of a version with a TTL has no deadline: it only names a lease, which may have ended since. This module asks
+//! a replica of the key's group what has become of that lease, and turns the answer into a wall clock time:
+//!
+//! ```text
+//! the lease lives, with 30 s left          now + 30 s
+//! it has expired                           the time of the expiry, at most now
+//! a later write has ended it               the deadline that this write has recorded in the history
+//! that write has recorded no deadline      unknown
+//! the history does not have its end        ask the group that had the key before a resharding; else unknown
+//! ```
+//!
+//! Invariant: a deadline is that of the version, also if the key was written since; it is unknown rather than that of
 //! another version. Relies on wall clocks for the time since a TTL was replaced.
 
 use std::collections::BTreeMap;

@@ -1,10 +1,18 @@
-//! Finds out at the local replica what has become of the TTL of a version of a key.
+//! Finds out at the local replica what has become of the TTL of one version of a key.
 //!
-//! The row of the version names a single-key lease. If that lives, it has the time left. Otherwise the history has the
-//! change that has ended it: an expiry, or a write whose entry has the deadline in a [`TtlMark`].
+//! The row of the version has no deadline: it names a lease of that key alone. If the lease lives, it has the time
+//! left. Otherwise the key's change history has the change that has ended it: an expiry, or a write whose log entry has
+//! the deadline in a control record. That need not be the next change, since a write can keep the TTL:
 //!
-//! Promises: the result is never that of another version. The search takes a logarithmic number of lookups, however
-//! often the key was written since.
+//! ```text
+//! entry 10   put k=1 with a TTL   lease 7    the version in question
+//! entry 14   put k=2, same TTL    lease 7
+//! entry 19   put k=3, new TTL     lease 9    ends lease 7, and records its deadline
+//! entry 25   put k=4, no TTL
+//! ```
+//!
+//! Invariants: the result is never that of another version. The search is a binary search over log indexes, so it takes
+//! a logarithmic number of lookups, however often the key was written since.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

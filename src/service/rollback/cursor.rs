@@ -1,6 +1,20 @@
-//! The cursor of a rollback: its plan, and how far it has come.
+//! The cursor of a rollback: the token that a client passes from one request (a *step*) to the next.
 //!
-//! Promises: a client can forge a cursor, but reaches no key outside its request with it.
+//! A rollback of a large prefix takes many steps, and nodes keep no state between them. So the cursor has the plan (the
+//! earlier state and the snapshot of the present, which all steps compare) and the next key to compare.
+//!
+//! A rollback is atomic if all its writes fit into one transaction, but a step that ends early cannot know that yet. It
+//! then writes nothing, and carries the changed keys in the cursor as *deferred* keys:
+//!
+//! ```text
+//! step 1   compares a..m, finds c and f   writes nothing               cursor: next key n, deferred c and f
+//! step 2   compares n..z, finds q         writes c, f, q atomically    no cursor
+//! ```
+//!
+//! Once the changes exceed one transaction, the deferred keys are written with that step, and no more are deferred.
+//!
+//! Invariant: a client can forge a cursor, but reaches no key outside its request with it. A cursor is refused as gone
+//! once its log indexes may have lost their meaning, for example after a recovery of the cluster.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,19 @@
-//! Finds the keys to be created that were written and deleted again since the plan.
+//! Detects that a key which a rollback would create was written and deleted again since the rollback was planned.
 //!
-//! Why it exists: a missing key has no ETag, so only the history shows such a change.
+//! A rollback writes a key only if nobody has changed it since the plan, and checks that with the key's ETag. A missing
+//! key has no ETag, so the condition "still missing" cannot see such a change (the ABA problem):
+//!
+//! ```text
+//! plan            k is missing, and had the value 1 in the earlier state
+//! another client  puts k=2, then deletes k
+//! rollback        "put k=1 if it is missing" would succeed, and undo a deletion that the plan has not seen
+//! ```
+//!
+//! Only the change history shows the deletion. The rollback searches it before its writes, to leave such keys out, and
+//! again afterwards, to report those deleted in between.
+//!
+//! Invariant: each search continues where the last one ended, also through reshardings, so together they cover all
+//! entries from the plan's snapshot to the present.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,20 @@
-//! Compares the two states of a plan, key by key.
+//! Computes the writes of a rollback, by comparing the earlier state with the snapshot of the present.
 //!
-//! Promises: a key with its earlier value, content type and deadline is no change, so a second rollback to the
-//! same time finds only what the first has left. Each step compares at least one key.
+//! Both states are scanned in key order and joined (a merge join). A transaction that was committed in the earlier
+//! state may have applied its writes in some group only afterwards. For these *late* keys, the earlier value comes from
+//! the change history instead of the scan.
+//!
+//! ```text
+//! earlier   a=1    b=2       -          d=4
+//! present   a=1    b=9       c=3        -
+//! write     none   put b=2   delete c   put d=4
+//! ```
+//!
+//! One request (a *step*) compares keys until it has enough changes or bytes, or half of its time is over. It returns a
+//! cursor with the next key.
+//!
+//! Invariants: a key with its earlier value, content type and deadline is no change, so a second rollback to the same
+//! time finds only what the first has left. Each step compares at least one key, so a rollback always makes progress.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

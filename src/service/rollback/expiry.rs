@@ -1,7 +1,21 @@
-//! Decides with which TTL or lease a value comes back.
+//! Decides with which TTL or lease a rollback restores a value.
 //!
-//! Promises: a value gets the deadline that it had, and never that of another value. One that has expired, or whose
-//! deadline is not recorded, comes back only as a permanent key, and only if the plan says so.
+//! The earlier value of a key may have been meant to expire. Restoring it with a fresh TTL, or without one, would let
+//! it live longer than its writer asked for. So it gets only the time that is left until its original deadline:
+//!
+//! ```text
+//! 12:00   put k=1 with a TTL of 10 minutes
+//! 12:02   put k=2
+//!
+//! rollback to 12:01, made at 12:04   puts k=1 with a TTL of 6 minutes
+//! rollback to 12:01, made at 12:15   reports k as expired; with `keep_expired`, puts k=1 without a TTL
+//! ```
+//!
+//! The time left is kept within the shortest and the longest allowed TTL. A value that was attached to a granted lease
+//! is attached to it again, if the lease still lives and the client may use it; otherwise it counts as expired.
+//!
+//! Invariant: a value gets the deadline that it had, and never that of another value. One that has expired, or whose
+//! deadline is not recorded, comes back only as a permanent key, and only if the rollback has `keep_expired`.
 
 use std::collections::BTreeMap;
 

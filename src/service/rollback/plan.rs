@@ -1,8 +1,22 @@
-//! Chooses the two states that a rollback compares.
+//! Chooses the two states that a rollback compares: the earlier one, and a snapshot of the present.
 //!
-//! Each group goes back to before its first entry that is later than the time. The entries of the whole namespace
-//! count, not only those of the prefix: a group without changes in the prefix would stay at the present, and the
-//! causal cut would move the other groups there.
+//! For one key, the earlier state is a version or a time in its history. For a prefix, a wall clock time must become a
+//! snapshot position: one log index for each group. Entries are dated by the clocks of different nodes, so their times
+//! need not ascend. Each group goes back to before its *first* entry that is later than the time:
+//!
+//! ```text
+//! index   7          8          9          10
+//! time    11:59:58   12:00:03   11:59:59   12:00:05     a rollback to 12:00:00 goes back to index 7
+//! ```
+//!
+//! That also undoes entry 9, which is dated before the time. If an undone entry may be more than a minute older than
+//! the time, the rollback is refused, unless it has `ignore_clocks`. The position is then moved forward to a causal
+//! cut: the nearest position that has no half of a transaction across groups.
+//!
+//! The entries of the whole namespace count, not only those of the prefix: a group without changes in the prefix would
+//! stay at the present, and the causal cut would move the other groups there.
+//!
+//! Invariant: the snapshot of the present is taken after the cut is chosen, so it has all entries of the cut.
 
 use std::collections::BTreeMap;
 

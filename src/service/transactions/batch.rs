@@ -1,8 +1,26 @@
-//! Coordinates a batch of transactions that contend for keys; `model::transaction::batch` describes the protocol.
+//! Commits a batch of transactions that contend for the same keys, with one round of two-phase commit (group commit).
 //!
-//! Promises: the decision is proposed once. Each member is checked against the rights in the catalog that routes
-//! the decision. No member gets the error of another one: it queues again, and finds its own error by itself.
-//! A batch waits for a group only while all its locks are in groups of higher slots.
+//! A transaction across groups holds its locks for several Raft round trips, so transactions on a hot key would commit
+//! one after the other, each at that cost. The *members* of a batch share one round of locks and one decision:
+//!
+//! ```text
+//! coordinator       participant groups                    primary (the group of the lowest slot)
+//!     |-- prepare ----> lock, try T1, T2, T3 in order
+//!     |-- decide, with the participants' results ----------> lock, try, decide each member
+//!     '-- finish -----> apply the committed members and unlock, at the primary too
+//! ```
+//!
+//! A participant does not know what other groups find. It tries each member on top of the outcomes that its own rows
+//! suggest for the earlier ones, and the primary commits only members for which these assumptions were right. So a
+//! batch is not atomic as a whole: T1 and T3 may commit, while T2 queues again, for another batch or to run by itself.
+//!
+//! # Invariants
+//!
+//! * The decision is proposed once.
+//! * Each member is checked against the rights in the catalog that routes the decision.
+//! * No member gets the error of another one: it queues again, and finds its own error by itself.
+//! * A batch waits for a group only while all its locks are in groups of higher slots. This lock order prevents
+//!   deadlocks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,12 +1,27 @@
-//! Lets the transactions of this node that contend for keys take turns.
+//! Queues the transactions of this node that contend for keys, and lets them take turns.
 //!
-//! A transaction enters the queue of those that lock one of its keys, or opens a new one. A turn belongs to one batch,
-//! or to transactions without common keys. So the queues at the leaders stay short, and the wait is here, where the
-//! deadlines and the duration of a turn are known.
+//! If all transactions on a hot key went to the groups at once, they would wait at the leaders, holding locks in other
+//! groups. So they wait here, at their coordinator, where the deadlines and the duration of a turn are known, and the
+//! queues at the leaders stay short.
 //!
-//! Promises: the oldest waiter is in one of the next two turns. Those that join no batch get at most every second turn
-//! while others wait. One that cannot end in time is refused before it takes a lock.
-//! No result relies on turns: the locks in the groups keep transactions apart.
+//! A transaction enters the queue of those that lock one of its keys, or opens a new one; queues that it connects are
+//! merged. A *turn* is the right to make an attempt. It belongs to one batch, whose members share one round of
+//! two-phase commit, or to transactions without conflicting keys, which each run by themselves:
+//!
+//! ```text
+//! T1 finds the queue free                              turn 1: T1, at once
+//! T2, T3 and T4 arrive; T3 cannot join a batch         turn 2: T2 and T4, as one batch
+//!                                                      turn 3: T3, by itself
+//! ```
+//!
+//! A turn that hangs holds up the next one only for a limited time.
+//!
+//! # Invariants
+//!
+//! * The oldest waiter is in one of the next two turns.
+//! * Transactions that join no batch get at most every second turn while others wait.
+//! * A transaction that cannot end before its deadline is refused before it takes a lock.
+//! * No result relies on turns: the locks in the groups keep transactions apart.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

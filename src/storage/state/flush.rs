@@ -1,14 +1,27 @@
-//! Frees the memory of memtables and histories in the background: by an incremental checkpoint, or if the
-//! changes are few, the disk has no room or checkpoints are whole, by a flush to the working index. Rows that
-//! fit into neither stay in memory, since a failed write of the index stops the node. The disk then counts
-//! as full. At `memtable_bytes_max` the index is tried all the same:
-//! applies would otherwise wait for ever.
+//! Flushes memtables and change histories to disk in the background, and stalls writes when that falls behind.
 //!
-//! Why one thread: the working index is fastest with one writer, and a limit on memory needs one
-//! place that decides what to flush next. Without a thread (simulation) `apply` flushes inline.
+//! Applying a log entry writes only to memory: rows to the memtable of its group, and recorded changes to its history.
+//! When all groups together exceed their budget, the largest group is flushed first. Its rows can go to two places: an
+//! *incremental checkpoint*, a durable file of the changes since the last checkpoint, which stores the history too; or
+//! the *working index*, an on-disk tree between the memtables and the checkpoint, which takes several times the space.
 //!
-//! Promises: a frozen table leaves memory only when all its rows are in a lower layer. A failure
-//! stops the node and is never retried. Relies on: `Group::moving`, which excludes a checkpoint or
+//! ```text
+//! many changes, a long history, or little free disk space     incremental checkpoint
+//! few changes, checkpoints are whole, or one does not fit     working index
+//! neither fits, or rows already wait for a checkpoint to fit  the rows stay in memory
+//! ```
+//!
+//! Rows stay in memory because a failed write of the index stops the node. The disk then counts as full. At
+//! `memtable_bytes_max` the index is tried all the same: applies would otherwise wait for ever.
+//!
+//! Write stalls bound the memory. Above half of `memtable_bytes_max`, each apply is delayed, the longer the fuller the
+//! memtables are. At that limit, or while the histories that wait for the disk exceed theirs, it waits for a flush.
+//!
+//! One thread flushes: the working index is fastest with one writer, and a limit on memory needs one place that decides
+//! what to flush next. Without a thread (simulation), `apply` flushes inline.
+//!
+//! Invariants: a frozen (immutable) memtable leaves memory only when all its rows are in a lower layer. A failure stops
+//! the node and is never retried. Relies on the group's `moving` lock, which excludes another checkpoint or a snapshot
 //! install of the same group meanwhile.
 
 use std::sync::atomic::Ordering;
