@@ -34,7 +34,7 @@ use super::rows::{LEASE_CLOCK_KEY, LEASE_MARK, kind_rows, split_lease_mark_key};
 const STATED_TIME: u64 = 1 << 55;
 
 /// Returns the value that stands for a time of the clock in place of the log index of a renewal. Needs catalog
-/// format 4. The backup tools of earlier releases read such a lease as one without a mark.
+/// format 4. The backup tools of earlier releases read such a lease as one without a checkpoint.
 pub const fn renewed_at(start_ms: u64) -> u64 {
     STATED_TIME.saturating_add(start_ms)
 }
@@ -52,9 +52,9 @@ pub struct ClockRecord {
     pub previous: u64,
     /// The time of the clock, in milliseconds.
     pub time_ms: u64,
-    /// A new mark: a log index, and a time at which that entry had been applied.
+    /// A new checkpoint: a log index, and a time at which that entry had been applied.
     pub mark: Option<(u64, u64)>,
-    /// The indexes of marks from which no lease counts any more.
+    /// The indexes of checkpoints from which no lease counts any more.
     pub unused_marks: Vec<u64>,
 }
 
@@ -83,12 +83,12 @@ impl ClockReading {
     }
 }
 
-/// The reading and all marks of a lease clock, at one log index.
+/// The reading and all checkpoints of a lease clock, at one log index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredClock {
     /// The newest reading.
     pub reading: ClockReading,
-    /// The time of each mark, in milliseconds, by its log index.
+    /// The time of each checkpoint, in milliseconds, by its log index.
     pub marks: BTreeMap<u64, u64>,
 }
 
@@ -100,8 +100,8 @@ impl StoredClock {
     /// When the rows cannot be read.
     pub fn read(view: &dyn View) -> Result<Self, ApplyError> {
         let mut clock = Self::default();
-        // One scan, so that reading and marks are of the same index. There are about as many marks
-        // as leases at most.
+        // One scan, so that reading and checkpoints are of the same index. There are about as many checkpoints as
+        // leases at most.
         for (key, value) in view.scan(LEASE_CLOCK_KEY, &kind_rows(LEASE_MARK).1, usize::MAX)? {
             clock.add_row(&key, &value)?;
         }
@@ -122,8 +122,7 @@ impl StoredClock {
         Ok(())
     }
 
-    /// Returns the time from which a lease counts that was renewed at a log index; `None` if no
-    /// mark is that new.
+    /// Returns the time from which a lease counts that was renewed at a log index; `None` if no checkpoint is that new.
     pub fn start_ms(&self, renewed: u64) -> Option<u64> {
         stated_start_ms(renewed)
             .or_else(|| self.marks.range(renewed..).next().map(|(_, time_ms)| *time_ms))

@@ -27,7 +27,7 @@ use crate::rows::data_key;
 /// Kind of a change in the change history: a [`TxnMark`], which takes the place of the previous value.
 pub const CHANGE_TXN_MARK: u8 = tetrarch_runtime::MARK_KIND_MIN;
 
-/// Returns the row key under which the history has the marks of a namespace.
+/// Returns the row key under which the history has the control records of a namespace.
 pub fn mark_key(namespace: NamespaceId) -> Bytes {
     data_key(namespace, b"")
 }
@@ -40,11 +40,11 @@ pub fn mark_rows(namespace: NamespaceId) -> (Bytes, Bytes) {
 /// The role of a log entry in a transaction across groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnMark {
-    /// The home has committed a transaction, or members of a batch.
+    /// The primary has committed a transaction, or members of a batch.
     Decided {
         /// Wall clock of the coordinator.
         at_ms: u64,
-        /// The intents that remain to be finished. Those of a batch at its home have the index of this entry.
+        /// The intents that remain to be finished. Those of a batch at its primary have the index of this entry.
         parts: Vec<MarkedPart>,
         /// See [`TxnMark::open_from`].
         open_from: u64,
@@ -53,7 +53,7 @@ pub enum TxnMark {
     Finished {
         /// Wall clock of the coordinator at the `Prepare`.
         at_ms: u64,
-        /// A slot of the home.
+        /// A slot of the primary.
         home: Slot,
         /// The index of the intent.
         intent: u64,
@@ -66,7 +66,7 @@ pub enum TxnMark {
     },
 }
 
-/// The intents in one group that one entry of the home has committed.
+/// The intents in one group that one entry of the primary has committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MarkedPart {
     /// A slot of the group.
@@ -78,12 +78,12 @@ pub struct MarkedPart {
 }
 
 impl TxnMark {
-    /// Returns the mark's bytes.
+    /// Returns the encoded control record.
     pub fn encode(&self) -> Bytes {
         codec::seal(self, &[])
     }
 
-    /// Decodes a mark.
+    /// Decodes a control record.
     ///
     /// # Errors
     ///
@@ -111,7 +111,7 @@ impl TxnMark {
 pub struct Committed {
     /// Whether the branch is `then`.
     pub succeeded: bool,
-    /// The index of the deciding entry at the home, if and only if that entry has a mark.
+    /// The index of the deciding entry at the primary, if and only if that entry has a control record.
     pub decided_at: Option<u64>,
 }
 

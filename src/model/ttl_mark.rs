@@ -43,7 +43,7 @@ pub const CHANGE_TTL_MARK: u8 = 0x82;
 pub struct TtlMark(pub Vec<(LeaseId, u64)>);
 
 impl TtlMark {
-    /// Decodes the payload of the mark.
+    /// Decodes the payload of the control record.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         codec::open_whole("mark of TTLs", bytes)
     }
@@ -82,8 +82,9 @@ fn deadline_ms(lease: &LeaseRow, written_ms: u64, at_ms: u64, left_ms: u64) -> u
     if lease.granted == lease.renewed && plausible.contains(&stated) { stated } else { estimate }
 }
 
-/// Adds the mark to the effects of an entry, before its other mark. `view` has the rows from before the entry, and
-/// `ended` the single-key leases that it has ended. A command of catalog format 3 does not state its format.
+/// Adds the control record of TTLs to the effects of an entry, before that of a transaction. `view` has the rows from
+/// before the entry, and `ended` the single-key leases that it has ended. A command of catalog format 3 does not state
+/// its format.
 pub(crate) fn add(
     view: &dyn View,
     effects: &mut Vec<Effect>,
@@ -100,7 +101,7 @@ pub(crate) fn add(
         (TtlSummary::read(view)?.time_ms, Vec::with_capacity(ended.len()));
     for (id, written_ms) in effects.iter().filter_map(ended_ttl) {
         let Some(lease) = ended.get(&id) else { continue };
-        // Only format 4 has a TTL index or other marks.
+        // Only format 4 has a TTL index or other control records.
         let left_ms = match TtlEntry::of(id, lease) {
             Some(entry) => entry.deadline_ms.saturating_sub(clock_ms),
             None if is_format_4 || other_mark.is_some() => lease.ttl_ms,

@@ -79,7 +79,7 @@ impl Service {
         }
     }
 
-    /// Returns `from` with all entries whose marks may be missing, or may name lost entries.
+    /// Returns `from`, moved past all entries whose control records may be missing, or may name lost entries.
     async fn after_unmarked(
         &self,
         namespace: &NamespaceGroups,
@@ -133,12 +133,12 @@ impl Service {
     }
 }
 
-/// Returns whether a change is the mark of a transaction.
+/// Returns whether a change is the control record of a transaction.
 pub(crate) const fn is_txn_mark(change: &Change) -> bool {
     change.change_kind == CHANGE_TXN_MARK
 }
 
-/// Decodes such a change.
+/// Decodes the control record of a transaction from its change.
 pub(crate) fn txn_mark(change: &Change) -> Result<TxnMark, CodecError> {
     TxnMark::decode(&change.before.clone().unwrap_or_default())
 }

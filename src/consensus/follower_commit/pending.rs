@@ -25,7 +25,7 @@ pub(super) struct SentNotice {
     /// The number of the stream that carried it.
     pub(super) stream: u64,
     pub(super) index: u64,
-    /// A moment before it was sent.
+    /// An instant before it was sent.
     pub(super) at: Moment,
 }
 
@@ -63,8 +63,8 @@ impl PendingNotices {
         Some(self.of(leader)?.map(|sent| sent.index).max().unwrap_or(0))
     }
 
-    /// Returns the last moment up to `until` at which no follower can have committed more than `committed`,
-    /// which must be read while this record is borrowed. `None` if the term is over.
+    /// Returns the last instant up to `until` at which no follower can have committed more than `committed`, which must
+    /// be read while this record is borrowed. `None` if the term is over.
     pub(crate) fn covered_at(
         &self,
         leader: LeaderId,
@@ -83,7 +83,7 @@ mod tests {
     const OLD: LeaderId = LeaderId { term: 3, node_id: 1 };
     const NEW: LeaderId = LeaderId { term: 5, node_id: 1 };
 
-    /// Entries 10 and 12 were announced on streams 1 and 2, at the moments 10 and 12.
+    /// Entries 10 and 12 were announced on streams 1 and 2, at the instants 10 and 12.
     fn pending() -> PendingNotices {
         let mut pending = PendingNotices::default();
         for (stream, index) in [(1, 10), (2, 10), (1, 12), (2, 12)] {

@@ -71,8 +71,8 @@ impl LeaseDeadlines {
         self.is_of_follower
     }
 
-    /// Computes all deadlines from the stored marks, because this node begins to count as the
-    /// leader. A lease without a mark gets its full ttl from now.
+    /// Computes all deadlines from the stored lease checkpoints, because this node begins to count as the leader. A
+    /// lease without a checkpoint gets its full ttl from now.
     pub fn reset(&mut self, time: Moment, leases: Vec<LeaseState>, marks: BTreeMap<u64, u64>) {
         *self = Self { marks: LeaseMarks::of(marks), ..Self::default() };
         for mut lease in leases {
@@ -151,7 +151,7 @@ impl LeaseDeadlines {
         self.ttls.keys().next().copied()
     }
 
-    /// Returns the marks of the lease clock.
+    /// Returns the lease checkpoints.
     pub fn marks(&self) -> &LeaseMarks {
         &self.marks
     }
@@ -166,7 +166,7 @@ impl LeaseDeadlines {
         self.of_keys.len()
     }
 
-    /// Returns these keys, each with its deadline in milliseconds.
+    /// Returns the keys that wait for the TTL index, each with its deadline in milliseconds.
     pub fn starts(&self) -> impl Iterator<Item = (TtlStart, u64)> {
         self.of_keys.iter().map(|(&id, &LeaseDeadline { renewed, ttl_ms, due })| {
             let deadline_ms = due.0.div_ceil(NANOS_PER_MS);

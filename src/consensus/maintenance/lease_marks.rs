@@ -24,10 +24,10 @@ use tetrarch_model::ClockRecord;
 use tetrarch_model::lease_clock::stated_start_ms;
 use tetrarch_runtime::Moment;
 
-/// The stored marks, and the renewals from which the leases count.
+/// The stored checkpoints, and the renewals from which the leases count.
 #[derive(Debug, Default)]
 pub struct LeaseMarks {
-    /// The time of each mark in milliseconds, by its log index.
+    /// The time of each checkpoint in milliseconds, by its log index.
     stored: BTreeMap<u64, u64>,
     /// For the log index of each renewal: when it counts as applied, and the number of its leases.
     renewals: BTreeMap<u64, (Moment, usize)>,
@@ -35,7 +35,7 @@ pub struct LeaseMarks {
 }
 
 impl LeaseMarks {
-    /// Creates the state of these stored marks, without any lease.
+    /// Creates the state of these stored checkpoints, without any lease.
     pub fn of(stored: BTreeMap<u64, u64>) -> Self {
         Self { unused: stored.keys().copied().collect(), stored, renewals: BTreeMap::new() }
     }
@@ -64,7 +64,7 @@ impl LeaseMarks {
         }
     }
 
-    /// Notes the first mark at or after an index as unused, if no lease counts from it.
+    /// Notes the first checkpoint at or after an index as unused, if no lease counts from it.
     fn note_if_unused(&mut self, index: u64) {
         let Some((&mark, _)) = self.stored.range(index..).next() else { return };
         let before = self.stored.range(..mark).next_back();
@@ -74,14 +74,14 @@ impl LeaseMarks {
         }
     }
 
-    /// Returns the mark for the leases that have none, with its time rounded up.
+    /// Returns the checkpoint for the leases that have none, with its time rounded up.
     pub fn missing(&self) -> Option<(u64, u64)> {
         let (&newest, (start, _)) = self.renewals.last_key_value()?;
         let is_marked = self.stored.range(newest..).next().is_some();
         (!is_marked).then(|| (newest, start.0.div_ceil(NANOS_PER_MS)))
     }
 
-    /// Returns as many unused marks as one record removes.
+    /// Returns as many unused checkpoints as one record removes.
     pub fn unused(&self) -> Vec<u64> {
         self.unused.iter().take(LEASE_MARKS_FORGET_MAX).copied().collect()
     }

@@ -80,7 +80,7 @@ impl LeaseTimer {
         self.clock.expiry_time()
     }
 
-    /// Returns that time in milliseconds.
+    /// Returns the time up to which leases may expire, in milliseconds.
     pub fn expiry_ms(&self) -> u64 {
         self.expiry_time().0 / NANOS_PER_MS
     }

@@ -22,8 +22,8 @@ use crate::lease_clock::{ClockReading, ClockRecord, renewed_at};
 use crate::rows::{LEASE_CLOCK_KEY, TTL_SUMMARY_KEY, lease_mark_key};
 use crate::ttl_index::TtlStart;
 
-/// Stores a reading, changes the marks and indexes keys, unless the record was counted from another reading than
-/// the stored one.
+/// Stores a reading, changes the lease checkpoints and indexes keys, unless the record was counted from another reading
+/// than the stored one.
 pub(super) fn record(
     batch: &mut EntryWriteBatch<'_>,
     record: &ClockRecord,

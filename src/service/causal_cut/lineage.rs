@@ -47,7 +47,8 @@ pub(crate) struct Span {
     pub(crate) up_to: u64,
 }
 
-/// Returns the entries between two vectors, with parents before their children. `end` has the present groups.
+/// Returns the entries between two snapshot positions, with parents before their children. `end` has the present
+/// groups.
 pub(crate) fn spans(
     catalog: &Catalog,
     from: &Vector,
@@ -71,7 +72,7 @@ pub(crate) fn spans(
     Ok(spans)
 }
 
-/// Returns the least vector that has all entries of `from` and these entries of its spans.
+/// Returns the least snapshot position that includes `from` and these entries, which may be in later groups.
 pub(crate) fn raised(catalog: &Catalog, from: &Vector, entries: &Vector) -> Vector {
     let (mut at, lineage) = (from.clone(), &catalog.resharding.lineage);
     let is_needed = |past: &Lineage| past.children.keys().any(|child| entries.contains_key(child));
@@ -85,12 +86,12 @@ pub(crate) fn raised(catalog: &Catalog, from: &Vector, entries: &Vector) -> Vect
     at
 }
 
-/// Returns the operation that has created a group, as long as its parents exist.
+/// Returns the resharding that has created a group, as long as its parents exist.
 pub(crate) fn origin(catalog: &Catalog, group: GroupId) -> Option<&Lineage> {
     catalog.resharding.lineage.iter().find(|past| past.children.contains_key(&group))
 }
 
-/// Replaces the parents of an operation by the starts of its children, if the vector has them.
+/// Replaces the parents of a resharding by the starts of its children, if the snapshot position has the parents.
 fn enter_children(at: &mut Vector, past: &Lineage) {
     if past.parents.keys().all(|parent| at.contains_key(parent)) {
         at.retain(|group, _| !past.parents.contains_key(group));

@@ -39,7 +39,7 @@ use crate::replica_read::{
     ChangesQuery, ReplicaReadError, ReplicaReader, read_changes, scan_error,
 };
 
-/// One pass over the marks after a vector.
+/// One pass over the control records after the snapshot position `from`.
 pub(super) struct Search<'a> {
     reader: &'a dyn ReplicaReader,
     catalog: &'a Catalog,
@@ -53,14 +53,15 @@ pub(super) struct Search<'a> {
     late: Vec<(GroupId, u64)>,
 }
 
-/// What is known of one span.
+/// The progress of the search in one group.
 struct Reading {
     span: Span,
-    /// The index up to which the marks were read.
+    /// The index up to which the control records were read.
     read: u64,
-    /// All intents up to this index have ended within those entries.
+    /// All intents of this group up to this index were finished or aborted by the entries up to `read`.
     ended: u64,
-    /// For each group of the vector, an index here that does not precede its entry; `u64::MAX` without one.
+    /// For each group of the snapshot position, in order: the lowest index in this group that is known to be at or
+    /// after (happens-before) the entry that the position names for that group; `u64::MAX` while none is known.
     follows: Vec<u64>,
 }
 
@@ -70,7 +71,7 @@ impl Reading {
     }
 }
 
-/// Successive marks of a group, with their indexes.
+/// Successive control records of a group, with their indexes.
 struct Page {
     group: GroupId,
     marks: Vec<(u64, TxnMark)>,
@@ -118,7 +119,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Passes what is known of parents to their children, and returns the entries that may still matter.
+    /// Notes that child groups follow their parents, and returns the unread entries that may still matter.
     fn unread(&mut self) -> Vec<Span> {
         let catalog = self.catalog;
         for past in &catalog.resharding.lineage {
@@ -151,7 +152,7 @@ impl<'a> Search<'a> {
         Ok(Page { group, marks, up_to: found.upto.min(up_to) })
     }
 
-    /// Notes the late finishes of a page, and the last entry that the vector needs for it.
+    /// Notes the late finishes in a page, and the last entry of its group that the snapshot position lacks and needs.
     async fn find_links(&mut self, page: &Page) -> Result<(), ReplicaReadError> {
         // The last needed decision spares the reads for all earlier ones.
         for (index, mark) in page.marks.iter().rev() {
@@ -187,13 +188,14 @@ impl<'a> Search<'a> {
         *needed = index.max(*needed);
     }
 
-    /// Returns the group and the index that the vector has for a slot, if it has this entry of the slot.
+    /// Returns the group of a slot and its index in the snapshot position, if the position includes entry `index` of
+    /// the slot.
     fn within(&self, slot: Slot, index: u64) -> Option<(GroupId, u64)> {
         let group = self.owners.group(slot)?;
         self.from.get(&group).filter(|at| **at >= index).map(|at| (group, *at))
     }
 
-    /// Returns whether the vector has a finish of a part, or the history no longer tells.
+    /// Returns whether the snapshot position includes a finish of these intents, or the history no longer tells.
     async fn may_have_finish(&self, part: MarkedPart) -> Result<bool, ReplicaReadError> {
         let Some((group, up_to)) = self.within(part.slot, part.intent) else { return Ok(false) };
         let child = origin(self.catalog, group).and_then(|past| past.children.get(&group));
@@ -247,7 +249,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Notes that an entry follows one of another group, and so all that this one follows.
+    /// Notes that `later` happened after `earlier`, an entry of another group, and so after all that precedes
+    /// `earlier`.
     fn order(&mut self, earlier: (GroupId, u64), later: (GroupId, u64)) {
         let place = |group: GroupId| self.readings.iter().position(|it| it.span.group == group);
         let (Some(source), Some(target)) = (place(earlier.0), place(later.0)) else { return };

@@ -59,13 +59,13 @@ pub(crate) enum TtlState {
     Expired(Option<u64>),
     /// A write has ended the lease before this deadline.
     Replaced(u64),
-    /// A write has ended the lease without a mark, as releases up to 0.4.0 do.
+    /// A write has ended the lease without a control record, as releases up to 0.4.0 do.
     Unrecorded,
     /// The history, which is complete from this time on, does not have the end of the lease.
     NotFound(u64),
 }
 
-/// Returns the deadlines in the marks among some changes.
+/// Returns the deadlines in the control records among some changes.
 pub(crate) fn marked_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
     let marks = changes.iter().filter(|change| change.change_kind == CHANGE_TTL_MARK);
     marks
@@ -78,7 +78,7 @@ pub(crate) fn marked_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
 pub(crate) struct TtlReader<'a> {
     groups: &'a dyn LocalGroups,
     group: GroupId,
-    /// The marks that were read, by index: neighbouring keys are usually written together.
+    /// The control records that were read, by index: neighbouring keys are usually written together.
     marks: BTreeMap<u64, BTreeMap<LeaseId, u64>>,
 }
 
@@ -158,7 +158,7 @@ impl<'a> TtlReader<'a> {
         let deadlines = match self.marks.entry(index) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unread) => {
-                // A read of the key of marks alone may leave out those of TTLs.
+                // A read of only the key of control records may leave out those of TTLs.
                 let (from, to) = (mark_key(namespace), data_key(namespace, &[0, 0]));
                 let found = self.groups.changes(self.group, index - 1, (&from, Some(&to)), 1)?;
                 unread.insert(found.map(|it| marked_deadlines(&it.changes)).unwrap_or_default())

@@ -61,7 +61,7 @@ impl Target {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Plan {
     pub(super) scope: CursorScope,
-    /// The recoveries of the cluster: after another one an index may name another entry.
+    /// The number of recoveries of the cluster: after another one, an index may name another entry.
     pub(super) recoveries: u64,
     pub(super) query: u64,
     pub(super) target: Target,
@@ -118,7 +118,7 @@ pub(super) fn gone(why: &str) -> ServiceError {
 }
 
 impl Rollback<'_> {
-    /// Returns the hash of the keys.
+    /// Returns the hash of the requested key or prefix, which ties a cursor to its request.
     pub(super) fn query(&self) -> u64 {
         match self.keys {
             RollbackKeys::Key(key) => query_hash(&[b"key", key]),
@@ -126,7 +126,7 @@ impl Rollback<'_> {
         }
     }
 
-    /// Parses a cursor of these keys.
+    /// Parses a cursor, and checks that it belongs to this request and is still valid.
     pub(super) fn resume(&self, text: &str) -> Result<Cursor, ServiceError> {
         let cursor: Cursor = open_within(ROLLBACK, text, ROLLBACK_CURSOR_BYTES_MAX)
             .map_err(|error| invalid(error.why))?;

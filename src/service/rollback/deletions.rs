@@ -132,7 +132,8 @@ impl<'a> Deletions<'a> {
     }
 }
 
-/// Returns a view with the starts of its groups' descendants, but only the groups that have one of these slots.
+/// Returns the index after which to search in each group that has one of these slots: that of `view`, or the start of a
+/// group that a resharding has created since.
 fn starts(
     catalog: &Catalog,
     view: &Vector,

@@ -105,7 +105,8 @@ impl<'a> Rows<'a> {
 struct Diff<'a> {
     rollback: Rollback<'a>,
     plan: &'a Plan,
-    /// The keys whose earlier state is not in the view, each with the entry that has it.
+    /// The keys of transactions that the earlier state has committed and not yet applied, each with the entry that
+    /// applies its write.
     late: BTreeMap<Bytes, (GroupId, u64)>,
     leases: Leases,
     changes: Vec<RollbackChange>,
@@ -219,7 +220,7 @@ impl Rollback<'_> {
         Ok(found.changes)
     }
 
-    /// Returns the moment at which half of the remaining time is over.
+    /// Returns the instant at which half of the remaining time is over.
     fn half_time(&self) -> Moment {
         let now = self.service.env().clock.now();
         now + self.context.deadline.since(now) / 2

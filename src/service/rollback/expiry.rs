@@ -30,7 +30,7 @@ use crate::locks::lease_access::LeaseUse;
 use crate::replica_read::ttl_states::TtlVersion;
 use crate::{ErrorCode, ServiceError, ceil_ms};
 
-/// Whether the granted leases that one step has met are usable.
+/// For each granted lease that one step has checked, whether keys can be attached to it.
 #[derive(Default)]
 pub(super) struct Leases(BTreeMap<LeaseId, bool>);
 
@@ -76,7 +76,8 @@ pub(super) struct PendingTtl {
 }
 
 impl PendingTtl {
-    /// Completes the change with the earlier and the present deadline. Returns whether it is still needed.
+    /// Gives the change the TTL that its earlier value has left, or sets its status to expired. Returns whether the key
+    /// still needs the change.
     pub(super) fn complete(
         &self,
         change: &mut RollbackChange,

@@ -67,7 +67,7 @@ impl Rollback<'_> {
         })
     }
 
-    /// Returns a view with all that has committed, and with whole transactions.
+    /// Returns a snapshot position that includes all committed writes, and only whole transactions.
     async fn present(&self) -> Result<Vector, ServiceError> {
         let Self { service, namespace, context, .. } = *self;
         let range = self.keys.range().row_bounds(namespace.id);
@@ -116,7 +116,8 @@ impl Rollback<'_> {
         lineage.split_at(lineage.iter().take_while(|past| is_older(past.id)).count()).1
     }
 
-    /// Asks the present groups and these parents for a time. An error names the time that all of them reach.
+    /// Looks up the entries around a time in the present groups and in the parents of these reshardings. If a history
+    /// begins later, the error names the earliest time that all of them reach.
     async fn indexes_at(
         &self,
         lineage: &[Lineage],
@@ -153,7 +154,8 @@ impl Rollback<'_> {
         Ok(found)
     }
 
-    /// Returns the index before the first later entry of each group, in the oldest groups that have such an entry.
+    /// Returns the index of each group before its first entry that is later than the time. If the parent of a
+    /// resharding has such an entry, the result has the groups from before that resharding.
     fn before_later_entries(&self, lineage: &[Lineage], found: &TimeIndexes) -> Vector {
         let has_later =
             |group: &GroupId| found.get(group).is_some_and(|it| it.first_later.is_some());

@@ -75,7 +75,8 @@ pub(super) enum Stage {
     Committed(bool),
 }
 
-/// The groups in which the batches of a queue have met locks, and for how many more batches that counts.
+/// The groups in which the batches of a queue have met locks, each with the number of further batches that lock it
+/// first, and wait for it.
 pub(super) type Contended = Mutex<BTreeMap<GroupId, u8>>;
 
 /// A member, and what the groups have said of it.
@@ -83,7 +84,7 @@ struct Seat {
     txn: Contender,
     send: oneshot::Sender<Call>,
     candidate: Candidate,
-    /// Set once a group has declined it, or the home has decided.
+    /// Set once a group has declined it, or the primary has decided.
     verdict: Option<Verdict>,
 }
 
@@ -209,7 +210,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Lets the home decide, and returns the index of its intents; 0 if its leader has declined the batch.
+    /// Lets the primary decide, and returns the index of its intents; 0 if its leader has declined the batch.
     async fn decide(&mut self, context: &Context) -> Result<u64, Failure> {
         for Seat { txn, send, candidate, verdict } in &mut self.seats {
             let mut stage = txn.stage.lock();
@@ -233,7 +234,7 @@ impl Run<'_> {
         Ok(intent)
     }
 
-    /// Proposes the batch of a group once; `forget` is set for the home. Returns its index and the verdicts.
+    /// Proposes the batch of a group once; `forget` is set for the primary. Returns its index and the verdicts.
     async fn propose(
         &self,
         group: Group,
@@ -247,7 +248,7 @@ impl Run<'_> {
             .iter()
             .any(|seat| seat.txn.parts.iter().any(|part| !part.request.only_reads()));
         let router = |routes: &RoutingTable| {
-            // The home may have no member that checks this.
+            // The primary may have no member that checks this.
             if routes.group(slot) != Some(group.id) {
                 return Err(ErrorKind::Resharded.into());
             }
@@ -315,7 +316,7 @@ impl Run<'_> {
             self.seats.iter().fold(context.deadline, |at, it| at.max(it.txn.context.deadline));
         let intent_of = |seat: &Seat, group: &Group| {
             let ballot = seat.candidate.ballots.iter().find(|(slot, _)| *slot == group.slot);
-            // A replay over lost rows may commit other members, so the home releases the declined ones too.
+            // A replay over lost rows may commit other members, so the primary releases the declined ones too.
             let is_at_home =
                 group.id == self.home.id && home_intent > 0 && seat.part_in(group.id).is_some();
             ballot.map(|(_, ballot)| ballot.intent).or(is_at_home.then_some(home_intent))

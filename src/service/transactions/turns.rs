@@ -93,13 +93,13 @@ struct State {
 /// A turn lasts until all of these are dropped.
 pub(super) type Turn = watch::Receiver<()>;
 
-/// Leads other transactions with the same keys into the queue of this one, until it is dropped.
+/// Registers the keys of a transaction, so that others with the same keys enter its queue, until it is dropped.
 pub(super) struct Claim {
     coordinator: Arc<Coordinator>,
     number: u64,
     queue: Arc<TurnQueue>,
     keys: Footprint,
-    /// The keys that it writes outside its home. Transactions that meet only at their home need no turns.
+    /// The keys that it writes outside its primary. Transactions that meet only at their primary need no turns.
     locked: Vec<KeyHash>,
 }
 
@@ -129,7 +129,8 @@ pub(super) enum Call {
 }
 
 impl Claim {
-    /// Enters the oldest queue of the keys, and merges the others into it: many small batches would wait for each other.
+    /// Enters the oldest queue of the keys, and merges the others into it: many small batches would wait for each
+    /// other.
     pub(super) fn new(
         coordinator: &Arc<Coordinator>,
         keys: Footprint,
@@ -263,8 +264,8 @@ impl Server {
         }
     }
 
-    /// Claims all keys that a batch writes. It locks those at its home too, where it would meet the batches of
-    /// other queues.
+    /// Claims all keys that a batch writes. It locks those at its primary too, where it would meet the batches of other
+    /// queues.
     fn claim_of_batch(&self, members: &[Waiter]) -> Arc<Claim> {
         let mut keys = Footprint::default();
         keys.writes.extend(members.iter().flat_map(|member| &member.claim.keys.writes));
@@ -273,7 +274,7 @@ impl Server {
         Claim::new(&self.node, keys, locked)
     }
 
-    /// Waits a moment for so many more waiters. The first caller that returns would otherwise get a whole turn.
+    /// Waits briefly for `more` further waiters. The first caller that returns would otherwise get a whole turn.
     async fn linger(&self, more: usize, time: Duration) {
         let waiting = || self.queue.state.lock().waiters.len();
         let wanted = TXN_BATCH_MEMBERS_MAX.min(waiting() + more);
@@ -285,7 +286,8 @@ impl Server {
         tokio::time::timeout(time, filled).await.unwrap_or_default();
     }
 
-    /// Takes the waiters of the next turn, and refuses those whose turn would end too late. Without any the queue is free.
+    /// Takes the waiters of the next turn, and refuses those whose turn would end too late. Without any waiter,
+    /// the queue is free.
     fn next_waiters(&mut self) -> Vec<Waiter> {
         let (now, service_time) = (self.node.env.clock.now(), self.service_time);
         let mut state = self.queue.state.lock();

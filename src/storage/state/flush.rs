@@ -49,7 +49,7 @@ impl Inner {
         self.memtable_bytes.load(Ordering::Relaxed) > self.options.memtable_bytes
     }
 
-    /// Returns whether the memtables are too large, and the disk has no room for them.
+    /// Returns whether the memtables are too large, and the disk has no free space for them.
     pub(super) fn has_waiting_rows(&self) -> bool {
         self.is_flush_refused.load(Ordering::Relaxed) && self.has_full_memtables()
     }
@@ -126,7 +126,8 @@ impl Inner {
                     }
                     let mut guard = self.signals.lock.lock();
                     if !self.stopping.load(Ordering::Acquire) {
-                        // Each apply asks for a flush, and makes no room for one.
+                        // Each apply asks for a flush but frees no disk space, so a refused flush ignores these
+                        // requests.
                         let signal = if self.has_waiting_rows() {
                             &self.signals.room
                         } else {
@@ -147,9 +148,9 @@ impl Inner {
         self.signals.room.notify_all();
     }
 
-    /// Flushes the group with the largest memtables, or the longest history if only the histories are too
-    /// large. It skips groups whose rows another thread is moving, or that wait for room; returns false if
-    /// it has skipped all.
+    /// Flushes the group with the largest memtables, or the longest history if only the histories are too large. It
+    /// skips groups whose rows another thread is moving, or that wait for free disk space; returns false if it has
+    /// skipped all.
     pub(super) fn flush_largest(&self) -> Result<bool, StorageError> {
         let is_for_history = !self.has_full_memtables() && self.is_above_budget();
         let size = |group: &Group| match is_for_history {
@@ -163,13 +164,13 @@ impl Inner {
         let mut is_refused = false;
         for (rank, (_, group)) in sizes.into_iter().enumerate() {
             self.limit_increments(&group)?;
-            // Writes may have taken the room since the last tick, and the working index needs much more of it.
+            // Writes may have used up the free disk space since the last tick, and the working index needs much more.
             if !is_refused && self.check_room(self.checkpoint_bytes(&group)).is_err() {
                 self.give_up_for_room(&self.all_groups())?;
             }
             let Some(_moving) = group.moving.try_lock() else { continue };
             if self.flush(&group, is_for_history)? {
-                // Small groups may have room while large ones have none.
+                // The disk may have space for small groups while it has none for large ones.
                 if rank == 0 {
                     self.is_flush_refused.store(false, Ordering::Relaxed);
                 }
@@ -184,20 +185,20 @@ impl Inner {
         Ok(false)
     }
 
-    /// Frees the memtables or the history of a group; returns false if its rows wait for room. The caller
+    /// Frees the memtables or the history of a group; returns false if its rows wait for free disk space. The caller
     /// holds `moving`.
     pub(super) fn flush(&self, group: &Group, is_for_history: bool) -> Result<bool, StorageError> {
         let (bytes, least) = (
             self.checkpoint_bytes(group),
             INCREMENT_BYTES_MIN.min(self.options.memtable_bytes / 2),
         );
-        // The working index takes several times the room.
+        // The working index takes several times the disk space of a checkpoint.
         let is_due =
             is_for_history || bytes >= least as u64 || self.pressure() > DiskPressure::None;
         if self.checkpoints.is_incremental(group.id) && is_due {
             match self.check_room(bytes).and_then(|()| self.checkpoint(group)) {
                 Ok(_) => return Ok(true),
-                // The index would take the room that deletions are making for the checkpoint.
+                // The index would take the disk space that deletions are freeing for the checkpoint.
                 Err(StorageError::NoRoom { .. })
                     if self.has_waiting_rows() && self.can_keep_rows() =>
                 {
@@ -220,7 +221,8 @@ impl Inner {
         self.flush_frozen(group).map(|()| true)
     }
 
-    /// Returns whether the working index has no room for the memtables of a group, and they can stay in memory.
+    /// Returns whether the disk is too full to add a group's memtables to the working index, and they can stay in
+    /// memory.
     pub(super) fn waits_for_index_room(&self, group: &Group) -> bool {
         let bytes = group.layers.read().memtable_row_bytes() as u64 * INDEX_BYTES_PER_BYTE;
         self.can_keep_rows() && self.free_bytes() < bytes
