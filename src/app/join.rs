@@ -14,7 +14,7 @@ use tetrarch_consensus::limits::CATALOG_PROPOSE_MAX;
 use tetrarch_consensus::membership::identity::{BootstrapRecord, FoundingMember, Identity};
 use tetrarch_model::{ClusterId, Incarnation, NodeId};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{ChangeReply, KnownNode, NewNode, NodeView};
+use tetrarch_wire::{ChangeReply, KnownNode, NewNode, NodeView, Outcome};
 
 /// Returns a client of these members, which connects as this node does.
 pub(super) fn client(config: &Config, endpoints: &[String], env: &Env) -> Result<Client, AppError> {
@@ -63,8 +63,11 @@ pub(super) async fn ask(
         };
         match result {
             Ok(joined) => break joined,
-            // Adding the same directory again changes nothing, so any failed request may be repeated.
-            Err(error) if tries < JOIN_RETRIES && is_transient(&error) => {
+            // Adding the same directory again changes nothing, so a retry also settles an unknown outcome.
+            Err(error)
+                if tries < JOIN_RETRIES
+                    && (error.is_retryable() || error.outcome() == Outcome::Unknown) =>
+            {
                 tracing::info!(%error, "cannot join the cluster, retrying");
                 progress.set(format!("it is trying again to join the cluster: {error}"));
                 tokio::time::sleep(ANNOUNCE_RETRY).await;
@@ -94,7 +97,7 @@ async fn would_vote_as_reader(client: &Client, request: &NewNode) -> Result<bool
     let voters = status.view.nodes.iter().filter(votes).count();
     match client.cluster_settings().await {
         Ok(settings) => Ok(u64::try_from(voters).is_ok_and(|voters| voters < settings.replicas)),
-        Err(error) if is_transient(&error) => Err(error),
+        Err(error) if error.is_retryable() => Err(error),
         // A node's certificate does not allow reading the settings.
         Err(_refused) => {
             let mut data = status.view.groups.iter().filter(|group| group.id != 0);
@@ -115,22 +118,4 @@ fn record(joined: &ChangeReply) -> Option<BootstrapRecord> {
         groups: joined.groups,
         replicas: 0,
     })
-}
-
-/// Returns whether the same request may succeed later.
-fn is_transient(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused { problem, .. } => problem.status >= 500,
-        ClientError::Endpoint { .. }
-        | ClientError::Key
-        | ClientError::IdempotencyKey
-        | ClientError::Gone { .. }
-        | ClientError::LeaseLost { .. } => false,
-        ClientError::Unreachable { .. }
-        | ClientError::NoAnswer { .. }
-        | ClientError::Unsure { .. }
-        | ClientError::CutOff { .. }
-        | ClientError::Strange { .. }
-        | ClientError::TimeUp => true,
-    }
 }

@@ -203,27 +203,41 @@ impl ClientError {
         }
     }
 
-    /// Whether the same request may succeed later.
-    pub fn is_transient(&self) -> bool {
+    /// Whether a new call with the same request may succeed. The request may have taken effect already, so it
+    /// must be idempotent, or the caller must check [`Self::outcome`].
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::Endpoint { .. }
             | Self::Key
             | Self::IdempotencyKey
-            | Self::Unsure { .. }
             | Self::Gone { .. }
-            | Self::LeaseLost { .. }
-            | Self::TimeUp => false,
-            Self::Unreachable { .. } | Self::NoAnswer { .. } | Self::CutOff { .. } => true,
-            // The request took effect; a retry at another node would execute it again.
+            | Self::LeaseLost { .. } => false,
+            Self::Unreachable { .. }
+            | Self::NoAnswer { .. }
+            | Self::CutOff { .. }
+            | Self::TimeUp => true,
+            Self::Unsure { last } => last.is_retryable(),
+            Self::Refused { problem, .. } => Self::is_retryable_status(problem.status),
+            Self::Strange { status, .. } => *status >= 500 || Self::is_retryable_status(*status),
+        }
+    }
+
+    /// [`Self::is_retryable`] for a status from a node, such as that of a [`BatchResult`].
+    pub const fn is_retryable_status(status: u16) -> bool {
+        // 408: the body did not arrive in the time of one try. 501: the release lacks the function. 507: the
+        // namespace is over its quota; a full disk is 503.
+        matches!(status, 408 | 429 | 500..) && !matches!(status, 501 | 507)
+    }
+
+    /// Whether the same request may succeed later within the same call. Unlike [`Self::is_retryable`], it is
+    /// `false` if the call has given up, or if the request is known to have taken effect.
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Unsure { .. } | Self::TimeUp => false,
+            // A retry at another node would execute the request again.
             Self::Refused { problem, .. } if problem.outcome == Outcome::Applied => false,
-            // A retry does not help when this release lacks the function or the namespace is over
-            // its quota.
-            Self::Refused { problem, .. } if matches!(problem.status, 501 | 507) => false,
-            // 408: the body did not arrive in the time of one try.
-            Self::Refused { problem, .. } => {
-                problem.status >= 500 || matches!(problem.status, 408 | 429)
-            }
             Self::Strange { status, .. } => *status >= 500,
+            _ => self.is_retryable(),
         }
     }
 
@@ -387,4 +401,43 @@ pub(super) fn reason(error: &(dyn Error + 'static)) -> String {
         cause = deeper;
     }
     tls_advice(cause).unwrap_or_else(|| cause.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retryable_and_transient_errors() {
+        let answer = |status, outcome| ClientError::Refused {
+            problem: Box::new(problem_of(status, "", "", outcome)),
+            place: LogPosition::default(),
+        };
+        let refused = |status| answer(status, Outcome::NotApplied);
+        let proxy = |status| ClientError::Strange { endpoint: String::new(), status };
+        let others = [
+            (ClientError::Key, false, false),
+            (ClientError::unreached(""), true, true),
+            (ClientError::TimeUp, true, false),
+            (answer(504, Outcome::Applied), true, false),
+            (proxy(404), false, false),
+            (proxy(429), true, false),
+            (proxy(502), true, true),
+        ];
+        let temporary = [408, 429, 500, 503, 504].map(|status| (refused(status), true, true));
+        let permanent = [400, 404, 409, 501, 507].map(|status| (refused(status), false, false));
+        for (error, retryable, transient) in others.into_iter().chain(temporary).chain(permanent) {
+            assert_eq!(
+                (error.is_retryable(), error.is_transient()),
+                (retryable, transient),
+                "{error}"
+            );
+            let unsure = ClientError::Unsure { last: Box::new(error) };
+            assert_eq!(
+                (unsure.is_retryable(), unsure.is_transient()),
+                (retryable, false),
+                "{unsure}"
+            );
+        }
+    }
 }
