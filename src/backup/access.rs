@@ -14,8 +14,8 @@ use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{AuthRole, AuthUser, AuthView, RoleChange, UserChange};
 
-use super::create::patiently;
-use super::error::BackupError;
+use super::error::{BackupError, failed};
+use super::retry::retry_read;
 pub use plan::{AccessPlan, LeftOut};
 
 const NOT_READ: &str = "cannot read the cluster's users and roles";
@@ -62,16 +62,15 @@ impl SavedAccess {
     ///
     /// When the cluster does not answer, or the client is no administrator.
     pub async fn read(client: &Client) -> Result<Option<Self>, BackupError> {
-        let read = Self::request(client).await;
-        read.map_err(|source| BackupError::Cluster { what: NOT_READ.to_owned(), source })
+        Self::request(client).await.map_err(failed(NOT_READ.to_owned()))
     }
 
     /// Does what [`Self::read`] does, and waits for a node that restarts.
-    pub(super) async fn read_patiently(
+    pub(super) async fn read_with_retries(
         client: &Client,
         env: &Env,
     ) -> Result<Option<Self>, BackupError> {
-        patiently(NOT_READ, env, || Self::request(client)).await
+        retry_read(NOT_READ, env, || Self::request(client)).await
     }
 
     async fn request(client: &Client) -> Result<Option<Self>, ClientError> {

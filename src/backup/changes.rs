@@ -12,10 +12,11 @@ use tetrarch_client::ClientError;
 use tetrarch_storage::checkpoint::{ChangePage, encode_change};
 use tetrarch_wire::{CutView, NamespaceDetails};
 
-use super::create::{BackupReader, Patience, may_pass, patiently};
+use super::create::BackupReader;
 use super::error::BackupError;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
 use super::manifest::{GroupChanges, GroupRows, HighestRevision};
+use super::retry::{RetryBudget, is_retryable_read, retry_read};
 
 /// The code of the error for changes that no replica has any more.
 const GONE: &str = "view_gone";
@@ -85,7 +86,7 @@ impl BackupReader<'_> {
         let what = "cannot read the indexes of all groups at one point in time";
         let mut before = self.namespaces().await?;
         for _ in 0..MOMENT_TRIES {
-            let cut = patiently(what, self.env, || self.client().cut()).await?;
+            let cut = retry_read(what, self.env, || self.client().cut()).await?;
             let after = self.namespaces().await?;
             if settings(&before) == settings(&after) {
                 return Ok((cut, after));
@@ -188,7 +189,7 @@ impl BackupReader<'_> {
 
     /// Returns a page of changes from any replica that has them.
     async fn page(&mut self, group: u64, after: u64) -> Result<ChangePage, BackupError> {
-        let mut patience = Patience::default();
+        let mut budget = RetryBudget::for_read(self.env);
         loop {
             let mut errors = Vec::new();
             for route in self.nodes.replicas(group).await {
@@ -207,7 +208,7 @@ impl BackupReader<'_> {
             if let Some(gone) = errors.iter().position(is_gone) {
                 return Err(BackupError::Group { group, source: errors.swap_remove(gone) });
             }
-            if !errors.iter().any(may_pass) || !patience.pause(self.env).await {
+            if !errors.iter().any(is_retryable_read) || !budget.pause().await {
                 return Err(self.nodes.unreadable(group, errors));
             }
             self.nodes.start_over_for(group).await?;

@@ -11,7 +11,6 @@ mod download;
 mod exports;
 mod namespaces;
 mod nodes;
-mod patience;
 mod reader;
 mod rows;
 
@@ -27,7 +26,7 @@ use super::id::new_id;
 use super::limits::{FOLLOW_EVERY, RESHARDED_RESTARTS_MAX};
 use super::manifest::{FORMAT, Manifest};
 use super::repository::Repository;
-pub(crate) use patience::{Patience, may_pass, patiently};
+use super::retry::retry_read;
 pub(crate) use reader::{BackupReader, is_recorded};
 
 /// The group whose rows describe the cluster itself: a restored cluster is a new one.
@@ -166,7 +165,7 @@ async fn read_all(
         groups,
         eventual,
         late_leases,
-        access: SavedAccess::read_patiently(reader.client(), env).await?,
+        access: SavedAccess::read_with_retries(reader.client(), env).await?,
         lineage: reader.nodes.mark(env).await?,
         gaps: std::mem::take(&mut reader.gaps),
         began_ms: Some(began_ms),
@@ -193,7 +192,7 @@ fn if_possible<T>(
 /// Notes the namespaces that the backup lacks because a restore has closed them.
 async fn note_unfinished_restores(reader: &mut BackupReader<'_>) {
     let what = "cannot list the unfinished restores";
-    let restores = patiently(what, reader.env, || reader.client().restores()).await;
+    let restores = retry_read(what, reader.env, || reader.client().restores()).await;
     for gap in Gap::of_restores(restores) {
         reader.add_gap(gap, ": continue or abort the restore, and make another backup");
     }

@@ -359,3 +359,8 @@ impl BackupError {
         matches!(self, Self::Busy(_) | Self::Locked { .. })
     }
 }
+
+/// Returns the conversion of a client's error.
+pub(super) fn failed(what: String) -> impl FnOnce(ClientError) -> BackupError {
+    |source| BackupError::Cluster { what, source }
+}

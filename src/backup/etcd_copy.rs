@@ -24,9 +24,9 @@ use tetrarch_wire::{
     RestoreRequest, RestoreRun, RestoreSource, RestoreTarget,
 };
 
-use crate::limits::{ETCD_PAGE_KEYS, WRITE_PAUSE, WRITE_TRIES};
+use crate::limits::ETCD_PAGE_KEYS;
 use crate::restore::etcd::{Load, long_revisions_warning};
-use crate::restore::requests::is_transient;
+use crate::retry::RetryBudget;
 use read::Contents;
 
 /// Why a copy has failed.
@@ -241,17 +241,15 @@ impl EtcdCopy<'_> {
     }
 
     async fn write(&mut self, keys: &RestoreKeys) -> Result<(), EtcdCopyError> {
-        let mut tries = 1;
-        loop {
-            match self.client.restore_keys(self.run.run, keys).await {
-                Err(error) if error.is_overload() => tries = 1,
-                Err(error) if is_transient(&error) && tries < WRITE_TRIES => tries += 1,
-                done => return Ok(done?),
+        let mut budget = RetryBudget::for_write();
+        while let Err(error) = self.client.restore_keys(self.run.run, keys).await {
+            if !budget.pause_after(&error).await {
+                return Err(error.into());
             }
-            tokio::time::sleep(WRITE_PAUSE).await;
             // A new run makes the groups refuse the failed try, which may still arrive.
             self.run = self.client.request_restore(&self.begin).await?;
         }
+        Ok(())
     }
 
     /// Reads the closed namespace.

@@ -39,6 +39,7 @@ mod record;
 mod repository;
 mod restore;
 mod retention;
+mod retry;
 mod schedule;
 mod sources;
 mod survey;

@@ -83,14 +83,8 @@ pub const MOMENT_TRIES: u32 = 3;
 /// Most tries to write a chunk into the cluster.
 pub const WRITE_TRIES: u32 = 10;
 
-/// Pause between these tries.
-pub const WRITE_PAUSE: Duration = Duration::from_secs(1);
-
 /// Tries to import an eventual namespace, however long they take. More follow for [`NODE_WAIT_MAX`].
 pub const IMPORT_TRIES: u32 = 5;
-
-/// Pause between these tries.
-pub const IMPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a restore waits for the last nodes to receive an eventual namespace, before it leaves it a mesh.
 pub const TOPOLOGY_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -101,7 +95,7 @@ pub const TOPOLOGY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a backup repeats a read that no node answers: enough for the restart of a node.
 pub const NODE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Pause between these tries.
+/// Pause between two tries of a read, a write or an import.
 pub const NODE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Most times in a row that the rows of a group or an export may break off no farther than before.

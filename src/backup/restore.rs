@@ -27,14 +27,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_client::{Client, ClientError};
+use tetrarch_client::Client;
 use tetrarch_model::rows;
 use tetrarch_runtime::Env;
 use tetrarch_storage::checkpoint::{RowTotals, decode_rows};
 use tetrarch_wire::{RestoreFinish, RestoreRequest, RestoresView};
 
 use super::apply::verify_changes;
-use super::error::BackupError;
+use super::error::{BackupError, failed};
 use super::limits::READ_PARALLEL_MAX;
 use super::manifest::{Chunk, Manifest};
 use super::repository::Repository;
@@ -158,11 +158,6 @@ pub async fn restore_warning(client: &Client) -> Result<Option<&'static str>, Ba
 
 async fn restores(client: &Client) -> Result<RestoresView, BackupError> {
     client.restores().await.map_err(failed("cannot list the unfinished restores".to_owned()))
-}
-
-/// Returns the conversion of a client's error.
-fn failed(what: String) -> impl FnOnce(ClientError) -> BackupError {
-    |source| BackupError::Cluster { what, source }
 }
 
 /// Writes namespaces of backups into a cluster, or continues to.

@@ -19,15 +19,15 @@ use tetrarch_wire::NamespaceDetails;
 
 use super::download::Download;
 use super::nodes::Route;
-use super::patience::{Patience, may_pass};
 use super::reader::BackupReader;
 use crate::error::BackupError;
 use crate::gaps::Gap;
 use crate::limits::CHUNK_BYTES_MAX;
 use crate::manifest::{Chunk, EventualExport};
+use crate::retry::{RetryBudget, is_retryable_read};
 
 /// The exports of a namespace so far.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Merge {
     exports: Vec<EventualExport>,
     /// The writes that the exports have.
@@ -36,7 +36,7 @@ struct Merge {
     wanted: BTreeMap<u64, Vector>,
     /// The last error of a node.
     failure: Option<ClientError>,
-    patience: Patience,
+    budget: RetryBudget,
     /// Whether exports have broken off too often.
     is_given_up: bool,
 }
@@ -62,7 +62,8 @@ impl BackupReader<'_> {
         &mut self,
         namespace: &NamespaceDetails,
     ) -> Result<Vec<EventualExport>, BackupError> {
-        let (name, mut merge) = (&namespace.name, Merge::default());
+        let name = &namespace.name;
+        let mut merge = Merge { budget: RetryBudget::for_read(self.env), ..Merge::default() };
         loop {
             let vectors = self.vectors(name, &mut merge).await;
             self.export_from(vectors, namespace, &mut merge).await?;
@@ -78,9 +79,9 @@ impl BackupReader<'_> {
             }
             // A node may have an older catalog than the one that has listed the namespace.
             let is_final = merge.failure.as_ref().is_some_and(|error| {
-                !may_pass(error) && error.code() != Some("namespace_not_found")
+                !is_retryable_read(error) && error.code() != Some("namespace_not_found")
             });
-            if is_final || merge.is_given_up || !merge.patience.pause(self.env).await {
+            if is_final || merge.is_given_up || !merge.budget.pause().await {
                 break;
             }
             self.nodes.start_over().await;
@@ -196,7 +197,7 @@ impl BackupReader<'_> {
         let (parts, contents) = match self.store_export(&mut download, name).await? {
             Ok(stored) => stored,
             Err(reason) => {
-                merge.is_given_up = !merge.patience.allows_break(download.bytes);
+                merge.is_given_up = !merge.budget.allows_break(download.bytes);
                 self.warn(&format!("an export of the namespace {name} was interrupted: {reason}"));
                 self.finish_uploads().await?;
                 return Ok(Err(ClientError::CutOff { endpoint, reason }));

@@ -12,9 +12,9 @@ use tetrarch_client::{Client, ClientError, ExpectedCluster};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{ClusterStatus, ClusterView, Lineage, NodeView, ProcessView, StatusDocument};
 
-use super::patiently;
 use crate::error::BackupError;
 use crate::members::Members;
+use crate::retry::retry_read;
 
 /// The first release whose nodes relay, and name their cluster in responses: major and minor version.
 const RELAYING_RELEASE: (u64, u64) = (0, 3);
@@ -88,7 +88,7 @@ impl Nodes {
     /// Returns the lineage with a new mark, which stands for all that was read since the first one.
     pub(crate) async fn mark(&mut self, env: &Env) -> Result<Option<Lineage>, BackupError> {
         let what = "cannot read the cluster's lineage";
-        let new = patiently(what, env, || self.client.mark_lineage()).await?;
+        let new = retry_read(what, env, || self.client.mark_lineage()).await?;
         self.lineage = match (self.lineage.take(), new) {
             (Some(old), Some(new)) if !new.is_current => Some(Lineage { is_current: false, ..old }),
             (Some(old), new) if !new.as_ref().is_some_and(|new| new.continues(&old)) => {

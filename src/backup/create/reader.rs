@@ -14,11 +14,11 @@ use tetrarch_wire::NamespaceDetails;
 
 use super::Source;
 use super::nodes::Nodes;
-use super::patience::patiently;
 use crate::error::BackupError;
 use crate::gaps::Gap;
 use crate::manifest::{Chunk, LateLease};
 use crate::repository::Repository;
+use crate::retry::retry_read;
 use crate::uploads::Uploads;
 
 /// Keeps a backup within its bytes a second, and reports its progress.
@@ -95,7 +95,7 @@ impl<'a> BackupReader<'a> {
 
     /// Lists the namespaces.
     pub(crate) async fn namespaces(&self) -> Result<Vec<NamespaceDetails>, BackupError> {
-        patiently("cannot list the namespaces", self.env, || {
+        retry_read("cannot list the namespaces", self.env, || {
             self.client().namespaces_with_details()
         })
         .await
@@ -105,7 +105,7 @@ impl<'a> BackupReader<'a> {
     /// namespaces.
     pub(super) async fn takes_transactions(&self) -> Result<bool, BackupError> {
         let what = "cannot read what the cluster supports";
-        Ok(patiently(what, self.env, || self.client().restores()).await?.supported)
+        Ok(retry_read(what, self.env, || self.client().restores()).await?.supported)
     }
 
     /// Tells the user of something that does not end the backup.
@@ -150,7 +150,7 @@ impl<'a> BackupReader<'a> {
         let mut late = Vec::new();
         for id in self.used.difference(&self.known) {
             let (what, name) = (format!("cannot read the lease {id}"), id.to_string());
-            match patiently(&what, self.env, || self.client().lease(&name)).await {
+            match retry_read(&what, self.env, || self.client().lease(&name)).await {
                 Ok(lease) => late.push(LateLease { id: id.0, ttl_ms: lease.ttl_ms }),
                 // It has ended, and its keys were deleted.
                 Err(BackupError::Cluster { source, .. }) if source.is_missing_lease() => {}

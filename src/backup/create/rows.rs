@@ -12,16 +12,16 @@ use tetrarch_wire::NamespaceDetails;
 
 use super::chunker::Chunker;
 use super::download::Download;
-use super::patience::{Patience, may_pass};
 use super::reader::BackupReader;
 use crate::error::BackupError;
 use crate::lease_rows::LeaseRows;
 use crate::manifest::{GroupRows, HighestRevision};
+use crate::retry::{RetryBudget, is_retryable_read};
 
 impl BackupReader<'_> {
     /// Stores the rows of a group.
     pub(crate) async fn group(&mut self, group: u64) -> Result<GroupRows, BackupError> {
-        let mut patience = Patience::default();
+        let mut budget = RetryBudget::for_read(self.env);
         loop {
             let (mut errors, mut has_broken) = (Vec::new(), false);
             for route in self.nodes.replicas(group).await {
@@ -37,7 +37,7 @@ impl BackupReader<'_> {
                     Err(error @ (BackupError::Group { .. } | BackupError::Rows { .. })) => error,
                     stored => return stored,
                 };
-                if !patience.allows_break(download.bytes) {
+                if !budget.allows_break(download.bytes) {
                     return Err(error);
                 }
                 drop(download);
@@ -51,7 +51,7 @@ impl BackupReader<'_> {
                 // The next stream does not wait for the chunks of this one.
                 self.finish_uploads().await?;
             }
-            if !(has_broken || errors.iter().any(may_pass)) || !patience.pause(self.env).await {
+            if !(has_broken || errors.iter().any(is_retryable_read)) || !budget.pause().await {
                 return Err(self.nodes.unreadable(group, errors));
             }
             self.nodes.start_over_for(group).await?;

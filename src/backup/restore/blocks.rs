@@ -8,21 +8,21 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use tetrarch_client::ClientError;
 use tetrarch_model::limits::BLOCK_ROWS_MAX;
 use tetrarch_model::load::{BlockRow, encode_block};
 use tetrarch_wire::Outcome;
 
-use super::failed;
 use super::leases::LeaseTimes;
-use super::requests::{Destinations, Requests, Written, is_transient, name_of};
+use super::requests::{Destinations, Requests, Written, cannot_write};
 use super::steps::Step;
 use crate::apply::{SavedKey, saved_keys};
 use crate::error::BackupError;
 use crate::limits::{
     RESTORE_BLOCK_BYTES, RESTORE_BLOCK_BYTES_MIN, RESTORE_BLOCK_GROWTH_DIVISOR,
-    RESTORE_BLOCK_QUICK, RESTORE_JOINED_BYTES_MAX, RESTORE_JOINED_CHUNKS_MAX, WRITE_PAUSE,
-    WRITE_TRIES,
+    RESTORE_BLOCK_QUICK, RESTORE_JOINED_BYTES_MAX, RESTORE_JOINED_CHUNKS_MAX,
 };
+use crate::retry::RetryBudget;
 
 /// Sends the blocks of one run.
 pub(super) struct Blocks<'a> {
@@ -42,16 +42,9 @@ impl<'a> Blocks<'a> {
         let Some((alias, _)) = requests.run.and(destinations.values().next()) else {
             return Ok(None);
         };
-        let mut tries = 1;
-        while let Err(error) = requests.client.restore_block(alias, Bytes::new()).await {
-            if !is_transient(&error) {
-                return Ok(None);
-            }
-            if tries == WRITE_TRIES {
-                return Err(failed(cannot_write(alias))(error));
-            }
-            tries += 1;
-            tokio::time::sleep(WRITE_PAUSE).await;
+        let probe = || requests.client.restore_block(alias, Bytes::new());
+        if let Err(error) = RetryBudget::for_write().retry(ClientError::is_retryable, probe).await {
+            return if error.is_retryable() { Err(cannot_write(alias, error)) } else { Ok(None) };
         }
         Ok(Some(Self {
             requests,
@@ -94,7 +87,7 @@ impl<'a> Blocks<'a> {
     /// Writes sorted rows; returns whether a try has failed.
     async fn send(&self, alias: &str, mut open: &[BlockRow<'_>]) -> Result<bool, BackupError> {
         let Requests { client, env, .. } = self.requests;
-        let (mut tries, mut has_failed_try) = (1, false);
+        let (mut budget, mut has_failed_try) = (RetryBudget::for_write(), false);
         while !open.is_empty() {
             let bytes_max = self.bytes_max.get();
             let sizes = open.iter().take(BLOCK_ROWS_MAX).map(|row| row.bytes() as u64);
@@ -106,7 +99,7 @@ impl<'a> Blocks<'a> {
             };
             match client.restore_block(alias, block).await {
                 Ok(()) => {
-                    (open, tries) = (rest, 1);
+                    (open, budget) = (rest, RetryBudget::for_write());
                     if env.clock.now().since(began) < RESTORE_BLOCK_QUICK {
                         let divisor = if self.has_met_overload.get() {
                             RESTORE_BLOCK_GROWTH_DIVISOR
@@ -121,25 +114,24 @@ impl<'a> Blocks<'a> {
                 // The throttle of the client has paused already.
                 Err(error) if error.is_overload() => {
                     has_failed_try |= error.outcome() != Outcome::NotApplied;
-                    tries = 1;
+                    budget = RetryBudget::for_write();
                     self.has_met_overload.set(true);
                     halve(bytes);
                 }
-                Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
-                    client.notify_retry(&error);
-                    (tries, has_failed_try) = (tries + 1, true);
+                Err(error) => {
                     halve(bytes_max);
-                    tokio::time::sleep(WRITE_PAUSE).await;
+                    // A proxy that refuses the size of this block may take a smaller one.
+                    let is_too_large = matches!(error, ClientError::Strange { status: 413, .. });
+                    if !(error.is_retryable() || is_too_large) || !budget.pause().await {
+                        return Err(cannot_write(alias, error));
+                    }
+                    client.notify_retry(&error);
+                    has_failed_try = true;
                 }
-                Err(error) => return Err(failed(cannot_write(alias))(error)),
             }
         }
         Ok(has_failed_try)
     }
-}
-
-fn cannot_write(alias: &str) -> String {
-    format!("cannot write into the namespace {}", name_of(alias))
 }
 
 fn row_of(saved: &SavedKey) -> BlockRow<'_> {

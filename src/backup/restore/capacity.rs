@@ -16,9 +16,9 @@ use tetrarch_wire::{GroupView, OverviewDocument};
 
 use super::steps::{self, Step};
 use super::targets::{self, Target};
-use super::{Part, failed, read_rows, restores};
+use super::{Part, read_rows, restores};
 use crate::apply::read_changes;
-use crate::error::BackupError;
+use crate::error::{BackupError, failed};
 use crate::limits::{
     READ_PARALLEL_MAX, RESTORE_DISK_FACTOR, RESTORE_TTL_BYTES, RESTORE_TTL_FACTOR_MAX,
 };

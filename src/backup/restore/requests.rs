@@ -14,16 +14,16 @@ use tetrarch_runtime::Env;
 use tetrarch_wire::{ImportView, RestoreAdvance, RestoreKeys};
 
 use super::blocks::Blocks;
+use super::etcd;
 use super::leases::LeaseTimes;
 use super::steps::{self, Step};
 use super::targets::Target;
-use super::{etcd, failed};
 use crate::apply::{change_ops, key_ops};
-use crate::create::Patience;
-use crate::error::BackupError;
-use crate::limits::{IMPORT_PAUSE, IMPORT_TRIES, RESTORE_BATCH_OPS_MAX, WRITE_PAUSE, WRITE_TRIES};
+use crate::error::{BackupError, failed};
+use crate::limits::RESTORE_BATCH_OPS_MAX;
 use crate::manifest::{Chunk, Manifest};
 use crate::repository::Repository;
+use crate::retry::RetryBudget;
 
 /// Sends the requests of a restore.
 #[derive(Clone, Copy)]
@@ -60,17 +60,14 @@ impl Requests<'_> {
     pub(super) async fn record(&self, targets: &[&mut Target<'_>]) -> Result<(), BackupError> {
         let Some(run) = self.run else { return Ok(()) };
         let namespaces = targets.iter().map(|target| target.progress.clone()).collect();
-        let (advance, mut tries) = (RestoreAdvance { namespaces }, 1);
-        loop {
-            match self.client.advance_restore(run, &advance).await {
-                Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
-                    self.client.notify_retry(&error);
-                    tries += 1;
-                }
-                done => return done.map_err(failed("cannot record the progress".to_owned())),
+        let (advance, mut budget) = (RestoreAdvance { namespaces }, RetryBudget::for_write());
+        while let Err(error) = self.client.advance_restore(run, &advance).await {
+            if !error.is_retryable() || !budget.pause().await {
+                return Err(failed("cannot record the progress".to_owned())(error));
             }
-            tokio::time::sleep(WRITE_PAUSE).await;
+            self.client.notify_retry(&error);
         }
+        Ok(())
     }
 
     /// Writes chunks into the namespaces that lack them. Their keys go into `blocks`, if it is given.
@@ -172,39 +169,32 @@ impl Requests<'_> {
     /// Writes keys or leases of etcd's API; returns whether a try has failed.
     async fn load(&self, keys: &RestoreKeys) -> Result<bool, BackupError> {
         // A cluster without runs has refused to create the namespace.
-        let (run, mut tries) = (self.run.ok_or(BackupError::Superseded)?, 1);
-        loop {
-            match self.client.restore_keys(run, keys).await {
-                Ok(()) => return Ok(tries > 1),
-                // A part may be written. However long overload lasts, it counts as one failed try.
-                Err(error) if error.is_overload() => tries = 2,
-                Err(error) if is_transient(&error) && tries < WRITE_TRIES => {
-                    self.client.notify_retry(&error);
-                    tries += 1;
-                }
-                Err(error) => {
-                    return Err(failed(format!(
-                        "cannot write into the namespace {}",
-                        keys.namespace
-                    ))(error));
-                }
+        let (run, mut budget) =
+            (self.run.ok_or(BackupError::Superseded)?, RetryBudget::for_write());
+        while let Err(error) = self.client.restore_keys(run, keys).await {
+            if !budget.pause_after(&error).await {
+                return Err(cannot_write(&keys.namespace, error));
             }
-            tokio::time::sleep(WRITE_PAUSE).await;
+            if !error.is_overload() {
+                self.client.notify_retry(&error);
+            }
         }
+        // Also after overload, a part may be written.
+        Ok(budget.has_failed_try())
     }
 
     /// Executes operations on different keys; returns whether a try has failed. Each failure halves the
     /// requests, since the link may be too slow for them.
     async fn write_in_run(&self, namespace: &str, ops: &[BatchOp]) -> Result<bool, BackupError> {
-        let (mut open, mut ops_max, mut tries) = (ops, RESTORE_BATCH_OPS_MAX, 1);
+        let (mut open, mut ops_max, mut budget) =
+            (ops, RESTORE_BATCH_OPS_MAX, RetryBudget::for_write());
         let mut has_failed_try = false;
         while !open.is_empty() {
             let (sent, rest) = open.split_at(ops_max.min(open.len()));
             match self.try_write(namespace, sent, Idempotency::Off).await {
-                Ok(_) => (open, tries) = (rest, 1),
-                Err((true, _)) if tries < WRITE_TRIES => {
-                    (ops_max, tries, has_failed_try) = (sent.len().div_ceil(2), tries + 1, true);
-                    tokio::time::sleep(WRITE_PAUSE).await;
+                Ok(_) => (open, budget) = (rest, RetryBudget::for_write()),
+                Err((true, _)) if budget.pause().await => {
+                    (ops_max, has_failed_try) = (sent.len().div_ceil(2), true)
                 }
                 Err((_, error)) => return Err(error),
             }
@@ -216,14 +206,9 @@ impl Requests<'_> {
     async fn write_with_key(&self, namespace: &str, ops: &[BatchOp]) -> Result<u64, BackupError> {
         // All tries have one key: a late one must not undo what is written after it.
         let key = format!("restore-{:016x}{:016x}", self.env.rng.next(), self.env.rng.next());
-        let mut tries = 1;
-        loop {
-            match self.try_write(namespace, ops, Idempotency::Key(key.clone())).await {
-                Err((true, _)) if tries < WRITE_TRIES => tries += 1,
-                done => return done.map_err(|(_, error)| error),
-            }
-            tokio::time::sleep(WRITE_PAUSE).await;
-        }
+        let write = || self.try_write(namespace, ops, Idempotency::Key(key.clone()));
+        let written = RetryBudget::for_write().retry(|(is_retryable, _)| *is_retryable, write);
+        written.await.map_err(|(_, error)| error)
     }
 
     /// Executes operations once. The error says whether another try may help.
@@ -237,10 +222,8 @@ impl Requests<'_> {
         let mut results = std::pin::pin!(self.client.batch_with(namespace, sent, idempotency));
         let mut skipped = 0;
         while let Some(result) = results.next().await {
-            let result = result.map_err(|source| {
-                let what = format!("cannot write into the namespace {}", name_of(namespace));
-                (is_transient(&source), BackupError::Cluster { what, source })
-            })?;
+            let result =
+                result.map_err(|error| (error.is_retryable(), cannot_write(namespace, error)))?;
             let op = ops.get(usize::try_from(result.n).unwrap_or(0).saturating_sub(1));
             let is_gone = result.code.as_deref() == Some("namespace_not_found");
             match result.status {
@@ -259,7 +242,7 @@ impl Requests<'_> {
                         key: String::from_utf8_lossy(&key).into_owned(),
                         reason: result.detail.unwrap_or_default(),
                     };
-                    return Err((is_transient_status(status), error));
+                    return Err((ClientError::is_retryable_status(status), error));
                 }
             }
         }
@@ -273,7 +256,7 @@ impl Requests<'_> {
         target: &str,
         is_first: bool,
     ) -> Result<ImportView, BackupError> {
-        let (mut tries, mut patience) = (1, Patience::default());
+        let mut budget = RetryBudget::for_import(self.env);
         loop {
             let (repository, parts) = (self.repository.clone(), parts.to_vec());
             let content = stream::iter(parts).then(move |part| {
@@ -281,7 +264,7 @@ impl Requests<'_> {
                 async move { repository.chunk(&part).await }
             });
             // A closed namespace is a new one: it knows only what an earlier run has imported.
-            let must_be_new = is_first && tries == 1 && self.run.is_none();
+            let must_be_new = is_first && !budget.has_failed_try() && self.run.is_none();
             // The export may be of another namespace of this cluster.
             let source = match self.client.import_copy_as_new(target, content).await {
                 Ok(summary) if summary.known > 0 && must_be_new => {
@@ -290,21 +273,14 @@ impl Requests<'_> {
                 Ok(summary) => return Ok(summary),
                 Err(source) => source,
             };
-            if source.is_overload() {
-                // However long overload lasts, it counts as one failed try.
-                (tries, patience) = (1, Patience::default());
-            }
             // The node may not have received the export before this one from another node yet.
             let is_early = !is_first && source.code() == Some("copy_gap");
             // An import may be repeated: what is there already changes nothing.
-            if !(is_transient(&source) || is_early)
-                || !pause_import(tries, &mut patience, self.env).await
-            {
+            if !(budget.pause_after(&source).await || (is_early && budget.pause().await)) {
                 let what = format!("cannot import the namespace {}", name_of(target));
                 return Err(failed(what)(source));
             }
             self.client.notify_retry(&source);
-            tries += 1;
         }
     }
 }
@@ -314,65 +290,7 @@ pub(super) fn name_of(alias: &str) -> &str {
     alias.strip_prefix('~').and_then(|rest| rest.split_once('.')).map_or(alias, |(_, name)| name)
 }
 
-/// Pauses after a failed import; returns `false` if there is no further try. The client does not repeat
-/// an import, so its tries fail at once while a node restarts.
-async fn pause_import(tries: u32, patience: &mut Patience, env: &Env) -> bool {
-    if tries >= IMPORT_TRIES {
-        return patience.pause(env).await;
-    }
-    tokio::time::sleep(IMPORT_PAUSE).await;
-    true
-}
-
-/// Returns whether the same request may succeed later.
-pub(crate) fn is_transient(error: &ClientError) -> bool {
-    match error {
-        ClientError::Unsure { last } => is_transient(last),
-        ClientError::Refused { problem, .. } => is_transient_status(problem.status),
-        other => other.code().is_none(),
-    }
-}
-
-/// 408: the body was too slow for one try. 501 and 507, a used-up quota, do not pass.
-const fn is_transient_status(status: u16) -> bool {
-    matches!(status, 408 | 429 | 500 | 502..=504)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::limits::NODE_WAIT_MAX;
-
-    #[test]
-    fn errors_of_a_slow_link_or_a_starting_node_are_transient() {
-        let refused = |status: u16, code: &str| {
-            let problem = serde_json::json!({ "type": "", "title": "", "status": status,
-                "detail": "", "code": code, "outcome": "not_applied", "request_id": "" });
-            let problem = serde_json::from_value(problem).unwrap();
-            ClientError::Refused { problem, place: tetrarch_client::LogPosition::default() }
-        };
-        for (status, code, expected) in [
-            (408, "request_timeout", true),
-            (503, "not_ready", true),
-            (503, "session_behind", true),
-            (504, "undetermined", true),
-            (404, "namespace_not_found", false),
-            (409, "restore_superseded", false),
-            (507, "quota_exceeded", false),
-        ] {
-            assert_eq!(is_transient(&refused(status, code)), expected, "{code}");
-            let unsure = ClientError::Unsure { last: Box::new(refused(status, code)) };
-            assert_eq!(is_transient(&unsure), expected, "{code}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_import_is_repeated_for_as_long_as_a_node_may_restart() {
-        let (env, mut patience, mut tries) = (Env::tokio(), Patience::default(), 1);
-        let began = env.clock.now();
-        while pause_import(tries, &mut patience, &env).await {
-            tries += 1;
-        }
-        assert!((NODE_WAIT_MAX..2 * NODE_WAIT_MAX).contains(&env.clock.now().since(began)));
-    }
+/// Returns the error of a write into a namespace.
+pub(super) fn cannot_write(alias: &str, source: ClientError) -> BackupError {
+    failed(format!("cannot write into the namespace {}", name_of(alias)))(source)
 }

@@ -10,8 +10,8 @@ use tetrarch_wire::{
     RestoreTarget, RestoresView, UnfinishedRestore,
 };
 
-use super::{Part, failed, steps};
-use crate::error::BackupError;
+use super::{Part, steps};
+use crate::error::{BackupError, failed};
 
 /// The namespace that every cluster has, and that cannot be deleted.
 const DEFAULT_NAMESPACE: &str = "default";
