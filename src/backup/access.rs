@@ -4,7 +4,7 @@
 //! backup, and nothing tells a restore so. A restore only adds users and roles (`plan`), so it takes no right
 //! from anybody, and can be repeated.
 
-mod plan;
+pub(super) mod plan;
 #[cfg(test)]
 mod tests;
 
@@ -12,11 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use tetrarch_client::{Client, ClientError};
 use tetrarch_runtime::Env;
-use tetrarch_wire::{AuthRole, AuthUser, AuthView, RoleChange, UserChange};
+use tetrarch_wire::{AuthRole, AuthUser, AuthView};
 
 use super::error::{BackupError, failed};
 use super::retry::retry_read;
-pub use plan::{AccessPlan, LeftOut};
 
 const NOT_READ: &str = "cannot read the cluster's users and roles";
 
@@ -29,30 +28,6 @@ pub struct SavedAccess {
     pub users: Vec<AuthUser>,
     /// The roles, without the built-in ones.
     pub roles: Vec<AuthRole>,
-}
-
-/// Why users and roles were not restored.
-#[derive(Debug, thiserror::Error)]
-pub enum AccessError {
-    /// The cluster would have too many users or roles.
-    #[error("the cluster would have more than {max} {what}: delete some of its {what} first")]
-    TooMany {
-        /// `users` or `roles`.
-        what: &'static str,
-        /// The limit.
-        max: usize,
-    },
-    /// The cluster did not confirm a user or role.
-    #[error("cannot create the {what} {name}")]
-    Create {
-        /// `user` or `role`.
-        what: &'static str,
-        /// Its name.
-        name: String,
-        /// The cause.
-        #[source]
-        source: ClientError,
-    },
 }
 
 impl SavedAccess {
@@ -81,28 +56,5 @@ impl SavedAccess {
             Err(error) if error.code() == Some("not_found") => Ok(None),
             Err(error) => Err(error),
         }
-    }
-}
-
-impl AccessPlan {
-    /// Creates the roles, and then the users.
-    ///
-    /// # Errors
-    ///
-    /// When the cluster does not confirm one. The next plan has what is still missing.
-    pub async fn apply(&self, client: &Client) -> Result<(), AccessError> {
-        let failed = |what, name: &String| {
-            let name = name.clone();
-            move |source| AccessError::Create { what, name, source }
-        };
-        for AuthRole { role, rules } in &self.roles {
-            let change = RoleChange { rules: rules.clone() };
-            client.put_role(role, &change).await.map_err(failed("role", role))?;
-        }
-        for AuthUser { user, roles } in &self.users {
-            let change = UserChange { roles: roles.clone() };
-            client.put_user(user, &change).await.map_err(failed("user", user))?;
-        }
-        Ok(())
     }
 }

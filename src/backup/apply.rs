@@ -9,16 +9,16 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 
 use tetrarch_client::BatchOp;
-use tetrarch_model::{LeaseId, LeaseRow, NamespaceId, Row, rows};
-use tetrarch_storage::checkpoint::{KeyChange, decode_changes};
+use tetrarch_model::{NamespaceId, Row, rows};
+use tetrarch_storage::checkpoint::KeyChange;
 use tetrarch_wire::Op;
 
+use super::chunks::{damaged, read_changes, read_rows};
 use super::error::BackupError;
 use super::limits::UNKNOWN_TTL_MS;
 use super::manifest::{Chunk, GroupChanges};
 use super::repository::Repository;
 use super::restore::leases::LeaseTimes;
-use super::restore::{damaged, read_rows};
 
 /// Operations by the id that their namespace has in the backup.
 pub(super) type Ops = BTreeMap<NamespaceId, Vec<BatchOp>>;
@@ -139,29 +139,4 @@ pub(super) async fn verify_changes(
         }
     }
     Ok(count)
-}
-
-/// Returns how long the keys of the leases in a chunk of changes live, in milliseconds.
-pub(super) async fn changed_leases(
-    repository: &Repository,
-    chunk: &Chunk,
-) -> Result<Vec<(LeaseId, u64)>, BackupError> {
-    let mut leases = Vec::new();
-    for KeyChange { key, value, .. } in read_changes(repository, chunk).await? {
-        let Some((id, value)) = rows::split_lease_key(&key).zip(value) else { continue };
-        let lease = LeaseRow::decode(&value).map_err(|error| damaged(chunk, &error.to_string()))?;
-        // The group of a key knows of a remote lease only that it exists.
-        if !lease.remote {
-            leases.push((id, lease.ttl_ms));
-        }
-    }
-    Ok(leases)
-}
-
-pub(super) async fn read_changes(
-    repository: &Repository,
-    chunk: &Chunk,
-) -> Result<Vec<KeyChange>, BackupError> {
-    let content = repository.chunk(chunk).await?;
-    decode_changes(&content).map_err(|error| damaged(chunk, &error.to_string()))
 }

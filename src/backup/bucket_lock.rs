@@ -38,7 +38,7 @@ use super::limits::{
     LOCK_RENEW,
 };
 use super::names::{self, LOCKS};
-use super::repository::Change;
+use super::place::Change;
 use tetrarch_runtime::{Env, Moment, causes};
 
 /// The ending of the object that says that a lock has ended.

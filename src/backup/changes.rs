@@ -15,7 +15,7 @@ use tetrarch_wire::{CutView, NamespaceDetails};
 use super::create::BackupReader;
 use super::error::BackupError;
 use super::limits::{CHUNK_BYTES_MAX, MOMENT_TRIES};
-use super::manifest::{GroupChanges, GroupRows, HighestRevision};
+use super::manifest::{GroupChanges, GroupRows, HighestRevision, settings};
 use super::retry::{RetryBudget, is_retryable_read, retry_read};
 
 /// The code of the error for changes that no replica has any more.
@@ -29,13 +29,6 @@ pub(super) struct ChangesToMoment {
     pub(super) namespaces: Vec<NamespaceDetails>,
     /// Only groups with changes.
     pub(super) changes: Vec<GroupChanges>,
-}
-
-/// Returns the namespaces without their usage, which changes with every write.
-pub(super) fn settings(namespaces: &[NamespaceDetails]) -> Vec<NamespaceDetails> {
-    let settings =
-        |one: &NamespaceDetails| NamespaceDetails { keys: None, bytes: None, ..one.clone() };
-    namespaces.iter().map(settings).collect()
 }
 
 impl BackupReader<'_> {

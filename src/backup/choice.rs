@@ -10,16 +10,14 @@
 //! so one that was created again or switched never gets the keys of the one before it. A damaged backup that may
 //! be newer than a source is an error.
 
-mod error;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
-pub use error::{ChoiceError, ClusterSummary};
-
-use super::branches::Position;
+use super::error::choice::{ChoiceError, ClusterSummary};
 use super::limits::CLOCK_ERROR_S;
+use super::position::Position;
 use tetrarch_wire::Lineage;
 
 /// What the user asks for.
@@ -293,4 +291,14 @@ fn clusters(backups: &[&Stored], now_ms: u64) -> Vec<ClusterSummary> {
     let mut summaries: Vec<_> = clusters.into_values().filter_map(summary).collect();
     summaries.sort_by_key(|cluster| (cluster.last_ms <= present_ms, cluster.last_ms));
     summaries
+}
+
+impl ChoiceError {
+    pub(super) fn damaged(backup: &Stored, other: Option<&Stored>) -> Self {
+        Self::Damaged {
+            id: backup.id.clone(),
+            reason: backup.damage.clone().unwrap_or_default(),
+            other: other.map(|other| other.id.clone()),
+        }
+    }
 }

@@ -27,7 +27,7 @@ use super::limits::{FOLLOW_EVERY, RESHARDED_RESTARTS_MAX};
 use super::manifest::{FORMAT, Manifest};
 use super::repository::Repository;
 use super::retry::retry_read;
-pub(crate) use reader::{BackupReader, is_recorded};
+pub(crate) use reader::BackupReader;
 
 /// The group whose rows describe the cluster itself: a restored cluster is a new one.
 const SYSTEM_GROUP: u64 = 0;

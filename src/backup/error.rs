@@ -1,11 +1,13 @@
 //! Why a backup was not made, read or restored.
 
+pub(super) mod choice;
+
 use tetrarch_client::ClientError;
 use tetrarch_model::codec::CodecError;
 use tetrarch_storage::checkpoint::RowStreamError;
 
 use super::limits::LOCK_EXPIRES;
-use super::prune::PruneError;
+use choice::ChoiceError;
 
 /// Why a backup was not made, read or restored.
 #[derive(Debug, thiserror::Error)]
@@ -148,7 +150,7 @@ pub enum BackupError {
     },
     /// The place has no clear source for a restore.
     #[error(transparent)]
-    Choice(#[from] super::choice::ChoiceError),
+    Choice(#[from] ChoiceError),
     /// The cluster is no longer the one that was read.
     #[error(
         "the cluster went back to a snapshot meanwhile, or the endpoints lead to different copies of it: check them, and run the command again"
@@ -363,4 +365,42 @@ impl BackupError {
 /// Returns the conversion of a client's error.
 pub(super) fn failed(what: String) -> impl FnOnce(ClientError) -> BackupError {
     |source| BackupError::Cluster { what, source }
+}
+
+/// Why a clean-up was refused or not completed.
+#[derive(Debug, thiserror::Error)]
+pub enum PruneError {
+    /// The manifest of a backup that stays is damaged.
+    #[error(
+        "nothing was removed, since the manifest of backup {0} is damaged and its chunks are not known: put a \
+         copy of it back, or remove it with `tetrarch backup prune --remove {0}`"
+    )]
+    Damaged(String),
+    /// The order names a cluster without backups.
+    #[error("there is no backup of cluster {0}: `tetrarch backup list` shows the clusters")]
+    NoCluster(String),
+    /// The order would leave a cluster without a backup.
+    #[error(
+        "nothing was removed, since no backup of cluster {0} would be left that can be restored: make another \
+         backup first, or remove all with `--remove-cluster {0}`"
+    )]
+    LastOfCluster(String),
+    /// The order would leave the place without a backup.
+    #[error(
+        "nothing was removed, since no backup would be left that can be restored: make another backup first, or \
+         delete the whole backup location"
+    )]
+    LastOfPlace,
+    /// The store lists a manifest whose removal it has confirmed.
+    #[error(
+        "the store has kept backup {0}, so its chunks stay too: run the command again when the store's retention \
+         time has passed"
+    )]
+    Stayed(String),
+    /// A backup appeared although the place was locked.
+    #[error(
+        "another process has added {0} meanwhile, so no chunk was removed: check that the file system has \
+         working locks, and run the command again"
+    )]
+    Added(String),
 }

@@ -4,17 +4,16 @@
 //! each object says whether a symbolic link leads to it: such an object is read, but never removed.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::Path as FilePath;
 
 use futures_util::TryStreamExt;
 use object_store::path::Path;
 
+use super::directory::{files, on_disk};
 use super::error::BackupError;
 use super::manifest::Manifest;
-use super::names::{self, BACKUPS, POINTS};
+use super::names::{self, BACKUPS};
 use super::place::Place;
-use super::repository::{Repository, io_error};
+use super::repository::Repository;
 
 /// An object with an exact name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,58 +117,4 @@ pub(super) fn is_lost(error: &BackupError) -> bool {
 pub(super) fn is_absent(error: &BackupError) -> bool {
     matches!(error, BackupError::Object { source, .. }
         if matches!(**source, object_store::Error::NotFound { .. }))
-}
-
-/// Runs a call of the file system on the threads that the store of a directory uses too.
-pub(super) async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> object_store::Result<T> {
-    #[allow(clippy::disallowed_methods, reason = "backups are no files of the node")]
-    let ended = tokio::task::spawn_blocking(work).await;
-    ended.map_err(io::Error::other).and_then(|result| result).map_err(io_error)
-}
-
-/// Returns the wanted files in and below a folder of a place: their names from the top of the place, and
-/// whether a symbolic link leads to them.
-pub(super) fn files(
-    directory: &FilePath,
-    folder: &str,
-    is_wanted: fn(&str) -> bool,
-) -> io::Result<Vec<(String, bool)>> {
-    let is_gone = |error: &io::Error| {
-        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-    };
-    let mut found = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        let path = directory.join(&folder);
-        let entries = match std::fs::read_dir(&path) {
-            // The target of the link may only not be mounted: the chunks of its points must not look unused.
-            Err(error) if folder.starts_with(POINTS) && path.is_symlink() => return Err(error),
-            Err(error) if is_gone(&error) => continue,
-            entries => entries?,
-        };
-        let mut is_linked = false;
-        for part in FilePath::new(&folder).ancestors().filter(|part| part.file_name().is_some()) {
-            is_linked |= match directory.join(part).symlink_metadata() {
-                Err(error) if is_gone(&error) => true,
-                metadata => metadata?.is_symlink(),
-            };
-        }
-        for entry in entries {
-            let entry = entry?;
-            let name = format!("{folder}/{}", entry.file_name().to_string_lossy());
-            if names::is_folder(&name) {
-                folders.push(name);
-            } else if is_wanted(&name) {
-                match entry.file_type() {
-                    Ok(kind) if kind.is_file() => found.push((name, is_linked)),
-                    Ok(kind) if kind.is_symlink() => found.push((name, true)),
-                    Err(error) if !is_gone(&error) => return Err(error),
-                    Ok(_) | Err(_) => {}
-                }
-            }
-        }
-    }
-    Ok(found)
 }

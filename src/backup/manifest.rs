@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
-use super::changes::settings;
 use super::gaps::Gap;
 use super::members::Members;
 
@@ -225,4 +224,19 @@ impl Manifest {
     pub fn bytes(&self) -> u64 {
         self.chunks().map(|chunk| chunk.bytes).sum()
     }
+}
+
+/// The namespaces to restore, each with its name in the cluster. Empty: all, under their own names.
+pub type Selection = BTreeMap<String, String>;
+
+/// Returns the namespaces without their usage, which changes with every write.
+pub(super) fn settings(namespaces: &[NamespaceDetails]) -> Vec<NamespaceDetails> {
+    let settings =
+        |one: &NamespaceDetails| NamespaceDetails { keys: None, bytes: None, ..one.clone() };
+    namespaces.iter().map(settings).collect()
+}
+
+/// Returns whether the nodes record the changes of a namespace.
+pub(crate) fn is_recorded(namespace: &NamespaceDetails) -> bool {
+    namespace.mode == "eventual" || namespace.history != "0s"
 }

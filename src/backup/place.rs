@@ -93,6 +93,15 @@ impl fmt::Display for Place {
     }
 }
 
+/// What a process does with a repository.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// It adds a backup.
+    Add,
+    /// It removes backups, or goes on with an archive: no other process may make a change.
+    Remove,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,55 +8,18 @@ use std::collections::BTreeSet;
 
 use object_store::path::Path;
 
-use super::branches::{Ancestry, Position};
-use super::error::BackupError;
+use super::directory::on_disk;
+use super::error::{BackupError, PruneError};
 use super::id::time_of;
 use super::limits::BEFORE_MOVE_KEPT_FOR;
-use super::listing::{Object, on_disk};
+use super::listing::Object;
 use super::names::{BACKUPS, POINTS, backup_id};
 use super::place::Place;
+use super::position::{Ancestry, Position};
 use super::repository::Repository;
 use super::retention::{KeptFor, Removal};
 use super::sources::Unfinished;
 use super::survey::{Condition, Stored, Survey};
-
-/// Why a clean-up was refused or not completed.
-#[derive(Debug, thiserror::Error)]
-pub enum PruneError {
-    /// The manifest of a backup that stays is damaged.
-    #[error(
-        "nothing was removed, since the manifest of backup {0} is damaged and its chunks are not known: put a \
-         copy of it back, or remove it with `tetrarch backup prune --remove {0}`"
-    )]
-    Damaged(String),
-    /// The order names a cluster without backups.
-    #[error("there is no backup of cluster {0}: `tetrarch backup list` shows the clusters")]
-    NoCluster(String),
-    /// The order would leave a cluster without a backup.
-    #[error(
-        "nothing was removed, since no backup of cluster {0} would be left that can be restored: make another \
-         backup first, or remove all with `--remove-cluster {0}`"
-    )]
-    LastOfCluster(String),
-    /// The order would leave the place without a backup.
-    #[error(
-        "nothing was removed, since no backup would be left that can be restored: make another backup first, or \
-         delete the whole backup location"
-    )]
-    LastOfPlace,
-    /// The store lists a manifest whose removal it has confirmed.
-    #[error(
-        "the store has kept backup {0}, so its chunks stay too: run the command again when the store's retention \
-         time has passed"
-    )]
-    Stayed(String),
-    /// A backup appeared although the place was locked.
-    #[error(
-        "another process has added {0} meanwhile, so no chunk was removed: check that the file system has \
-         working locks, and run the command again"
-    )]
-    Added(String),
-}
 
 /// What a clean-up has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]

@@ -21,14 +21,14 @@ use object_store::{ObjectStore, ObjectStoreExt};
 use ring::digest::{SHA256, digest};
 
 use super::bucket_lock::{BucketLock, is_refusal};
+use super::buckets;
+use super::directory::{io_error, on_disk, remove_partial_files};
 use super::error::BackupError;
 use super::limits::{CHUNK_READ_BYTES_MAX, COMPRESSION_LEVEL, OBJECT_BYTES_MAX};
-use super::listing::on_disk;
 use super::manifest::{Chunk, FORMAT, Manifest};
 use super::names::{BACKUPS, CHUNKS};
-use super::place::Place;
+use super::place::{Change, Place};
 use super::waits::Waits;
-use super::{buckets, partial_files};
 use tetrarch_runtime::{DirectoryLock, Env};
 
 /// The hex digits of a manifest's hash in its name.
@@ -51,15 +51,6 @@ enum Lock {
     /// Released when the last clone of the repository is dropped.
     Directory(#[allow(dead_code, reason = "it is only held")] Arc<DirectoryLock>),
     Bucket(Arc<BucketLock>),
-}
-
-/// What a process does with a repository.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
-    /// It adds a backup.
-    Add,
-    /// It removes backups, or goes on with an archive: no other process may make a change.
-    Remove,
 }
 
 impl Repository {
@@ -123,7 +114,7 @@ impl Repository {
             return Err(BackupError::DataDirectory(place.to_string()));
         }
         let lock = lock_directory(place, directory)?;
-        partial_files::remove(directory).map_err(|error| place_error(place, io_error(error)))?;
+        remove_partial_files(directory).map_err(|error| place_error(place, io_error(error)))?;
         Ok(Self { lock, ..Self::open(place)? })
     }
 
@@ -287,10 +278,6 @@ fn lock_directory(place: &Place, directory: &FilePath) -> Result<Lock, BackupErr
         }
         Err(error) => Err(place_error(place, io_error(error))),
     }
-}
-
-pub(super) fn io_error(error: std::io::Error) -> object_store::Error {
-    object_store::Error::Generic { store: "directory", source: error.into() }
 }
 
 fn place_error(place: &Place, source: object_store::Error) -> BackupError {

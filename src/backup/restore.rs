@@ -24,22 +24,22 @@ mod writer;
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use tetrarch_client::Client;
 use tetrarch_model::rows;
 use tetrarch_runtime::Env;
-use tetrarch_storage::checkpoint::{RowTotals, decode_rows};
-use tetrarch_wire::{RestoreFinish, RestoreRequest, RestoresView};
+use tetrarch_storage::checkpoint::RowTotals;
+use tetrarch_wire::{RestoreFinish, RestoreRequest};
 
 use super::apply::verify_changes;
+use super::chunks::read_rows;
 use super::error::{BackupError, failed};
 use super::limits::READ_PARALLEL_MAX;
-use super::manifest::{Chunk, Manifest};
+use super::manifest::Manifest;
 use super::repository::Repository;
 use super::sources::{Part, Unfinished};
-use targets::Target;
+use targets::{Target, restores};
 use writer::{Stop, Writer};
 
 /// What was read or written.
@@ -99,21 +99,6 @@ pub async fn verify(
     Ok(counts)
 }
 
-pub(super) async fn read_rows(
-    repository: &Repository,
-    chunk: &Chunk,
-) -> Result<Vec<(Bytes, Bytes)>, BackupError> {
-    let content = repository.chunk(chunk).await?;
-    decode_rows(&content).map_err(|error| damaged(chunk, &error.to_string()))
-}
-
-pub(super) fn damaged(chunk: &Chunk, reason: &str) -> BackupError {
-    BackupError::Damaged { object: format!("chunk {}", chunk.sha256), reason: reason.to_owned() }
-}
-
-/// The namespaces to restore, each with its name in the cluster. Empty: all, under their own names.
-pub type Selection = BTreeMap<String, String>;
-
 /// The result of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restored {
@@ -154,10 +139,6 @@ pub async fn restore_warning(client: &Client) -> Result<Option<&'static str>, Ba
         restore has ended, since they would see a part of the keys. An interrupted restore cannot be continued. \
         Fencing tokens, revisions and ETags start over, and may repeat those of the old cluster";
     Ok((!restores(client).await?.supported).then_some(warning))
-}
-
-async fn restores(client: &Client) -> Result<RestoresView, BackupError> {
-    client.restores().await.map_err(failed("cannot list the unfinished restores".to_owned()))
 }
 
 /// Writes namespaces of backups into a cluster, or continues to.

@@ -7,12 +7,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::branches::Ancestry;
-use super::error::BackupError;
+use super::error::{BackupError, PruneError};
 use super::gaps::Gap;
 use super::id::is_of_future;
 use super::limits::CLOCK_ERROR_S;
-use super::prune::PruneError;
+use super::position::Ancestry;
 use super::repository::Repository;
 use super::survey::{Condition, Stored};
 

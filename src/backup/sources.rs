@@ -9,17 +9,16 @@ mod tests;
 use tetrarch_runtime::causes;
 use tetrarch_wire::NamespaceDetails;
 
-use super::branches::Position;
-use super::choice::{Candidates, ChoiceError, State, Stored, Wanted, is_ahead};
-use super::create::is_recorded;
+use super::choice::{Candidates, State, Stored, Wanted, is_ahead};
 use super::error::BackupError;
+use super::error::choice::ChoiceError;
 use super::gaps::Gap;
 use super::id::{time_of, time_text};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
-use super::manifest::Manifest;
+use super::manifest::{Manifest, Selection, is_recorded};
+use super::position::Position;
 use super::repository::Repository;
-use super::restore::Selection;
 
 /// Namespaces that a restore takes from one backup.
 #[derive(Clone, Debug)]

@@ -6,13 +6,13 @@ use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore};
 
-use super::branches::Position;
 use super::error::BackupError;
 use super::gaps::Gap;
 use super::limits::{OBJECT_BYTES_MAX, READ_PARALLEL_MAX};
 use super::listing::{Object, is_absent, is_lost};
 use super::manifest::{Chunk, Manifest, Point};
 use super::names::{BACKUPS, CHUNKS, POINTS, backup_id, point_moment};
+use super::position::Position;
 use super::repository::{Repository, chunk_name};
 
 /// All objects of a place but its locks.

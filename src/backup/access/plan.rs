@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+use tetrarch_client::{Client, ClientError};
 use tetrarch_placement::access::matches_pattern;
 use tetrarch_placement::limits::{ROLES_MAX, RULES_MAX, USERS_MAX};
 use tetrarch_placement::{ADMIN_ROLE, Right};
-use tetrarch_wire::{AuthRole, AuthRule, AuthUser};
+use tetrarch_wire::{AuthRole, AuthRule, AuthUser, RoleChange, UserChange};
 
-use super::{AccessError, SavedAccess};
-use crate::Selection;
+use super::SavedAccess;
+use crate::manifest::Selection;
 
 /// What a restore does with the users and roles of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -170,4 +171,51 @@ fn narrow(rules: &[AuthRule], selection: &Selection) -> Vec<AuthRule> {
         }
     }
     narrowed
+}
+
+/// Why users and roles were not restored.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    /// The cluster would have too many users or roles.
+    #[error("the cluster would have more than {max} {what}: delete some of its {what} first")]
+    TooMany {
+        /// `users` or `roles`.
+        what: &'static str,
+        /// The limit.
+        max: usize,
+    },
+    /// The cluster did not confirm a user or role.
+    #[error("cannot create the {what} {name}")]
+    Create {
+        /// `user` or `role`.
+        what: &'static str,
+        /// Its name.
+        name: String,
+        /// The cause.
+        #[source]
+        source: ClientError,
+    },
+}
+
+impl AccessPlan {
+    /// Creates the roles, and then the users.
+    ///
+    /// # Errors
+    ///
+    /// When the cluster does not confirm one. The next plan has what is still missing.
+    pub async fn apply(&self, client: &Client) -> Result<(), AccessError> {
+        let failed = |what, name: &String| {
+            let name = name.clone();
+            move |source| AccessError::Create { what, name, source }
+        };
+        for AuthRole { role, rules } in &self.roles {
+            let change = RoleChange { rules: rules.clone() };
+            client.put_role(role, &change).await.map_err(failed("role", role))?;
+        }
+        for AuthUser { user, roles } in &self.users {
+            let change = UserChange { roles: roles.clone() };
+            client.put_user(user, &change).await.map_err(failed("user", user))?;
+        }
+        Ok(())
+    }
 }

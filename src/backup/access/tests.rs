@@ -3,6 +3,7 @@
 use tetrarch_placement::limits::{RULES_MAX, USERS_MAX};
 use tetrarch_wire::AuthRule;
 
+use super::plan::{AccessError, AccessPlan};
 use super::*;
 use crate::Selection;
 

@@ -1,7 +1,7 @@
 //! Tests which histories a restore chooses between.
 
 use super::*;
-use crate::members::Process;
+use crate::members::{Members, Process};
 
 const MINUTE_MS: u64 = 60_000;
 

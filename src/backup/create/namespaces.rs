@@ -5,8 +5,8 @@
 
 use tetrarch_wire::NamespaceDetails;
 
-use super::reader::is_recorded;
 use crate::error::BackupError;
+use crate::manifest::is_recorded;
 
 /// Returns the namespaces of a moment whose keys the backup has. `first` are those at its beginning.
 pub(super) fn of_moment(

@@ -16,7 +16,7 @@ use super::Source;
 use super::nodes::Nodes;
 use crate::error::BackupError;
 use crate::gaps::Gap;
-use crate::manifest::{Chunk, LateLease};
+use crate::manifest::{Chunk, LateLease, is_recorded};
 use crate::repository::Repository;
 use crate::retry::retry_read;
 use crate::uploads::Uploads;
@@ -43,11 +43,6 @@ impl<'a> RateLimiter<'a> {
             tokio::time::sleep(due).await;
         }
     }
-}
-
-/// Returns whether the nodes record the changes of a namespace.
-pub(crate) fn is_recorded(namespace: &NamespaceDetails) -> bool {
-    namespace.mode == "eventual" || namespace.history != "0s"
 }
 
 /// What a backup has read so far.

@@ -11,7 +11,8 @@ use tetrarch_runtime::Env;
 use super::*;
 use crate::manifest::{Chunk, Manifest, Point};
 use crate::members::{Members, Process};
-use crate::repository::{Change, chunk_name, chunk_of};
+use crate::place::Change;
+use crate::repository::{chunk_name, chunk_of};
 
 /// 2026-12-24, 07:00.
 const NOW_MS: u64 = 1_798_095_600_000;

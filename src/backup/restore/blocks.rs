@@ -54,7 +54,7 @@ impl<'a> Blocks<'a> {
     }
 
     /// Writes the keys of steps into the namespaces that lack them, and notes that in each step.
-    pub(super) async fn write(
+    async fn write(
         &self,
         steps: &mut [(Step<'_>, Written)],
         destinations: &Destinations,
@@ -131,6 +131,27 @@ impl<'a> Blocks<'a> {
             }
         }
         Ok(has_failed_try)
+    }
+}
+
+impl Requests<'_> {
+    /// Writes chunks into the namespaces that lack them. Their keys go into `blocks`, if it is given.
+    pub(super) async fn steps<'s>(
+        &self,
+        steps: &[Step<'s>],
+        blocks: Option<&Blocks<'_>>,
+        (native, of_etcd): (&Destinations, &Destinations),
+        leases: &LeaseTimes,
+    ) -> Result<Vec<(Step<'s>, Written)>, BackupError> {
+        let (none, mut done) = (Destinations::new(), Vec::new());
+        let in_batches = if blocks.is_some() { &none } else { native };
+        for step in steps {
+            done.push(self.step(*step, in_batches, of_etcd, leases).await?);
+        }
+        if let Some(blocks) = blocks {
+            blocks.write(&mut done, native, leases).await?;
+        }
+        Ok(done)
     }
 }
 

@@ -15,15 +15,15 @@ use tetrarch_placement::Feature;
 use tetrarch_wire::{GroupView, OverviewDocument};
 
 use super::steps::{self, Step};
-use super::targets::{self, Target};
-use super::{Part, read_rows, restores};
-use crate::apply::read_changes;
+use super::targets::{self, Target, restores};
+use crate::chunks::{read_changes, read_rows};
 use crate::error::{BackupError, failed};
 use crate::limits::{
     READ_PARALLEL_MAX, RESTORE_DISK_FACTOR, RESTORE_TTL_BYTES, RESTORE_TTL_FACTOR_MAX,
 };
 use crate::manifest::Manifest;
 use crate::repository::Repository;
+use crate::sources::Part;
 
 const MIB: u64 = 1024 * 1024;
 

@@ -12,12 +12,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tetrarch_model::{LeaseId, LeaseRow, rows};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
+use tetrarch_storage::checkpoint::KeyChange;
 
-use super::{damaged, read_rows};
-use crate::apply::changed_leases;
+use crate::chunks::{damaged, read_changes, read_rows};
 use crate::error::BackupError;
 use crate::limits::RESTORE_LEASES_IN_MEMORY_MAX;
-use crate::manifest::Manifest;
+use crate::manifest::{Chunk, Manifest};
 use crate::repository::Repository;
 
 /// The leases in a block of the file.
@@ -144,6 +144,23 @@ impl LeaseTimes {
         }
         Ok(None)
     }
+}
+
+/// Returns how long the keys of the leases in a chunk of changes live, in milliseconds.
+async fn changed_leases(
+    repository: &Repository,
+    chunk: &Chunk,
+) -> Result<Vec<(LeaseId, u64)>, BackupError> {
+    let mut leases = Vec::new();
+    for KeyChange { key, value, .. } in read_changes(repository, chunk).await? {
+        let Some((id, value)) = rows::split_lease_key(&key).zip(value) else { continue };
+        let lease = LeaseRow::decode(&value).map_err(|error| damaged(chunk, &error.to_string()))?;
+        // The group of a key knows of a remote lease only that it exists.
+        if !lease.remote {
+            leases.push((id, lease.ttl_ms));
+        }
+    }
+    Ok(leases)
 }
 
 #[cfg(test)]

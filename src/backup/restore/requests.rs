@@ -13,7 +13,6 @@ use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Env;
 use tetrarch_wire::{ImportView, RestoreAdvance, RestoreKeys};
 
-use super::blocks::Blocks;
 use super::etcd;
 use super::leases::LeaseTimes;
 use super::steps::{self, Step};
@@ -70,27 +69,8 @@ impl Requests<'_> {
         Ok(())
     }
 
-    /// Writes chunks into the namespaces that lack them. Their keys go into `blocks`, if it is given.
-    pub(super) async fn steps<'s>(
-        &self,
-        steps: &[Step<'s>],
-        blocks: Option<&Blocks<'_>>,
-        (native, of_etcd): (&Destinations, &Destinations),
-        leases: &LeaseTimes,
-    ) -> Result<Vec<(Step<'s>, Written)>, BackupError> {
-        let (none, mut done) = (Destinations::new(), Vec::new());
-        let in_batches = if blocks.is_some() { &none } else { native };
-        for step in steps {
-            done.push(self.step(*step, in_batches, of_etcd, leases).await?);
-        }
-        if let Some(blocks) = blocks {
-            blocks.write(&mut done, native, leases).await?;
-        }
-        Ok(done)
-    }
-
     /// Writes a chunk without blocks.
-    async fn step<'s>(
+    pub(super) async fn step<'s>(
         &self,
         step: Step<'s>,
         destinations: &Destinations,

@@ -10,8 +10,9 @@ use tetrarch_wire::{
     RestoreTarget, RestoresView, UnfinishedRestore,
 };
 
-use super::{Part, steps};
+use super::steps;
 use crate::error::{BackupError, failed};
+use crate::sources::Part;
 
 /// The namespace that every cluster has, and that cannot be deleted.
 const DEFAULT_NAMESPACE: &str = "default";
@@ -157,4 +158,9 @@ impl Target<'_> {
         let what = format!("cannot change the settings of the namespace {name}");
         client.change_namespace(&name, &change).await.map(drop).map_err(failed(what))
     }
+}
+
+/// Returns what the cluster knows of restores.
+pub(super) async fn restores(client: &Client) -> Result<RestoresView, BackupError> {
+    client.restores().await.map_err(failed("cannot list the unfinished restores".to_owned()))
 }

@@ -15,7 +15,6 @@ use tetrarch_client::Client;
 use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Env;
 
-use super::Part;
 use super::blocks::{Blocks, joined};
 use super::leases::LeaseTimes;
 use super::requests::{Destinations, Requests, Written, destinations};
@@ -25,6 +24,7 @@ use crate::error::BackupError;
 use crate::limits::{RESTORE_PARALLEL_MAX, RESTORE_RECORD_EVERY, RESTORE_RECORD_STEPS};
 use crate::manifest::Manifest;
 use crate::repository::Repository;
+use crate::sources::Part;
 
 /// Writes the parts of a restore, one after the other.
 pub(super) struct Writer<'a> {

@@ -110,7 +110,7 @@ mod tests {
             };
             let heartbeat = start(move || async move {
                 match is_on_pool {
-                    true => crate::listing::on_disk(call).await.unwrap(),
+                    true => crate::directory::on_disk(call).await.unwrap(),
                     false => call().unwrap(),
                 }
             });

@@ -1,7 +1,8 @@
 //! Why a place has no clear source for a restore.
 
-use super::Stored;
-use crate::branches::Branch;
+use std::collections::BTreeSet;
+use std::fmt;
+
 use crate::id::time_text;
 
 /// A cluster that has backups in a place.
@@ -23,6 +24,25 @@ impl ClusterSummary {
     /// Returns the text by which a user chooses the cluster.
     pub fn name(&self) -> &str {
         self.id.as_deref().unwrap_or("unknown")
+    }
+}
+
+/// One history of a cluster in a backup location.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize)]
+pub struct Branch {
+    /// The ids of the backups that no other branch continues, the one with the newest data first.
+    pub backups: Vec<String>,
+    /// The time of its newest data, in milliseconds since 1970.
+    pub last_ms: u64,
+    /// The addresses of its nodes then; empty for a release up to 0.4.0.
+    pub addresses: BTreeSet<String>,
+}
+
+impl fmt::Display for Branch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses = Vec::from_iter(self.addresses.iter().map(String::as_str)).join(", ");
+        let from = if addresses.is_empty() { "an older release" } else { &addresses };
+        write!(f, "up to {}, from {from}: {}", time_text(self.last_ms), self.backups.join(" "))
     }
 }
 
@@ -103,16 +123,6 @@ pub enum ChoiceError {
         /// The id of the last backup that has a namespace of this name.
         last: Option<String>,
     },
-}
-
-impl ChoiceError {
-    pub(super) fn damaged(backup: &Stored, other: Option<&Stored>) -> Self {
-        Self::Damaged {
-            id: backup.id.clone(),
-            reason: backup.damage.clone().unwrap_or_default(),
-            other: other.map(|other| other.id.clone()),
-        }
-    }
 }
 
 /// Returns a line for each cluster.
