@@ -97,7 +97,7 @@ impl Backups {
             last_backup: Box::new(move || tetrarch_admin::BackupRecords(&service).last_backup()),
             lineage: Box::new(move || tetrarch_http::local_lineage(&same)),
             data_dir: config.data_dir.clone(),
-            lacks_room: Box::new(move || state.disk_budget().available_for_copies() == 0),
+            lacks_disk_space: Box::new(move || state.disk_budget().available_for_copies() == 0),
             cluster: Box::new(cluster),
             is_chosen: Box::new(is_chosen),
             client: Box::new(client),

@@ -37,8 +37,8 @@ use super::limits::{
     LOCK_EXPIRES, LOCK_HELD_MAX, LOCK_RELEASE_PAUSE, LOCK_RELEASE_WAIT_MAX, LOCK_REMOVALS_MAX,
     LOCK_RENEW,
 };
+use super::location::Change;
 use super::names::{self, LOCKS};
-use super::place::Change;
 use tetrarch_runtime::{Env, Moment, causes};
 
 /// The ending of the object that says that a lock has ended.

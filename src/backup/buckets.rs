@@ -21,7 +21,7 @@ use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 use super::error::BackupError;
 use super::http::Connector;
 use super::limits::{RETRIES_MAX, RETRY_FOR, RETRY_PAUSE, RETRY_PAUSE_MAX};
-use super::place::{Bucket, Place, Protocol};
+use super::location::{Bucket, Location, Protocol};
 pub(super) use variables::Variables;
 
 /// The files with credentials that `gcloud auth application-default login` writes.
@@ -51,10 +51,10 @@ pub(super) fn open_with(
     bucket: &Bucket,
     variables: &Variables,
 ) -> Result<Arc<dyn ObjectStore>, BackupError> {
-    let place = Place::Bucket(bucket.clone()).to_string();
-    let failed = |source| BackupError::Place { place: place.clone(), source };
+    let location = Location::Bucket(bucket.clone()).to_string();
+    let failed = |source| BackupError::Location { location: location.clone(), source };
     let prefix = Path::parse(&bucket.prefix).map_err(|error| failed(error.into()))?;
-    let without = |advice| BackupError::Credentials { place: place.clone(), advice };
+    let without = |advice| BackupError::Credentials { location: location.clone(), advice };
     Ok(match bucket.protocol {
         Protocol::S3 => {
             let builder = s3(variables)?.with_bucket_name(&bucket.name).with_retry(RETRY);

@@ -1,4 +1,4 @@
-//! Decides from which backup a restore takes each namespace. Pure: it reads no place and no clock.
+//! Decides from which backup a restore takes each namespace. Pure: it reads no location and no clock.
 //!
 //! ```text
 //!   backup A --- point --- point ----------- point     linearizable namespaces: the last point of A
@@ -25,7 +25,7 @@ use tetrarch_wire::Lineage;
 pub struct Wanted {
     /// The id of the only backup that is used.
     pub id: Option<String>,
-    /// The id of the cluster, or its beginning. Needed if the place has several clusters.
+    /// The id of the cluster, or its beginning. Needed if the location has several clusters.
     pub cluster: Option<String>,
     /// The wanted time in milliseconds since 1970; `None`: the newest data.
     pub until_ms: Option<u64>,
@@ -46,7 +46,7 @@ pub(super) struct Stored {
     pub began_ms: Option<u64>,
     pub moment_ms: Option<u64>,
     pub complete_ms: u64,
-    /// The moments of its points, in their order.
+    /// The times of its restore points, in their order.
     pub points: Vec<u64>,
     /// The names of its namespaces by their ids, without those that only points have.
     pub namespaces: BTreeMap<u64, String>,

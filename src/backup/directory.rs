@@ -1,4 +1,4 @@
-//! Lists the files of a place that is a directory, and removes those that a killed process has written in part.
+//! Lists the files of a location that is a directory, and removes those that a killed process has written in part.
 //!
 //! A file is first written under its name with `#` and a number at its end, and then renamed.
 
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::names::{self, BACKUPS, CHUNKS, POINTS};
 
-/// Removes partial files from a place, except behind symbolic links. No other process may write there meanwhile.
+/// Removes partial files from a location, except behind symbolic links. No other process may write there meanwhile.
 pub(super) fn remove_partial_files(directory: &Path) -> io::Result<()> {
     for folder in [BACKUPS, CHUNKS, POINTS] {
         let found = match files(directory, folder, is_partial) {
@@ -31,7 +31,7 @@ fn is_partial(name: &str) -> bool {
     })
 }
 
-/// Returns the wanted files in and below a folder of a place: their names from the top of the place, and
+/// Returns the wanted files in and below a folder of a location: their names from the top of the location, and
 /// whether a symbolic link leads to them.
 pub(super) fn files(
     directory: &Path,

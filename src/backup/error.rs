@@ -17,7 +17,7 @@ pub enum BackupError {
         "the backup location is on the disk of the data directory, and the node needs the rest of that disk: remove \
          old backups, or set `backup-to` to another disk"
     )]
-    NodeNeedsRoom,
+    NodeNeedsDiskSpace,
     /// An address has an unknown form.
     #[error(
         "{0:?} is not a backup location: give a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or \
@@ -26,11 +26,11 @@ pub enum BackupError {
     Address(String),
     /// The environment has no credentials for an object store.
     #[error(
-        "there are no credentials for {place}: {advice}, or see `Object stores` in docs/reference/backups.md"
+        "there are no credentials for {location}: {advice}, or see `Object stores` in docs/reference/backups.md"
     )]
     Credentials {
-        /// The place.
-        place: String,
+        /// The location.
+        location: String,
         /// What to do.
         advice: &'static str,
     },
@@ -42,7 +42,7 @@ pub enum BackupError {
         /// What is wrong.
         fault: &'static str,
     },
-    /// A call on the place has not returned.
+    /// A call on the location has not returned.
     #[error(
         "{0} does not answer: check its file system or its network; backups resume when it answers"
     )]
@@ -54,12 +54,12 @@ pub enum BackupError {
     Panic(String),
     /// The lock of a bucket is still there after a change.
     #[error(
-        "the lock of {place} was not released ({reason}): other commands may have to wait for up to {} minutes",
+        "the lock of {location} was not released ({reason}): other commands may have to wait for up to {} minutes",
         LOCK_EXPIRES.as_secs() / 60
     )]
     NotReleased {
-        /// The place.
-        place: String,
+        /// The location.
+        location: String,
         /// The error of the store.
         reason: String,
     },
@@ -69,16 +69,16 @@ pub enum BackupError {
          immediate access"
     )]
     Archived(String),
-    /// The place for backups cannot be used.
-    #[error("cannot use {place}: {}", place_advice(place))]
-    Place {
-        /// The place.
-        place: String,
+    /// The location for backups cannot be used.
+    #[error("cannot use {location}: {}", location_advice(location))]
+    Location {
+        /// The location.
+        location: String,
         /// The cause.
         #[source]
         source: object_store::Error,
     },
-    /// The place is the data directory of a node.
+    /// The location is the data directory of a node.
     #[error("{0} is the data directory of a node: give another directory for backups")]
     DataDirectory(String),
     /// Another process adds or removes backups.
@@ -86,13 +86,13 @@ pub enum BackupError {
     Busy(String),
     /// Another process has the lock of a bucket.
     #[error(
-        "another process is changing the backups in {place}: wait until it has finished, or {} minutes if it was \
+        "another process is changing the backups in {location}: wait until it has finished, or {} minutes if it was \
          killed",
         LOCK_EXPIRES.as_secs() / 60
     )]
     Locked {
-        /// The place.
-        place: String,
+        /// The location.
+        location: String,
     },
     /// The lock of a bucket could not be renewed in time.
     #[error(
@@ -100,14 +100,14 @@ pub enum BackupError {
     )]
     LockLost(String),
     /// An object of the backup cannot be read or written.
-    #[error("cannot {action} {object} in {place}: {}", object_advice(place, source))]
+    #[error("cannot {action} {object} in {location}: {}", object_advice(location, source))]
     Object {
         /// What was tried.
         action: &'static str,
         /// The name of the object.
         object: String,
-        /// The place.
-        place: String,
+        /// The location.
+        location: String,
         /// The cause.
         #[source]
         source: Box<object_store::Error>,
@@ -148,7 +148,7 @@ pub enum BackupError {
         #[source]
         source: ClientError,
     },
-    /// The place has no clear source for a restore.
+    /// The location has no clear source for a restore.
     #[error(transparent)]
     Choice(#[from] ChoiceError),
     /// The cluster is no longer the one that was read.
@@ -319,9 +319,9 @@ fn emptying_command(namespace: &str) -> String {
     }
 }
 
-/// Returns what to do about a place that cannot be used.
-fn place_advice(place: &str) -> &'static str {
-    if place.contains("://") {
+/// Returns what to do about a location that cannot be used.
+fn location_advice(location: &str) -> &'static str {
+    if location.contains("://") {
         "check the environment variables with its address and credentials"
     } else {
         "give a directory that this user may write to"
@@ -329,7 +329,7 @@ fn place_advice(place: &str) -> &'static str {
 }
 
 /// Returns what to do about an object that cannot be read or written.
-fn object_advice(place: &str, error: &object_store::Error) -> &'static str {
+fn object_advice(location: &str, error: &object_store::Error) -> &'static str {
     use object_store::Error;
     let text = error.to_string();
     let names = |codes: &[&str]| codes.iter().any(|code| text.contains(code));
@@ -348,7 +348,7 @@ fn object_advice(place: &str, error: &object_store::Error) -> &'static str {
             "check the credentials and their permissions"
         }
         // The library does not tell a refused list from other failures.
-        _ if place.contains("://") => {
+        _ if location.contains("://") => {
             "check its address, the credentials and their permissions, and run the command again"
         }
         _ => "check its free space, and run the command again",
@@ -385,19 +385,19 @@ pub enum PruneError {
          backup first, or remove all with `--remove-cluster {0}`"
     )]
     LastOfCluster(String),
-    /// The order would leave the place without a backup.
+    /// The order would leave the location without a backup.
     #[error(
         "nothing was removed, since no backup would be left that can be restored: make another backup first, or \
          delete the whole backup location"
     )]
-    LastOfPlace,
+    LastOfLocation,
     /// The store lists a manifest whose removal it has confirmed.
     #[error(
         "the store has kept backup {0}, so its chunks stay too: run the command again when the store's retention \
          time has passed"
     )]
     Stayed(String),
-    /// A backup appeared although the place was locked.
+    /// A backup appeared although the location was locked.
     #[error(
         "another process has added {0} meanwhile, so no chunk was removed: check that the file system has \
          working locks, and run the command again"

@@ -29,17 +29,17 @@ mod id;
 mod lease_rows;
 pub mod limits;
 mod listing;
+mod location;
 mod manifest;
 mod members;
-mod moments;
 mod names;
-mod place;
 mod points;
 mod position;
 mod prune;
 mod record;
 mod repository;
 mod restore;
+mod restore_points;
 mod retention;
 mod retry;
 mod schedule;
@@ -59,10 +59,10 @@ pub use etcd_copy::check::{EtcdChecked, check_etcd_copy};
 pub use etcd_copy::{EtcdCopied, EtcdCopyError, copy_etcd};
 pub use gaps::Gap;
 pub use id::time_text;
+pub use location::{Bucket, Change, Location, Protocol};
 pub use manifest::{
     Chunk, EventualExport, GroupChanges, GroupRows, LateLease, Manifest, Selection,
 };
-pub use place::{Bucket, Change, Place, Protocol};
 pub use points::{Archive, Archived};
 pub use prune::{Planned, PrunePlan, Pruned};
 pub use record::{NotRecorded, Recorder};
@@ -73,3 +73,6 @@ pub use retention::{KeptFor, Removal};
 pub use schedule::{Host, Schedule, ScheduleStatus, run_schedule};
 pub use sources::{Choice, NamespaceSource, Part, Unfinished};
 pub use waits::Waits;
+
+/// The former name of [`Location`].
+pub type Place = Location;

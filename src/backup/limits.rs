@@ -11,7 +11,7 @@ pub const CHUNK_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// One key of this many ends a chunk, so that the same rows make the same chunks in the next backup.
 pub const CHUNK_CUT_ONE_IN: u64 = 2048;
 
-/// Longest content of a chunk that is read, in bytes: room for the longest row.
+/// Longest content of a chunk that is read, in bytes: enough for the longest row.
 pub const CHUNK_READ_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Longest object that is read, in bytes: a manifest can have millions of chunks.
@@ -20,10 +20,10 @@ pub const OBJECT_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Chunks that a backup stores at the same time.
 pub const STORE_PARALLEL_MAX: usize = 8;
 
-/// Bytes of chunks that a backup stores at the same time before it knows the speed of the place.
+/// Bytes of chunks that a backup stores at the same time before it knows the speed of the location.
 pub const STORE_BYTES_FIRST: usize = 4 * CHUNK_BYTES_MAX;
 
-/// Time in which the place should take all chunks that are stored at the same time. A node ends a stream of rows
+/// Time in which the location should take all chunks that are stored at the same time. A node ends a stream of rows
 /// that is not read for 30 seconds.
 pub const STORE_TIME_WANTED: Duration = Duration::from_secs(10);
 
@@ -104,7 +104,7 @@ pub const STREAM_BREAKS_MAX: u32 = 8;
 /// How often a backup reads on while the store takes no chunk: a node ends a response after 30 s without.
 pub const READ_AHEAD_EVERY: Duration = Duration::from_secs(10);
 
-/// Bytes that it reads each time: enough to make room in the buffers of a TCP connection.
+/// Bytes that it reads each time: enough to free space in the buffers of a TCP connection.
 pub const READ_AHEAD_BYTES: usize = 2 * 1024 * 1024;
 
 /// Most bytes that it holds in this way.
@@ -196,7 +196,7 @@ pub const LOCK_RELEASE_PAUSE: Duration = Duration::from_secs(5);
 /// Most objects of ended locks that a process removes when it takes a lock.
 pub const LOCK_REMOVALS_MAX: usize = 16;
 
-/// Time after which a node reports a call on the place of its backups that has not returned.
+/// Time after which a node reports a call on the location of its backups that has not returned.
 pub const SCHEDULE_CALL_MAX: Duration = Duration::from_secs(60);
 
 /// How often a node checks for such a call.
@@ -220,14 +220,14 @@ pub const CLOCK_ERROR_S: i64 = 300;
 /// Longest time by which a namespace may be older than the time of a restore without a warning, in milliseconds.
 pub const AT_GAP_QUIET_MAX_MS: u64 = 5 * 60 * 1_000;
 
-/// Longest pause of an archive after another process had the lock of the place.
+/// Longest pause of an archive after another process had the lock of the location.
 pub const ARCHIVE_LOCKED_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a restored key lives, in milliseconds, if its lease had ended before it could be read.
 pub const UNKNOWN_TTL_MS: u64 = 60 * 60 * 1_000;
 
 /// The shortest interval that an archive announces to its cluster, which warns after twice that time. An archive
-/// stores no moment while it makes its daily backup.
+/// stores no restore point while it makes its daily backup.
 pub const ARCHIVE_EXPECTED_EVERY_MIN: Duration = Duration::from_secs(30 * 60);
 
 /// Time after which an archive checks again that its backup has all chunks.
@@ -272,7 +272,7 @@ pub const ETCD_RENEW_EVERY: Duration = Duration::from_millis(250);
 pub const ETCD_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often a scheduled backup to the disk of its node checks that the node can spare the space.
-pub const SCHEDULE_ROOM_CHECK_EVERY: Duration = Duration::from_millis(50);
+pub const SCHEDULE_DISK_CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// By how many milliseconds the node that records a backup may be behind the one that has dated it.
 pub const NODE_CLOCKS_DIFFER_MS: u64 = 5_000;

@@ -1,4 +1,4 @@
-//! What a place has: its objects, its backups, and the clusters that they are of.
+//! What a location has: its objects, its backups, and the clusters that they are of.
 //!
 //! Promises: only objects with exact names (`names`) are listed. In a directory, no other folder is entered, and
 //! each object says whether a symbolic link leads to it: such an object is read, but never removed.
@@ -10,9 +10,9 @@ use object_store::path::Path;
 
 use super::directory::{files, on_disk};
 use super::error::BackupError;
+use super::location::Location;
 use super::manifest::Manifest;
 use super::names::{self, BACKUPS};
-use super::place::Place;
 use super::repository::Repository;
 
 /// An object with an exact name.
@@ -26,8 +26,8 @@ pub(super) struct Object {
 impl Repository {
     /// Returns the objects in and below a folder.
     pub(super) async fn objects(&self, folder: &Path) -> Result<Vec<Object>, BackupError> {
-        let listed = match &self.place {
-            Place::Directory(directory) => {
+        let listed = match &self.location {
+            Location::Directory(directory) => {
                 let (directory, name) = (directory.clone(), folder.to_string());
                 let found = on_disk(move || files(&directory, &name, names::is_object));
                 self.waits.during("list", folder, found).await.map(|files| {
@@ -35,7 +35,7 @@ impl Repository {
                     files.into_iter().map(object).collect()
                 })
             }
-            Place::Bucket(_) => {
+            Location::Bucket(_) => {
                 let own = self.store.list(Some(folder)).try_filter_map(|found| {
                     let object = Object { name: found.location, is_linked: false };
                     std::future::ready(Ok(names::is_object(object.name.as_ref()).then_some(object)))
@@ -66,7 +66,7 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// When the place cannot be read.
+    /// When the location cannot be read.
     pub async fn is_empty(&self) -> Result<bool, BackupError> {
         Ok(self.names().await?.is_empty())
     }
@@ -76,7 +76,7 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// When the place cannot be read.
+    /// When the location cannot be read.
     pub async fn backups(
         &self,
     ) -> Result<Vec<(String, Result<Manifest, BackupError>)>, BackupError> {

@@ -80,26 +80,26 @@ pub struct GroupChanges {
     pub chunks: Vec<Chunk>,
 }
 
-/// A later moment of a backup: the changes since the moment before.
+/// A restore point of a backup: the changes since the one before.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Point {
     /// The format of the point.
     pub format: u32,
     /// The id of the backup.
     pub backup: String,
-    /// The moment, in milliseconds since 1970.
+    /// Its time, in milliseconds since 1970.
     pub moment_ms: u64,
-    /// The moment of the last point with a change before it, or else of the backup; `None` in points of release
+    /// The time of the last point with a change before it, or else of the backup; `None` in points of release
     /// 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows_ms: Option<u64>,
-    /// The namespaces at that moment, with their settings.
+    /// The namespaces at that time, with their settings.
     pub namespaces: Vec<NamespaceDetails>,
     /// The changes of the groups that have any.
     pub changes: Vec<GroupChanges>,
     /// The leases that no chunk has.
     pub late_leases: Vec<LateLease>,
-    /// The users and roles, if they have changed since the moment before.
+    /// The users and roles, if they have changed since the restore point before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<SavedAccess>,
     /// As [`Manifest::lineage`].
@@ -182,7 +182,7 @@ impl Manifest {
         rows.chain(self.changes.iter().map(|changes| (changes.group, changes.last))).collect()
     }
 
-    /// Brings the backup to a later moment. An idle point changes only the lineage and the members.
+    /// Brings the backup to a later restore point. An idle point changes only the lineage and the members.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! The exact names of the objects in a place. Anything else there belongs to somebody else.
+//! The exact names of the objects in a location. Anything else there belongs to somebody else.
 //!
 //! ```text
 //!   backups/ID-HASH.json       ID is 2026-12-24T061504.123Z-00ff, HASH has 16 hex digits
@@ -16,7 +16,7 @@ pub(super) const CHUNKS: &str = "chunks";
 pub(super) const POINTS: &str = "points";
 pub(super) const LOCKS: &str = "locks";
 
-/// Returns whether backups write an object with this name, which begins at the top of the place.
+/// Returns whether backups write an object with this name, which begins at the top of the location.
 pub(super) fn is_object(name: &str) -> bool {
     match name.split('/').collect::<Vec<_>>()[..] {
         [BACKUPS, file] => record_stem(file).is_some_and(is_id),
@@ -50,8 +50,8 @@ pub(super) fn backup_id(name: &Path) -> Option<&str> {
     }
 }
 
-/// Returns the moment of a point, in milliseconds since 1970.
-pub(super) fn point_moment(name: &Path) -> Option<u64> {
+/// Returns the time of a restore point, in milliseconds since 1970.
+pub(super) fn point_time_ms(name: &Path) -> Option<u64> {
     record_stem(name.filename()?)?.parse().ok()
 }
 

@@ -1,4 +1,4 @@
-//! Later moments of a backup: what has changed in the cluster since then, at regular intervals.
+//! The restore points of a backup: what has changed in the cluster since then, at regular intervals.
 //!
 //! ```text
 //!   backup ---> point ---> point ---> point      each has the changes since the one before
@@ -7,9 +7,9 @@
 //!
 //! Promises: each point is one moment of all groups, as the backup itself. A restore never skips a point: if one
 //! is missing or damaged, the restore fails. Relies on: the histories of the nodes. If the cluster no longer has
-//! a change that is needed, or the backup was removed or has lost a part (`parts`), the next moment is a new
+//! a change that is needed, or the backup was removed or has lost a part (`parts`), the next restore point is a new
 //! backup. An archive continues only a backup of its own history. While nothing changes it keeps one idle point
-//! (`moments`) up to date.
+//! (`restore_points`) up to date.
 
 mod parts;
 
@@ -44,7 +44,7 @@ pub struct Archive {
     backup: String,
     /// The last point with a change, or the backup itself.
     moment_ms: u64,
-    /// The moments of the idle points after it: one, unless a removal has failed.
+    /// The times of the idle points after it: one, unless a removal has failed.
     idle: Vec<u64>,
     /// The index up to which it has each group.
     indexes: BTreeMap<u64, u64>,
@@ -58,7 +58,7 @@ pub struct Archive {
 pub enum Archived {
     /// A new backup, with its id.
     Backup(String),
-    /// The changes since the last moment, in bytes.
+    /// The changes since the last restore point, in bytes.
     Changes(u64),
     /// Only the time, because nothing has changed.
     Nothing,
@@ -101,12 +101,12 @@ impl Archive {
         Duration::from_secs((now_ms / 1_000).saturating_sub(made.unwrap_or(0)))
     }
 
-    /// Returns the moment of the last point, or of the backup.
+    /// Returns the time of the last point, or of the backup.
     fn last_ms(&self) -> u64 {
         self.idle.last().copied().unwrap_or(self.moment_ms)
     }
 
-    /// Stores the present moment of a cluster: as a point of the newest backup of one moment, or as a new
+    /// Stores the present state of a cluster: as a point of the newest backup of one moment, or as a new
     /// backup.
     ///
     /// `last` is what the step before has returned.
@@ -201,7 +201,7 @@ impl Archive {
             let idle = repository.advance(&mut backup, u64::MAX).await?;
             let Some(mut archive) = Self::of(backup, idle) else { return Ok(None) };
             let points = repository.points(&archive.backup).await?.into_keys();
-            archive.parts.add_points(points.filter(|moment| *moment <= archive.moment_ms));
+            archive.parts.add_points(points.filter(|point_ms| *point_ms <= archive.moment_ms));
             match archive.parts.lost_chunk(repository, now_ms).await? {
                 Some(chunk) => Err(damaged(&chunk, "it is missing")),
                 None => Ok(Some(archive)),
@@ -219,14 +219,14 @@ impl Archive {
         }
     }
 
-    /// Stores that nothing has changed up to a moment, in place of the idle point before.
+    /// Stores that nothing has changed up to a time, in place of the idle point before.
     pub(super) async fn add_idle(
         &mut self,
         repository: &Repository,
         wall_ms: u64,
     ) -> Result<(), BackupError> {
         self.remove_replaced(repository).await;
-        // A place that refuses removals must not get a point at each step.
+        // A location that refuses removals must not get a point at each step.
         if self.idle.len() > 1 && wall_ms.saturating_sub(self.last_ms()) < AT_GAP_QUIET_MAX_MS {
             return Ok(());
         }
@@ -243,7 +243,7 @@ impl Archive {
         let Some((&newest, replaced @ [_, ..])) = self.idle.split_last() else { return };
         let removed = async {
             let mut points = repository.points(&self.backup).await?;
-            let names = replaced.iter().filter_map(|moment| points.remove(moment)).collect();
+            let names = replaced.iter().filter_map(|point_ms| points.remove(point_ms)).collect();
             repository.remove(names).await
         };
         match removed.await {
@@ -259,7 +259,7 @@ impl Archive {
         Point {
             format: FORMAT,
             backup: self.backup.clone(),
-            // Points are in the order of their moments, whatever the clocks of the nodes say.
+            // Points are in the order of their times, whatever the clocks of the nodes say.
             moment_ms: wall_ms.max(self.last_ms() + 1),
             follows_ms: Some(self.moment_ms),
             namespaces,

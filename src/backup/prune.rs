@@ -13,8 +13,8 @@ use super::error::{BackupError, PruneError};
 use super::id::time_of;
 use super::limits::BEFORE_MOVE_KEPT_FOR;
 use super::listing::Object;
+use super::location::Location;
 use super::names::{BACKUPS, POINTS, backup_id};
-use super::place::Place;
 use super::position::{Ancestry, Position};
 use super::repository::Repository;
 use super::retention::{KeptFor, Removal};
@@ -51,7 +51,7 @@ pub struct PrunePlan {
 }
 
 impl PrunePlan {
-    /// Returns all backups of the place, the oldest first.
+    /// Returns all backups of the location, the oldest first.
     pub fn backups(&self) -> &[Planned] {
         &self.backups
     }
@@ -152,7 +152,7 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// When the place cannot be read, the order names something that is not there or the last backup that can be
+    /// When the location cannot be read, the order names something that is not there or the last backup that can be
     /// restored, or the manifest of a backup that stays is damaged.
     pub async fn plan_prune(
         &self,
@@ -190,7 +190,7 @@ impl Repository {
         Ok(PrunePlan { survey, backups })
     }
 
-    /// Removes what a plan says. The place must have been open to remove backups since before the plan was made.
+    /// Removes what a plan says. The location must have been open to remove backups since before the plan was made.
     ///
     /// # Errors
     ///
@@ -224,7 +224,7 @@ impl Repository {
 
     /// Makes the removal of manifests durable, so that a power cut cannot bring one back without its chunks.
     async fn sync_manifests(&self) -> Result<(), BackupError> {
-        let Place::Directory(directory) = &self.place else { return Ok(()) };
+        let Location::Directory(directory) = &self.location else { return Ok(()) };
         let folder = directory.join(BACKUPS);
         #[allow(clippy::disallowed_methods, reason = "backups are no files of the node")]
         let synced = on_disk(move || std::fs::File::open(folder)?.sync_all());
@@ -234,7 +234,7 @@ impl Repository {
 
     /// Removes the folders of points that were removed, unless they have other files.
     async fn remove_folders(&self, points: &[Path]) {
-        let Place::Directory(directory) = &self.place else { return };
+        let Location::Directory(directory) = &self.location else { return };
         let ids: BTreeSet<&str> = points.iter().filter_map(backup_id).collect();
         for folder in ids.into_iter().map(|id| directory.join(POINTS).join(id)) {
             let removed = on_disk(move || std::fs::remove_dir(folder));

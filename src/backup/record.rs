@@ -1,6 +1,6 @@
 //! Tells a cluster that a backup of it is complete, so that it can show the time and warn if none follows.
 //!
-//! Promises: no credentials from the address of the place are sent, and no time of this machine. Relies on the
+//! Promises: no credentials from the address of the location are sent, and no time of this machine. Relies on the
 //! caller to report only what is durable, and to treat an error as a warning: the backup itself is good.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tetrarch_client::{Client, ClientError, ExpectedCluster};
 use tetrarch_wire::{BackupReport, public_place};
 
 use super::error::BackupError;
-use super::place::Place;
+use super::location::Location;
 use super::repository::Repository;
 use tetrarch_runtime::{Env, causes};
 
@@ -46,28 +46,28 @@ impl Recorder {
         &mut self,
         client: &Client,
         of: (Option<&str>, bool),
-        place: &Place,
+        location: &Location,
         every: Option<Duration>,
         env: &Env,
     ) -> Result<(), NotRecorded> {
         let (cluster, has_lineage) = (of.0.unwrap_or_default(), of.1);
-        if has_lineage && let Err(error) = self.examine(cluster, place, env).await {
+        if has_lineage && let Err(error) = self.examine(cluster, location, env).await {
             tracing::warn!(
                 error = causes(&error),
                 "cannot look for backups of a copy of the cluster"
             );
         }
-        report(client, cluster, place, every, has_lineage.then_some(self.is_forked)).await
+        report(client, cluster, location, every, has_lineage.then_some(self.is_forked)).await
     }
 
     /// A history begins with a full backup, so restore points need no new look.
     async fn examine(
         &mut self,
         cluster: &str,
-        place: &Place,
+        location: &Location,
         env: &Env,
     ) -> Result<(), BackupError> {
-        let repository = Repository::open(place)?;
+        let repository = Repository::open(location)?;
         let ids = repository.ids().await?;
         if ids != self.ids {
             self.is_forked = repository.branches(cluster, env.clock.wall_ms()).await?.len() > 1;
@@ -80,21 +80,21 @@ impl Recorder {
 async fn report(
     client: &Client,
     cluster: &str,
-    place: &Place,
+    location: &Location,
     every: Option<Duration>,
     forked: Option<bool>,
 ) -> Result<(), NotRecorded> {
-    let place = match place {
+    let location = match location {
         // The reader of the record does not know the working directory.
-        Place::Directory(path) => {
-            Place::Directory(std::path::absolute(path).unwrap_or_else(|_unknown| path.clone()))
+        Location::Directory(path) => {
+            Location::Directory(std::path::absolute(path).unwrap_or_else(|_unknown| path.clone()))
         }
-        Place::Bucket(_) => place.clone(),
+        Location::Bucket(_) => location.clone(),
     };
     let made = BackupReport {
         forked,
         cluster: cluster.to_owned(),
-        place: public_place(&place.to_string()),
+        place: public_place(&location.to_string()),
         every_s: every.map(|every| every.as_secs().max(1)),
     };
     let client = client.clone().expecting(ExpectedCluster::new(&made.cluster));

@@ -1,9 +1,9 @@
-//! The place where backups are kept: a directory or a bucket, with chunks and manifests.
+//! An open backup location: a directory or a bucket, with chunks and manifests.
 //!
 //! ```text
 //!   chunks/3f/3f9a…     a chunk, compressed with zstd, named by the SHA-256 of its content
 //!   backups/ID-HASH.json   a manifest; HASH is the beginning of its SHA-256
-//!   points/ID/TIME-HASH.json   a later moment of a backup
+//!   points/ID/TIME-HASH.json   a restore point of a backup
 //! ```
 //!
 //! Promises: an object appears under its name only when it is complete and durable. A manifest is written
@@ -25,20 +25,20 @@ use super::buckets;
 use super::directory::{io_error, on_disk, remove_partial_files};
 use super::error::BackupError;
 use super::limits::{CHUNK_READ_BYTES_MAX, COMPRESSION_LEVEL, OBJECT_BYTES_MAX};
+use super::location::{Change, Location};
 use super::manifest::{Chunk, FORMAT, Manifest};
 use super::names::{BACKUPS, CHUNKS};
-use super::place::{Change, Place};
 use super::waits::Waits;
 use tetrarch_runtime::{DirectoryLock, Env};
 
 /// The hex digits of a manifest's hash in its name.
 const HASH_DIGITS: usize = 16;
 
-/// The place where backups are kept.
+/// An open backup location.
 #[derive(Clone, Debug)]
 pub struct Repository {
     pub(super) store: Arc<dyn ObjectStore>,
-    pub(super) place: Place,
+    pub(super) location: Location,
     pub(super) waits: Waits,
     lock: Lock,
 }
@@ -54,27 +54,27 @@ enum Lock {
 }
 
 impl Repository {
-    /// Opens a place to read its backups.
+    /// Opens a location to read its backups.
     ///
     /// # Errors
     ///
-    /// When the place cannot be used.
-    pub fn open(place: &Place) -> Result<Self, BackupError> {
-        let store = match place {
-            Place::Bucket(bucket) => buckets::open(bucket)?,
-            Place::Directory(directory) => {
+    /// When the location cannot be used.
+    pub fn open(location: &Location) -> Result<Self, BackupError> {
+        let store = match location {
+            Location::Bucket(bucket) => buckets::open(bucket)?,
+            Location::Directory(directory) => {
                 let store = LocalFileSystem::new_with_prefix(directory)
-                    .map_err(|source| place_error(place, source))?;
+                    .map_err(|source| location_error(location, source))?;
                 Arc::new(store.with_fsync(true))
             }
         };
-        Ok(Self::with_store(place, store))
+        Ok(Self::with_store(location, store))
     }
 
-    /// Uses a given store for a place, and takes no lock. Tests pass a store that fails.
+    /// Uses a given store for a location, and takes no lock. Tests pass a store that fails.
     #[doc(hidden)]
-    pub fn with_store(place: &Place, store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, place: place.clone(), waits: Waits::default(), lock: Lock::None }
+    pub fn with_store(location: &Location, store: Arc<dyn ObjectStore>) -> Self {
+        Self { store, location: location.clone(), waits: Waits::default(), lock: Lock::None }
     }
 
     /// Reports the further calls that take long.
@@ -83,39 +83,40 @@ impl Repository {
         Self { waits, ..self }
     }
 
-    /// Opens a place to add or remove backups. Creates a directory if necessary, for its owner only.
+    /// Opens a location to add or remove backups. Creates a directory if necessary, for its owner only.
     ///
     /// Call [`Self::close`] when the change has ended.
     ///
     /// # Errors
     ///
-    /// When another process makes a change that excludes this one, or the place cannot be used. In a
+    /// When another process makes a change that excludes this one, or the location cannot be used. In a
     /// directory all changes exclude each other; in a bucket several processes can add backups.
     pub async fn open_to_change(
-        place: &Place,
+        location: &Location,
         change: Change,
         env: &Env,
     ) -> Result<Self, BackupError> {
-        if let Place::Directory(directory) = place {
+        if let Location::Directory(directory) = location {
             let directory = directory.clone();
             return env.tasks.blocking(move || Self::open_directory(&directory)).await;
         }
-        let repository = Self::open(place)?;
+        let repository = Self::open(location)?;
         let taken = BucketLock::take(Arc::clone(&repository.store), change, env).await;
-        let taken = taken.map_err(|source| place_error(place, source))?;
-        let lock = taken.ok_or_else(|| BackupError::Locked { place: place.to_string() })?;
+        let taken = taken.map_err(|source| location_error(location, source))?;
+        let lock = taken.ok_or_else(|| BackupError::Locked { location: location.to_string() })?;
         Ok(Self { lock: Lock::Bucket(Arc::new(lock)), ..repository })
     }
 
     /// Opens a directory for a change. Blocks for as long as its file system does.
     fn open_directory(directory: &FilePath) -> Result<Self, BackupError> {
-        let place = &Place::Directory(directory.to_owned());
+        let location = &Location::Directory(directory.to_owned());
         if directory.join("identity").exists() {
-            return Err(BackupError::DataDirectory(place.to_string()));
+            return Err(BackupError::DataDirectory(location.to_string()));
         }
-        let lock = lock_directory(place, directory)?;
-        remove_partial_files(directory).map_err(|error| place_error(place, io_error(error)))?;
-        Ok(Self { lock, ..Self::open(place)? })
+        let lock = lock_directory(location, directory)?;
+        remove_partial_files(directory)
+            .map_err(|error| location_error(location, io_error(error)))?;
+        Ok(Self { lock, ..Self::open(location)? })
     }
 
     /// Ends a change, so that other processes can begin theirs at once. Returns a warning if they may have to
@@ -132,14 +133,14 @@ impl Repository {
             return None;
         };
         let reason = lock.release().await.err()?;
-        Some(BackupError::NotReleased { place: self.place.to_string(), reason })
+        Some(BackupError::NotReleased { location: self.location.to_string(), reason })
     }
 
     /// Fails if other processes may have begun a change that excludes this one.
     pub(super) fn check_lock(&self) -> Result<(), BackupError> {
         match &self.lock {
             Lock::Bucket(lock) if !lock.is_held() => {
-                Err(BackupError::LockLost(self.place.to_string()))
+                Err(BackupError::LockLost(self.location.to_string()))
             }
             _ => Ok(()),
         }
@@ -174,7 +175,7 @@ impl Repository {
         content: Bytes,
     ) -> Result<bool, BackupError> {
         let name = chunk_name(chunk);
-        let is_bucket = matches!(self.place, Place::Bucket(_));
+        let is_bucket = matches!(self.location, Location::Bucket(_));
         // Read, not only looked for: a damaged chunk must not get into a new backup. An object store checks
         // its objects itself, and reading them costs money.
         if !is_bucket && self.chunk(chunk).await.is_ok() {
@@ -265,23 +266,23 @@ impl Repository {
         name: &Path,
         source: object_store::Error,
     ) -> BackupError {
-        let (object, place) = (name.to_string(), self.place.to_string());
-        BackupError::Object { action, object, place, source: Box::new(source) }
+        let (object, location) = (name.to_string(), self.location.to_string());
+        BackupError::Object { action, object, location, source: Box::new(source) }
     }
 }
 
-fn lock_directory(place: &Place, directory: &FilePath) -> Result<Lock, BackupError> {
+fn lock_directory(location: &Location, directory: &FilePath) -> Result<Lock, BackupError> {
     match DirectoryLock::take(directory) {
         Ok(lock) => Ok(Lock::Directory(Arc::new(lock))),
         Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => {
-            Err(BackupError::Busy(place.to_string()))
+            Err(BackupError::Busy(location.to_string()))
         }
-        Err(error) => Err(place_error(place, io_error(error))),
+        Err(error) => Err(location_error(location, io_error(error))),
     }
 }
 
-fn place_error(place: &Place, source: object_store::Error) -> BackupError {
-    BackupError::Place { place: place.to_string(), source }
+fn location_error(location: &Location, source: object_store::Error) -> BackupError {
+    BackupError::Location { location: location.to_string(), source }
 }
 
 /// Returns the name and the length of a chunk with some content.
@@ -308,8 +309,8 @@ mod tests {
     use super::*;
 
     async fn open_to_change(root: &FilePath) -> Result<Repository, BackupError> {
-        let place = Place::Directory(root.to_owned());
-        Repository::open_to_change(&place, Change::Add, &Env::tokio()).await
+        let location = Location::Directory(root.to_owned());
+        Repository::open_to_change(&location, Change::Add, &Env::tokio()).await
     }
 
     async fn put(repository: &Repository, content: &Bytes) -> Chunk {

@@ -2,7 +2,7 @@
 //!
 //! Promises: unless the order names it, a backup goes only if each history that continues it keeps one that has all
 //! groups as late, and that was read back. For each gap of the newest backup, the last one without it stays.
-//! No order removes the last backup of a place that can be restored.
+//! No order removes the last backup of a location that can be restored.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -123,7 +123,7 @@ impl Repository {
             }
         }
         if !matches!(removal, Removal::Superseded { .. }) && !self.leaves_one(&decisions).await? {
-            return Err(PruneError::LastOfPlace.into());
+            return Err(PruneError::LastOfLocation.into());
         }
         decisions.sort_by_key(|(backup, _)| &backup.manifest.name);
         Ok(decisions)
@@ -220,7 +220,7 @@ fn by_date<'a>(
     let latest_ms = now_ms.saturating_add(CLOCK_ERROR_S.unsigned_abs() * 1_000);
     let points = backups.iter().filter(|backup| backup.condition != Condition::Damaged);
     let points = points.filter_map(|backup| Some((backup.last_point_ms?, &backup.id)));
-    let archived = points.filter(|(moment, _)| *moment <= latest_ms).max().map(|(_, id)| id);
+    let archived = points.filter(|(point_ms, _)| *point_ms <= latest_ms).max().map(|(_, id)| id);
     let mut counted: Vec<&Stored> = Vec::new();
     let mut decisions = Vec::new();
     // The gaps of the newest backup that no backup so far fills.

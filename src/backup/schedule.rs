@@ -1,11 +1,11 @@
 //! Makes backups at regular intervals, for the nodes of a cluster.
 //!
-//! Every node looks at the place of the backups and reports the time of the newest one. So the time is
+//! Every node looks at the location of the backups and reports the time of the newest one. So the time is
 //! right also after a restart. One node makes the backups.
 //!
 //! Promises: only the backups of the cluster's own history are counted and removed. A node that is no longer the one
-//! to make them gives up the backup that it makes. Whatever the place does, the node goes on and reports it
-//! (`thread`). Relies on: a place that all nodes share, which each of them checks (`sharing`).
+//! to make them gives up the backup that it makes. Whatever the location does, the node goes on and reports it
+//! (`thread`). Relies on: a location that all nodes share, which each of them checks (`sharing`).
 
 mod newest;
 mod sharing;
@@ -25,9 +25,9 @@ use super::create::{CutPolicy, Source, create};
 use super::error::BackupError;
 use super::id::time_of;
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
+use super::location::{Change, Location};
 use super::manifest::Manifest;
 use super::members::Members;
-use super::place::{Change, Place};
 use super::position::Position;
 use super::prune::{Planned, Pruned};
 use super::record::{NotRecorded, Recorder};
@@ -45,8 +45,8 @@ use tetrarch_wire::Lineage;
 /// When backups are made, and where they are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// The place of the backups.
-    pub place: Place,
+    /// The location of the backups.
+    pub place: Location,
     /// The time from one backup to the next.
     pub every: Duration,
     /// The number of backups that are kept; `None` for all.
@@ -59,7 +59,7 @@ type NewClient = Box<dyn Fn() -> Result<Client, ClientError> + Send + Sync>;
 /// What a schedule asks its node.
 pub struct Host {
     /// Returns whether the node needs the rest of its disk.
-    pub lacks_room: Box<dyn Fn() -> bool + Send + Sync>,
+    pub lacks_disk_space: Box<dyn Fn() -> bool + Send + Sync>,
     /// Returns the id of the node's cluster, once it is founded.
     pub cluster: Box<dyn Fn() -> Option<String> + Send + Sync>,
     /// Returns whether this node makes the backups.
@@ -116,7 +116,7 @@ pub struct ScheduleStatus {
     last_success: Gauge,
     lacks_backup: Gauge,
     every: Duration,
-    place: Place,
+    place: Location,
     last_check: Arc<Mutex<LastCheck>>,
 }
 
@@ -132,7 +132,7 @@ struct LastCheck {
     /// When this node last ran a clean-up, or else when it was first its turn.
     pruned_at: Option<Moment>,
     has_pruned: bool,
-    /// Whether a call on the place has not returned for too long.
+    /// Whether a call on the location has not returned for too long.
     hangs: bool,
     is_on_data_disk: bool,
 }
@@ -163,8 +163,8 @@ impl ScheduleStatus {
         self.every
     }
 
-    /// Returns the place of the backups.
-    pub fn place(&self) -> &Place {
+    /// Returns the location of the backups.
+    pub fn place(&self) -> &Location {
         &self.place
     }
 
@@ -175,19 +175,19 @@ impl ScheduleStatus {
         has_checked.then(|| u64::try_from(self.last_success.get()).unwrap_or(0))
     }
 
-    /// Returns why the last attempt to look at the place, or to make a backup, failed.
+    /// Returns why the last attempt to look at the location, or to make a backup, failed.
     pub fn failure(&self) -> Option<String> {
         let last = self.last_check.lock();
         let hangs = last.hangs.then(|| BackupError::Hangs(self.place.to_string()).to_string());
         hangs.or_else(|| last.failure.clone()).or_else(|| last.prune_failure.clone())
     }
 
-    /// Returns whether the node does not find the backup that the cluster has recorded for the place.
+    /// Returns whether the node does not find the backup that the cluster has recorded for the location.
     pub fn lacks_backup(&self) -> bool {
         self.lacks_backup.get() > 0
     }
 
-    /// Returns whether the place is on the file system of the node's data directory.
+    /// Returns whether the location is on the file system of the node's data directory.
     pub fn is_on_data_disk(&self) -> bool {
         self.last_check.lock().is_on_data_disk
     }
@@ -238,7 +238,7 @@ pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus
     }
 }
 
-/// Looks at the place again and again, on the threads of the schedule.
+/// Looks at the location again and again, on the threads of the schedule.
 async fn run_checks(schedule: &Schedule, host: &Host, status: &ScheduleStatus, env: &Env) {
     let (mut known, mut recorded) = (Known::default(), Recorded::default());
     while !env.tasks.are_waits_ended() {
@@ -275,7 +275,7 @@ async fn run_checks(schedule: &Schedule, host: &Host, status: &ScheduleStatus, e
     }
 }
 
-/// Ends a change of the place.
+/// Ends a change of the location.
 async fn close(repository: Repository) {
     if let Some(warning) = repository.close().await {
         tracing::warn!(reason = causes(&warning), "a scheduled backup has left its lock");
@@ -317,8 +317,8 @@ impl Schedule {
             return self.apply_retention(cluster, host, status, env).await;
         }
         let made = self.create(host, env).await;
-        if matches!(made, Err(BackupError::NodeNeedsRoom)) {
-            if let Place::Directory(directory) = &self.place {
+        if matches!(made, Err(BackupError::NodeNeedsDiskSpace)) {
+            if let Location::Directory(directory) = &self.place {
                 // A clean-up needs this folder, which a first backup has not made yet, and reports if it is missing.
                 drop(std::fs::create_dir(directory.join(super::names::BACKUPS)));
             }
@@ -355,7 +355,7 @@ impl Schedule {
         pruned
     }
 
-    /// Records a backup in the cluster, which then knows of it also while the place does not answer.
+    /// Records a backup in the cluster, which then knows of it also while the location does not answer.
     async fn record(&self, made: &Manifest, host: &Host, env: &Env) {
         let of = (made.cluster.as_deref(), made.lineage.is_some());
         let recorded = match (host.client)() {
@@ -411,7 +411,7 @@ impl Schedule {
         env: &Env,
     ) -> Result<i64, BackupError> {
         let is_missing = |directory: &std::path::Path| matches!(directory.try_exists(), Ok(false));
-        if matches!(&self.place, Place::Directory(directory) if is_missing(directory)) {
+        if matches!(&self.place, Location::Directory(directory) if is_missing(directory)) {
             return Ok(0);
         }
         known.newest(&Repository::open(&self.place)?, cluster, host, env.clock.wall_ms()).await
@@ -432,15 +432,15 @@ impl Schedule {
                 tokio::time::sleep(SCHEDULE_CHOSEN_CHECK_EVERY).await;
             }
         };
-        let out_of_room = async {
+        let out_of_disk_space = async {
             let shares_disk = is_on_disk_of(&self.place, &host.data_dir);
-            while !(shares_disk && (host.lacks_room)()) {
-                tokio::time::sleep(crate::limits::SCHEDULE_ROOM_CHECK_EVERY).await;
+            while !(shares_disk && (host.lacks_disk_space)()) {
+                tokio::time::sleep(crate::limits::SCHEDULE_DISK_CHECK_EVERY).await;
             }
         };
         let made = tokio::select! {
             biased;
-            () = out_of_room => Err(BackupError::NodeNeedsRoom),
+            () = out_of_disk_space => Err(BackupError::NodeNeedsDiskSpace),
             made = create(&repository, source, env) => made.map(Some),
             () = no_longer_chosen => Ok(None),
             () = env.tasks.waits_ended() => Ok(None),

@@ -1,6 +1,6 @@
-//! Reads what a place has, and gives a restore its sources: a manifest and a time for each namespace.
+//! Reads what a location has, and gives a restore its sources: a manifest and a time for each namespace.
 //!
-//! Promises: see `choice`. An unfinished restore goes on with the sources with which it began, also if the place
+//! Promises: see `choice`. An unfinished restore goes on with the sources with which it began, also if the location
 //! has newer ones. Memory holds the manifests of the sources only.
 
 #[cfg(test)]
@@ -23,7 +23,7 @@ use super::repository::Repository;
 /// Namespaces that a restore takes from one backup.
 #[derive(Clone, Debug)]
 pub struct Part<'a> {
-    /// The backup, as of the wanted moment.
+    /// The backup, as of the wanted restore point.
     pub manifest: &'a Manifest,
     /// The namespaces.
     pub selection: Selection,
@@ -175,7 +175,7 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// When the user must choose, the place has nothing of that time, or a source is damaged.
+    /// When the user must choose, the location has nothing of that time, or a source is damaged.
     pub async fn choose(
         &self,
         wanted: &Wanted,
@@ -329,7 +329,7 @@ impl Repository {
         })
     }
 
-    /// Adds a backup as of a moment to the sources, unless it is there; returns its index.
+    /// Adds a backup as of a restore point to the sources, unless it is there; returns its index.
     async fn load(
         &self,
         choice: &mut Choice,

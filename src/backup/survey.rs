@@ -1,4 +1,4 @@
-//! Reads what a clean-up must know of a place: each backup with its points, and which chunks are there.
+//! Reads what a clean-up must know of a location: each backup with its points, and which chunks are there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use super::gaps::Gap;
 use super::limits::{OBJECT_BYTES_MAX, READ_PARALLEL_MAX};
 use super::listing::{Object, is_absent, is_lost};
 use super::manifest::{Chunk, Manifest, Point};
-use super::names::{BACKUPS, CHUNKS, POINTS, backup_id, point_moment};
+use super::names::{BACKUPS, CHUNKS, POINTS, backup_id, point_time_ms};
 use super::position::Position;
 use super::repository::{Repository, chunk_name};
 
-/// All objects of a place but its locks.
+/// All objects of a location but its locks.
 #[derive(Debug)]
 pub(super) struct Survey {
     /// The backups in the order of their ids.
@@ -39,7 +39,7 @@ pub(super) struct Stored {
     pub first: BTreeMap<u64, u64>,
     /// The index up to which the points have each group.
     pub last: BTreeMap<u64, u64>,
-    /// The moment of the last point.
+    /// The time of the last point.
     pub last_point_ms: Option<u64>,
     /// The names of the namespaces in the manifest.
     pub namespaces: BTreeSet<String>,
@@ -105,7 +105,7 @@ impl Repository {
                 last: BTreeMap::new(),
                 namespaces: BTreeSet::new(),
                 gaps: Vec::new(),
-                last_point_ms: own.last().and_then(|point| point_moment(&point.name)),
+                last_point_ms: own.last().and_then(|point| point_time_ms(&point.name)),
             };
             match self.manifest(&backup.manifest.name).await {
                 Ok(manifest) => self.read_parts(&mut backup, manifest, own).await?,

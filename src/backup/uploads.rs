@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::error::BackupError;
 use super::http::InArchive;
 use super::limits::{STORE_BYTES_FIRST, STORE_PARALLEL_MAX, STORE_TIME_WANTED};
+use super::location::{Bucket, Location, Protocol};
 use super::manifest::Chunk;
-use super::place::{Bucket, Place, Protocol};
 use super::repository::{Repository, chunk_of};
 
 /// The chunks that are being stored; dropping it gives them up.
@@ -30,7 +30,7 @@ pub(super) struct Uploads {
     tasks: JoinSet<Result<Upload, BackupError>>,
     /// The lengths of the chunks of these tasks, by their hashes.
     running: BTreeMap<String, usize>,
-    /// The bytes that the place takes in [`STORE_TIME_WANTED`].
+    /// The bytes that the location takes in [`STORE_TIME_WANTED`].
     window: usize,
 }
 
@@ -51,7 +51,7 @@ impl Default for Uploads {
 }
 
 impl Uploads {
-    /// Begins to store a chunk, as soon as there is room for it.
+    /// Begins to store a chunk, as soon as there is capacity for it.
     pub(super) async fn add(
         &mut self,
         repository: &Repository,
@@ -62,7 +62,7 @@ impl Uploads {
         if self.running.contains_key(&chunk.sha256) {
             return Ok(chunk);
         }
-        while !self.has_room(content.len()) {
+        while !self.has_capacity(content.len()) {
             self.next().await?;
         }
         self.running.insert(chunk.sha256.clone(), content.len());
@@ -88,7 +88,7 @@ impl Uploads {
         self.running.values().sum()
     }
 
-    fn has_room(&self, length: usize) -> bool {
+    fn has_capacity(&self, length: usize) -> bool {
         self.tasks.is_empty()
             || (self.tasks.len() < STORE_PARALLEL_MAX && self.bytes() + length <= self.window)
     }
@@ -104,7 +104,7 @@ impl Uploads {
             let shared = u128::try_from(upload.shared).unwrap_or_default();
             let fits = shared * STORE_TIME_WANTED.as_millis() / time.as_millis().max(1);
             let fits = usize::try_from(fits).unwrap_or(usize::MAX);
-            // A short upload that ends in time shows only what the place can take at least.
+            // A short upload that ends in time shows only what the location can take at least.
             self.window = if time > STORE_TIME_WANTED { fits } else { fits.max(self.window) };
         }
         Ok(())
@@ -115,7 +115,7 @@ impl Repository {
     /// Writes the object of a chunk, unless a bucket has it and can read it. Returns whether it was written.
     pub(super) async fn upload(&self, name: &Path, object: Bytes) -> Result<bool, BackupError> {
         let failed = |source| self.error("write", name, source);
-        let Place::Bucket(Bucket { protocol, .. }) = &self.place else {
+        let Location::Bucket(Bucket { protocol, .. }) = &self.location else {
             return self.store.put(name, object.into()).await.map(|_| true).map_err(failed);
         };
         let head = || self.store.get_opts(name, GetOptions { head: true, ..GetOptions::default() });
@@ -133,7 +133,7 @@ impl Repository {
         }
         self.store.put_opts(name, object.into(), options).await.map_err(failed)?;
         if is_archived && head().await.map_err(failed)?.extensions.get::<InArchive>().is_some() {
-            return Err(BackupError::Archived(format!("{name} in {}", self.place)));
+            return Err(BackupError::Archived(format!("{name} in {}", self.location)));
         }
         Ok(true)
     }

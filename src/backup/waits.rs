@@ -1,22 +1,22 @@
 //! Tells the user of a command which call on a directory does not return.
 //!
 //! Why it exists: a call on a network file system can block for ever. The call is never given up, since it may
-//! still change the place.
+//! still change the location.
 
 use std::fmt::Display;
 use std::pin::pin;
 use std::sync::Arc;
 
 use super::limits::DIRECTORY_WAIT_QUIET_MAX;
-use super::place::Place;
+use super::location::Location;
 
-/// Reports calls on a place that take long. The default reports none.
+/// Reports calls on a location that take long. The default reports none.
 #[derive(Clone, Debug, Default)]
 pub struct Waits(Option<Arc<Reporter>>);
 
 #[derive(Debug)]
 struct Reporter {
-    place: Place,
+    location: Location,
     warn: fn(&str),
     /// Held by the call that was reported, so that parallel calls give one warning.
     reported: tokio::sync::Mutex<()>,
@@ -24,10 +24,10 @@ struct Reporter {
 
 impl Waits {
     /// Reports calls on a directory. Requests to an object store have time limits instead.
-    pub fn new(place: &Place, warn: fn(&str)) -> Self {
+    pub fn new(location: &Location, warn: fn(&str)) -> Self {
         let reporter =
-            Reporter { place: place.clone(), warn, reported: tokio::sync::Mutex::new(()) };
-        Self(matches!(place, Place::Directory(_)).then(|| Arc::new(reporter)))
+            Reporter { location: location.clone(), warn, reported: tokio::sync::Mutex::new(()) };
+        Self(matches!(location, Location::Directory(_)).then(|| Arc::new(reporter)))
     }
 
     /// Waits for a call that does `action` with `object`, and says so if it takes long.
@@ -47,7 +47,7 @@ impl Waits {
             (reporter.warn)(&format!(
                 "{} does not answer, and the command waits to {action} {object}: check its file \
                  system, or end the command with Ctrl-C",
-                reporter.place
+                reporter.location
             ));
         }
         call.await
@@ -64,7 +64,7 @@ mod tests {
     async fn slow_calls_are_reported_once_and_not_given_up() {
         static SAID: Mutex<Vec<String>> = Mutex::new(Vec::new());
         let waits =
-            Waits::new(&Place::Directory("/b".into()), |text| SAID.lock().push(text.into()));
+            Waits::new(&Location::Directory("/b".into()), |text| SAID.lock().push(text.into()));
         let call = |time| waits.during("read", &"x", tokio::time::sleep(time));
         call(DIRECTORY_WAIT_QUIET_MAX / 2).await;
         assert!(SAID.lock().is_empty());

@@ -16,7 +16,7 @@ use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
 use tetrarch_backup::limits::{ARCHIVE_EXPECTED_EVERY_MIN, ARCHIVE_LOCKED_PAUSE_MAX};
 use tetrarch_backup::{
-    Archive, Archived, BackupError, Change, CutPolicy, Place, Recorder, Repository, Source,
+    Archive, Archived, BackupError, Change, CutPolicy, Location, Recorder, Repository, Source,
 };
 use tetrarch_client::Client;
 use tetrarch_runtime::{Env, Moment, causes};
@@ -62,7 +62,7 @@ pub(super) async fn run(args: ArchiveArgs, env: &Env) -> Result<(), CommandError
 }
 
 async fn run_steps(args: ArchiveArgs, env: &Env) -> Result<(), CommandError> {
-    let place = Place::parse(&args.place).map_err(usage_error)?;
+    let place = Location::parse(&args.place).map_err(usage_error)?;
     let client = args.cluster.connection.client(env)?;
     let mut progress = Progress {
         client,
@@ -154,7 +154,7 @@ async fn step(
 }
 
 /// Tells the cluster that the archive is up to date, also if nothing has changed.
-async fn record(args: &ArchiveArgs, place: &Place, progress: &mut Progress, env: &Env) {
+async fn record(args: &ArchiveArgs, place: &Location, progress: &mut Progress, env: &Env) {
     let of = progress.last.as_ref().map(|it| (it.cluster(), it.has_lineage())).unwrap_or_default();
     let every = args.every.max(ARCHIVE_EXPECTED_EVERY_MIN);
     let recorded = progress.recorder.record(&progress.client, of, place, Some(every), env).await;

@@ -23,7 +23,7 @@ use super::{CommandError, advice, print};
 use crate::limits::BACKUP_LOCK_RETRY_EVERY;
 use crate::units::{MIB, MS, duration_in, duration_or_zero, size_in};
 use tetrarch_backup::{
-    BackupError, Change, Choice, CutPolicy, Manifest, Place, Recorder, Repository, Source, Waits,
+    BackupError, Change, Choice, CutPolicy, Location, Manifest, Recorder, Repository, Source, Waits,
 };
 use tetrarch_runtime::{Env, causes};
 
@@ -95,7 +95,7 @@ impl LockWaitArgs {
     /// Opens a place for a change as soon as its lock is free.
     async fn open(
         &self,
-        place: &Place,
+        place: &Location,
         change: Change,
         env: &Env,
     ) -> Result<Repository, CommandError> {
@@ -144,7 +144,7 @@ async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandErro
             place,
         } => {
             let client = cluster.connection.client(env)?;
-            let place = Place::parse(&place).map_err(usage_error)?;
+            let place = Location::parse(&place).map_err(usage_error)?;
             let repository = lock.open(&place, Change::Add, env).await?;
             let progress = Progress::new();
             let source = Source {
@@ -190,8 +190,8 @@ async fn run_to_end(command: BackupCommand, env: &Env) -> Result<(), CommandErro
 }
 
 /// Opens a place that must have backups: a misspelt name must not create a directory.
-async fn existing(place: &OsString, env: &Env) -> Result<(Place, Repository), CommandError> {
-    let place = Place::parse(place).map_err(usage_error)?;
+async fn existing(place: &OsString, env: &Env) -> Result<(Location, Repository), CommandError> {
+    let place = Location::parse(place).map_err(usage_error)?;
     let missing = || {
         let text =
             format!("{place} has no backups: give the location that you gave to `backup create`");
@@ -199,12 +199,12 @@ async fn existing(place: &OsString, env: &Env) -> Result<(Place, Repository), Co
     };
     let (waits, own) = (Waits::new(&place, print_warning), place.clone());
     let opened = env.tasks.blocking(move || match &own {
-        Place::Directory(directory) if !directory.join("backups").is_dir() => None,
+        Location::Directory(directory) if !directory.join("backups").is_dir() => None,
         _ => Some(Repository::open(&own)),
     });
     let opened = waits.during("open", &"it", opened).await.ok_or_else(missing)?;
     let repository = opened.map_err(failed)?.reporting(waits);
-    if matches!(place, Place::Bucket(_)) && repository.is_empty().await.map_err(failed)? {
+    if matches!(place, Location::Bucket(_)) && repository.is_empty().await.map_err(failed)? {
         return Err(missing());
     }
     Ok((place, repository))
@@ -219,7 +219,7 @@ pub(super) async fn close(repository: Repository) {
 
 /// Opens a place for a change, and warns of each call on it that takes long.
 pub(super) async fn open_to_change(
-    place: &Place,
+    place: &Location,
     change: Change,
     env: &Env,
 ) -> Result<Repository, BackupError> {
@@ -294,15 +294,15 @@ mod tests {
     #[tokio::test]
     async fn a_change_waits_for_the_lock_up_to_its_limit() {
         let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
-        let place = Place::Directory(dir.path().to_owned());
+        let place = Location::Directory(dir.path().to_owned());
         let open =
             async |lock_wait| LockWaitArgs { lock_wait }.open(&place, Change::Add, &env).await;
         let holder = open(Duration::ZERO).await.unwrap();
-        let (patient, ()) = tokio::join!(open(Duration::MAX), async {
+        let (waiter, ()) = tokio::join!(open(Duration::MAX), async {
             assert!(open(Duration::ZERO).await.is_err());
             assert!(open(BACKUP_LOCK_RETRY_EVERY).await.is_err());
             close(holder).await;
         });
-        close(patient.unwrap()).await;
+        close(waiter.unwrap()).await;
     }
 }

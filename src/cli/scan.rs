@@ -134,7 +134,7 @@ impl WatchArgs {
             prefix: prefix.into(),
             is_one_key,
             settle: self.settle.unwrap_or(SETTLE),
-            patience: self.patience.unwrap_or(Duration::MAX),
+            outage_max: self.patience.unwrap_or(Duration::MAX),
             runs: self.count.unwrap_or(u64::MAX),
             words: self.command,
         })

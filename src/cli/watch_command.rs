@@ -36,7 +36,7 @@ pub(super) struct WatchCommand {
     /// Whether only the key that equals the prefix counts.
     pub(super) is_one_key: bool,
     pub(super) settle: Duration,
-    pub(super) patience: Duration,
+    pub(super) outage_max: Duration,
     pub(super) runs: u64,
     /// The program and its arguments.
     pub(super) words: Vec<String>,
@@ -82,7 +82,7 @@ impl WatchCommand {
         let (client, began) = (self.connection.client(&self.env)?, tokio::time::Instant::now());
         loop {
             match client.mirror(&self.ns, &self.prefix).await {
-                Err(error) if error.is_transient() && began.elapsed() < self.patience => {
+                Err(error) if error.is_transient() && began.elapsed() < self.outage_max => {
                     client.notify_retry(&error);
                     sleep(WATCH_CHECK_EVERY).await;
                 }
@@ -116,7 +116,7 @@ impl WatchCommand {
             }
             let age = mirror.age();
             let silence = format!("no node has responded for {} s", age.as_secs());
-            if age > self.patience.max(2 * WATCH_CHECK_EVERY) {
+            if age > self.outage_max.max(2 * WATCH_CHECK_EVERY) {
                 return Err(CommandError::failed(format!(
                     "{silence}: run `tetrarch cluster health`"
                 )));

@@ -435,7 +435,7 @@ fn is_final(result: &BatchResult, repeat: &Repeat) -> bool {
 }
 
 fn is_transient(status: u16) -> bool {
-    status == 429 || (status >= 500 && !matches!(status, 501 | 507))
+    status != 408 && ClientError::is_retryable_status(status)
 }
 
 /// Whether an operation was refused before its group decided. That proves nothing about an earlier try.

@@ -258,7 +258,7 @@ impl EndpointSelector {
     }
 
     /// Replaces the routes by a node's view of the cluster.
-    pub(super) fn take(&self, view: &ClusterView) {
+    pub(super) fn update(&self, view: &ClusterView) {
         let addresses: HashMap<u64, &str> =
             view.nodes.iter().map(|node| (node.id, node.address.as_str())).collect();
         let mut known = self.known.lock();

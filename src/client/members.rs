@@ -122,7 +122,7 @@ impl Client {
             *self.inner.members.credentials.lock() = None;
         }
         match members_in(&answer, is_older) {
-            Ok(view) => selector.take_members(&view),
+            Ok(view) => selector.update_members(&view),
             Err(_) => return limits::CLIENT_MEMBERS_EVERY_OLDER,
         }
         if is_older { limits::CLIENT_MEMBERS_EVERY_OLDER } else { limits::CLIENT_MEMBERS_EVERY }
@@ -215,7 +215,7 @@ impl Client {
                 self.ask(&selector.next_endpoint(clock.now(), None, false), CLUSTER_PATH).await
             && let Ok(view) = answer.json()
         {
-            selector.take(&view);
+            selector.update(&view);
         }
         selector.checked(address, self.cluster_at(address).await.as_deref(), clock.now());
     }

@@ -26,7 +26,7 @@ impl Client {
         match self.attempt(&endpoint, &ask, timeout).await {
             Ok(answer) => {
                 if let Ok(view) = answer.json() {
-                    inner.selector.take(&view);
+                    inner.selector.update(&view);
                 }
             }
             Err(_) => inner.selector.back_off(&endpoint, inner.env.clock.now()),
@@ -40,11 +40,11 @@ impl Client {
         if selector.is_outdated() {
             let answer = self.ask(&endpoint, CLUSTER_PATH).await;
             let Some(view) = answer.and_then(|answer| answer.json().ok()) else { return };
-            selector.take(&view);
+            selector.update(&view);
         }
         let answer = self.ask(&endpoint, &namespaces::path(&ns)).await;
         if let Some(view) = answer.and_then(|answer| answer.json().ok()) {
-            selector.take_namespace(&ns, &view, clock.now());
+            selector.update_namespace(&ns, &view, clock.now());
         }
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tetrarch::runtime::Env;
 use tetrarch::wire::NodeView;
-use tetrarch_backup::{Archive, Archived, CutPolicy, Place, Repository, Source};
+use tetrarch_backup::{Archive, Archived, CutPolicy, Location, Repository, Source};
 use tetrarch_testkit::ports;
 
 use crate::forgetful::copy;
@@ -232,7 +232,7 @@ async fn copy_is_told_apart_before_an_upgrade_is_finalized() {
     .await;
     let place = root.path().join("backups");
     fs::create_dir(&place).unwrap();
-    let repository = Repository::open(&Place::Directory(place.clone())).unwrap();
+    let repository = Repository::open(&Location::Directory(place.clone())).unwrap();
     let mut are_full = Vec::new();
     for cluster in [0, 0, 1, 1, 0].map(|at| &clusters[at]) {
         let source = Source {

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tetrarch::client::{Client, ClientOptions, ReadMode};
 use tetrarch::runtime::Env;
 use tetrarch_backup::{
-    Archive, Archived, BackupError, CutPolicy, Place, Repository, Restored, Selection, Source,
+    Archive, Archived, BackupError, CutPolicy, Location, Repository, Restored, Selection, Source,
     Wanted,
 };
 use tetrarch_testkit::disk::Tmpfs;
@@ -75,7 +75,7 @@ async fn filled() -> Cluster {
 /// Restores all namespaces as the command does, and calls `progress` with what has been written.
 async fn restore(dir: &str, at: &str, progress: &dyn Fn(&str)) -> Result<Restored, BackupError> {
     let (client, env) = (client(at), Env::system());
-    let repository = Repository::open(&Place::parse(OsStr::new(dir)).unwrap()).unwrap();
+    let repository = Repository::open(&Location::parse(OsStr::new(dir)).unwrap()).unwrap();
     let now_ms = env.clock.wall_ms();
     let wanted =
         Wanted { id: None, cluster: None, until_ms: None, one_moment: false, now_ms, target: None };
@@ -138,7 +138,7 @@ async fn archive(at: &str, dir: &str) {
     archive.args(["backup", "archive", "--every", "200ms", "--endpoint", at, dir]);
     let mut archive = tokio::process::Command::from(archive).kill_on_drop(true).spawn().unwrap();
     let newest_moment = async |after_ms: u64| {
-        let repository = Repository::open(&Place::parse(OsStr::new(dir)).unwrap()).unwrap();
+        let repository = Repository::open(&Location::parse(OsStr::new(dir)).unwrap()).unwrap();
         let now_ms = Env::system().clock.wall_ms();
         let wanted = Wanted {
             id: None,
@@ -267,7 +267,7 @@ async fn archive_goes_on_during_a_restore_and_then_has_its_keys() {
     let new = Cluster::start(&Shape { groups: Some(2), ..Shape::one_node() }).await;
     let at = new.url(1);
     run(&at, &["backup", "create", &archived]).await;
-    let repository = Repository::open(&Place::parse(OsStr::new(&archived)).unwrap()).unwrap();
+    let repository = Repository::open(&Location::parse(OsStr::new(&archived)).unwrap()).unwrap();
     let step = async || {
         let (client, cut_policy) = (client(&at), CutPolicy::Required);
         let source = Source {

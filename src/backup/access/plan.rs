@@ -44,7 +44,7 @@ impl AccessPlan {
     ///
     /// # Errors
     ///
-    /// When the cluster has no room for them.
+    /// When the cluster has no capacity for them.
     pub fn new(
         saved: &SavedAccess,
         present: &SavedAccess,

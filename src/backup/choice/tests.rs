@@ -148,8 +148,8 @@ struct Event {
     namespaces: BTreeSet<u64>,
 }
 
-/// Returns a place that clusters have written, and what really happened, in its order. What has a date in the
-/// future is in the place only.
+/// Returns a location that clusters have written, and what really happened, in its order. What has a date in the
+/// future is in the location only.
 fn history(rng: &mut fastrand::Rng) -> (Vec<Stored>, Vec<Event>) {
     let (mut all, mut events): (Vec<Stored>, Vec<Event>) = (Vec::new(), Vec::new());
     let mut living = [BTreeSet::from([1]), BTreeSet::from([1])];

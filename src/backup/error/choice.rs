@@ -1,11 +1,11 @@
-//! Why a place has no clear source for a restore.
+//! Why a location has no clear source for a restore.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::id::time_text;
 
-/// A cluster that has backups in a place.
+/// A cluster that has backups in a location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSummary {
     /// Its id; `None` stands for the backups that name no cluster.
@@ -46,10 +46,10 @@ impl fmt::Display for Branch {
     }
 }
 
-/// Why a place has no clear source for a restore.
+/// Why a location has no clear source for a restore.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChoiceError {
-    /// The place has no backup, or not the one with this id.
+    /// The location has no backup, or not the one with this id.
     #[error("there is no backup {}: `tetrarch backup list` shows all", .0.as_deref().unwrap_or("here"))]
     Missing(Option<String>),
     /// The backups are of several clusters.

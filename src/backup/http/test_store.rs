@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::{Request, Response};
 use crate::buckets::{Variables, open_with};
-use crate::place::{Bucket, Protocol};
+use crate::location::{Bucket, Protocol};
 
 /// What the store does with a request.
 pub(crate) enum Act {

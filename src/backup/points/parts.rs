@@ -1,4 +1,4 @@
-//! The chunks and points that the backup of an archive needs, and whether the place still has them.
+//! The chunks and points that the backup of an archive needs, and whether the location still has them.
 //!
 //! Only listings are used: a part that is there and damaged is found by `verify`.
 
@@ -12,11 +12,11 @@ use crate::manifest::Chunk;
 use crate::names::CHUNKS;
 use crate::repository::{Repository, chunk_name};
 
-/// What a restore of the last moment of a backup reads.
+/// What a restore of the last restore point of a backup reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Parts {
     chunks: BTreeSet<Path>,
-    /// The moments of the points up to the last change.
+    /// The times of the points up to the last change.
     points: BTreeSet<u64>,
     /// When the chunks were last seen, in milliseconds since 1970.
     checked_ms: u64,
@@ -29,13 +29,13 @@ impl Parts {
         self.chunks.extend(chunks.map(chunk_name));
     }
 
-    pub(super) fn add_points(&mut self, moments: impl IntoIterator<Item = u64>) {
-        self.points.extend(moments);
+    pub(super) fn add_points(&mut self, times_ms: impl IntoIterator<Item = u64>) {
+        self.points.extend(times_ms);
     }
 
     /// Returns whether a listing has all points.
     pub(super) fn has_points(&self, listed: &BTreeMap<u64, Path>) -> bool {
-        self.points.iter().all(|moment| listed.contains_key(moment))
+        self.points.iter().all(|point_ms| listed.contains_key(point_ms))
     }
 
     /// Counts a step, and returns whether it is time to look for the chunks.
@@ -45,7 +45,7 @@ impl Parts {
             || u128::from(now_ms.abs_diff(self.checked_ms)) >= ARCHIVE_CHECK_EVERY.as_millis()
     }
 
-    /// Returns a chunk that the place lacks.
+    /// Returns a chunk that the location lacks.
     pub(super) async fn lost_chunk(
         &mut self,
         repository: &Repository,

@@ -9,9 +9,9 @@ use tempfile::TempDir;
 use tetrarch_runtime::Env;
 
 use super::*;
+use crate::location::Change;
 use crate::manifest::{Chunk, Manifest, Point};
 use crate::members::{Members, Process};
-use crate::place::Change;
 use crate::repository::{chunk_name, chunk_of};
 
 /// 2026-12-24, 07:00.
@@ -37,10 +37,10 @@ fn keep(keep: usize) -> Removal {
 }
 
 impl Fixture {
-    /// Creates a place with backups, each given as its day and its cluster.
+    /// Creates a location with backups, each given as its day and its cluster.
     async fn with(backups: &[(u64, &str)]) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let repository = Repository::open(&Place::Directory(root.path().to_owned())).unwrap();
+        let repository = Repository::open(&Location::Directory(root.path().to_owned())).unwrap();
         let fixture = Self { root, repository };
         for (day, cluster) in backups {
             fixture.add(*day, Some(cluster), *day).await;
@@ -146,166 +146,170 @@ fn cut_end(file: &std::path::Path) {
 
 #[tokio::test]
 async fn each_cluster_keeps_its_newest_backups() {
-    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "b")]).await;
-    place.add(6, None, 1).await;
-    place.add(7, None, 2).await;
+    let fixture = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "b")]).await;
+    fixture.add(6, None, 1).await;
+    fixture.add(7, None, 2).await;
     let older_of =
         |cluster: &str| Removal::Superseded { keep: 1, cluster: Some(cluster.to_owned()) };
-    let pruned = place.prune(&older_of("b")).await.unwrap();
+    let pruned = fixture.prune(&older_of("b")).await.unwrap();
     assert_eq!(
-        (pruned, place.days().await),
+        (pruned, fixture.days().await),
         (Pruned { backups: 2, chunks: 2 }, vec![1, 2, 5, 6, 7])
     );
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [2, 5, 6, 7]);
-    let unknown = place.prune(&older_of("c")).await.unwrap_err();
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [2, 5, 6, 7]);
+    let unknown = fixture.prune(&older_of("c")).await.unwrap_err();
     assert!(matches!(unknown, BackupError::Prune(PruneError::NoCluster(_))), "{unknown}");
 }
 
 #[tokio::test]
 async fn an_order_removes_named_backups_but_not_the_last() {
-    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b")]).await;
-    let last = place.prune(&Removal::Backups(vec![id(3), id(4)])).await.unwrap_err();
+    let fixture = Fixture::with(&[(1, "a"), (2, "a"), (3, "b"), (4, "b")]).await;
+    let last = fixture.prune(&Removal::Backups(vec![id(3), id(4)])).await.unwrap_err();
     assert!(matches!(last, BackupError::Prune(PruneError::LastOfCluster(_))), "{last}");
-    place.prune(&Removal::Backups(vec![id(4)])).await.unwrap();
-    let pruned = place.prune(&Removal::Cluster("a".to_owned())).await.unwrap();
-    assert_eq!((pruned, place.days().await), (Pruned { backups: 2, chunks: 2 }, vec![3]));
-    let last = place.prune(&Removal::Cluster("b".to_owned())).await.unwrap_err();
-    assert!(matches!(last, BackupError::Prune(PruneError::LastOfPlace)), "{last}");
+    fixture.prune(&Removal::Backups(vec![id(4)])).await.unwrap();
+    let pruned = fixture.prune(&Removal::Cluster("a".to_owned())).await.unwrap();
+    assert_eq!((pruned, fixture.days().await), (Pruned { backups: 2, chunks: 2 }, vec![3]));
+    let last = fixture.prune(&Removal::Cluster("b".to_owned())).await.unwrap_err();
+    assert!(matches!(last, BackupError::Prune(PruneError::LastOfLocation)), "{last}");
 }
 
 #[tokio::test]
 async fn the_last_backup_that_can_be_restored_stays() {
-    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "a"), (4, "a")]).await;
-    remove(&place.file(&chunk_name(&own_chunk(4))));
-    cut_end(&place.file(&chunk_name(&own_chunk(3))));
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [2, 3, 4]);
-    place.prune(&Removal::Backups(vec![id(2)])).await.unwrap_err();
-    place.add(5, Some("a"), 5).await;
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [5]);
+    let fixture = Fixture::with(&[(1, "a"), (2, "a"), (3, "a"), (4, "a")]).await;
+    remove(&fixture.file(&chunk_name(&own_chunk(4))));
+    cut_end(&fixture.file(&chunk_name(&own_chunk(3))));
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [2, 3, 4]);
+    fixture.prune(&Removal::Backups(vec![id(2)])).await.unwrap_err();
+    fixture.add(5, Some("a"), 5).await;
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [5]);
 }
 
 #[tokio::test]
 async fn a_wrong_date_does_not_make_a_backup_the_newest() {
-    let place = Fixture::with(&[(20, "a"), (22, "a")]).await;
+    let fixture = Fixture::with(&[(20, "a"), (22, "a")]).await;
     // Clocks that were ahead, and one that was behind.
-    place.add(30, Some("a"), 10).await;
-    place.add(23, Some("a"), 21).await;
-    place.add(2, Some("a"), 40).await;
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [2, 22, 23, 30]);
-    place.add(24, Some("a"), 41).await;
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [24, 30]);
+    fixture.add(30, Some("a"), 10).await;
+    fixture.add(23, Some("a"), 21).await;
+    fixture.add(2, Some("a"), 40).await;
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [2, 22, 23, 30]);
+    fixture.add(24, Some("a"), 41).await;
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [24, 30]);
 }
 
 #[tokio::test]
 async fn a_damaged_manifest_stops_prune_until_it_is_superseded() {
-    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "a")]).await;
-    cut_end(&place.manifest_file(3).await);
-    let listed = place.repository.backups().await.unwrap();
+    let fixture = Fixture::with(&[(1, "a"), (2, "a"), (3, "a")]).await;
+    cut_end(&fixture.manifest_file(3).await);
+    let listed = fixture.repository.backups().await.unwrap();
     assert!(listed[1].1.is_ok() && listed[2].1.is_err());
-    let stopped = place.prune(&keep(1)).await.unwrap_err();
+    let stopped = fixture.prune(&keep(1)).await.unwrap_err();
     assert!(matches!(stopped, BackupError::Prune(PruneError::Damaged(_))), "{stopped}");
-    place.add(4, Some("a"), 4).await;
-    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 3, chunks: 3 });
+    fixture.add(4, Some("a"), 4).await;
+    assert_eq!(fixture.prune(&keep(1)).await.unwrap(), Pruned { backups: 3, chunks: 3 });
 
     // Nothing tells the cluster of this one.
-    place.add(5, Some("b"), 5).await;
-    std::fs::write(place.manifest_file(5).await, "").unwrap();
-    place.add(6, Some("a"), 6).await;
-    place.prune(&keep(1)).await.unwrap_err();
-    let pruned = place.prune(&Removal::Backups(vec![id(5)])).await.unwrap();
-    assert_eq!((pruned, place.days().await), (Pruned { backups: 1, chunks: 1 }, vec![4, 6]));
+    fixture.add(5, Some("b"), 5).await;
+    std::fs::write(fixture.manifest_file(5).await, "").unwrap();
+    fixture.add(6, Some("a"), 6).await;
+    fixture.prune(&keep(1)).await.unwrap_err();
+    let pruned = fixture.prune(&Removal::Backups(vec![id(5)])).await.unwrap();
+    assert_eq!((pruned, fixture.days().await), (Pruned { backups: 1, chunks: 1 }, vec![4, 6]));
 }
 
 #[tokio::test]
 async fn the_archive_of_each_cluster_stays_with_its_chunks() {
-    let place = Fixture::with(&[(1, "a"), (3, "a"), (5, "b"), (10, "a"), (11, "b")]).await;
-    place.add_point(1, 1).await;
-    let chunks =
-        [place.add_point(3, 3).await, place.add_point(3, 4).await, place.add_point(5, 5).await];
-    let mut points = place.repository.list(&Path::from(format!("points/{}", id(3)))).await.unwrap();
+    let fixture = Fixture::with(&[(1, "a"), (3, "a"), (5, "b"), (10, "a"), (11, "b")]).await;
+    fixture.add_point(1, 1).await;
+    let chunks = [
+        fixture.add_point(3, 3).await,
+        fixture.add_point(3, 4).await,
+        fixture.add_point(5, 5).await,
+    ];
+    let mut points =
+        fixture.repository.list(&Path::from(format!("points/{}", id(3)))).await.unwrap();
     points.sort();
-    cut_end(&place.file(&points[0]));
-    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 1, chunks: 2 });
-    assert_eq!(place.days().await, [3, 5, 10, 11]);
+    cut_end(&fixture.file(&points[0]));
+    assert_eq!(fixture.prune(&keep(1)).await.unwrap(), Pruned { backups: 1, chunks: 2 });
+    assert_eq!(fixture.days().await, [3, 5, 10, 11]);
     for chunk in &chunks {
-        place.repository.chunk(chunk).await.unwrap();
+        fixture.repository.chunk(chunk).await.unwrap();
     }
-    assert!(!place.root.path().join("points").join(id(1)).exists());
+    assert!(!fixture.root.path().join("points").join(id(1)).exists());
 }
 
 #[tokio::test]
 async fn nothing_goes_while_a_link_to_points_has_no_target() {
-    let place = Fixture::with(&[(1, "a")]).await;
-    let chunk = place.add_point(1, 1).await;
+    let fixture = Fixture::with(&[(1, "a")]).await;
+    let chunk = fixture.add_point(1, 1).await;
     let elsewhere = tempfile::tempdir().unwrap();
-    move_and_link(&place.root.path().join("points"), &elsewhere.path().join("points"));
+    move_and_link(&fixture.root.path().join("points"), &elsewhere.path().join("points"));
     drop(elsewhere);
-    place.prune(&keep(1)).await.unwrap_err();
-    place.repository.chunk(&chunk).await.unwrap();
-    let directory = Place::Directory(place.root.path().to_owned());
+    fixture.prune(&keep(1)).await.unwrap_err();
+    fixture.repository.chunk(&chunk).await.unwrap();
+    let directory = Location::Directory(fixture.root.path().to_owned());
     Repository::open_to_change(&directory, Change::Add, &Env::tokio()).await.unwrap();
 }
 
 #[tokio::test]
 async fn nothing_goes_without_manifests() {
-    let place = Fixture::with(&[(1, "a")]).await;
-    remove(&place.manifest_file(1).await);
-    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned::default());
+    let fixture = Fixture::with(&[(1, "a")]).await;
+    remove(&fixture.manifest_file(1).await);
+    assert_eq!(fixture.prune(&keep(1)).await.unwrap(), Pruned::default());
 }
 
 #[tokio::test]
 async fn what_is_behind_a_link_is_read_and_not_removed() {
-    let place = Fixture::with(&[(1, "a"), (2, "a"), (3, "a"), (4, "a")]).await;
+    let fixture = Fixture::with(&[(1, "a"), (2, "a"), (3, "a"), (4, "a")]).await;
     let elsewhere = tempfile::tempdir().unwrap();
-    move_and_link(&place.manifest_file(1).await, &elsewhere.path().join("manifest"));
-    let linked = place.file(&chunk_name(&own_chunk(2)));
+    move_and_link(&fixture.manifest_file(1).await, &elsewhere.path().join("manifest"));
+    let linked = fixture.file(&chunk_name(&own_chunk(2)));
     move_and_link(linked.parent().unwrap(), &elsewhere.path().join("folder"));
     let partial = PathBuf::from(format!("{}#1", linked.display()));
     std::fs::write(&partial, "x").unwrap();
-    symlink("loop", place.root.path().join("chunks/loop")).unwrap();
+    symlink("loop", fixture.root.path().join("chunks/loop")).unwrap();
 
-    let directory = Place::Directory(place.root.path().to_owned());
+    let directory = Location::Directory(fixture.root.path().to_owned());
     let _lock =
         Repository::open_to_change(&directory, Change::Remove, &Env::tokio()).await.unwrap();
-    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 2, chunks: 1 });
-    assert_eq!(place.days().await, [1, 4]);
+    assert_eq!(fixture.prune(&keep(1)).await.unwrap(), Pruned { backups: 2, chunks: 1 });
+    assert_eq!(fixture.days().await, [1, 4]);
     assert!(linked.exists() && partial.exists());
-    place.repository.chunk(&own_chunk(1)).await.unwrap();
+    fixture.repository.chunk(&own_chunk(1)).await.unwrap();
 
-    place.add(5, Some("a"), 5).await;
-    move_and_link(&place.root.path().join("chunks"), &elsewhere.path().join("chunks"));
-    assert_eq!(place.prune(&keep(1)).await.unwrap(), Pruned { backups: 1, chunks: 0 });
+    fixture.add(5, Some("a"), 5).await;
+    move_and_link(&fixture.root.path().join("chunks"), &elsewhere.path().join("chunks"));
+    assert_eq!(fixture.prune(&keep(1)).await.unwrap(), Pruned { backups: 1, chunks: 0 });
 }
 
 #[tokio::test]
 async fn a_backup_that_appears_meanwhile_keeps_its_chunks() {
-    let place = Fixture::with(&[(1, "a"), (2, "a")]).await;
-    let unused = place.put(id(3)).await;
-    let plan = place.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
-    place.add(3, Some("a"), 3).await;
-    let stopped = place.repository.carry_out(&plan).await.unwrap_err();
+    let fixture = Fixture::with(&[(1, "a"), (2, "a")]).await;
+    let unused = fixture.put(id(3)).await;
+    let plan = fixture.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
+    fixture.add(3, Some("a"), 3).await;
+    let stopped = fixture.repository.carry_out(&plan).await.unwrap_err();
     assert!(matches!(stopped, BackupError::Prune(PruneError::Added(_))), "{stopped}");
-    place.repository.chunk(&unused).await.unwrap();
+    fixture.repository.chunk(&unused).await.unwrap();
 }
 
 #[tokio::test]
 async fn the_last_backup_with_the_writes_of_a_silent_node_stays() {
-    let place = Fixture::with(&[(1, "a")]).await;
+    let fixture = Fixture::with(&[(1, "a")]).await;
     for (day, nodes) in [(2, &[][..]), (3, &[]), (4, &[5]), (5, &[4, 5]), (6, &[4, 5])] {
-        place.add_without(day, nodes).await;
+        fixture.add_without(day, nodes).await;
     }
-    let plan = place.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
+    let plan = fixture.repository.plan_prune(&keep(1), NOW_MS).await.unwrap();
     assert_eq!(plan.backups()[2].reason, Some(KeptFor::FillsGap));
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [3, 4, 6]);
-    place.add_without(7, &[]).await;
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [7]);
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [3, 4, 6]);
+    fixture.add_without(7, &[]).await;
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [7]);
 }
 
 /// Returns the members on a day. Each digit is an address, and `@DAY` is the start of the process of node 1.
@@ -395,8 +399,8 @@ async fn processes_tell_a_copy_with_the_addresses_of_its_original() {
 
 #[tokio::test]
 async fn the_backup_that_shows_a_fork_stays() {
-    let place = Fixture::with(&[]).await;
-    place.add_with_members(&["1@0", "1@1", "1@0", "1@1", "1@4"]).await;
-    place.prune(&keep(1)).await.unwrap();
-    assert_eq!(place.days().await, [3, 4, 5]);
+    let fixture = Fixture::with(&[]).await;
+    fixture.add_with_members(&["1@0", "1@1", "1@0", "1@1", "1@4"]).await;
+    fixture.prune(&keep(1)).await.unwrap();
+    assert_eq!(fixture.days().await, [3, 4, 5]);
 }

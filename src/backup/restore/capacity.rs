@@ -1,7 +1,7 @@
-//! Checks before a restore that the nodes have the disk space for it, and room for its keys with a TTL.
+//! Checks before a restore that the nodes have the disk space for it, and the capacity for its keys with a TTL.
 //!
 //! Why it exists: a node whose disk fills up refuses the writes of all namespaces. Promises: it changes nothing, and
-//! reads no chunk if the cluster has a TTL index and each node has ample room for the whole backup. The need is an
+//! reads no chunk if the cluster has a TTL index and each node has ample space for the whole backup. The need is an
 //! estimate, so the caller may skip it.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const MIB: u64 = 1024 * 1024;
 #[derive(Debug, Default)]
 struct Sizes {
     linearizable: u64,
-    /// Those of the largest namespace that may be in a single group.
+    /// The size of the largest namespace that is not spread: a single group may have to hold all of it.
     undivided: u64,
     eventual: u64,
     /// The keys with a TTL, and the most of one ordered namespace.

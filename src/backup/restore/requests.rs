@@ -211,7 +211,7 @@ impl Requests<'_> {
                 404 if is_gone && self.run.is_some() => {
                     return Err((false, BackupError::Superseded));
                 }
-                // It was created and deleted before the moment.
+                // It was created and deleted before the restore point.
                 404 if !is_gone && op.is_some_and(|op| op.op.delete64.is_some()) => {}
                 412 if op.is_some_and(|op| op.if_none_match.is_some()) => skipped += 1,
                 status => {

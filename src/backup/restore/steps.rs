@@ -32,7 +32,7 @@ pub(super) fn count(manifest: &Manifest) -> u64 {
 pub(super) fn rounds(manifest: &Manifest) -> Vec<Vec<Step<'_>>> {
     let mut rounds: Vec<Vec<&Chunk>> =
         vec![manifest.groups.iter().flat_map(|group| &group.keys).collect()];
-    // A group can have changes for several moments, which follow each other.
+    // A group can have changes for several restore points, which follow each other.
     let mut last_round: BTreeMap<u64, usize> = BTreeMap::new();
     for changes in &manifest.changes {
         let round = last_round.entry(changes.group).or_default();

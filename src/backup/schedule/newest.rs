@@ -1,4 +1,4 @@
-//! Finds the time of the newest backup of one cluster, in a place that other clusters and its own copies may use too.
+//! Finds the time of the newest backup of one cluster, in a location that other clusters and its own copies may use too.
 //!
 //! Promises: each manifest is read at most once. One that can never be read does not count, and does not keep the
 //! node from making backups.

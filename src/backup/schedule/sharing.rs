@@ -9,35 +9,35 @@ use tetrarch_model::LastBackup;
 use tetrarch_wire::public_place;
 
 use crate::limits::SCHEDULE_RECORD_DELAY_MAX;
-use crate::place::Place;
+use crate::location::Location;
 
-/// The time at which the cluster last recorded a backup in the place, in seconds since 1970; 0 if never.
+/// The time at which the cluster last recorded a backup in the location, in seconds since 1970; 0 if never.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Recorded(u64);
 
 impl Recorded {
-    /// Takes the cluster's record if it is of a backup in this place; returns whether it is new.
-    pub(super) fn update(&mut self, last: Option<LastBackup>, place: &Place) -> bool {
-        let is_here = |last: &LastBackup| match place {
-            Place::Directory(path) => Path::new(&last.place) == path,
-            Place::Bucket(_) => last.place == public_place(&place.to_string()),
+    /// Takes the cluster's record if it is of a backup in this location; returns whether it is new.
+    pub(super) fn update(&mut self, last: Option<LastBackup>, location: &Location) -> bool {
+        let is_here = |last: &LastBackup| match location {
+            Location::Directory(path) => Path::new(&last.place) == path,
+            Location::Bucket(_) => last.place == public_place(&location.to_string()),
         };
-        // An archive names its interval, and records moments that are no backups.
+        // An archive names its interval, and records restore points that are no backups.
         let last = last.filter(|last| last.every_s.is_none() && is_here(last));
         last.map(|last| last.at_ms / 1_000)
             .is_some_and(|at| std::mem::replace(&mut self.0, at) != at)
     }
 
-    /// Returns whether a place lacks the backup, if its newest one has this time.
+    /// Returns whether a location lacks the backup, if its newest one has this time.
     pub(super) fn is_missing(self, newest: i64) -> bool {
         self.0.saturating_sub(newest.unsigned_abs()) > SCHEDULE_RECORD_DELAY_MAX.as_secs()
     }
 }
 
-/// Returns whether a place is on the file system of a directory. Blocks.
-pub(super) fn is_on_disk_of(place: &Place, directory: &Path) -> bool {
-    let Place::Directory(place) = place else { return false };
-    matches!((place.metadata(), directory.metadata()), (Ok(one), Ok(other)) if one.dev() == other.dev())
+/// Returns whether a location is on the file system of a directory. Blocks.
+pub(super) fn is_on_disk_of(location: &Location, directory: &Path) -> bool {
+    let Location::Directory(location) = location else { return false };
+    matches!((location.metadata(), directory.metadata()), (Ok(one), Ok(other)) if one.dev() == other.dev())
 }
 
 #[cfg(test)]
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_backup_in_the_same_place_is_missed() {
+    fn only_a_backup_in_the_same_location_is_missed() {
         for (own, every_s, newest, expected) in [
             ("/mnt/backups", None, 0, true),
             ("/mnt/backups", None, 5_000, true),
@@ -55,11 +55,11 @@ mod tests {
             ("/mnt/backups", Some(60), 0, false),
             ("/backups", None, 0, false),
         ] {
-            let (cluster, place) = (tetrarch_model::ClusterId(1), "/mnt/backups".to_owned());
-            let last = Some(LastBackup { cluster, at_ms: 9_000_000, place, every_s });
-            let (mut recorded, place) = (Recorded::default(), Place::Directory(own.into()));
-            recorded.update(last.clone(), &place);
-            assert!(!recorded.update(last, &place));
+            let (cluster, location) = (tetrarch_model::ClusterId(1), "/mnt/backups".to_owned());
+            let last = Some(LastBackup { cluster, at_ms: 9_000_000, place: location, every_s });
+            let (mut recorded, location) = (Recorded::default(), Location::Directory(own.into()));
+            recorded.update(last.clone(), &location);
+            assert!(!recorded.update(last, &location));
             assert_eq!(recorded.is_missing(newest), expected, "{own}, {newest}");
         }
     }

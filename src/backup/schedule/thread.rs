@@ -4,7 +4,7 @@
 //! compression take time. None of this may reach the threads that serve requests.
 //!
 //! One thread runs the tasks, and one runs their blocking calls in order. A heartbeat passes through both, so it
-//! stops while either is blocked. A blocked call is never given up: it may still change the place, so the lock
+//! stops while either is blocked. A blocked call is never given up: it may still change the location, so the lock
 //! must stay, and each further try would only block another thread.
 //!
 //! Promises: the node never waits for these threads, not even when it stops.

@@ -17,15 +17,15 @@ use super::*;
 use crate::limits::ARCHIVE_CHECK_STEPS;
 use crate::manifest::{FORMAT, GroupChanges, GroupRows, Point};
 use crate::repository::{chunk_name, chunk_of};
-use crate::{Archive, Change, Place};
+use crate::{Archive, Change, Location};
 
 const MINUTE: u64 = 60_000;
 const NOW: u64 = 59 * MINUTE;
 
-async fn place() -> (TempDir, Repository) {
+async fn location() -> (TempDir, Repository) {
     let root = tempfile::tempdir().unwrap();
-    let place = Place::Directory(root.path().to_owned());
-    let repository = Repository::open_to_change(&place, Change::Remove, &Env::tokio()).await;
+    let location = Location::Directory(root.path().to_owned());
+    let repository = Repository::open_to_change(&location, Change::Remove, &Env::tokio()).await;
     (root, repository.unwrap())
 }
 
@@ -105,7 +105,7 @@ async fn points(repository: &Repository) -> Vec<u64> {
 
 #[tokio::test]
 async fn namespaces_without_points_come_from_the_newest_backup() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     repository.put_manifest(&plain(20, three())).await.unwrap();
     let mut later = three();
@@ -132,7 +132,7 @@ async fn namespaces_without_points_come_from_the_newest_backup() {
 
 #[tokio::test]
 async fn a_backup_of_a_clock_that_is_ahead_hides_no_later_point() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     repository.put_point(&point(10, 18, &three())).await.unwrap();
     // It was made in minute 20.
@@ -149,7 +149,7 @@ async fn a_backup_of_a_clock_that_is_ahead_hides_no_later_point() {
 
 #[tokio::test]
 async fn deleted_and_switched_namespaces_do_not_come_back() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     let switched = vec![namespace("carts", 4, "linearizable", "5m")];
     repository.put_manifest(&plain(20, switched)).await.unwrap();
@@ -164,7 +164,7 @@ async fn deleted_and_switched_namespaces_do_not_come_back() {
 
 #[tokio::test]
 async fn an_unfinished_restore_keeps_its_sources() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     repository.put_point(&point(10, 12, &three())).await.unwrap();
     let first = choose(&repository, None).await;
@@ -176,7 +176,7 @@ async fn an_unfinished_restore_keeps_its_sources() {
         moment_ms: first.lead().moment_ms,
     }];
     repository.put_point(&point(12, 14, &three())).await.unwrap();
-    // The new cluster makes backups into the same place.
+    // The new cluster makes backups into the same location.
     let other = Manifest { cluster: Some("bb".to_owned()), ..plain(20, Vec::new()) };
     repository.put_manifest(&other).await.unwrap();
     let again = repository.choose(&wanted(None), &Selection::new(), &unfinished).await.unwrap();
@@ -185,7 +185,7 @@ async fn an_unfinished_restore_keeps_its_sources() {
 
 #[tokio::test]
 async fn an_idle_archive_shows_that_it_works_and_does_not_grow() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     let dead = choose(&repository, Some(30)).await;
     assert!(dead.warnings.iter().any(|text| text.contains("default lacks")), "{dead:?}");
@@ -214,7 +214,7 @@ async fn an_idle_archive_shows_that_it_works_and_does_not_grow() {
 
 #[tokio::test]
 async fn a_missing_point_is_found_whatever_groups_it_changed() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     let after_lost = Point { changes: Vec::new(), ..point(12, 14, &three()) };
     repository.put_point(&after_lost).await.unwrap();
@@ -225,7 +225,7 @@ async fn a_missing_point_is_found_whatever_groups_it_changed() {
 
 #[tokio::test]
 async fn an_archive_continues_only_its_own_cluster() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     let other = Manifest { cluster: Some("aab".to_owned()), ..one_moment(20) };
     let future = Manifest { id: "2031-01-01T000000.000Z-0000".to_owned(), ..one_moment(30) };
@@ -259,7 +259,7 @@ async fn archive_with_chunks(repository: &Repository) -> Vec<Path> {
 #[tokio::test]
 async fn an_archive_does_not_continue_a_backup_that_lost_a_part() {
     for lost in 0..4 {
-        let (_root, repository) = place().await;
+        let (_root, repository) = location().await;
         let mut parts = archive_with_chunks(&repository).await;
         parts.extend(repository.points(&id(10)).await.unwrap().remove(&(20 * MINUTE)));
         let mut running = archive(&repository).await;
@@ -282,7 +282,7 @@ async fn an_archive_does_not_continue_a_backup_that_lost_a_part() {
 
 #[tokio::test]
 async fn a_restore_warns_of_the_gaps_of_what_it_takes() {
-    let (_root, repository) = place().await;
+    let (_root, repository) = location().await;
     let silent = Gap { node: Some(5), ..Gap::of_namespace("carts", "in part") };
     let gaps = vec![silent, Gap::of_namespace("orders", "which is closed")];
     let backup = Manifest { gaps, ..plain(20, three()) };
@@ -345,11 +345,11 @@ impl ObjectStore for AppendOnly {
 
 #[tokio::test]
 async fn an_idle_archive_goes_on_if_removals_are_refused() {
-    let (root, repository) = place().await;
+    let (root, repository) = location().await;
     repository.put_manifest(&one_moment(10)).await.unwrap();
     let store = AppendOnly(LocalFileSystem::new_with_prefix(root.path()).unwrap());
-    let place = Place::Directory(root.path().to_owned());
-    let append_only = Repository::with_store(&place, std::sync::Arc::new(store));
+    let location = Location::Directory(root.path().to_owned());
+    let append_only = Repository::with_store(&location, std::sync::Arc::new(store));
     let mut running = archive(&append_only).await;
     for minute in 11..=23 {
         running.add_idle(&append_only, minute * MINUTE).await.unwrap();

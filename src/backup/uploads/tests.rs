@@ -12,8 +12,9 @@ use crate::http::test_store::{Act, TestStore, answer};
 use crate::limits::CHUNK_BYTES_MAX;
 
 fn bucket(store: Arc<dyn ObjectStore>) -> Repository {
-    let mut repository = Repository::open(&Place::Directory(std::env::temp_dir())).unwrap();
-    (repository.store, repository.place) = (store, Place::Bucket(TestStore::bucket(Protocol::S3)));
+    let mut repository = Repository::open(&Location::Directory(std::env::temp_dir())).unwrap();
+    (repository.store, repository.location) =
+        (store, Location::Bucket(TestStore::bucket(Protocol::S3)));
     repository
 }
 

@@ -31,7 +31,7 @@ pub(super) async fn run(
         for (id, backup) in &backups {
             entries.push(match backup {
                 Ok(backup) => {
-                    summary(backup, repository.last_moment(backup).await.map_err(failed)?)
+                    summary(backup, repository.last_restore_point(backup).await.map_err(failed)?)
                 }
                 Err(error) => json!({ "id": id, "error": causes(error) }),
             });
@@ -77,7 +77,7 @@ pub(super) async fn run(
 /// Returns the moments that can be restored from a backup.
 async fn moments(repository: &Repository, backup: &Manifest) -> Result<String, CommandError> {
     let Some(first) = backup.moment_ms else { return Ok("one per group".to_owned()) };
-    let last = repository.last_moment(backup).await.map_err(failed)?;
+    let last = repository.last_restore_point(backup).await.map_err(failed)?;
     let first = tetrarch_backup::time_text(first);
     Ok(match last.map(tetrarch_backup::time_text).filter(|last| *last != first) {
         Some(last) => format!("{first} to {last}"),

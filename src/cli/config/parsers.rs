@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::limits::{BACKUP_EVERY_MIN, QUIESCE_AFTER, SEGMENT_MIB_MIN};
 use super::{LogFormat, log_targets};
 use crate::units::{self, BYTES, MIB, MS, ValueError};
-use tetrarch_backup::Place;
+use tetrarch_backup::Location;
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_MAX;
 use tetrarch_model::zone::check_node_zone;
 use tetrarch_units::parse_duration;
@@ -116,9 +116,9 @@ fn origin(text: &str) -> Option<String> {
     Some(format!("{scheme}://{}", address.strip_suffix(usual_port).unwrap_or(address)))
 }
 
-pub(super) fn backup_place(text: &str) -> Parsed<Place> {
-    match Place::parse(OsStr::new(text)) {
-        Ok(Place::Directory(directory)) if directory.is_relative() => Err(ValueError::new(
+pub(super) fn backup_place(text: &str) -> Parsed<Location> {
+    match Location::parse(OsStr::new(text)) {
+        Ok(Location::Directory(directory)) if directory.is_relative() => Err(ValueError::new(
             "it is a relative directory",
             "give its path from / on, the same at all nodes",
         )),

@@ -27,7 +27,7 @@ use super::parsers::{
     zone,
 };
 use crate::units::{KIB, MIB, MS, duration_in, size_in};
-use tetrarch_backup::Place;
+use tetrarch_backup::Location;
 use tetrarch_model::Slot;
 use tetrarch_model::limits::{
     ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_DEFAULT, ETCD_TXN_OPS_MAX, REPLICAS_DEFAULT,
@@ -116,7 +116,7 @@ declare_settings! {
 
     /// Enables scheduled backups to this location, as for `tetrarch backup
     /// create`. Give the same to all nodes.
-    backup_to: Option<Place> = backup_place, "LOCATION", example "s3://my-bucket/my-cluster";
+    backup_to: Option<Location> = backup_place, "LOCATION", example "s3://my-bucket/my-cluster";
 
     /// The time from one backup to the next, such as 30m [default].
     backup_every: Duration = backup_interval, "DURATION", default "24h";

@@ -96,7 +96,7 @@ impl EndpointSelector {
     }
 
     /// Replaces the members. The list of a node that lags only adds to them.
-    pub(crate) fn take_members(&self, view: &MembersView) {
+    pub(crate) fn update_members(&self, view: &MembersView) {
         let mut known = self.known.lock();
         known.set_cluster(view.cluster.as_ref());
         let mut members: Vec<String> = view.addresses.iter().map(|at| self.url(at)).collect();

@@ -66,7 +66,7 @@ impl EndpointSelector {
         is_due
     }
 
-    pub(crate) fn take_namespace(&self, ns: &str, view: &NamespaceSlots, now: Moment) {
+    pub(crate) fn update_namespace(&self, ns: &str, view: &NamespaceSlots, now: Moment) {
         if let Some(namespace) = self.known.lock().namespaces.get_mut(ns) {
             *namespace = Namespace {
                 slots: Layout::named(&view.layout).map(|layout| (NamespaceId(view.id), layout)),

@@ -32,8 +32,8 @@ async fn namespace_is_read_again_after_another_group_has_answered() {
     answer_of(1);
     assert!(selector.needs_namespace("n", now));
     assert!(!selector.needs_namespace("n", now));
-    selector.take(&led_by("a:1", "one"));
-    selector.take_namespace(
+    selector.update(&led_by("a:1", "one"));
+    selector.update_namespace(
         "n",
         &serde_json::from_str(r#"{"id":1,"layout":"spread"}"#).unwrap(),
         now,

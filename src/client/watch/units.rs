@@ -72,7 +72,7 @@ impl Client {
         has_units: bool,
     ) -> impl Stream<Item = Result<Unit, ClientError>> + Send + use<> {
         let mut pending = Pending { is_initial: request.initial, ..Pending::default() };
-        let (env, patience) = (self.inner.env.clone(), request.patience);
+        let (env, outage_max) = (self.inner.env.clone(), request.patience);
         // A load that starts over makes progress only once it gets further than before.
         let (mut most_bytes, mut progress_at) = (0, env.clock.now());
         let mut received = Box::pin(self.receive_watch(ns, request, has_units));
@@ -82,7 +82,7 @@ impl Client {
                     let now = env.clock.now();
                     if pending.bytes > most_bytes {
                         (most_bytes, progress_at) = (pending.bytes, now);
-                    } else if patience.is_some_and(|patience| now.since(progress_at) >= patience) {
+                    } else if outage_max.is_some_and(|max| now.since(progress_at) >= max) {
                         let detail = "each connection broke before all keys had arrived: check network and proxies";
                         yield Err(ClientError::not_applied(503, "unavailable", detail));
                         return;

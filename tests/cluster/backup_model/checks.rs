@@ -69,7 +69,8 @@ impl Expected {
     pub(super) async fn note(&mut self, repository: &Repository, cluster: &str, keys: &Keys) {
         for (id, manifest) in repository.backups().await.unwrap() {
             let manifest = manifest.unwrap();
-            let moment = repository.last_moment(&manifest).await.unwrap().unwrap_or(u64::MAX);
+            let moment =
+                repository.last_restore_point(&manifest).await.unwrap().unwrap_or(u64::MAX);
             let backup = self.backups.entry(id).or_insert_with(|| {
                 // A new backup must not rely on a damaged chunk.
                 self.damaged.retain(|hash| !hashes(&manifest).contains(hash));

@@ -11,7 +11,7 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
 use tempfile::TempDir;
-use tetrarch_backup::{Change, Chunk, Place, Repository};
+use tetrarch_backup::{Change, Chunk, Location, Repository};
 use tetrarch_runtime::Env;
 
 use super::store::{Fault, FaultyStore};
@@ -19,7 +19,7 @@ use super::store::{Fault, FaultyStore};
 const OLD_ID: &str = "2020-01-01T000000.000Z-00ff";
 
 pub(super) struct TestPlace {
-    place: Place,
+    place: Location,
     store: Arc<dyn ObjectStore>,
     /// Has the directory of the place, and what its links lead to.
     root: TempDir,
@@ -35,17 +35,21 @@ impl TestPlace {
             std::fs::create_dir_all(directory.join(folder)).unwrap();
         }
         let store = Arc::new(LocalFileSystem::new_with_prefix(&directory).unwrap());
-        Self { place: Place::Directory(directory), store, root, foreign: BTreeMap::new() }
+        Self { place: Location::Directory(directory), store, root, foreign: BTreeMap::new() }
     }
 
     /// Creates a bucket in memory; its address is only a name.
     pub(super) fn bucket() -> Self {
-        let place = Place::parse(OsStr::new("s3://model")).unwrap();
+        let place = Location::parse(OsStr::new("s3://model")).unwrap();
         Self { place, store: Arc::new(InMemory::new()), ..Self::directory() }
     }
 
     fn path(&self) -> Option<PathBuf> {
-        if let Place::Directory(directory) = &self.place { Some(directory.clone()) } else { None }
+        if let Location::Directory(directory) = &self.place {
+            Some(directory.clone())
+        } else {
+            None
+        }
     }
 
     /// Opens the place without faults.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use object_store::memory::InMemory;
 use serde_json::json;
-use tetrarch_backup::{Archive, Archived, CutPolicy, Place, Repository, Source, Wanted};
+use tetrarch_backup::{Archive, Archived, CutPolicy, Location, Repository, Source, Wanted};
 use tokio::time::sleep;
 
 use super::call::{Call, key_path};
@@ -178,7 +178,7 @@ async fn check_restore(user: &User, repository: &Repository, name: &str) {
 #[test]
 fn random_rollbacks_of_all_disks_never_mix_two_pasts() {
     run_with(Plan { groups: 2, ..plan() }, async |cluster: &Cluster| {
-        let place = Place::parse("s3://memory".as_ref()).unwrap();
+        let place = Location::parse("s3://memory".as_ref()).unwrap();
         let repository = Repository::with_store(&place, Arc::new(InMemory::new()));
         let (mut user, random) =
             (User::new(&cluster.world), |below| cluster.world.random_below(below));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use object_store::memory::InMemory;
 use serde_json::json;
-use tetrarch_backup::{BackupError, CutPolicy, Manifest, Part, Place, Repository, Source};
+use tetrarch_backup::{BackupError, CutPolicy, Location, Manifest, Part, Repository, Source};
 
 use super::{Feature, Step, access};
 use crate::simulation::call::Call;
@@ -25,7 +25,7 @@ struct Backups {
 
 pub async fn set_up(user: &User) -> Verdict<Rc<dyn Feature>> {
     let ledger = Ledger::create(user, json!({"name": "saved"}), "lww").await?;
-    let place = Place::parse("s3://memory".as_ref()).unwrap();
+    let place = Location::parse("s3://memory".as_ref()).unwrap();
     let repository = Repository::with_store(&place, Arc::new(InMemory::new()));
     Ok(Rc::new(Backups { ledger, repository }))
 }

@@ -1,4 +1,4 @@
-//! The place of backups as users name it: a directory, or a prefix in an object store.
+//! The location of backups as users name it: a directory, or a prefix in an object store.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use super::error::BackupError;
 
-/// The place where backups are kept.
+/// Where backups are kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// A directory.
     Directory(PathBuf),
     /// A bucket of an object store.
@@ -50,8 +50,8 @@ impl Protocol {
     }
 }
 
-impl Place {
-    /// Reads the place from a setting or an argument.
+impl Location {
+    /// Reads the location from a setting or an argument.
     ///
     /// # Errors
     ///
@@ -81,7 +81,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Directory(path) => path.display().fmt(f),
@@ -107,18 +107,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_a_directory_or_a_bucket() {
-        let parse = |text: &str| Place::parse(OsStr::new(text));
-        assert_eq!(parse("/mnt/s3:/b").unwrap(), Place::Directory("/mnt/s3:/b".into()));
+    fn a_location_is_a_directory_or_a_bucket() {
+        let parse = |text: &str| Location::parse(OsStr::new(text));
+        assert_eq!(parse("/mnt/s3:/b").unwrap(), Location::Directory("/mnt/s3:/b".into()));
         for (text, protocol, name, prefix) in [
             ("s3://kv-backups", Protocol::S3, "kv-backups", ""),
             ("gs://b/of/orders/", Protocol::Google, "b", "of/orders"),
             ("az://c/p", Protocol::Azure, "c", "p"),
         ] {
-            let place = parse(text).unwrap();
+            let location = parse(text).unwrap();
             let bucket = Bucket { protocol, name: name.to_owned(), prefix: prefix.to_owned() };
-            assert_eq!(place, Place::Bucket(bucket));
-            assert_eq!(place.to_string(), text.trim_end_matches('/'));
+            assert_eq!(location, Location::Bucket(bucket));
+            assert_eq!(location.to_string(), text.trim_end_matches('/'));
         }
         for wrong in [
             "http://a/b",

@@ -1,6 +1,6 @@
-//! The moments of stored backups: which there are, and a backup as of one of them.
+//! The restore points of stored backups: which there are, and a backup as of one of them.
 //!
-//! An idle point has no change: it says that the archive worked at its moment, and that the point before it was
+//! An idle point has no change: it says that the archive worked at its time, and that the point before it was
 //! still true. The next idle point replaces it, also while another process reads the points.
 
 use std::collections::BTreeMap;
@@ -12,27 +12,27 @@ use super::error::BackupError;
 use super::limits::{MOMENT_TRIES, READ_PARALLEL_MAX};
 use super::listing::is_lost;
 use super::manifest::{Manifest, Point};
-use super::names::{POINTS, point_moment};
+use super::names::{POINTS, point_time_ms};
 use super::repository::{Repository, damaged};
 
-/// The digits of a point's moment in its name, so that names are in order.
-const MOMENT_DIGITS: usize = 15;
+/// The digits of a point's time in its name, so that names are in order.
+const TIME_DIGITS: usize = 15;
 
 impl Repository {
-    /// Stores a later moment of a backup, after all its chunks.
+    /// Stores a restore point of a backup, after all its chunks.
     pub(super) async fn put_point(&self, point: &Point) -> Result<(), BackupError> {
-        let moment = format!("{:0MOMENT_DIGITS$}", point.moment_ms);
-        self.put_record(&format!("{POINTS}/{}/{moment}", point.backup), point).await
+        let time = format!("{:0TIME_DIGITS$}", point.moment_ms);
+        self.put_record(&format!("{POINTS}/{}/{time}", point.backup), point).await
     }
 
-    /// Returns the names of the points of a backup by their moments.
+    /// Returns the names of the points of a backup by their times.
     pub(super) async fn points(&self, backup: &str) -> Result<BTreeMap<u64, Path>, BackupError> {
         let found = self.list(&Path::from(format!("{POINTS}/{backup}"))).await?;
-        Ok(found.into_iter().filter_map(|name| Some((point_moment(&name)?, name))).collect())
+        Ok(found.into_iter().filter_map(|name| Some((point_time_ms(&name)?, name))).collect())
     }
 
     /// Brings a backup of one moment to its last point with a change that is not later than a time. Returns the
-    /// moments of the idle points that follow up to that time.
+    /// times of the idle points that follow up to that time.
     pub(super) async fn advance(
         &self,
         backup: &mut Manifest,
@@ -40,20 +40,20 @@ impl Repository {
     ) -> Result<Vec<u64>, BackupError> {
         let mut points = self.points(&backup.id).await?;
         drop(until_ms.checked_add(1).map(|end| points.split_off(&end)));
-        let read = async |(moment, name): (u64, Path)| (self.record(&name).await, moment, name);
+        let read = async |(point_ms, name): (u64, Path)| (self.record(&name).await, point_ms, name);
         let mut read = stream::iter(points).map(read).buffered(READ_PARALLEL_MAX);
         let (mut indexes, mut idle) = (backup.indexes(), Vec::new());
-        while let Some((point, moment, name)) = read.next().await {
+        while let Some((point, point_ms, name)) = read.next().await {
             let point: Point = match point {
                 Err(error)
-                    if is_lost(&error) && self.is_unchanged_after(backup, moment).await? =>
+                    if is_lost(&error) && self.is_unchanged_after(backup, point_ms).await? =>
                 {
                     continue;
                 }
                 point => point?,
             };
             if point.is_idle(backup) {
-                idle.push(moment);
+                idle.push(point_ms);
             } else {
                 idle.clear();
             }
@@ -87,7 +87,7 @@ impl Repository {
         mut until_ms: u64,
     ) -> Result<BTreeMap<u64, u64>, BackupError> {
         let points = self.points(id).await?;
-        while let Some((moment, name)) = points.range(..=until_ms).next_back() {
+        while let Some((point_ms, name)) = points.range(..=until_ms).next_back() {
             let point: Point = match self.record(name).await {
                 Err(error) if is_lost(&error) => break,
                 point => point?,
@@ -95,13 +95,13 @@ impl Repository {
             if !point.changes.is_empty() {
                 return Ok(point.changes.iter().map(|one| (one.group, one.last)).collect());
             }
-            let Some(before) = moment.checked_sub(1) else { break };
+            let Some(before) = point_ms.checked_sub(1) else { break };
             until_ms = point.follows_ms.map_or(before, |follows| follows.min(before));
         }
         Ok(BTreeMap::new())
     }
 
-    /// Returns a backup as of its last moment that is not later than a time, or else as it was made.
+    /// Returns a backup as of its last restore point that is not later than a time, or else as it was made.
     ///
     /// # Errors
     ///
@@ -127,18 +127,18 @@ impl Repository {
         Err(damaged(&Path::from(format!("{POINTS}/{id}")), "a restore point is missing"))
     }
 
-    /// Returns the last moment that a backup has; `None` if it is not of one moment.
+    /// Returns the time of the last restore point of a backup; `None` if it is not of one moment.
     ///
     /// # Errors
     ///
-    /// When the place cannot be read.
-    pub async fn last_moment(&self, backup: &Manifest) -> Result<Option<u64>, BackupError> {
+    /// When the location cannot be read.
+    pub async fn last_restore_point(&self, backup: &Manifest) -> Result<Option<u64>, BackupError> {
         let Some(own) = backup.moment_ms else { return Ok(None) };
         Ok(Some(self.last_point(&backup.id).await?.unwrap_or(own)))
     }
 
-    /// Returns the moment of the last point of a backup.
+    /// Returns the time of the last point of a backup.
     pub(super) async fn last_point(&self, id: &str) -> Result<Option<u64>, BackupError> {
-        Ok(self.points(id).await?.pop_last().map(|(moment, _)| moment))
+        Ok(self.points(id).await?.pop_last().map(|(point_ms, _)| point_ms))
     }
 }
