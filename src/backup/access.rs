@@ -37,7 +37,7 @@ impl SavedAccess {
     ///
     /// When the cluster does not answer, or the client is no administrator.
     pub async fn read(client: &Client) -> Result<Option<Self>, BackupError> {
-        Self::request(client).await.map_err(failed(NOT_READ.to_owned()))
+        Self::request(client).await.map_err(failed(NOT_READ))
     }
 
     /// Does what [`Self::read`] does, and waits for a node that restarts.

@@ -13,7 +13,6 @@ use tetrarch_model::{NamespaceId, Row, rows};
 use tetrarch_storage::checkpoint::KeyChange;
 use tetrarch_wire::Op;
 
-use super::chunks::{damaged, read_changes, read_rows};
 use super::error::BackupError;
 use super::limits::UNKNOWN_TTL_MS;
 use super::manifest::{Chunk, GroupChanges};
@@ -51,10 +50,10 @@ pub(super) async fn saved_keys(
     is_wanted: impl Fn(NamespaceId) -> bool,
 ) -> Result<BTreeMap<NamespaceId, Vec<SavedKey>>, BackupError> {
     let mut keys = BTreeMap::<_, Vec<_>>::new();
-    for (row_key, value) in read_rows(repository, chunk).await? {
+    for (row_key, value) in repository.rows(chunk).await? {
         let found = rows::split_data_key(&row_key).filter(|(namespace, _)| is_wanted(*namespace));
         let Some((namespace, key)) = found else { continue };
-        let row = Row::decode(&value).map_err(|error| damaged(chunk, &error.to_string()))?;
+        let row = Row::decode(&value).map_err(|error| chunk.damaged(&error.to_string()))?;
         let ttl_ms = row.lease.map(|lease| leases.get(lease)).transpose()?;
         // Without its lease the key was deleted while the backup was made.
         if ttl_ms != Some(None) {
@@ -78,7 +77,7 @@ pub(super) async fn change_ops(
 ) -> Result<Ops, BackupError> {
     // A batch may execute its operations in any order: only the last one of each key counts.
     let mut last: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
-    for KeyChange { key, value, .. } in read_changes(repository, chunk).await? {
+    for KeyChange { key, value, .. } in repository.changes(chunk).await? {
         last.insert(key, value);
     }
     let mut ops = Ops::new();
@@ -86,7 +85,7 @@ pub(super) async fn change_ops(
         let found = rows::split_data_key(row_key).filter(|(namespace, _)| is_wanted(*namespace));
         let Some((namespace, key)) = found else { continue };
         let row = value.as_ref().map(Row::decode).transpose();
-        let row = row.map_err(|error| damaged(chunk, &error.to_string()))?;
+        let row = row.map_err(|error| chunk.damaged(&error.to_string()))?;
         ops.entry(namespace).or_default().push(change(key, row.as_ref(), leases)?);
     }
     Ok(ops)
@@ -126,12 +125,12 @@ pub(super) async fn verify_changes(
     for changes in all {
         let mut last = changes.after;
         for chunk in &changes.chunks {
-            for change in read_changes(repository, chunk).await? {
+            for change in repository.changes(chunk).await? {
                 if change.key.first() != Some(&rows::DATA) {
                     continue;
                 }
                 if change.index < last || change.index > changes.last {
-                    return Err(damaged(chunk, "its changes are out of order"));
+                    return Err(chunk.damaged("its changes are out of order"));
                 }
                 last = change.index;
                 count += 1;

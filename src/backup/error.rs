@@ -363,8 +363,8 @@ impl BackupError {
 }
 
 /// Returns the conversion of a client's error.
-pub(super) fn failed(what: String) -> impl FnOnce(ClientError) -> BackupError {
-    |source| BackupError::Cluster { what, source }
+pub(super) fn failed(what: &str) -> impl Fn(ClientError) -> BackupError + Copy {
+    move |source| BackupError::Cluster { what: what.to_owned(), source }
 }
 
 /// Why a clean-up was refused or not completed.

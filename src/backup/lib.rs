@@ -18,7 +18,6 @@ mod bucket_lock;
 mod buckets;
 mod changes;
 mod choice;
-mod chunks;
 mod create;
 mod directory;
 mod error;

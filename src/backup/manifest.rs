@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tetrarch_wire::{Lineage, NamespaceDetails};
 
 use super::access::SavedAccess;
+use super::error::BackupError;
 use super::gaps::Gap;
 use super::members::Members;
 
@@ -166,6 +167,12 @@ pub struct Chunk {
     pub sha256: String,
     /// The length of the content in bytes, before compression.
     pub bytes: u64,
+}
+
+impl Chunk {
+    pub(super) fn damaged(&self, reason: &str) -> BackupError {
+        BackupError::Damaged { object: format!("chunk {}", self.sha256), reason: reason.to_owned() }
+    }
 }
 
 impl Manifest {

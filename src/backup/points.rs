@@ -21,7 +21,7 @@ use tetrarch_wire::{Lineage, NamespaceDetails};
 use super::access::SavedAccess;
 use super::choice::{Candidates, Wanted, present_end_ms};
 use super::create::{BackupReader, CutPolicy, Source, create};
-use super::error::BackupError;
+use super::error::{BackupError, failed};
 use super::id::{is_of_future, time_of};
 use super::limits::AT_GAP_QUIET_MAX_MS;
 use super::listing::is_lost;
@@ -120,10 +120,8 @@ impl Archive {
         source: Source<'_>,
         env: &Env,
     ) -> Result<(Self, Archived), BackupError> {
-        let cluster = source.client.cluster().await.map_err(|source| {
-            let what = "cannot read the cluster's state".to_owned();
-            BackupError::Cluster { what, source }
-        })?;
+        let cluster =
+            source.client.cluster().await.map_err(failed("cannot read the cluster's state"))?;
         let now_ms = env.clock.wall_ms();
         // A restore leaves out a backup of the future, with all its points.
         let mut last = last

@@ -30,6 +30,7 @@ use super::manifest::{Chunk, FORMAT, Manifest};
 use super::names::{BACKUPS, CHUNKS};
 use super::waits::Waits;
 use tetrarch_runtime::{DirectoryLock, Env};
+use tetrarch_storage::checkpoint::{KeyChange, decode_changes, decode_rows};
 
 /// The hex digits of a manifest's hash in its name.
 const HASH_DIGITS: usize = 16;
@@ -201,6 +202,16 @@ impl Repository {
             return Err(damaged(&name, "its hash does not match"));
         }
         Ok(content)
+    }
+
+    /// Returns the rows in a chunk.
+    pub(super) async fn rows(&self, chunk: &Chunk) -> Result<Vec<(Bytes, Bytes)>, BackupError> {
+        decode_rows(&self.chunk(chunk).await?).map_err(|error| chunk.damaged(&error.to_string()))
+    }
+
+    /// Returns the changes in a chunk.
+    pub(super) async fn changes(&self, chunk: &Chunk) -> Result<Vec<KeyChange>, BackupError> {
+        decode_changes(&self.chunk(chunk).await?).map_err(|error| chunk.damaged(&error.to_string()))
     }
 
     /// Stores a manifest, after all its chunks.

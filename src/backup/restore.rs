@@ -33,7 +33,6 @@ use tetrarch_storage::checkpoint::RowTotals;
 use tetrarch_wire::{RestoreFinish, RestoreRequest};
 
 use super::apply::verify_changes;
-use super::chunks::read_rows;
 use super::error::{BackupError, failed};
 use super::limits::READ_PARALLEL_MAX;
 use super::manifest::Manifest;
@@ -73,7 +72,7 @@ pub async fn verify(
         let mut totals = RowTotals::default();
         let chunks = stream::iter(group.keys.iter().chain(&group.leases));
         let mut read = chunks
-            .map(async |chunk| Ok::<_, BackupError>((read_rows(repository, chunk).await?, chunk)))
+            .map(async |chunk| Ok::<_, BackupError>((repository.rows(chunk).await?, chunk)))
             .buffer_unordered(READ_PARALLEL_MAX);
         while let Some((rows, chunk)) = read.try_next().await? {
             for (key, value) in rows {
@@ -189,7 +188,7 @@ pub async fn restore(
         }
         let Some(run) = run else { return writer.finish_unprotected(&targets).await };
         let finished = client.finish_restore(run, RestoreFinish { namespaces }).await;
-        finished.map_err(failed("cannot open the restored namespaces".to_owned()))
+        finished.map_err(failed("cannot open the restored namespaces"))
     };
     written.await.map_err(|error| match error {
         _ if known.supported => interrupted(error),
@@ -240,8 +239,7 @@ async fn begin(
         namespaces: targets.iter().flatten().map(Target::request).collect(),
         revisions_above: revisions.max().unwrap_or(0),
     };
-    let begun = client.request_restore(&begin).await;
-    let begun = begun.map_err(failed("cannot begin the restore".to_owned()))?;
+    let begun = client.request_restore(&begin).await.map_err(failed("cannot begin the restore"))?;
     let mut known: BTreeMap<_, _> =
         begun.namespaces.into_iter().map(|one| (one.name.clone(), one)).collect();
     for target in targets.iter_mut().flatten() {

@@ -73,12 +73,9 @@ impl RetryBudget {
         mut request: impl FnMut() -> F,
     ) -> Result<T, E> {
         loop {
-            let error = match request().await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => error,
-            };
-            if !is_retryable(&error) || !self.pause().await {
-                return Err(error);
+            match request().await {
+                Err(error) if is_retryable(&error) && self.pause().await => {}
+                done => return done,
             }
         }
     }
@@ -104,10 +101,7 @@ pub(crate) async fn retry_read<T, F: Future<Output = Result<T, ClientError>>>(
     env: &Env,
     request: impl FnMut() -> F,
 ) -> Result<T, BackupError> {
-    RetryBudget::for_read(env)
-        .retry(is_retryable_read, request)
-        .await
-        .map_err(failed(what.to_owned()))
+    RetryBudget::for_read(env).retry(is_retryable_read, request).await.map_err(failed(what))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Unit;
 
 use super::create::{CutPolicy, Source, create};
-use super::error::BackupError;
+use super::error::{BackupError, failed};
 use super::id::time_of;
 use super::limits::{SCHEDULE_CHECK_EVERY, SCHEDULE_CHOSEN_CHECK_EVERY, SCHEDULE_RETRY};
 use super::location::{Change, Location};
@@ -91,10 +91,7 @@ impl Host {
     /// Returns a client of this node's cluster, and its members. The advertised address of a copy may lead to its
     /// original.
     async fn own_client(&self) -> Result<(Client, Members), BackupError> {
-        let failed = |source| {
-            let what = "cannot read the cluster's state".to_owned();
-            BackupError::Cluster { what, source }
-        };
+        let failed = failed("cannot read the cluster's state");
         let client = (self.client)().map_err(failed)?;
         let cluster = client.status_document().await.map_err(failed)?;
         if !cluster.processes.iter().any(|it| it.process_id == self.process_id) {

@@ -12,7 +12,7 @@ use tetrarch_client::{Client, ClientError, ExpectedCluster};
 use tetrarch_runtime::Env;
 use tetrarch_wire::{ClusterStatus, ClusterView, Lineage, NodeView, ProcessView, StatusDocument};
 
-use crate::error::BackupError;
+use crate::error::{BackupError, failed};
 use crate::members::Members;
 use crate::retry::retry_read;
 
@@ -55,10 +55,7 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Reads the state of the cluster, and binds the client to that cluster.
     pub(crate) async fn open(client: Client, env: &Env) -> Result<Self, BackupError> {
-        let failed = |source| {
-            let what = "cannot read the cluster's state".to_owned();
-            BackupError::Cluster { what, source }
-        };
+        let failed = failed("cannot read the cluster's state");
         let document = client.status_document().await.map_err(failed)?;
         let status = &document.status;
         let Some(id) = status.view.cluster.clone() else {

@@ -16,7 +16,6 @@ use tetrarch_wire::{GroupView, OverviewDocument};
 
 use super::steps::{self, Step};
 use super::targets::{self, Target, restores};
-use crate::chunks::{read_changes, read_rows};
 use crate::error::{BackupError, failed};
 use crate::limits::{
     READ_PARALLEL_MAX, RESTORE_DISK_FACTOR, RESTORE_TTL_BYTES, RESTORE_TTL_FACTOR_MAX,
@@ -150,17 +149,9 @@ impl Sizes {
 /// Returns the keys that a step creates or deletes.
 async fn new_rows(repository: &Repository, step: Step<'_>) -> Result<Vec<NewRow>, BackupError> {
     let written: Vec<_> = if step.has_changes {
-        read_changes(repository, step.chunk)
-            .await?
-            .into_iter()
-            .map(|it| (it.key, it.value))
-            .collect()
+        repository.changes(step.chunk).await?.into_iter().map(|it| (it.key, it.value)).collect()
     } else {
-        read_rows(repository, step.chunk)
-            .await?
-            .into_iter()
-            .map(|(key, row)| (key, Some(row)))
-            .collect()
+        repository.rows(step.chunk).await?.into_iter().map(|(key, row)| (key, Some(row))).collect()
     };
     let sizes = written.iter().filter_map(|(key, bytes)| {
         let namespace = rows::split_data_key(key)?.0.0;
@@ -227,7 +218,7 @@ pub async fn check_capacity(
     client: &Client,
 ) -> Result<(), BackupError> {
     let overview = client.overview_document().await;
-    let overview = overview.map_err(failed("cannot read the free disk space".to_owned()))?;
+    let overview = overview.map_err(failed("cannot read the free disk space"))?;
     let document = overview.unwrap_or_default();
     let whole: u64 = parts.iter().map(|part| part.manifest.bytes()).sum();
     let limits_ttls = may_lack(&document, Feature::TtlIndex);

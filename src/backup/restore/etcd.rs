@@ -17,7 +17,6 @@ use tetrarch_wire::{RestoreKeys, RestoredKey, RestoredLease};
 use super::leases::LeaseTimes;
 use super::steps::Step;
 use super::targets::Target;
-use crate::chunks::{damaged, read_changes, read_rows};
 use crate::error::BackupError;
 use crate::limits::RESTORE_LEASE_TTL_MS;
 use crate::repository::Repository;
@@ -118,10 +117,10 @@ pub(super) async fn loads(
     is_wanted: impl Fn(NamespaceId) -> bool,
 ) -> Result<BTreeMap<NamespaceId, Load>, BackupError> {
     let last: BTreeMap<Bytes, Option<Bytes>> = if step.has_changes {
-        let changes = read_changes(repository, step.chunk).await?;
+        let changes = repository.changes(step.chunk).await?;
         changes.into_iter().map(|change| (change.key, change.value)).collect()
     } else {
-        let rows = read_rows(repository, step.chunk).await?;
+        let rows = repository.rows(step.chunk).await?;
         rows.into_iter().map(|(row_key, row)| (row_key, Some(row))).collect()
     };
     let mut loads = BTreeMap::<NamespaceId, Load>::new();
@@ -130,7 +129,7 @@ pub(super) async fn loads(
         let Some((namespace, key)) = found else { continue };
         let (key, load) = (row_key.slice_ref(key), loads.entry(namespace).or_default());
         let row = row.as_ref().map(Row::decode).transpose();
-        let row = row.map_err(|error| damaged(step.chunk, &error.to_string()))?;
+        let row = row.map_err(|error| step.chunk.damaged(&error.to_string()))?;
         let ttl_ms = row.as_ref().and_then(|row| row.lease).map(|id| leases.get(id)).transpose()?;
         // A lease that the backup lacks has ended while it was made, and with it all its keys.
         match row.filter(|_| ttl_ms != Some(None)) {

@@ -14,7 +14,6 @@ use tetrarch_model::{LeaseId, LeaseRow, rows};
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use tetrarch_storage::checkpoint::KeyChange;
 
-use crate::chunks::{damaged, read_changes, read_rows};
 use crate::error::BackupError;
 use crate::limits::RESTORE_LEASES_IN_MEMORY_MAX;
 use crate::manifest::{Chunk, Manifest};
@@ -71,9 +70,9 @@ impl LeaseTimes {
             times.insert(LeaseId(late.id), late.ttl_ms)?;
         }
         for chunk in manifest.groups.iter().flat_map(|group| &group.leases) {
-            for (key, value) in read_rows(repository, chunk).await? {
+            for (key, value) in repository.rows(chunk).await? {
                 let lease = LeaseRow::decode(&value);
-                let lease = lease.map_err(|error| damaged(chunk, &error.to_string()))?;
+                let lease = lease.map_err(|error| chunk.damaged(&error.to_string()))?;
                 // The group of a key knows of a remote lease only that it exists.
                 if let Some(id) = rows::split_lease_key(&key).filter(|_| !lease.remote) {
                     times.insert(id, lease.ttl_ms)?;
@@ -152,9 +151,9 @@ async fn changed_leases(
     chunk: &Chunk,
 ) -> Result<Vec<(LeaseId, u64)>, BackupError> {
     let mut leases = Vec::new();
-    for KeyChange { key, value, .. } in read_changes(repository, chunk).await? {
+    for KeyChange { key, value, .. } in repository.changes(chunk).await? {
         let Some((id, value)) = rows::split_lease_key(&key).zip(value) else { continue };
-        let lease = LeaseRow::decode(&value).map_err(|error| damaged(chunk, &error.to_string()))?;
+        let lease = LeaseRow::decode(&value).map_err(|error| chunk.damaged(&error.to_string()))?;
         // The group of a key knows of a remote lease only that it exists.
         if !lease.remote {
             leases.push((id, lease.ttl_ms));

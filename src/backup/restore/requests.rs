@@ -62,7 +62,7 @@ impl Requests<'_> {
         let (advance, mut budget) = (RestoreAdvance { namespaces }, RetryBudget::for_write());
         while let Err(error) = self.client.advance_restore(run, &advance).await {
             if !error.is_retryable() || !budget.pause().await {
-                return Err(failed("cannot record the progress".to_owned())(error));
+                return Err(failed("cannot record the progress")(error));
             }
             self.client.notify_retry(&error);
         }
@@ -258,7 +258,7 @@ impl Requests<'_> {
             // An import may be repeated: what is there already changes nothing.
             if !(budget.pause_after(&source).await || (is_early && budget.pause().await)) {
                 let what = format!("cannot import the namespace {}", name_of(target));
-                return Err(failed(what)(source));
+                return Err(failed(&what)(source));
             }
             self.client.notify_retry(&source);
         }
@@ -272,5 +272,5 @@ pub(super) fn name_of(alias: &str) -> &str {
 
 /// Returns the error of a write into a namespace.
 pub(super) fn cannot_write(alias: &str, source: ClientError) -> BackupError {
-    failed(format!("cannot write into the namespace {}", name_of(alias)))(source)
+    failed(&format!("cannot write into the namespace {}", name_of(alias)))(source)
 }

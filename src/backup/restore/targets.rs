@@ -44,7 +44,7 @@ pub(super) async fn find<'a>(
         return Err(BackupError::SameTarget(twice.alias.clone()));
     }
     let existing = client.namespaces_with_details().await;
-    let existing = existing.map_err(failed("cannot list the namespaces".to_owned()))?;
+    let existing = existing.map_err(failed("cannot list the namespaces"))?;
     let existing: BTreeMap<_, _> = existing.iter().map(|one| (&one.name, one)).collect();
     let filling = known.unfinished.iter().filter(|one| one.filling);
     let filling: BTreeMap<_, _> = filling.map(|one| (&one.progress.name, one)).collect();
@@ -106,7 +106,7 @@ impl Target<'_> {
         let name = &found.name;
         let first = ScanRequest { limit: Some(1), keys_only: true, ..ScanRequest::default() };
         let page = client.scan_page(name, &first, None).await;
-        if !page.map_err(failed(format!("cannot read the namespace {name}")))?.items.is_empty() {
+        if !page.map_err(failed(&format!("cannot read the namespace {name}")))?.items.is_empty() {
             return Err(BackupError::NotEmpty(name.clone()));
         }
         let kind = |namespace: &NamespaceDetails| {
@@ -148,7 +148,7 @@ impl Target<'_> {
             return Ok(());
         }
         let what = format!("cannot create the namespace {}", self.progress.name);
-        client.create_namespace(&self.unlimited()).await.map(drop).map_err(failed(what))
+        client.create_namespace(&self.unlimited()).await.map(drop).map_err(failed(&what))
     }
 
     /// Gives the namespace its settings in such a cluster, after its keys.
@@ -156,11 +156,11 @@ impl Target<'_> {
         let NamespaceCreate { name, limits, quota, history, .. } = self.request().namespace;
         let change = NamespaceChange { limits, quota: Some(quota), history, topology: None };
         let what = format!("cannot change the settings of the namespace {name}");
-        client.change_namespace(&name, &change).await.map(drop).map_err(failed(what))
+        client.change_namespace(&name, &change).await.map(drop).map_err(failed(&what))
     }
 }
 
 /// Returns what the cluster knows of restores.
 pub(super) async fn restores(client: &Client) -> Result<RestoresView, BackupError> {
-    client.restores().await.map_err(failed("cannot list the unfinished restores".to_owned()))
+    client.restores().await.map_err(failed("cannot list the unfinished restores"))
 }
