@@ -28,6 +28,8 @@ pub use tetrarch_eventual as eventual;
 #[doc(inline)]
 pub use tetrarch_http as http;
 #[doc(inline)]
+pub use tetrarch_jobs as jobs;
+#[doc(inline)]
 pub use tetrarch_local_cluster as local_cluster;
 #[doc(inline)]
 pub use tetrarch_model as model;

@@ -44,15 +44,15 @@ use tetrarch_cli::config::Config;
 use tetrarch_consensus::maintenance::{self, RemoteLeaseOwners, log_gc};
 use tetrarch_consensus::membership::identity::IdentityError;
 use tetrarch_consensus::membership::{leader_balancer, learners, local_replicas, placement_driver};
-use tetrarch_consensus::quiesce;
 use tetrarch_consensus::raft::{check_quorum, rebuild};
 use tetrarch_consensus::reads::commit_reports;
-use tetrarch_consensus::{divergence, takeover};
+use tetrarch_consensus::{divergence, quiesce, takeover};
 use tetrarch_http as http;
+use tetrarch_jobs::mode_switch;
 use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_runtime::{Clock, Env, Tasks};
-use tetrarch_service::{mode_switch, usage};
+use tetrarch_service::usage;
 use tetrarch_storage::engine::{SledSideStore, is_panic_tolerated};
 
 pub use administrator::AdminToken;
@@ -267,12 +267,12 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     let lease_owners = Arc::new(RemoteLeaseOwners::new(Arc::clone(groups)));
     tasks.spawn("maintenance", maintenance::run(Arc::clone(groups), lease_owners));
     tasks.spawn("usage", usage::run(Arc::clone(groups) as Arc<_>, node.usage()));
-    tasks.spawn("mode switches", mode_switch::driver::run(node.service.clone()));
+    tasks.spawn("mode switches", mode_switch::driver::run(node.jobs.clone()));
     tasks
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
     tasks.spawn("verification", divergence::run(Arc::clone(groups), config.verify_every));
     tasks.spawn("etcd deletions", node.etcd.clone().finish_deletions());
-    tasks.spawn("history starts", node.service.clone().maintain_history_starts());
+    tasks.spawn("history starts", node.jobs.clone().maintain_history_starts());
     tasks.spawn("freezes", node.service.clone().detect_freezes());
     tasks.spawn("learners", learners::run(Arc::clone(groups)));
     let founding_format = node.bootstrap.founding_format();

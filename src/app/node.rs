@@ -33,6 +33,7 @@ use tetrarch_etcd::EtcdStore;
 use tetrarch_eventual::metrics::ShardCollector;
 use tetrarch_eventual::{self as eventual, EventualRpcServer, Shards, StreamMetrics, Streams};
 use tetrarch_http as http;
+use tetrarch_jobs::Jobs;
 use tetrarch_model::{self as model, GroupId};
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Dispatcher, PeerMetrics, PeerPool, Transport};
@@ -56,6 +57,7 @@ pub struct Node {
     pub(super) router: http::HttpService,
     pub(super) service: Service,
     pub(super) admin: Admin,
+    pub(super) jobs: Jobs,
     pub(super) etcd: EtcdStore,
     pub(super) recorder: Arc<Recorder>,
     pub(super) shards: Arc<Shards>,
@@ -128,6 +130,7 @@ impl Node {
         let machine = machine::describe(root, certificate, backups.as_ref(), &groups, &verifier);
         let admin =
             Admin::new(service.clone(), Box::new(move || node_storage.log.poisoned()), machine);
+        let jobs = Jobs::new(service.clone());
         size_memory_budget(service.memory(), config);
         let bootstrap = Arc::new(Bootstrap::new(disk, Arc::clone(&verifier), env.clone()));
         let consensus_rpc = Arc::new(ConsensusRpcServer::new(Arc::clone(&bootstrap)));
@@ -135,6 +138,7 @@ impl Node {
         dispatcher.register(Arc::new(ServiceRpcServer::new(service.clone())));
         dispatcher.register(Arc::new(EventualRpcServer::new(Arc::clone(&streams))));
         dispatcher.register(Arc::new(admin.clone()));
+        dispatcher.register(Arc::new(jobs.clone()));
         peers.set_inbox(Arc::new(dispatcher));
         let etcd = EtcdStore::new(admin.clone());
         let options = http_options(config, security, env)?;
@@ -146,6 +150,7 @@ impl Node {
             consensus_rpc,
             router: http::router(
                 admin.clone(),
+                jobs.clone(),
                 Arc::new(etcd.clone()),
                 &metrics,
                 internal,
@@ -153,6 +158,7 @@ impl Node {
             ),
             service,
             admin,
+            jobs,
             etcd,
             shards,
             streams,

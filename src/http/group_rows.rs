@@ -34,7 +34,7 @@ pub(super) async fn rows(
     let node = Query::of(request.uri().query(), sets::GROUP_ROWS.names())?.get(&NODE)?.map(NodeId);
     let group = readable_group(request_ctx, &request)?;
     let permit = state.permits.rows()?;
-    let rows = state.service.rows_at(node, group, permit, &request_ctx.context()).await?;
+    let rows = state.jobs.rows_at(node, group, permit, &request_ctx.context()).await?;
     let mut response = Response::new(Body::from_stream(rows));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(ROWS_TYPE));
@@ -58,7 +58,7 @@ pub(super) async fn changes(
     let after = query.get(&AFTER)?.unwrap_or_default();
     let node = query.get(&NODE)?.map(NodeId);
     let group = readable_group(request_ctx, &request)?;
-    let page = state.service.changes_at(node, group, after, &request_ctx.context()).await?;
+    let page = state.jobs.changes_at(node, group, after, &request_ctx.context()).await?;
     let mut response = Response::new(Body::from(page));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(CHANGES_TYPE));
@@ -77,7 +77,7 @@ pub(super) async fn cut(
     request: Request,
 ) -> Result<Response, HttpError> {
     refuse_query(request.uri().query())?;
-    let cut = state.service.cut(&request_ctx.context()).await?;
+    let cut = state.jobs.cut(&request_ctx.context()).await?;
     let groups = cut.groups.into_iter().map(|(group, index)| GroupIndex { group: group.0, index });
     let view = CutView { wall_ms: cut.wall_ms, groups: groups.collect() };
     Ok(answer(state, request_ctx, view))

@@ -83,6 +83,7 @@ use server::concurrency_limits::ConcurrencyLimits;
 use server::middleware::RequestContext;
 use server::response_headers::NodeUrls;
 use tetrarch_admin::Admin;
+use tetrarch_jobs::Jobs;
 use tetrarch_peer::handshake::candidate::CandidateCheck;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_service::Service;
@@ -120,6 +121,7 @@ impl Deref for ApiState {
 pub(crate) struct ApiParts {
     service: Service,
     admin: Admin,
+    jobs: Jobs,
     etcd: Arc<dyn EtcdLoader>,
     metrics: HttpMetrics,
     registry: Metrics,
@@ -183,6 +185,7 @@ impl Default for HttpOptions {
 /// It is mounted outside the limits, since nodes must get through when clients are refused.
 pub fn router(
     admin: Admin,
+    jobs: Jobs,
     etcd: Arc<dyn EtcdLoader>,
     registry: &Metrics,
     internal: Router,
@@ -194,6 +197,7 @@ pub fn router(
     let state = ApiState(Arc::new(ApiParts {
         service,
         admin,
+        jobs,
         etcd,
         metrics: HttpMetrics::new(registry),
         registry: registry.clone(),

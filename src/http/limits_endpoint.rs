@@ -8,9 +8,15 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 
+use super::keys::envelope::json;
+use super::parse::refuse_query;
+use super::server::error::HttpError;
+use super::server::response_headers::KvHeaders;
+use super::{ApiState, RequestContext};
 use crate::limits;
 use tetrarch_consensus::maintenance::limits::IDEMPOTENCY_KEEP;
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
+use tetrarch_jobs::ROLLBACK_CLOCK_MARGIN;
 use tetrarch_model::eventual::limits::{
     FIELD_BYTES_MAX, OP_CELLS_MAX, OPAQUE_TEXT_BYTES_MAX, SIBLINGS_BYTES_MAX, SIBLINGS_MAX,
 };
@@ -29,15 +35,9 @@ use tetrarch_service::limits::{
     CURSOR_TEXT_BYTES_MAX, REQUEST_TIMEOUT_MAX, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX,
     SMALL_KEY_BYTES, TXN_BYTES_MAX, TXN_OPS_MAX, WATCH_BOOKMARK_EVERY,
 };
-use tetrarch_service::{HISTORY_PAGE_VERSIONS_MAX, ROLLBACK_CLOCK_MARGIN, WATCH_UNCONFIRMED_MAX};
+use tetrarch_service::{HISTORY_PAGE_VERSIONS_MAX, WATCH_UNCONFIRMED_MAX};
 use tetrarch_storage::limits::HISTORY_BYTES;
 use tetrarch_wire::{LimitView, LimitsView};
-
-use super::keys::envelope::json;
-use super::parse::refuse_query;
-use super::server::error::HttpError;
-use super::server::response_headers::KvHeaders;
-use super::{ApiState, RequestContext};
 
 /// Returns the limits of this node.
 #[utoipa::path(get, path = "/v1/limits", operation_id = "get_limits", tag = "operations",

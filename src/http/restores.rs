@@ -38,7 +38,7 @@ pub(super) async fn list(
 ) -> Result<Response, HttpError> {
     let (parts, _) = request.into_parts();
     refuse_query(parts.uri.query())?;
-    let catalog = state.service.restores(&request_ctx.context()).await?;
+    let catalog = state.jobs.restores(&request_ctx.context()).await?;
     let all = catalog.restores.unfinished.iter();
     let known = all.filter(|(name, _)| request_ctx.access.knows_namespace(name));
     let unfinished = known.map(|(name, restore)| {
@@ -71,7 +71,7 @@ pub(super) async fn begin(
     let targets = by_name(begin.namespaces.into_iter().map(parse_target))?;
     let context = request_ctx.context();
     let begun = state
-        .service
+        .jobs
         .begin_restore(targets, begin.revisions_above, &begin.etcd_revisions_above, &context)
         .await?;
     let namespaces = begun.progress.iter().map(|(name, one)| progress_view(name, one)).collect();
@@ -97,7 +97,7 @@ pub(super) async fn advance(
         read_json_and_bytes(&parts.headers, body, RESTORE_BODY_BYTES_MAX, request_ctx, state)
             .await?;
     let progress = by_name(advance.namespaces.into_iter().map(parse_progress))?;
-    state.service.advance_restore(run, progress, &request_ctx.context()).await?;
+    state.jobs.advance_restore(run, progress, &request_ctx.context()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn block(
     let alias = name_without_query(&mut parts).await?;
     let block = read_body(&parts, body, BLOCK_BYTES_MAX as u64, request_ctx, state).await?;
     let rows = parse_block(&block)?;
-    state.service.restore_block(&alias, &rows, &request_ctx.context()).await?;
+    state.jobs.restore_block(&alias, &rows, &request_ctx.context()).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -205,7 +205,7 @@ pub(super) async fn finish(
     let (finish, body): (wire::RestoreFinish, _) =
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    state.service.finish_restore(run, finish.namespaces, &context).await?;
+    state.jobs.finish_restore(run, finish.namespaces, &context).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -221,7 +221,7 @@ pub(super) async fn abort(
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
-    state.service.abort_restore(&name, &context).await?;
+    state.jobs.abort_restore(&name, &context).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 

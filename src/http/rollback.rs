@@ -7,14 +7,6 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::FutureExt;
 
-use tetrarch_model::WriteOp;
-use tetrarch_placement::Right;
-use tetrarch_service::{
-    ErrorCode, ROLLBACK_CURSOR_BYTES_MAX, RollbackChange, RollbackKeys, RollbackOptions,
-    RollbackStart, RollbackStatus, RollbackStep, VersionAt,
-};
-use tetrarch_wire::{self as wire, KV_CONFIRM};
-
 use super::access::{check_key, check_range};
 use super::keys::envelope::{json, text_or_64};
 use super::parse::time::{past_time, rfc3339};
@@ -26,6 +18,14 @@ use super::server::response_headers::KvHeaders;
 use super::{ApiState, RequestContext};
 use crate::parameters::query::{KEY, KEY64, PREFIX, PREFIX64};
 use crate::parameters::sets;
+use tetrarch_jobs::{
+    ROLLBACK_CURSOR_BYTES_MAX, RollbackChange, RollbackKeys, RollbackOptions, RollbackStart,
+    RollbackStatus, RollbackStep,
+};
+use tetrarch_model::WriteOp;
+use tetrarch_placement::Right;
+use tetrarch_service::{ErrorCode, VersionAt};
+use tetrarch_wire::{self as wire, KV_CONFIRM};
 
 /// The longest body: a cursor and the options.
 const ROLLBACK_BODY_BYTES_MAX: usize = ROLLBACK_CURSOR_BYTES_MAX + 1024;
@@ -72,14 +72,14 @@ pub(super) async fn rollback(
     }
     let start = start_of(asked, service.env().clock.wall_ms())?;
     let context = request_ctx.context();
-    let mut step = service.plan_rollback(&namespace, &keys, &start, &context).boxed().await?;
+    let mut step = state.jobs.plan_rollback(&namespace, &keys, &start, &context).boxed().await?;
     match step.target() {
         VersionAt::Id(id) => audit.detail("version", &id.to_string()),
         VersionAt::Time(at_ms) => audit.detail("at", &rfc3339(at_ms)),
     }
     if !is_dry {
         audit.started_lines(step.changes.iter().filter(|it| it.is_planned()).map(operation));
-        service.apply_rollback(&namespace, &mut step, &context).boxed().await?;
+        state.jobs.apply_rollback(&namespace, &mut step, &context).boxed().await?;
     }
     let response = json(StatusCode::OK, &step_json(&step));
     let mut response = hold(state, response, Some(step.memory));

@@ -43,15 +43,17 @@ pub(super) struct TestApi {
 }
 
 /// Returns the layers above the service of a node, which answer the other nodes.
-fn complete_node(world: &World, service: Service) -> Admin {
+fn complete_node(world: &World, service: Service) -> (Admin, Jobs) {
+    let (node, jobs) = (service.node(), Jobs::new(service.clone()));
     let admin = Admin::new(service, Box::new(|| None), Box::new(Default::default));
-    world.register(admin.service().node(), Arc::new(admin.clone()));
-    admin
+    world.register(node, Arc::new(admin.clone()));
+    world.register(node, Arc::new(jobs.clone()));
+    (admin, jobs)
 }
 
 pub(crate) fn router_of(world: &World, service: Service, options: HttpOptions) -> HttpService {
-    let admin = complete_node(world, service);
-    router(admin, Arc::new(NoEtcd), &Metrics::default(), Router::new(), options)
+    let (admin, jobs) = complete_node(world, service);
+    router(admin, jobs, Arc::new(NoEtcd), &Metrics::default(), Router::new(), options)
 }
 
 /// The package with etcd's semantics lies above this one.

@@ -4,7 +4,7 @@
 //! a client costs one hash and one look-up. Once a change that takes rights away is acknowledged, no group
 //! executes a request with the earlier rights, whatever catalog its node has (`admission`, `changes`).
 
-pub(crate) mod admission;
+pub mod admission;
 pub(crate) mod changes_epoch;
 pub(crate) mod confirmation;
 mod limits;

@@ -14,7 +14,7 @@ use super::request::Context;
 use super::routing::retry::{execute_with_retry, wait_until};
 use super::routing::route::{RoutingTable, Target};
 use super::{Service, internal};
-use crate::restore::restoring;
+use crate::routing::route::restoring;
 use tetrarch_model::{Action, NamespaceId, Reply};
 use tetrarch_placement::{
     CatalogCommand, CatalogReply, NamespaceEntry, RejectionCode, not_finalized,
@@ -149,7 +149,7 @@ impl Service {
 
     /// Starts a mode switch or a restore, or advances one by a step; returns the epoch of the change,
     /// once the catalog of this node has it.
-    pub(super) async fn step_switch(
+    pub async fn step_switch(
         &self,
         name: &str,
         command: &CatalogCommand,

@@ -27,7 +27,7 @@
 //! outside the history.
 
 mod limits;
-pub(crate) mod lineage;
+pub mod lineage;
 mod search;
 #[cfg(test)]
 pub(crate) mod test_logs;
@@ -52,17 +52,17 @@ use search::Search;
 
 /// A state of a namespace with whole transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CausalCut {
+pub struct CausalCut {
     /// The index of each group. They are the present groups, or those before a resharding.
-    pub(crate) at: Vector,
+    pub at: Vector,
     /// The finishes after `at` whose decision is within it, ascending. At most `INTENTS_MAX` for each group.
-    pub(crate) late: Vec<(GroupId, u64)>,
+    pub late: Vec<(GroupId, u64)>,
 }
 
 impl Service {
     /// Returns the least causal cut at or after `from`, which has only indexes that were committed before the call.
     /// `namespace` has the present groups, `from` these or earlier ones.
-    pub(crate) async fn causal_cut(
+    pub async fn causal_cut(
         &self,
         namespace: &NamespaceGroups,
         from: Vector,

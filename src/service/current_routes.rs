@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 
-use super::{Context, Coordinator, ErrorKind, RoutingTable, ServiceError, no_catalog, restore};
+use super::{Context, Coordinator, ErrorKind, RoutingTable, ServiceError, no_catalog};
 
 impl Coordinator {
     /// Returns the routing table of a bootstrapped cluster.
@@ -43,7 +43,7 @@ impl Coordinator {
         let map = self.routing_table().ok_or_else(no_catalog)?;
         match map.catalog.namespace(namespace) {
             Some(_) => Ok(map),
-            None => Err(restore::missing_namespace(&map.catalog, namespace)),
+            None => Err(crate::routing::route::missing_namespace(&map.catalog, namespace)),
         }
     }
 

@@ -20,6 +20,7 @@ const SCAN: u8 = 0x11;
 const WATCH: u8 = 0x21;
 const WATCH_IN_UNITS: u8 = 0x22;
 pub(super) const EVENTUAL_WATCH: u8 = 0x28;
+/// The version byte of the cursor of a comparison of replicas.
 pub const VERIFY: u8 = 0x61;
 
 /// The bytes that suffice for most cursors, so that their buffer is allocated once.
@@ -29,24 +30,26 @@ const USUAL_BYTES: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the cursor is not valid for this request: {why}")]
 pub struct CursorError {
+    /// The reason.
     pub why: &'static str,
 }
 
 /// The index of each group, in the order of their ids.
-pub(super) type Vector = BTreeMap<GroupId, u64>;
+pub type Vector = BTreeMap<GroupId, u64>;
 
 /// The cluster and the namespace of a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CursorScope {
+pub struct CursorScope {
     pub(super) cluster: u64,
-    pub(super) namespace: NamespaceId,
+    /// The namespace.
+    pub namespace: NamespaceId,
     /// The history that the cursor refers to, identified by the epoch at which it was enabled.
     pub(super) recorded_since: u64,
 }
 
 /// The position of a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ScanCursor {
+pub struct ScanCursor {
     pub(super) scope: CursorScope,
     /// The hash of the keys, the direction and the grouping: a cursor belongs to one query.
     pub(super) query: u64,
@@ -129,8 +132,8 @@ impl ScanCursor {
     }
 
     /// Returns a cursor that a client has changed.
-    #[cfg(test)]
-    pub(super) fn forged(text: &str, edge: Bytes) -> String {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn forged(text: &str, edge: Bytes) -> String {
         Self { edge, ..open(SCAN, text).unwrap() }.encode()
     }
 
@@ -205,7 +208,8 @@ pub(super) fn edge_within(edge: Bytes, from: &Bytes, to: Option<&Bytes>) -> Byte
     }
 }
 
-pub(super) fn check_scope(found: CursorScope, scope: CursorScope) -> Result<(), CursorError> {
+/// Refuses a cursor that was made for another scope.
+pub fn check_scope(found: CursorScope, scope: CursorScope) -> Result<(), CursorError> {
     if found.cluster != scope.cluster {
         return Err(CursorError { why: "it is from another cluster" });
     }
@@ -216,7 +220,7 @@ pub(super) fn check_scope(found: CursorScope, scope: CursorScope) -> Result<(), 
 }
 
 /// Returns a hash of a query, which distinguishes its cursors from those of other queries.
-pub(super) fn query_hash(parts: &[&[u8]]) -> u64 {
+pub fn query_hash(parts: &[&[u8]]) -> u64 {
     let mut hash = Xxh3::new();
     for part in parts {
         // The lengths are hashed too: ("a", "b") differs from ("ab", "").
@@ -226,6 +230,7 @@ pub(super) fn query_hash(parts: &[&[u8]]) -> u64 {
     hash.digest()
 }
 
+/// Returns the text of a cursor.
 pub fn seal(version: u8, cursor: &impl Serialize) -> String {
     let mut bytes = Vec::with_capacity(USUAL_BYTES);
     bytes.push(version);
@@ -235,12 +240,13 @@ pub fn seal(version: u8, cursor: &impl Serialize) -> String {
     )
 }
 
+/// Parses the text of a cursor, and checks its version byte.
 pub fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
     open_within(version, text, CURSOR_TEXT_BYTES_MAX)
 }
 
 /// Parses a cursor of a kind that has its own limit.
-pub(super) fn open_within<T: DeserializeOwned>(
+pub fn open_within<T: DeserializeOwned>(
     version: u8,
     text: &str,
     text_bytes_max: usize,

@@ -5,8 +5,8 @@
 //! so that no id from before the restore names a version. Relies on the caller to reserve [`HISTORY_READ_BYTES`], and
 //! on the catalog for the time at which a history begins.
 
-pub(crate) mod deadlines;
-pub(crate) mod limits;
+pub mod deadlines;
+pub mod limits;
 mod walk;
 
 #[cfg(test)]
@@ -147,7 +147,7 @@ impl Service {
     }
 
     /// Does the same. If the id must be listed, it refuses a number between two ids.
-    pub(crate) async fn read_past(
+    pub async fn read_past(
         &self,
         name: &str,
         key: &Bytes,
@@ -169,7 +169,7 @@ impl Service {
     }
 
     /// Makes a refusal name a time that does not expire before the client can retry with it.
-    pub(crate) fn with_retry_margin(&self, name: &str, mut error: ServiceError) -> ServiceError {
+    pub fn with_retry_margin(&self, name: &str, mut error: ServiceError) -> ServiceError {
         if let ErrorKind::BeforeHistory { earliest_ms } = &mut error.kind
             && let Some(Some(history_ms)) =
                 self.with_catalog(|it| it.namespace(name).map(|entry| entry.history_ms))
@@ -181,7 +181,7 @@ impl Service {
     }
 
     /// Returns a namespace whose history can be read, the newest catalog, and the earliest time that this allows.
-    pub(crate) async fn history_of(
+    pub async fn history_of(
         &self,
         name: &str,
         context: &Context,
@@ -209,7 +209,7 @@ impl Service {
     }
 
     /// Returns where a time falls in a group's history of a namespace. A dropped group is `Resharded`.
-    pub(crate) async fn index_at(
+    pub async fn index_at(
         &self,
         namespace: NamespaceId,
         (group, at_least): (GroupId, u64),

@@ -17,26 +17,22 @@
 //! Relies on: `consensus` (through [`LocalGroups`]), `peer` (through `Transport`), `placement`.
 
 pub mod access;
-mod backup;
 mod catalog_change;
-mod causal_cut;
+pub mod causal_cut;
 mod current_routes;
 pub mod cursor;
-mod cut;
+pub mod cut;
 pub mod error;
 pub mod etcd;
 pub mod eventual;
-mod floors;
-mod history;
-mod history_starts;
-mod keys;
+pub mod history;
+pub mod keys;
 pub mod limits;
-mod local_groups;
+pub mod local_groups;
 pub mod locks;
 pub mod majority;
 pub mod memory;
 pub mod metrics;
-pub mod mode_switch;
 mod namespaces;
 pub mod overload;
 mod query_context;
@@ -45,8 +41,6 @@ pub mod request;
 pub mod request_counts;
 pub mod resharding;
 mod response;
-mod restore;
-mod rollback;
 pub mod routing;
 mod rpc_channels;
 pub mod scan;
@@ -72,19 +66,17 @@ use tetrarch_runtime::{Env, Moment};
 
 use access::confirmation::AccessConfirmation;
 pub use access::{Access, Admission, Credentials, Unauthenticated, token_hash};
-pub use backup::GroupRows;
 pub use catalog_change::CatalogChange;
-pub use cut::Cut;
 pub use error::{ErrorCode, ErrorKind, ExpiredCursor, Outcome, ServiceError};
 pub use eventual::LocalShards;
 pub use history::{HISTORY_PAGE_VERSIONS_MAX, HISTORY_READ_BYTES, Version, VersionAt, VersionPage};
 pub use keys::batch::{Batch, BlockedKeys};
+pub use keys::idempotency::inherited::InheritedLines;
 pub use local_groups::{LocalGroups, LocalRow};
 pub use locks::lease::KeyCount;
 pub use locks::lease_keys::{Dependent, DependentPage};
 pub use locks::list::{LeasePage, ListedLease, LockPage};
 pub use metrics::ServiceMetrics;
-pub use mode_switch::{BlockedKey, Precheck, SwitchView};
 pub use namespaces::Namespaces;
 pub use replica_read::{LocalReader, RowFields};
 pub use request::{
@@ -97,8 +89,6 @@ pub use response::{
     NamespaceChangeResult, NamespaceRemoved, NamespaceView, ReadResult, Route, TxnResult,
     WriteResult,
 };
-pub use restore::RestoreRun;
-pub use rollback::*;
 pub use routing::forward::ceil_ms;
 pub use routing::rpc_server::ServiceRpcServer;
 pub use scan::{
@@ -151,7 +141,9 @@ impl fmt::Debug for ServiceParts {
 /// The service of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
+    /// The routing state of this node.
     pub coordinator: Arc<Coordinator>,
+    /// The reader of replicas, for scans and watches.
     pub query_context: Arc<query_context::QueryContext>,
 }
 
@@ -163,25 +155,41 @@ impl fmt::Debug for Service {
 
 /// The state that all clones of a service share.
 pub struct Coordinator {
+    /// The clock, the source of randomness and the task spawner.
     pub env: Env,
+    /// This node.
     pub node: NodeId,
+    /// Its replicas of linearizable groups.
     pub groups: Arc<dyn LocalGroups>,
+    /// Its shards of eventual namespaces.
     pub shards: Arc<dyn LocalShards>,
+    /// Its connections to the other nodes.
     pub transport: Arc<dyn Transport>,
+    /// What it knows of the leaders of all groups.
     pub leaders: Arc<Leaders>,
     forward_queue: Arc<ForwardQueue>,
+    /// Decides which requests wait, and which are refused.
     pub admission_control: AdmissionControl,
+    /// The budget for buffered bytes.
     pub memory: MemoryBudget,
+    /// The metrics of the service.
     pub metrics: ServiceMetrics,
+    /// The requests of clients, by namespace.
     pub request_counts: RequestCounts,
+    /// When this process started.
     pub started: Moment,
+    /// The clock in which other nodes state strict deadlines.
     pub process_clock: strict_deadline::ProcessClock,
-    routing_table: CurrentTable,
+    /// The routing table of the newest catalog that it knows.
+    pub routing_table: CurrentTable,
+    /// The sizes of the namespaces.
     pub usage: Usage,
     ownership: OwnershipCache,
     known_indexes: KnownIndexes,
+    /// Fetches the newest catalog.
     pub catalog_refresher: Arc<CatalogRefresher>,
     access_confirmation: AccessConfirmation,
+    /// The tokens in use that have an end.
     pub token_expiry: access::token_expiry::TokenExpiry,
     /// When this node last took a user's keyed write to an eventual namespace. Its first keyed write
     /// counts too, since it may have taken one before it started.
@@ -189,9 +197,10 @@ pub struct Coordinator {
     read_index: ReadIndexBatcher,
     lease_approvals: LeaseApprovals,
     large_key_reads: tokio::sync::Semaphore,
-    switch_progress: mode_switch::JobProgress,
+    /// The transactions across groups that it coordinates.
     pub transactions: transactions::Transactions,
     etcd_counts: Arc<parking_lot::Mutex<etcd::count_cache::Counts>>,
+    /// The permits for watches.
     pub watches: SharedPlaces,
     /// Held from the check of a user's share of the namespaces until its namespace is in the catalog.
     namespace_creation: tokio::sync::Mutex<()>,
@@ -253,7 +262,6 @@ impl Service {
             read_index: ReadIndexBatcher::default(),
             lease_approvals: LeaseApprovals::default(),
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
-            switch_progress: mode_switch::JobProgress::default(),
             transactions: transactions::Transactions::default(),
             etcd_counts: Arc::default(),
             watches: query_context.hub.places.clone(),
@@ -388,15 +396,18 @@ impl Service {
     }
 }
 
+/// Returns the error of a node that knows no catalog yet.
 pub fn no_catalog() -> ServiceError {
     ErrorKind::Unavailable { reason: "this node knows no catalog yet".into() }.into()
 }
 
+/// Returns the error for a bug or damaged data in a group.
 pub fn internal(group: GroupId, reason: &str) -> ServiceError {
     ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() }).with_group(group, None)
 }
 
-fn check_key(key: &[u8], limits: NamespaceLimits) -> Result<(), ServiceError> {
+/// Refuses a key that is empty or too long.
+pub fn check_key(key: &[u8], limits: NamespaceLimits) -> Result<(), ServiceError> {
     let bytes = u64::try_from(key.len()).unwrap_or(u64::MAX);
     if key.is_empty() {
         return Err(ErrorKind::Invalid { reason: "the key is empty".into() }.into());

@@ -63,7 +63,9 @@ impl FastPathMetrics {
 /// The metrics of transactions across groups.
 #[derive(Clone, Debug)]
 pub struct TransactionMetrics {
+    /// The committed transactions.
     pub committed: Counter,
+    /// The commands that have met a lock.
     pub conflicts: Counter,
     pub(crate) batched: Counter,
     pub(crate) refused: Counter,
@@ -120,6 +122,7 @@ pub struct ServiceMetrics {
     overviews: Counter,
     pub(crate) fast_paths: FastPathMetrics,
     pub(crate) memory: MemoryMetrics,
+    /// The metrics of transactions across groups.
     pub transactions: TransactionMetrics,
 }
 
@@ -159,6 +162,7 @@ impl ServiceMetrics {
         counter.inc_by(requests as u64);
     }
 
+    /// Counts a computation of the overview.
     pub fn computed_overview(&self) {
         self.overviews.inc();
     }

@@ -64,7 +64,7 @@ impl QueryContext {
     /// Returns whether the namespace is still the one that was looked up, by a catalog that is at
     /// least as new as the one that a group knew when it responded. If not, another namespace has
     /// its name now.
-    pub(super) async fn is_current(
+    pub async fn is_current(
         &self,
         namespace: &NamespaceGroups,
         epoch: u64,

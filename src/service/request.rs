@@ -341,7 +341,7 @@ pub struct NamespaceChange {
 }
 
 /// Returns the specification of a namespace that groups take in commands.
-pub(super) fn namespace_spec(catalog: &Catalog, entry: &NamespaceEntry) -> NamespaceSpec {
+pub fn namespace_spec(catalog: &Catalog, entry: &NamespaceEntry) -> NamespaceSpec {
     // A backup needs the changes to have whole transactions across groups, also without a history.
     let has_transactions = entry.layout == Layout::Spread && catalog.allows(Feature::Transactions);
     NamespaceSpec {

@@ -84,6 +84,7 @@ impl NamespaceRequests {
         self.reads.count() + self.writes.count()
     }
 
+    /// Adds other counts to these.
     pub fn add(&mut self, other: &Self) {
         self.reads.add(&other.reads);
         self.writes.add(&other.writes);

@@ -41,7 +41,7 @@ macro_rules! across_resharding {
 
 /// Finds the groups that the ETags of a namespace name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TagGroups {
+pub struct TagGroups {
     /// The number of groups with which the cluster was founded; 0 if it still has only these.
     founding_groups: u64,
     namespace: NamespaceId,
@@ -49,7 +49,8 @@ pub(crate) struct TagGroups {
 }
 
 impl TagGroups {
-    pub(crate) fn slot(&self, key: &[u8]) -> tetrarch_model::Slot {
+    /// Returns the slot of a key.
+    pub fn slot(&self, key: &[u8]) -> tetrarch_model::Slot {
         slot_of(self.namespace, self.layout, key)
     }
 
@@ -72,7 +73,7 @@ impl TagGroups {
 
 impl RoutingTable {
     /// Fails unless this table has the groups of an earlier one.
-    pub(crate) fn check_same_groups(&self, earlier: &Self) -> Result<(), ServiceError> {
+    pub fn check_same_groups(&self, earlier: &Self) -> Result<(), ServiceError> {
         match self.catalog.newest_group() == earlier.catalog.newest_group() {
             true => Ok(()),
             false => Err(ErrorKind::Resharded.into()),

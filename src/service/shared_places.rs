@@ -100,6 +100,7 @@ impl LimitUsage {
         Self { used: used as u64, max: max as u64 }
     }
 
+    /// Returns the used part in percent.
     pub fn percent(self) -> u64 {
         self.used.saturating_mul(100) / self.max.max(1)
     }

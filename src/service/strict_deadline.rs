@@ -29,7 +29,7 @@ use super::{Coordinator, Service};
 
 /// A time of the monotonic clock of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ProcessTime {
+pub struct ProcessTime {
     /// A random number: the clock begins anew with each process.
     process: u64,
     nanos: u64,
@@ -119,7 +119,7 @@ impl Coordinator {
     /// # Errors
     ///
     /// `Unavailable` when the timeout may have passed while this process was frozen.
-    pub(crate) fn with_strict_deadline(&self, context: &Context) -> Result<Context, ServiceError> {
+    pub fn with_strict_deadline(&self, context: &Context) -> Result<Context, ServiceError> {
         let Lateness::Tolerated { frozen_for } = context.lateness else {
             return Ok(context.clone());
         };

@@ -33,7 +33,7 @@ use tetrarch_runtime::{Env, Rng, Tasks};
 use tetrarch_storage::state::Change;
 use transport::FakeTransport;
 
-pub use requests::{finalize, put, value, within};
+pub use requests::{finalize, get, is_put, put, value, within};
 pub use transport::encoded_request;
 
 /// The state of the connection to a node.

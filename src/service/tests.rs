@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::testing::{LinkState, World, finalize, put, value, within};
+use super::testing::{LinkState, World, finalize, get, is_put, put, value, within};
 use super::*;
 use tetrarch_consensus::ProposeError;
 use tetrarch_model::{KeyExpiry, KeyReply, Slot, WriteOp};
@@ -21,18 +21,7 @@ mod namespaces;
 mod range_deletion;
 mod reads;
 mod relays;
-mod restore;
 mod scans;
-mod switch;
-mod switch_with_shards;
-
-fn is_put(written: &WriteResult, as_new: bool) -> bool {
-    matches!(written.reply, KeyReply::Put { created, .. } if created == as_new)
-}
-
-async fn get(service: &Service, read: ReadMode, ms: u64) -> Result<ReadResult, ServiceError> {
-    service.get("default", Bytes::from_static(b"k"), read, within(service, ms)).await
-}
 
 #[tokio::test(start_paused = true)]
 async fn leader_executes_requests_locally() {

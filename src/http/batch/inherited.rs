@@ -5,12 +5,10 @@
 
 use bytes::Bytes;
 
-use tetrarch_service::eventual::EventualBatchStep;
-use tetrarch_service::mode_switch::InheritedLines;
-use tetrarch_service::{KeyStep, Step};
-
 use super::lines::{NamespaceMode, ParsedOp};
 use super::parse::{Parsed, parse_line};
+use tetrarch_service::eventual::EventualBatchStep;
+use tetrarch_service::{InheritedLines, KeyStep, Step};
 
 /// Returns the result of a line that must not be executed, because of a record from the other mode.
 pub(super) fn earlier_result(

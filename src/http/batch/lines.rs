@@ -12,6 +12,12 @@ use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::{BodyExt, Limited};
 
+use super::super::access::rights_of;
+use super::super::server::error::HttpError;
+use super::super::server::parse_limits::{is_long, parsed_bytes};
+use super::chunk::{BatchChunk, ChunkLimits, SizedLine};
+use super::inherited::earlier_result;
+use super::parse::{has_only_texts, names_bytes, parse_line, refusal_by_counts};
 use crate::limits::{
     BATCH_DISCARD_BYTES_MAX, BATCH_LINE_BYTES_MAX, BATCH_LINGER, BATCH_MEMORY_WAIT_MAX,
     BATCH_STOP_STALL_MAX, BODY_COPIES,
@@ -23,15 +29,7 @@ use tetrarch_runtime::Tasks;
 use tetrarch_service::eventual::EventualBatchStep;
 use tetrarch_service::limits::MEMORY_SMALL_BYTES;
 use tetrarch_service::memory::{Purpose, Reservation};
-use tetrarch_service::mode_switch::InheritedLines;
-use tetrarch_service::{ErrorCode, KeyStep, Step};
-
-use super::super::access::rights_of;
-use super::super::server::error::HttpError;
-use super::super::server::parse_limits::{is_long, parsed_bytes};
-use super::chunk::{BatchChunk, ChunkLimits, SizedLine};
-use super::inherited::earlier_result;
-use super::parse::{has_only_texts, names_bytes, parse_line, refusal_by_counts};
+use tetrarch_service::{ErrorCode, InheritedLines, KeyStep, Step};
 
 /// A parsed line.
 #[derive(Debug)]

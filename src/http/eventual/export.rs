@@ -41,7 +41,7 @@ pub(in super::super) async fn vector(
     let query = Query::of(parts.uri.query(), sets::VECTOR.eventual_names())?;
     let (node, name) = (node_of(&query, &eventual)?, namespace_path(parts.uri.path())?);
     let context = request_ctx.context();
-    let vector = state.service.vector_at(node, (&name, &eventual.namespace), &context).await?;
+    let vector = state.jobs.vector_at(node, (&name, &eventual.namespace), &context).await?;
     let view = VectorView {
         data_type: eventual.namespace.data_type().name().to_owned(),
         node: node.0,
@@ -66,8 +66,7 @@ pub(in super::super) async fn export(
     let permit = eventual.state.permits.scan(&request_ctx.access)?;
     let name = namespace_path(parts.uri.path())?;
     let (namespace, context) = ((&*name, &eventual.namespace), request_ctx.context());
-    let (vector, export) =
-        state.service.export_at(node, namespace, since, permit, &context).await?;
+    let (vector, export) = state.jobs.export_at(node, namespace, since, permit, &context).await?;
     let mut response = Response::new(Body::from_stream(export));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(COPY_TYPE));

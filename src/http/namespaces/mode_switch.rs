@@ -7,19 +7,18 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use crate::limits::ADMIN_BODY_BYTES_MAX;
-use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
-use tetrarch_placement::{Layout, Mode, ModeSwitchPhase, ModeSwitchTarget, Right, Siblings};
-use tetrarch_service::{self as service, ceil_ms};
-use tetrarch_wire as wire;
-
 use super::{name_without_query, topology};
-use crate::idempotency;
 use crate::keys::envelope::{json, text_or_64};
+use crate::limits::ADMIN_BODY_BYTES_MAX;
 use crate::parse::time::duration_of;
 use crate::server::body::read_json_and_bytes;
 use crate::server::error::HttpError;
-use crate::{ApiState, RequestContext};
+use crate::{ApiState, RequestContext, idempotency};
+use tetrarch_jobs as jobs;
+use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
+use tetrarch_placement::{Layout, Mode, ModeSwitchPhase, ModeSwitchTarget, Right, Siblings};
+use tetrarch_service::ceil_ms;
+use tetrarch_wire as wire;
 
 /// Begins to switch a namespace to the other mode.
 #[utoipa::path(post, path = "/v1/namespaces/{ns}/switch", operation_id = "begin_switch",
@@ -37,7 +36,7 @@ pub(crate) async fn begin(
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     let to = parse_switch(state, requested)?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
-    let found = state.service.switch_namespace(&name, to, context).await?;
+    let found = state.jobs.switch_namespace(&name, to, context).await?;
     Ok(json(StatusCode::ACCEPTED, &view(name, found)))
 }
 
@@ -56,9 +55,9 @@ pub(crate) async fn check(
     let (requested, _) =
         read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
     let to = parse_switch(state, requested)?;
-    let found = state.service.precheck_switch(&name, &to, &request_ctx.context()).await?;
-    let service::Precheck { keys, obstacles, named, is_complete } = found;
-    let named = named.into_iter().map(|service::BlockedKey { key, why }| {
+    let found = state.jobs.precheck_switch(&name, &to, &request_ctx.context()).await?;
+    let jobs::Precheck { keys, obstacles, named, is_complete } = found;
+    let named = named.into_iter().map(|jobs::BlockedKey { key, why }| {
         let (key, key64) = text_or_64(&key);
         wire::SwitchObstacle { key, key64, why }
     });
@@ -78,7 +77,7 @@ pub(crate) async fn get(
 ) -> Result<Response, HttpError> {
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
-    let mut found = state.service.switch_status(&name, request_ctx.context()).await?;
+    let mut found = state.jobs.switch_status(&name, request_ctx.context()).await?;
     let allows = |right| request_ctx.access.allows_namespace(right, &name);
     if let ModeSwitchPhase::Stopped { reason } = &mut found.switch.phase
         && !(allows(Right::Read) || allows(Right::Admin))
@@ -100,7 +99,7 @@ pub(crate) async fn cancel(
     let (mut parts, _) = request.into_parts();
     let name = name_without_query(&mut parts).await?;
     let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
-    let found = state.service.cancel_switch(&name, context).await?;
+    let found = state.jobs.cancel_switch(&name, context).await?;
     Ok(json(StatusCode::OK, &view(name, found)))
 }
 
@@ -143,8 +142,8 @@ fn parse_switch(
     })
 }
 
-fn view(namespace: String, found: service::SwitchView) -> wire::SwitchView {
-    let service::SwitchView { switch, progress, keys, age_ms } = found;
+fn view(namespace: String, found: jobs::SwitchView) -> wire::SwitchView {
+    let jobs::SwitchView { switch, progress, keys, age_ms } = found;
     let (phase, reason) = match switch.phase {
         ModeSwitchPhase::Freezing => ("freezing", None),
         ModeSwitchPhase::Copying => ("copying", None),

@@ -267,7 +267,7 @@ async fn a_short_timeout_does_not_skip_the_first_confirmation() {
 async fn no_node_opens_a_cluster_beside_a_token_file() {
     let (first, _third) = two_nodes(true).await;
     let open = async || ask(&first, "admin", ("POST", "/v1/auth/open"), "").await;
-    complete_node(&first.world, first.world.service(2, true)).insist_on_tokens();
+    complete_node(&first.world, first.world.service(2, true)).0.insist_on_tokens();
     assert!(open().await.problem().detail.contains("node 2 runs with admin-token-file"));
     first.world.set_link(2, LinkState::Closed);
     let body = json!({"user": "admin", "label": "admin-token-file"});
@@ -275,7 +275,7 @@ async fn no_node_opens_a_cluster_beside_a_token_file() {
     assert!(open().await.problem().detail.contains("node 2 does not respond"));
     first.world.set_link(2, LinkState::Open);
     assert_eq!(
-        complete_node(&first.world, first.world.service(2, true)).service().node(),
+        complete_node(&first.world, first.world.service(2, true)).0.service().node(),
         NodeId(2),
         "restarted without the file"
     );

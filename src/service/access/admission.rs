@@ -196,7 +196,7 @@ impl Coordinator {
 }
 
 /// Returns the error of a node that has data which its catalog is too old to protect.
-pub(crate) fn catalog_behind() -> ServiceError {
+pub fn catalog_behind() -> ServiceError {
     let reason = "this node's catalog is behind its data: ask another node".to_owned();
     ErrorKind::Unavailable { reason }.into()
 }

@@ -21,10 +21,11 @@ use crate::{ErrorKind, ExpiredCursor, ServiceError};
 
 /// The slots of some groups, which may be retired.
 #[derive(Debug, Default)]
-pub(crate) struct SlotOwners(Vec<(SlotRange, GroupId)>);
+pub struct SlotOwners(Vec<(SlotRange, GroupId)>);
 
 impl SlotOwners {
-    pub(crate) fn of(catalog: &Catalog, groups: &[GroupId]) -> Self {
+    /// Collects the slots of these groups from a catalog.
+    pub fn of(catalog: &Catalog, groups: &[GroupId]) -> Self {
         let owned = |group: &GroupId| Some((catalog.placed_group(*group)?.range()?, *group));
         let mut ranges: Vec<_> = groups.iter().filter_map(owned).collect();
         ranges.sort_unstable();
@@ -32,7 +33,7 @@ impl SlotOwners {
     }
 
     /// Returns the group of a slot; `None` if it was dropped.
-    pub(crate) fn group(&self, slot: Slot) -> Option<GroupId> {
+    pub fn group(&self, slot: Slot) -> Option<GroupId> {
         let (range, group) = self.0.get(self.0.partition_point(|(range, _)| range.last < slot))?;
         range.contains(slot).then_some(*group)
     }

@@ -26,7 +26,7 @@ pub struct EtcdDeletions<'a>(pub &'a Service);
 
 impl EtcdDeletions<'_> {
     /// Returns the error of a request that cannot wait for a deletion any longer.
-    pub(crate) fn deletion_runs() -> ServiceError {
+    pub fn deletion_runs() -> ServiceError {
         let reason = "a large range is being deleted through etcd's API: try again".to_owned();
         ErrorKind::Unavailable { reason }.into()
     }
@@ -76,7 +76,7 @@ impl EtcdDeletions<'_> {
     }
 
     /// Returns whether a deletion runs in a partition with its state among these rows, at an index or a later one.
-    pub(crate) async fn has_deletion(
+    pub async fn has_deletion(
         &self,
         at: (GroupId, u64),
         states: &(Bytes, Bytes),

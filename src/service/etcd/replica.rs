@@ -21,6 +21,7 @@ use tetrarch_storage::state::Page;
 /// A query, with the state that it needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdRead {
+    /// The query.
     pub query: Query,
     /// Whether it must reflect all acknowledged writes.
     pub is_linearizable: bool,
@@ -33,6 +34,7 @@ pub struct EtcdRead {
 pub struct EtcdAnswer {
     /// An index that covers everything that was read.
     pub index: u64,
+    /// The result of the query.
     pub answer: Result<Answer, Refusal>,
 }
 
@@ -48,8 +50,11 @@ impl EtcdAnswer {
 }
 
 /// The rows of a local replica.
+#[derive(Debug)]
 pub struct ReplicaRows<'a> {
+    /// The groups of this node.
     pub groups: &'a dyn LocalGroups,
+    /// The group.
     pub group: GroupId,
 }
 
@@ -133,6 +138,7 @@ impl LocalExecution<'_> {
         answer.map(|answer| GroupResponse::Etcd(Box::new(answer)))
     }
 
+    /// Checks that the replica may serve the partition, and returns its applied index.
     pub fn check_partition(
         &self,
         query: &Query,
@@ -144,6 +150,7 @@ impl LocalExecution<'_> {
         }
     }
 
+    /// Runs a query on the replica as it is now.
     pub async fn etcd_answer(
         &self,
         query: &Query,

@@ -2,13 +2,11 @@
 //!
 //! Namespace ids repeat in another cluster, such as one that was restored from a backup. Actors do not.
 
-use tetrarch_eventual::{member_in, short_incarnation};
-use tetrarch_model::NodeId;
-use tetrarch_model::eventual::{Context, Dot, Member};
-use tetrarch_placement::Mode;
-
 use crate::Service;
-use crate::mode_switch::seed_actor;
+use tetrarch_eventual::{member_in, short_incarnation};
+use tetrarch_model::eventual::{Actor, Context, Dot, Member};
+use tetrarch_model::{ClusterId, NamespaceId, NodeId};
+use tetrarch_placement::Mode;
 
 impl Service {
     /// Returns whether a context is certainly from an eventual namespace that this cluster still has. Only a version
@@ -25,4 +23,12 @@ impl Service {
         catalog.namespaces.values().any(|it| it.id == seen.namespace && it.mode == Mode::Eventual)
             && seen.dots.iter().any(is_written_here)
     }
+}
+
+/// Returns the actor of the seed operations of a namespace: no other actor has this id, in any
+/// cluster.
+pub fn seed_actor(cluster: ClusterId, target: NamespaceId) -> Actor {
+    let low =
+        |number: u64| u32::try_from(number & u64::from(u32::MAX)).expect("it is masked to 32 bits");
+    Actor { node: 0, short_incarnation: low(cluster.0 ^ (cluster.0 >> 32)), run: low(target.0) }
 }

@@ -12,7 +12,7 @@
 //! for the shards; does not know JSON.
 
 mod batch;
-mod contexts;
+pub mod contexts;
 mod export;
 mod keys;
 mod large_keys;
@@ -205,7 +205,7 @@ impl EventualNamespace {
     /// Refuses to read a replica that has not received the namespace yet: another node has it.
     fn check_received(&self) -> Result<(), ServiceError> {
         if let Some(name) = &self.lacks_restore_of {
-            return Err(crate::restore::restoring(name).into());
+            return Err(crate::routing::route::restoring(name).into());
         }
         self.shard.replica_state().check_read().map_err(keys::rejected)
     }

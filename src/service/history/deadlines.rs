@@ -39,12 +39,16 @@ use crate::replica_read::{
 use crate::{Item, ServiceError};
 
 /// The deadlines of versions that were read in one view, or before it.
-pub(crate) struct Deadlines<'a> {
-    pub(crate) query_context: &'a QueryContext,
-    pub(crate) namespace: &'a NamespaceGroups,
-    pub(crate) view: &'a Vector,
+#[derive(Debug)]
+pub struct Deadlines<'a> {
+    /// Reads the replicas.
+    pub query_context: &'a QueryContext,
+    /// The namespace of the keys.
+    pub namespace: &'a NamespaceGroups,
+    /// The index of each group that the reads must reflect.
+    pub view: &'a Vector,
     /// The deadline of the request.
-    pub(crate) until: Moment,
+    pub until: Moment,
 }
 
 impl Deadlines<'_> {
@@ -78,10 +82,7 @@ impl Deadlines<'_> {
     }
 
     /// Returns the deadline of each version in milliseconds since 1970, if it is known. That of an expired one is past.
-    pub(crate) async fn read(
-        &self,
-        versions: &[TtlVersion],
-    ) -> Result<Vec<Option<u64>>, ServiceError> {
+    pub async fn read(&self, versions: &[TtlVersion]) -> Result<Vec<Option<u64>>, ServiceError> {
         let catalog = self.query_context.catalog_at(self.namespace.epoch, self.until).await?;
         let sources_of = |version: &TtlVersion| {
             let slot = self.namespace.tags.slot(split_data_key(&version.key)?.1);

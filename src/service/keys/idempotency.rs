@@ -8,6 +8,7 @@
 //! finalized, a key belongs to its user, also while the cluster requires no tokens. Relies on the
 //! groups to remember the results.
 
+pub(crate) mod inherited;
 pub(crate) mod large_replies;
 pub(crate) mod repeats;
 

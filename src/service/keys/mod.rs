@@ -5,4 +5,4 @@ pub(crate) mod idempotency;
 pub(crate) mod read;
 pub(crate) mod rejection;
 pub(crate) mod txn;
-pub(crate) mod write;
+pub mod write;

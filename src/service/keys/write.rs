@@ -27,9 +27,12 @@ use tetrarch_placement::{Feature, NamespaceEntry, NamespaceLimits, slot_of};
 /// The result of a proposal.
 #[derive(Debug)]
 pub struct ProposalResult {
+    /// The group that has applied it.
     pub group: GroupId,
     pub(crate) by: NodeId,
+    /// The index of its log entry.
     pub index: u64,
+    /// The reply of the state machine.
     pub reply: Reply,
     pub(crate) replayed: bool,
 }
@@ -68,6 +71,7 @@ impl ProposalResult {
         }
     }
 
+    /// Returns the error for a reply that does not fit the command.
     pub fn unexpected(&self) -> ServiceError {
         internal(self.group, &format!("a request got an unexpected reply: {:?}", self.reply))
     }
@@ -228,7 +232,8 @@ pub(crate) fn check_reply(
     }
 }
 
-pub(crate) fn check_op(op: &WriteOp, limits: NamespaceLimits) -> Result<(), ServiceError> {
+/// Refuses an operation that exceeds the limits of its namespace.
+pub fn check_op(op: &WriteOp, limits: NamespaceLimits) -> Result<(), ServiceError> {
     let limit = limits.value_bytes_max;
     if u64::try_from(op.bytes()).unwrap_or(u64::MAX) > limit {
         return Err(ErrorKind::TooLarge { limit }.into());

@@ -43,8 +43,11 @@ use tetrarch_runtime::Moment;
 /// What a client wants to do with a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseUse {
+    /// Renews it.
     Renew,
+    /// Attaches a key or a lock to it.
     Attach,
+    /// Revokes it.
     End,
 }
 

@@ -232,6 +232,7 @@ impl AdmissionControl {
         self.0.refusals.lock().total(namespace)
     }
 
+    /// Returns the namespaces whose requests this node keeps refusing.
     pub fn sustained_refusals(&self) -> Vec<SustainedRefusals> {
         self.0.refusals.lock().sustained(self.0.env.clock.now())
     }

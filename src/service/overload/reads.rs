@@ -21,7 +21,9 @@ use crate::limits::SCAN_PAGE_BYTES_MAX;
 /// What a read returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadKind {
+    /// One key.
     Key,
+    /// A page of keys.
     Page,
 }
 
@@ -75,6 +77,7 @@ impl ResultSizes {
 }
 
 /// An admitted read. `F` looks up its namespace, which most reads of keys do not need.
+#[derive(Debug)]
 pub struct ReadPermit<'a, F> {
     sizes: &'a ResultSizes,
     kind: ReadKind,

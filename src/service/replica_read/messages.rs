@@ -14,7 +14,8 @@ use super::ttl_states::{TtlState, TtlVersion};
 
 /// A query to a replica of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ReplicaQuery {
+#[allow(missing_docs, reason = "each variant explains its fields")]
+pub enum ReplicaQuery {
     /// Returns the index that a linearizable read must reflect. Only the leader can.
     ReadIndex,
     /// Returns the rows of a range.
@@ -38,25 +39,25 @@ pub(crate) enum ReplicaQuery {
 
 /// A query for rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PageQuery {
+pub struct PageQuery {
     /// The first row key.
-    pub(crate) from: Bytes,
+    pub from: Bytes,
     /// The row key below which all are.
-    pub(crate) to: Bytes,
+    pub to: Bytes,
     /// Whether the order is descending.
-    pub(crate) reverse: bool,
+    pub reverse: bool,
     /// The index whose state is read, exactly; `None`: the current state.
-    pub(crate) at: Option<u64>,
+    pub at: Option<u64>,
     /// The lowest index that the current state may have.
-    pub(crate) at_least: u64,
+    pub at_least: u64,
     /// The most items.
-    pub(crate) limit: usize,
+    pub limit: usize,
     /// The approximate number of bytes of the items; one item is returned at least.
-    pub(crate) bytes_max: usize,
+    pub bytes_max: usize,
     /// The requested fields of each row.
-    pub(crate) fields: RowFields,
+    pub fields: RowFields,
     /// The grouping of rows into items.
-    pub(crate) grouping: Option<PrefixGrouping>,
+    pub grouping: Option<PrefixGrouping>,
 }
 
 /// The requested fields of each row.
@@ -73,7 +74,7 @@ pub enum RowFields {
 
 /// The grouping of rows: those whose keys are equal up to a delimiter become one item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PrefixGrouping {
+pub struct PrefixGrouping {
     /// The length of the row key's prefix in which the delimiter is not searched.
     pub(crate) skip: usize,
     /// The delimiter, not empty.
@@ -82,24 +83,24 @@ pub(crate) struct PrefixGrouping {
 
 /// A query for changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ChangesQuery {
+pub struct ChangesQuery {
     /// The index after which the entries begin.
-    pub(crate) after: u64,
+    pub after: u64,
     /// The first row key.
-    pub(crate) from: Bytes,
+    pub from: Bytes,
     /// The row key below which all are.
-    pub(crate) to: Bytes,
+    pub to: Bytes,
     /// The approximate number of bytes.
-    pub(crate) bytes_max: usize,
+    pub bytes_max: usize,
     /// The index that the replica must have applied.
-    pub(crate) at_least: u64,
+    pub at_least: u64,
     /// The time to wait while no entry after `after` is applied.
-    pub(crate) wait_ms: u64,
+    pub wait_ms: u64,
 }
 
 /// The response of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ReplicaResponse {
+pub enum ReplicaResponse {
     /// The read index.
     Index(u64),
     /// Rows.
@@ -121,46 +122,46 @@ pub(crate) enum ReplicaResponse {
 
 /// Rows of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PageResponse {
+pub struct PageResponse {
     /// The index that they reflect.
     pub(crate) at: u64,
     /// The minimum epoch of the group: it rejects requests routed by an older catalog.
     pub(crate) epoch: u64,
     /// The items, in the requested order.
-    pub(crate) items: Vec<PageItem>,
+    pub items: Vec<PageItem>,
     /// The number of rows that were counted.
     pub(crate) count: u64,
     /// The row key from which more rows may follow, or in reverse below which; `None`: there are no
     /// more.
-    pub(crate) next: Option<Bytes>,
+    pub next: Option<Bytes>,
 }
 
 /// A row, or the rows with a common prefix as one item.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PageItem {
+pub struct PageItem {
     /// The row key, or the common prefix of the row keys.
-    pub(crate) key: Bytes,
+    pub key: Bytes,
     /// The encoded row, empty when only keys were requested; `None` for a common prefix.
-    pub(crate) row: Option<Bytes>,
+    pub row: Option<Bytes>,
 }
 
 /// Changes of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ChangesResponse {
+pub struct ChangesResponse {
     /// The changes, of whole entries, in order.
     #[serde(with = "changes")]
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
     /// The first retained index - 1: later changes are known to the replica.
     pub(crate) floor: u64,
     /// The index up to which `changes` is complete.
-    pub(crate) upto: u64,
+    pub upto: u64,
     /// The index that the replica has applied.
     pub(crate) applied: u64,
 }
 
 /// The reason why a replica does not execute a query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum ReplicaRejection {
+pub enum ReplicaRejection {
     /// The node has no replica of the group.
     NotHere,
     /// The replica does not lead; the leader, if it is known.

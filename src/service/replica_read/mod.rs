@@ -16,12 +16,12 @@ mod history;
 pub(super) mod limits;
 mod local_reader;
 pub(super) mod messages;
-pub(super) mod namespace_groups;
+pub mod namespace_groups;
 pub(super) mod parts;
 mod prefix_grouping;
 pub(super) mod remote;
 pub(super) mod serve;
-pub(super) mod ttl_states;
+pub mod ttl_states;
 
 use std::fmt::Debug;
 
@@ -36,11 +36,9 @@ use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 
 pub use local_reader::LocalReader;
-pub use messages::RowFields;
-
-pub(super) use messages::{
+pub use messages::{
     ChangesQuery, ChangesResponse, PageItem, PageQuery, PageResponse, PrefixGrouping, ReplicaQuery,
-    ReplicaResponse,
+    ReplicaResponse, RowFields,
 };
 pub(super) use prefix_grouping::edge_after;
 pub(super) use remote::RoutedReplicaReader;
@@ -115,7 +113,7 @@ pub trait ReplicaReader: Send + Sync + Debug {
 }
 
 /// Returns the response to a query for a page or a count.
-pub(super) async fn read_page(
+pub async fn read_page(
     reader: &dyn ReplicaReader,
     group: GroupId,
     query: ReplicaQuery,
@@ -136,7 +134,7 @@ impl PageQuery {
     }
 
     /// Returns a query for the first key of a range, in a state that has at least this index.
-    pub(super) fn of_keys((from, to): (Bytes, Bytes), at_least: u64) -> Self {
+    pub fn of_keys((from, to): (Bytes, Bytes), at_least: u64) -> Self {
         let (limit, bytes_max, fields) = (1, 1, RowFields::Keys);
         Self {
             from,
@@ -183,7 +181,7 @@ impl<'a> Pages<'a> {
 }
 
 /// Returns the response to a query for changes.
-pub(super) async fn read_changes(
+pub async fn read_changes(
     reader: &dyn ReplicaReader,
     group: GroupId,
     query: ChangesQuery,

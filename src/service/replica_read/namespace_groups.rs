@@ -5,8 +5,7 @@
 use crate::cursor::{CursorScope, Vector};
 use crate::error::ServiceError;
 use crate::resharding::TagGroups;
-use crate::restore::missing_namespace;
-use crate::routing::route::eventual;
+use crate::routing::route::{eventual, missing_namespace};
 use crate::scan::KeyRange;
 use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
 use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of};
@@ -14,29 +13,33 @@ use tetrarch_placement::{Catalog, Feature, Layout, Mode, NamespaceEntry, slot_of
 /// A namespace and its groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamespaceGroups {
-    pub(crate) name: String,
-    pub(crate) id: NamespaceId,
+    /// Its name.
+    pub name: String,
+    /// Its id.
+    pub id: NamespaceId,
     /// The groups, in the order of their ids.
-    pub(crate) groups: Vec<GroupId>,
+    pub groups: Vec<GroupId>,
     /// For each group, the index from which on a replica has all restored keys; empty without a restore.
-    pub(crate) restored: Vector,
+    pub restored: Vector,
     /// Whether changes are recorded, so that views and watches are possible.
-    pub(crate) recorded: bool,
+    pub recorded: bool,
     /// The epoch since which all changes are recorded, if they are.
-    pub(crate) recorded_since: u64,
+    pub recorded_since: u64,
     /// Whether a transaction may have keys of several of the groups.
-    pub(crate) has_intents: bool,
+    pub has_intents: bool,
     /// The only slot of an ordered namespace, or of a tag.
-    pub(crate) slot: Option<Slot>,
-    pub(crate) tags: TagGroups,
-    pub(crate) cluster: u64,
+    pub slot: Option<Slot>,
+    /// Finds the groups that its ETags name.
+    pub tags: TagGroups,
+    /// The id of the cluster.
+    pub cluster: u64,
     /// The epoch of the catalog that this reflects.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
 }
 
 impl NamespaceGroups {
     /// Returns the groups of the linearizable namespace with this name.
-    pub(crate) fn of(catalog: &Catalog, name: &str) -> Result<Self, ServiceError> {
+    pub fn of(catalog: &Catalog, name: &str) -> Result<Self, ServiceError> {
         let entry = catalog.namespace(name).ok_or_else(|| missing_namespace(catalog, name))?;
         if entry.mode == Mode::Eventual {
             return Err(eventual(name).into());
@@ -45,7 +48,7 @@ impl NamespaceGroups {
     }
 
     /// Returns the groups of a linearizable namespace.
-    pub(crate) fn of_entry(catalog: &Catalog, name: &str, entry: &NamespaceEntry) -> Self {
+    pub fn of_entry(catalog: &Catalog, name: &str, entry: &NamespaceEntry) -> Self {
         let groups: Vec<GroupId> = match entry.layout {
             Layout::Ordered | Layout::Etcd => {
                 catalog.group_of(slot_of(entry.id, entry.layout, b"")).into_iter().collect()
@@ -76,7 +79,7 @@ impl NamespaceGroups {
     }
 
     /// Returns the part of a spread namespace that has the keys of a range, if they all have one tag.
-    pub(crate) fn of_tag(&self, catalog: &Catalog, range: &KeyRange) -> Option<Self> {
+    pub fn of_tag(&self, catalog: &Catalog, range: &KeyRange) -> Option<Self> {
         let slot = self.tags.slot(range.tagged_prefix()?);
         catalog
             .namespace(&self.name)
@@ -85,19 +88,20 @@ impl NamespaceGroups {
         Some(Self { groups: vec![group], slot: Some(slot), ..self.clone() })
     }
 
-    pub(crate) fn scope(&self) -> CursorScope {
+    /// Returns what a cursor of this namespace is bound to.
+    pub fn scope(&self) -> CursorScope {
         let (cluster, id) = (self.cluster, self.id);
         CursorScope { cluster, namespace: id, recorded_since: self.recorded_since }
     }
 
     /// Returns whether the namespace may have keys in these slots.
-    pub(crate) fn has_keys_in(&self, range: SlotRange) -> bool {
+    pub fn has_keys_in(&self, range: SlotRange) -> bool {
         self.slot.is_none_or(|slot| range.contains(slot))
     }
 
     /// Returns the groups that the namespace had before each resharding whose parents are still there, the newest
     /// first.
-    pub(crate) fn earlier_groups<'a>(
+    pub fn earlier_groups<'a>(
         &'a self,
         catalog: &'a Catalog,
     ) -> impl Iterator<Item = Vec<GroupId>> + 'a {
@@ -116,7 +120,7 @@ impl NamespaceGroups {
     }
 
     /// Returns whether the vector has the present groups, or earlier ones that can still be read.
-    pub(crate) fn covers_any(&self, catalog: &Catalog, vector: &Vector) -> bool {
+    pub fn covers_any(&self, catalog: &Catalog, vector: &Vector) -> bool {
         self.covers(vector)
             || self.earlier_groups(catalog).any(|groups| groups.iter().eq(vector.keys()))
     }

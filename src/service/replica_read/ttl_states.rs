@@ -33,9 +33,9 @@ use crate::local_groups::LocalGroups;
 
 /// A version of a key with a TTL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TtlVersion {
+pub struct TtlVersion {
     /// The row key.
-    pub(crate) key: Bytes,
+    pub key: Bytes,
     pub(crate) lease: LeaseId,
     pub(crate) write_index: u64,
     /// If the lease has ended, an entry below this index has ended it.
@@ -44,7 +44,7 @@ pub(crate) struct TtlVersion {
 
 impl TtlVersion {
     /// Returns `None` for a row without a TTL.
-    pub(crate) fn of(key: impl FnOnce() -> Bytes, row: &Row) -> Option<Self> {
+    pub fn of(key: impl FnOnce() -> Bytes, row: &Row) -> Option<Self> {
         let lease = row.lease.filter(|id| id.is_own())?;
         Some(Self { key: key(), lease, write_index: row.write_index, below: u64::MAX })
     }
@@ -52,7 +52,7 @@ impl TtlVersion {
 
 /// What one replica knows of the TTL of a version. Times are in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum TtlState {
+pub enum TtlState {
     /// The lease lives, and has so many milliseconds left.
     Running(u64),
     /// The lease has run out or was revoked, at this time if that is known.
@@ -66,7 +66,7 @@ pub(crate) enum TtlState {
 }
 
 /// Returns the deadlines in the control records among some changes.
-pub(crate) fn marked_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
+pub fn marked_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
     let marks = changes.iter().filter(|change| change.change_kind == CHANGE_TTL_MARK);
     marks
         .filter_map(|mark| TtlMark::decode(mark.before.as_ref()?).ok())
@@ -75,7 +75,8 @@ pub(crate) fn marked_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
 }
 
 /// Reads the TTLs of versions in one group. Blocks.
-pub(crate) struct TtlReader<'a> {
+#[derive(Debug)]
+pub struct TtlReader<'a> {
     groups: &'a dyn LocalGroups,
     group: GroupId,
     /// The control records that were read, by index: neighbouring keys are usually written together.
@@ -83,11 +84,13 @@ pub(crate) struct TtlReader<'a> {
 }
 
 impl<'a> TtlReader<'a> {
-    pub(crate) fn new(groups: &'a dyn LocalGroups, group: GroupId) -> Self {
+    /// Creates a reader of the local replica of a group.
+    pub fn new(groups: &'a dyn LocalGroups, group: GroupId) -> Self {
         Self { groups, group, marks: BTreeMap::new() }
     }
 
-    pub(crate) fn state(&mut self, version: &TtlVersion) -> Result<TtlState, ReadError> {
+    /// Returns what has become of the TTL of a version.
+    pub fn state(&mut self, version: &TtlVersion) -> Result<TtlState, ReadError> {
         let (groups, group) = (self.groups, self.group);
         if let Some(left) = groups.lease_remaining(group, version.lease) {
             return Ok(TtlState::Running(ceil_ms(left)));

@@ -15,7 +15,7 @@ use super::route::RoutingTable;
 
 /// The catalog of this node, and its routing table.
 #[derive(Debug)]
-pub(crate) struct CurrentTable(RwLock<Latest>);
+pub struct CurrentTable(RwLock<Latest>);
 
 #[derive(Debug)]
 struct Latest {
@@ -44,7 +44,7 @@ impl CurrentTable {
 
     /// Follows another catalog from now on: in tests, the replicas of a node can stop.
     #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn follow(&self, catalog: watch::Receiver<Option<Arc<Catalog>>>) {
+    pub fn follow(&self, catalog: watch::Receiver<Option<Arc<Catalog>>>) {
         let mut latest = self.0.write();
         latest.catalog = catalog;
         latest.refresh();

@@ -97,7 +97,7 @@ impl Coordinator {
     /// no lower, even where the leader has not applied it yet: the leader rejects older writes by
     /// the order of its log, and its read barrier waits for everything that any replica has
     /// applied.
-    pub(crate) fn min_epoch(&self, group: GroupId) -> u64 {
+    pub fn min_epoch(&self, group: GroupId) -> u64 {
         let row = self.groups.get(group, OWNED_KEY).ok().and_then(|row| row.value);
         let owned = row.and_then(|bytes| Ownership::decode(&bytes).ok());
         owned.map_or(0, |owned| owned.epoch)

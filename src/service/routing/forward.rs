@@ -53,7 +53,7 @@ pub enum GroupRequest {
 
 /// A request to read a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RowRead {
+pub struct RowRead {
     /// The slot that the group must own.
     pub(crate) slot: Slot,
     /// The row's key.
@@ -77,7 +77,7 @@ pub(crate) enum StalenessBound {
 
 /// A request to follow an entry of a lock queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LockWaitRequest {
+pub struct LockWaitRequest {
     /// The lock's slot.
     pub(crate) slot: Slot,
     /// The lock's row key.
@@ -133,6 +133,7 @@ pub(crate) struct Forwarded {
 
 /// The response to an executed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum GroupResponse {
     /// The command is applied, with this encoded reply.
     Applied { index: u64, reply: Bytes },
@@ -155,6 +156,7 @@ pub enum GroupResponse {
 
 /// The reason why a request was not executed. All but `Unknown` are certain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "each variant explains its fields")]
 pub enum ForwardError {
     /// This node has no replica of the group.
     NotHere,

@@ -25,7 +25,7 @@ use tetrarch_runtime::Moment;
 /// Until when the log entries of one request wait for each group with a full disk. If each waited until its own
 /// deadline, the client would give up before it learns the reason.
 #[derive(Debug, Default)]
-pub(crate) struct FullDiskWaits(Mutex<BTreeMap<GroupId, Moment>>);
+pub struct FullDiskWaits(Mutex<BTreeMap<GroupId, Moment>>);
 
 impl FullDiskWaits {
     /// Returns how long the request may still wait for a group that has refused an entry.

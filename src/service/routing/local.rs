@@ -31,9 +31,13 @@ use crate::keys::idempotency::large_replies;
 /// The group, the epoch of the catalog that routed the request, and the deadline.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalExecution<'a> {
+    /// This node.
     pub coordinator: &'a Coordinator,
+    /// The group.
     pub group: GroupId,
+    /// The epoch of the catalog that has routed the request.
     pub epoch: u64,
+    /// The deadline of the request.
     pub deadline: Moment,
     /// The ticket of the follower that has forwarded a proposal.
     pub ticket: Option<&'a Ticket>,

@@ -14,7 +14,7 @@
 //! changes that this node cannot see. Relies on `attempt`, and on `rpc_server` on the other node, which
 //! never routes a request.
 
-pub(crate) mod lost_attempt;
+pub mod lost_attempt;
 mod routed;
 
 use std::sync::Arc;

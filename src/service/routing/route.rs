@@ -5,13 +5,12 @@
 
 use std::sync::Arc;
 
-use tetrarch_model::{GroupId, NodeId, Slot};
-use tetrarch_placement::{Catalog, GroupEntry, Mode, NamespaceEntry, SlotTable};
-
+use crate::ErrorCode;
 use crate::access::table::AccessTable;
 use crate::error::{ErrorKind, ServiceError};
-use crate::restore::missing_namespace;
 use crate::session::SessionOrigin;
+use tetrarch_model::{GroupId, NodeId, Slot};
+use tetrarch_placement::{Catalog, GroupEntry, Mode, NamespaceEntry, SlotTable};
 
 /// The destination of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +26,7 @@ pub enum Target {
 /// A catalog with an index from slots to groups.
 #[derive(Debug)]
 pub struct RoutingTable {
+    /// The catalog that it was built from.
     pub catalog: Arc<Catalog>,
     pub(crate) access: AccessTable,
     pub(crate) session_origin: SessionOrigin,
@@ -67,7 +67,7 @@ impl RoutingTable {
 
     /// Returns a linearizable namespace that accepts writes: an error while its mode is being
     /// switched.
-    pub(crate) fn writable(&self, name: &str) -> Result<&NamespaceEntry, ServiceError> {
+    pub fn writable(&self, name: &str) -> Result<&NamespaceEntry, ServiceError> {
         let entry = self.namespace(name)?;
         if entry.active_switch().is_some() {
             return Err(ErrorKind::Switching.into());
@@ -94,6 +94,22 @@ impl RoutingTable {
     }
 }
 
+/// Returns the error for a name that does not stand for a namespace in this catalog.
+pub fn missing_namespace(catalog: &Catalog, name: &str) -> ServiceError {
+    match catalog.restore_of(name) {
+        Some(_) => restoring(name).into(),
+        None => ErrorKind::NamespaceNotFound { name: name.to_owned() }.into(),
+    }
+}
+
+/// Returns the error for a request to a namespace that is being restored.
+pub(crate) fn restoring(name: &str) -> ErrorKind {
+    let reason = format!(
+        "namespace {name:?} is being restored from a backup; retry the request when that is done"
+    );
+    ErrorKind::Rejected { code: ErrorCode::Restoring, reason }
+}
+
 /// Returns the error for a request that an eventual namespace does not support.
 pub(crate) fn eventual(name: &str) -> ErrorKind {
     let reason = format!(
@@ -105,7 +121,7 @@ pub(crate) fn eventual(name: &str) -> ErrorKind {
 
 /// Returns the nodes to ask for a group, each once: those in `first`, the preferred leader, which is least likely to
 /// lag, and the other replicas.
-pub(crate) fn likeliest_first(
+pub fn likeliest_first(
     first: [Option<NodeId>; 2],
     entry: &GroupEntry,
 ) -> impl Iterator<Item = NodeId> + Clone {

@@ -1,14 +1,12 @@
-//! Serves the requests of other nodes: forwarded requests, replica reads and mode switches.
+//! Serves the requests of other nodes: forwarded requests and replica reads.
 //!
 //! Promises: executes a request on this node or rejects it; forwards it only as a relay
 //! (`shortcut`), so a request is forwarded twice at most, whatever each node knows of the others.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 use tracing::Instrument;
 
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse, StalenessBound};
@@ -16,19 +14,14 @@ use super::local::{LocalExecution, execute_local};
 use super::peer_memory::{PeerMemory, RequestSize, query_bytes, request_size};
 use super::read_index::read_as_follower;
 use super::shortcut::Shortcut;
-use crate::backup::limits::RELAYED_ROW_STREAMS_MAX;
 use crate::limits::{MEMORY_UNRESERVED_BYTES, PROPOSAL_GRACE};
-use crate::mode_switch::{RecordPage, handle_freeze};
 use crate::replica_read::messages::{ReplicaRejection, ReplicaRequest, ReplicaResponse};
 use crate::replica_read::parts::first_part;
 use crate::replica_read::serve::serve_query;
-use crate::rpc_channels::{
-    self, BACKUP_READ, FIRST_PAGES, FORWARD, FORWARD_BATCH, REPLICA_READ, SWITCH_FREEZE,
-    SWITCH_PROGRESS, SWITCH_RECORDS,
-};
+use crate::rpc_channels::{self, FIRST_PAGES, FORWARD, FORWARD_BATCH, REPLICA_READ};
 use crate::{Context, Service};
 use tetrarch_model::NodeId;
-use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
+use tetrarch_peer::{Channel, PeerRequestHandler, Rejected, serve_calls};
 use tetrarch_placement::Feature;
 
 /// The most hops that a request may have when it arrives.
@@ -38,8 +31,6 @@ const HOPS_MAX: u8 = 1;
 #[derive(Clone, Debug)]
 pub struct ServiceRpcServer {
     service: Service,
-    /// The permits for the rows that other nodes relay to backups.
-    row_permits: Arc<Semaphore>,
 }
 
 #[async_trait]
@@ -63,25 +54,14 @@ impl PeerRequestHandler for ServiceRpcServer {
         let coordinator = &self.service.coordinator;
         serve_calls!(from, channel, &body, {
             FORWARD_BATCH(batch) => coordinator.execute_batch(from, batch).await,
-            SWITCH_FREEZE(request) => handle_freeze(coordinator, request).await,
-            SWITCH_PROGRESS(job) => coordinator.switch_progress.progress(job),
-            SWITCH_RECORDS((namespace, after)) => RecordPage::read(coordinator, namespace, after).await,
         })
-    }
-
-    async fn stream(&self, from: NodeId, channel: Channel, header: Bytes, stream: PeerStream) {
-        if channel != BACKUP_READ.number() {
-            tracing::warn!(%from, channel = channel.0, "a stream on an unknown channel");
-            return;
-        }
-        self.service.serve_relay(&header, stream, &self.row_permits).await;
     }
 }
 
 impl ServiceRpcServer {
     /// Creates the server for the service of this node.
     pub fn new(service: Service) -> Self {
-        Self { service, row_permits: Arc::new(Semaphore::new(RELAYED_ROW_STREAMS_MAX)) }
+        Self { service }
     }
 
     /// Executes a forwarded request. Cancel-safe: a dropped proposal continues by itself.

@@ -25,7 +25,7 @@ use crate::{
 use tetrarch_model::{Cmp, GroupId, KeyReply, WriteOp};
 
 /// Returns the error to report of several: the first with an unknown outcome, or else the first.
-pub(crate) fn error_to_report(errors: Vec<ServiceError>) -> Option<ServiceError> {
+pub fn error_to_report(errors: Vec<ServiceError>) -> Option<ServiceError> {
     // The last of equal ones would be returned in the other order.
     let errors = errors.into_iter().rev();
     errors.max_by_key(|error| error.outcome() != Outcome::NotApplied)

@@ -39,21 +39,21 @@ const ROW_OVERHEAD: usize = 1024;
 
 /// The parameters of a merge.
 #[derive(Clone, Debug)]
-pub(crate) struct MergePlan {
+pub struct MergePlan {
     /// The first row key.
-    pub(crate) from: Bytes,
+    pub from: Bytes,
     /// The row key below which all are.
-    pub(crate) to: Bytes,
+    pub to: Bytes,
     /// Whether the order is descending.
-    pub(crate) reverse: bool,
+    pub reverse: bool,
     /// The requested fields of each row.
-    pub(crate) fields: RowFields,
+    pub fields: RowFields,
     /// The grouping of rows into items.
-    pub(crate) grouping: Option<PrefixGrouping>,
+    pub grouping: Option<PrefixGrouping>,
     /// Whether the later pages of a group have the same index as its first.
-    pub(crate) views: bool,
+    pub views: bool,
     /// The approximate number of requested items, over all groups.
-    pub(crate) hint: usize,
+    pub hint: usize,
 }
 
 impl MergePlan {
@@ -71,8 +71,9 @@ impl MergePlan {
 
 /// An item with its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MergedItem {
-    pub(crate) group: GroupId,
+pub struct MergedItem {
+    /// The group that has the key.
+    pub group: GroupId,
     pub(crate) item: PageItem,
 }
 
@@ -95,7 +96,7 @@ struct GroupCursor {
 
 /// A merge in progress.
 #[derive(Debug)]
-pub(crate) struct MergeScan {
+pub struct MergeScan {
     reader: Arc<dyn ReplicaReader>,
     plan: MergePlan,
     cursors: Vec<GroupCursor>,
@@ -115,7 +116,7 @@ pub(crate) struct MergeScan {
 
 /// The indexes at which the cursors start.
 #[derive(Clone, Debug)]
-pub(crate) enum ScanStart {
+pub enum ScanStart {
     /// The current state, but not older than these indexes.
     Now(Vector),
     /// The state at exactly these indexes.
@@ -124,7 +125,7 @@ pub(crate) enum ScanStart {
 
 impl MergeScan {
     /// Creates the merge, without a request.
-    pub(crate) fn new(reader: Arc<dyn ReplicaReader>, plan: MergePlan, start: ScanStart) -> Self {
+    pub fn new(reader: Arc<dyn ReplicaReader>, plan: MergePlan, start: ScanStart) -> Self {
         let edge = if plan.reverse { plan.to.clone() } else { plan.from.clone() };
         let (vector, fixed) = match start {
             ScanStart::Now(vector) => (vector, false),
@@ -172,13 +173,13 @@ impl MergeScan {
     }
 
     /// Returns the newest epoch in the responses of the groups.
-    pub(crate) const fn epoch(&self) -> u64 {
+    pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
     /// Returns the next items, at least one if there are any: no more than `limit`, about `bytes`
     /// of them. Not cancel-safe, and unusable after an error: the items that were taken are lost.
-    pub(crate) async fn take(
+    pub async fn take(
         &mut self,
         limit: usize,
         bytes: usize,
@@ -213,7 +214,7 @@ impl MergeScan {
 
     /// Fits the buffer into a reservation that also holds the items of a [`Self::take`] of so many
     /// bytes. With less than [`Self::bytes_max`] the merge reads shorter pages, and fewer at a time.
-    pub(crate) fn fit_into(&mut self, reserved: usize, bytes: usize) {
+    pub fn fit_into(&mut self, reserved: usize, bytes: usize) {
         let row = self.plan.row_bytes();
         let room = reserved.saturating_sub(bytes + row);
         (self.chunk_bytes, self.buffer_max) = self.full_size;

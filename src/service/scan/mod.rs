@@ -13,8 +13,8 @@
 //! current rows.
 
 mod count;
-pub(crate) mod delete;
-pub(super) mod merge;
+pub mod delete;
+pub mod merge;
 pub mod range;
 mod short_cursor;
 mod start;
@@ -250,7 +250,7 @@ impl Service {
     }
 
     /// Reserves the memory of a scan; waits for at most half of the remaining time.
-    pub(crate) async fn reserve_for_scan(
+    pub async fn reserve_for_scan(
         &self,
         bytes: usize,
         context: &Context,
@@ -261,10 +261,14 @@ impl Service {
 }
 
 /// One scan of one namespace.
-pub(super) struct Scan<'a> {
-    pub(super) query_context: &'a QueryContext,
-    pub(super) namespace: &'a NamespaceGroups,
-    pub(super) request: &'a ScanRequest,
+#[derive(Debug)]
+pub struct Scan<'a> {
+    /// Reads the replicas.
+    pub query_context: &'a QueryContext,
+    /// The namespace.
+    pub namespace: &'a NamespaceGroups,
+    /// The request.
+    pub request: &'a ScanRequest,
 }
 
 impl Scan<'_> {
@@ -321,11 +325,7 @@ impl Scan<'_> {
     }
 
     /// Starts the scan at its first key.
-    pub(super) async fn begin(
-        &self,
-        hint: usize,
-        context: &Context,
-    ) -> Result<MergeScan, ServiceError> {
+    pub async fn begin(&self, hint: usize, context: &Context) -> Result<MergeScan, ServiceError> {
         Ok(self.merge(ScanStart::Now(self.min_indexes(context).await?), hint))
     }
 
@@ -395,7 +395,7 @@ impl Scan<'_> {
 }
 
 /// Returns the item for a merged row.
-pub(super) fn item(merged: MergedItem, tags: TagGroups) -> Result<Item, ServiceError> {
+pub fn item(merged: MergedItem, tags: TagGroups) -> Result<Item, ServiceError> {
     let MergedItem { group, item } = merged;
     let broken = |reason: &str| {
         ServiceError::from(ErrorKind::Internal { reason: reason.to_owned() })

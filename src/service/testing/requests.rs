@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Context, Service, ServiceError, WriteResult};
-use tetrarch_model::{KeyExpiry, WriteOp};
+use crate::{Context, ReadMode, ReadResult, Service, ServiceError, WriteResult};
+use tetrarch_model::{KeyExpiry, KeyReply, WriteOp};
 use tetrarch_placement::{CATALOG_FORMAT, CatalogCommand};
 
 pub fn within(service: &Service, ms: u64) -> Context {
@@ -30,4 +30,12 @@ pub fn value(text: &'static str) -> WriteOp {
 pub async fn finalize(service: &Service) {
     let command = CatalogCommand::Finalize { format: CATALOG_FORMAT };
     service.change(&command, &within(service, 5_000)).await.unwrap();
+}
+
+pub async fn get(service: &Service, read: ReadMode, ms: u64) -> Result<ReadResult, ServiceError> {
+    service.get("default", Bytes::from_static(b"k"), read, within(service, ms)).await
+}
+
+pub fn is_put(written: &WriteResult, as_new: bool) -> bool {
+    matches!(written.reply, KeyReply::Put { created, .. } if created == as_new)
 }

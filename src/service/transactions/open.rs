@@ -42,7 +42,7 @@ impl QueryContext {
 
     /// Returns an index from which on a group has ended the intents that may write to a namespace at `index`.
     /// They may be those of committed transactions.
-    pub(crate) async fn index_after_intents(
+    pub async fn index_after_intents(
         &self,
         (group, index): (GroupId, u64),
         namespace: NamespaceId,

@@ -53,7 +53,7 @@ impl SharedCut {
 
 impl Service {
     /// Returns the indexes of a snapshot of the rows from the first bound on and below the second.
-    pub(crate) async fn snapshot(
+    pub async fn snapshot(
         &self,
         namespace: &NamespaceGroups,
         range: &(Bytes, Bytes),

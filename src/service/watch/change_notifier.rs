@@ -21,7 +21,7 @@ pub struct EntryRange {
 
 /// The pending notifications of one watch.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeNotifier {
+pub struct ChangeNotifier {
     dirty: Mutex<BTreeMap<GroupId, EntryRange>>,
     notify: Notify,
 }

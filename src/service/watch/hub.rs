@@ -355,6 +355,7 @@ impl WatchHub {
 #[derive(Debug)]
 pub struct WatchRegistration {
     pub(super) hub: Arc<WatchHub>,
+    /// Its id in the hub.
     pub id: u64,
     pub(super) groups: Vec<Arc<FollowedGroup>>,
     _place: Option<Place>,

@@ -74,6 +74,7 @@ async fn others_wait_until_the_leader_finishes_an_abandoned_deletion() {
         namespace.propose(namespace.home(), None, op, &etcd.context()).await.unwrap();
         service.indexes(&[group], &etcd.context()).await
     };
+    let jobs = tetrarch_jobs::Jobs::new(service.clone());
     for error in [
         EtcdDeletions(service)
             .between_deletions((namespace.id, &[group]), begin, &etcd.context())
@@ -81,8 +82,8 @@ async fn others_wait_until_the_leader_finishes_an_abandoned_deletion() {
             .unwrap_err()
             .into(),
         namespace.revoke(7, &etcd.context()).await.unwrap_err(),
-        service.cut(&etcd.context()).await.unwrap_err().into(),
-        service.group_rows(group, &etcd.context()).await.unwrap_err().into(),
+        jobs.cut(&etcd.context()).await.unwrap_err().into(),
+        jobs.group_rows(group, &etcd.context()).await.unwrap_err().into(),
         delete(&etcd, of_prefix("a0", false)).await.unwrap_err(),
     ] {
         assert!(error.to_string().contains("is being deleted"), "{error}");
@@ -93,7 +94,7 @@ async fn others_wait_until_the_leader_finishes_an_abandoned_deletion() {
     service.env().tasks.spawn("deletions", etcd.store.clone().finish_deletions());
     assert_eq!(etcd.node(2, false).await.put("a9", "").await, 15);
     assert_eq!(delete(&etcd, of_prefix("a", true)).await, Ok((1, vec!["a9".into()])));
-    service.cut(&etcd.context()).await.unwrap();
+    jobs.cut(&etcd.context()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,15 @@
 //! Tests of requests that are repeated across a mode switch.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 
 use crate::HttpOptions;
-use crate::tests::{Answer, TestApi};
+use crate::tests::{Answer, TestApi, complete_node};
+use tetrarch_jobs::mode_switch::driver;
 use tetrarch_model::eventual::Context;
 use tetrarch_placement::NamespaceEntry;
-use tetrarch_service::mode_switch::driver;
+use tetrarch_service::Service;
 use tetrarch_service::testing::World;
 
 const TO_EVENTUAL: &str = r#"{"to":"eventual","type":"counter"}"#;
@@ -20,7 +23,7 @@ async fn switch(api: &TestApi, to: &'static str) {
         entry.and_then(NamespaceEntry::active_switch).is_none()
     });
     tokio::select! {
-        () = driver::run(api.service.clone()) => unreachable!("the driver never ends"),
+        () = driver::run(api.router.state().unwrap().jobs.clone()) => unreachable!("the driver never ends"),
         ended = ended => drop(ended.unwrap()),
     }
 }
@@ -43,7 +46,7 @@ async fn add_all(api: &TestApi, key: &str, numbers: &[u64]) -> Vec<Value> {
 #[tokio::test(start_paused = true)]
 async fn additions_and_batch_lines_count_once_across_mode_switches() {
     let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
-    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let service = first_of_three(&world, &network);
     let api = TestApi::of(service, world, HttpOptions::default());
     assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
     let executed = json!(["result_not_kept", "applied", true]);
@@ -66,7 +69,7 @@ async fn additions_and_batch_lines_count_once_across_mode_switches() {
 #[tokio::test(start_paused = true)]
 async fn conditional_write_keeps_its_outcome_where_the_new_mode_refuses_it() {
     let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
-    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let service = first_of_three(&world, &network);
     let api = TestApi::of(service, world, HttpOptions::default());
     assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
     let create = async |key| {
@@ -92,7 +95,7 @@ async fn conditional_write_keeps_its_outcome_where_the_new_mode_refuses_it() {
 #[tokio::test(start_paused = true)]
 async fn write_keeps_its_outcome_where_the_new_mode_cannot_parse_it() {
     let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
-    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let service = first_of_three(&world, &network);
     let api = TestApi::of(service, world, HttpOptions::default());
     assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
     let linearizable = [("PATCH", "a", r#"{"append":"[\"x\"]"}"#), ("PUT", "b?prev=1", r#"["x"]"#)];
@@ -123,7 +126,7 @@ async fn write_keeps_its_outcome_where_the_new_mode_cannot_parse_it() {
 #[tokio::test(start_paused = true)]
 async fn context_from_before_a_switch_overwrites_nothing() {
     let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
-    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let service = first_of_three(&world, &network);
     let api = TestApi::of(service, world, HttpOptions::default());
     let (key, create) = ("/v1/ns/n/keys/a", r#"{"name":"n","mode":"eventual","type":"mv"}"#);
     assert_eq!(api.request("POST", "/v1/namespaces", create).await.status, 201);
@@ -142,7 +145,7 @@ async fn context_from_before_a_switch_overwrites_nothing() {
 #[tokio::test(start_paused = true)]
 async fn context_of_another_cluster_with_the_same_id_overwrites_nothing() {
     let (world, network) = (World::new(), tetrarch_peer::MemoryNetwork::new(1));
-    let [service, _, _] = [1, 2, 3].map(|node| world.service_of_both(node, &network));
+    let service = first_of_three(&world, &network);
     let api = TestApi::of(service, world, HttpOptions::default());
     assert_eq!(api.request("POST", "/v1/namespaces", r#"{"name":"n"}"#).await.status, 201);
     assert_eq!(api.request("PUT", "/v1/ns/n/keys/copied", "1").await.status, 201);
@@ -177,4 +180,11 @@ async fn context_without_versions_overwrites_nothing() {
     assert_eq!(refused.code, "mode_unsupported");
     assert!(refused.detail.contains("another cluster"), "{}", refused.detail);
     assert_eq!(api.request("GET", path, "").await.body, "1");
+}
+
+/// Starts three nodes, and returns the service of the first.
+fn first_of_three(world: &Arc<World>, network: &tetrarch_peer::MemoryNetwork) -> Service {
+    let [first, others @ ..] = [1, 2, 3].map(|node| world.service_of_both(node, network));
+    others.into_iter().for_each(|service| drop(complete_node(world, service)));
+    first
 }

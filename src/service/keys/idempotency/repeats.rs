@@ -32,7 +32,7 @@ pub(crate) struct KnownIndexes(Mutex<BTreeMap<GroupId, (u64, Moment)>>);
 
 /// A proposal of version 1 with an idempotency key.
 #[derive(Debug)]
-pub(crate) struct Version1Write {
+pub struct Version1Write {
     /// The row key of its record.
     row: Bytes,
     fingerprint: [u8; 16],

@@ -9,14 +9,15 @@ use crate::{Context, Coordinator};
 
 /// An attempt of a repeatable proposal that may have been applied, or may still be.
 #[derive(Clone, Debug)]
-pub(crate) struct LostAttempt {
-    pub(crate) reason: String,
+pub struct LostAttempt {
+    /// Why its outcome is unknown.
+    pub reason: String,
     known_index: Option<u64>,
 }
 
 /// As [`super::execute_routed`], after the attempt `lost`, which it also sets. While that is set, an error does not
 /// show that the writes had no effect.
-pub(crate) async fn execute_after(
+pub async fn execute_after(
     coordinator: &Coordinator,
     context: &Context,
     router: RequestRouter<'_>,

@@ -12,8 +12,10 @@ use crate::routing::route::{RoutingTable, Target};
 /// The response to a request, with the group and the node that executed it.
 #[derive(Debug)]
 pub struct GroupResult {
+    /// The group that has executed the request.
     pub group: GroupId,
     pub(crate) node: NodeId,
+    /// Its response.
     pub response: GroupResponse,
     /// The decoded reply, if the request was a proposal.
     pub(crate) reply: Option<Reply>,
@@ -22,7 +24,9 @@ pub struct GroupResult {
 /// A request, routed by one epoch of the catalog.
 #[derive(Debug)]
 pub struct RoutedRequest {
+    /// What selects the group.
     pub target: Target,
+    /// What the group executes.
     pub request: GroupRequest,
     /// Whether a write may be proposed again although it may have been executed: it has an
     /// idempotency key.

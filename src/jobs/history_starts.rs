@@ -1,0 +1,178 @@
+//! Records in the catalog when histories begin, and drops the retired parents of long histories by the wall clock.
+//!
+//! The task acts at the leader of the system group, and keeps no state. Promises: the time of a gap is read after the
+//! groups have executed the last request that was routed before its end. Times are the median of the clocks of the
+//! system group, so one wrong clock among three neither hides a history nor deletes one. A group without a quorum
+//! leaves only its own namespaces without a time.
+
+mod limits;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use futures_util::{FutureExt, StreamExt, stream};
+
+use self::limits::{CLOCK_CALL_MAX, HISTORY_STARTS_ATTEMPT_MAX, HISTORY_STARTS_TICK};
+use crate::Jobs;
+use tetrarch_eventual::stream::WALL_CLOCK;
+use tetrarch_model::{GroupId, NamespaceId, NodeId};
+use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
+use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
+use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
+use tetrarch_service::{Context, ServiceError};
+
+impl Jobs {
+    /// Maintains the starts of the histories while this node leads the system group, for ever.
+    pub async fn maintain_history_starts(self) {
+        let mut catalogs = self.coordinator.groups.catalog();
+        loop {
+            let catalog = catalogs.borrow_and_update().clone();
+            if let Some(catalog) = catalog
+                && self.coordinator.groups.leader(GroupId::SYSTEM) == Some(self.service.node())
+                && let Err(error) = self.update_history_starts(&catalog).await
+            {
+                tracing::debug!(%error, "cannot record the start of a history, retrying");
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = catalogs.changed() => {}
+                () = tokio::time::sleep(HISTORY_STARTS_TICK) => {}
+            }
+        }
+    }
+
+    async fn update_history_starts(&self, catalog: &Catalog) -> Result<(), ServiceError> {
+        let except = self.fence_undated(catalog).boxed().await;
+        let command = if catalog.has_undated_except(&except) {
+            // A fence of all groups has ended the transactions without marks.
+            let all = groups_with_keys(catalog);
+            let are_ended = except.is_empty() && groups_to_fence(catalog).keys().eq(&all);
+            let asked = match catalog.lacks_last_unmarked() {
+                true if are_ended => all,
+                false if catalog.allows(Feature::VersionDetails) => {
+                    groups_to_erase(catalog, &except)
+                }
+                _ => Vec::new(),
+            };
+            let indexes = self.service.indexes(&asked, &self.history_starts_context()).await?;
+            // Of two clocks in the middle, the later one is the safe choice.
+            let times = self.system_clocks(catalog).await;
+            let median = times.get(times.len() / 2).copied();
+            let epoch = catalog.epoch;
+            median.map(|at_ms| CatalogCommand::NoteTime { epoch, at_ms, except, indexes })
+        } else if catalog.expired_lineage(self.service.env().clock.wall_ms()).is_some() {
+            // A silent node counts as one whose clock is behind.
+            let times = self.system_clocks(catalog).await;
+            let of_majority = times.iter().rev().nth(system_voters(catalog).len() / 2).copied();
+            let expired = of_majority.and_then(|now_ms| catalog.expired_lineage(now_ms));
+            expired.map(|id| CatalogCommand::Reshard(ReshardCommand::DropParents(id)))
+        } else {
+            None
+        };
+        if let Some(command) = command {
+            self.service.change(&command, &self.history_starts_context()).await?;
+        }
+        Ok(())
+    }
+
+    fn history_starts_context(&self) -> Context {
+        Context::new(self.service.env().clock.now() + HISTORY_STARTS_ATTEMPT_MAX, "history")
+    }
+
+    /// Fences the groups of the namespaces whose gaps have no time. Returns the namespaces for which that has failed.
+    async fn fence_undated(&self, catalog: &Catalog) -> BTreeSet<NamespaceId> {
+        let groups = groups_to_fence(catalog).into_iter();
+        let fences: Vec<_> =
+            groups.map(|(group, epoch)| self.unfenced_group(group, epoch)).collect();
+        let results: Vec<_> =
+            stream::iter(fences).buffer_unordered(EPOCH_FENCE_PARALLEL_MAX).collect().await;
+        let failed: BTreeSet<GroupId> = results.into_iter().flatten().collect();
+        catalog
+            .undated_namespaces()
+            .filter(|(entry, _)| holders_of(catalog, entry).iter().any(|it| failed.contains(it)))
+            .map(|(entry, _)| entry.id)
+            .collect()
+    }
+
+    /// Fences a group, and returns it if that fails.
+    async fn unfenced_group(&self, group: GroupId, epoch: u64) -> Option<GroupId> {
+        let context = self.history_starts_context();
+        let error = self.coordinator.raise_epoch(vec![group], epoch, &context).await.err()?;
+        tracing::debug!(%group, %error, "cannot start the histories of a group, retrying");
+        Some(group)
+    }
+
+    /// Returns the wall clocks of the voters of the system group that answer, in ascending order.
+    async fn system_clocks(&self, catalog: &Catalog) -> Vec<u64> {
+        let voters = system_voters(catalog).iter();
+        let calls: Vec<_> = voters.map(|node| self.wall_clock_of(*node)).collect();
+        let mut times: Vec<u64> = join_all(calls).await.into_iter().flatten().collect();
+        times.sort_unstable();
+        times
+    }
+
+    async fn wall_clock_of(&self, node: NodeId) -> Option<u64> {
+        if node == self.service.node() {
+            return Some(self.service.env().clock.wall_ms());
+        }
+        WALL_CLOCK.call(&*self.coordinator.transport, node, &(), CLOCK_CALL_MAX).await.ok()
+    }
+}
+
+fn system_voters(catalog: &Catalog) -> &[NodeId] {
+    catalog.groups.get(&GroupId::SYSTEM).map(|entry| entry.replicas.as_slice()).unwrap_or_default()
+}
+
+/// Returns the groups of the namespaces whose gaps have no time, each with the epoch at which its last gap ended.
+fn groups_to_fence(catalog: &Catalog) -> BTreeMap<GroupId, u64> {
+    let mut groups: BTreeMap<GroupId, u64> = BTreeMap::new();
+    for (entry, epoch) in catalog.undated_namespaces() {
+        for group in holders_of(catalog, entry) {
+            let newest = groups.entry(group).or_default();
+            *newest = epoch.max(*newest);
+        }
+    }
+    groups
+}
+
+/// Returns the groups of the namespaces whose history was off and is now fenced.
+fn groups_to_erase(catalog: &Catalog, except: &BTreeSet<NamespaceId>) -> Vec<GroupId> {
+    let was_off = catalog
+        .undated_namespaces()
+        .filter(|(it, _)| it.recorded_since > 0 && !except.contains(&it.id));
+    Vec::from_iter(
+        was_off.flat_map(|(entry, _)| holders_of(catalog, entry)).collect::<BTreeSet<_>>(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tetrarch_placement::{Layout, NamespaceEntry};
+    use tetrarch_service::testing::World;
+
+    #[tokio::test(start_paused = true)]
+    async fn group_without_a_quorum_delays_only_its_own_namespaces() {
+        let world = World::inline();
+        world.edit_catalog(|catalog| {
+            let (id, like) = (catalog.next_namespace, catalog.namespaces["default"].clone());
+            let entry = NamespaceEntry { id, layout: Layout::Ordered, ..like };
+            catalog.namespaces.insert("ordered".to_owned(), entry);
+            catalog.next_namespace = NamespaceId(id.0 + 1);
+            catalog.finalized_format = 3;
+            catalog.apply(&CatalogCommand::Finalize { format: 4 }).epoch().unwrap();
+        });
+        let service = Jobs::new(world.service(1, true));
+        let catalog = || world.catalog.borrow().clone().unwrap();
+        let own = holders_of(&catalog(), &catalog().namespaces["ordered"]);
+        let other = [GroupId(1), GroupId(2)].into_iter().find(|group| !own.contains(group));
+        let is_dated =
+            |name: &str| catalog().history_start_ms(catalog().namespaces[name].id).is_some();
+        for (silent, dated) in [(other, [true, false]), (None, [true, true])] {
+            world.silence(silent);
+            service.update_history_starts(&catalog()).await.unwrap();
+            assert_eq!(["ordered", "default"].map(is_dated), dated);
+            assert_eq!(catalog().lacks_last_unmarked(), silent.is_some());
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Finds the keys that block a mode switch, before anything is done.
+//!
+//! Promises: lists the first blocking keys, counts all that it has read within its time, and
+//! reports whether it has read every key. Writes continue meanwhile, so the copy checks every key
+//! again. Relies on `convert` for which values can be converted.
+
+use bytes::Bytes;
+
+use super::convert::{SeedSettings, to_plain_value};
+use super::copy::check_limits;
+use super::key_reader::{KeyReader, StoredKey};
+use super::ttls::{has_ttl, takes_ttls};
+use crate::Jobs;
+use crate::limits::SWITCH_NAMED_MAX;
+use tetrarch_model::eventual::Actor;
+use tetrarch_placement::links::{connects_all, holders};
+use tetrarch_placement::{Catalog, Mode, ModeSwitchTarget, NamespaceEntry};
+use tetrarch_service::Context;
+use tetrarch_service::error::{ErrorKind, ServiceError};
+use tetrarch_service::routing::route::missing_namespace;
+
+/// A key that blocks the switch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockedKey {
+    /// The key.
+    pub key: Bytes,
+    /// The reason.
+    pub why: String,
+}
+
+/// The result of a precheck.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Precheck {
+    /// The number of keys that were checked.
+    pub keys: u64,
+    /// The number of blocking keys.
+    pub obstacles: u64,
+    /// The first blocking keys.
+    pub named: Vec<BlockedKey>,
+    /// Whether all keys were checked in time.
+    pub is_complete: bool,
+}
+
+impl Jobs {
+    /// Checks the keys of a namespace, for half of the time until the deadline.
+    ///
+    /// # Errors
+    ///
+    /// When the namespace does not exist, or it cannot be read.
+    pub async fn precheck_switch(
+        &self,
+        name: &str,
+        to: &ModeSwitchTarget,
+        context: &Context,
+    ) -> Result<Precheck, ServiceError> {
+        let routes = self.service.newest_routes(context).await?;
+        let entry = routes.catalog.namespace(name);
+        let entry = entry.ok_or_else(|| missing_namespace(&routes.catalog, name))?;
+        let mut precheck = Precheck::default();
+        if entry.mode == to.mode || entry.active_switch().is_some() {
+            // The catalog command itself returns the error for this case.
+            return Ok(precheck);
+        }
+        if to.mode == Mode::Eventual && !connects_all(&to.topology, &holders(&routes.catalog.nodes))
+        {
+            let reason = "the links of this topology do not bring the copied keys to all nodes at once: \
+                choose another topology for the switch, and change it when the switch is done";
+            return Err(ErrorKind::Invalid { reason: reason.to_owned() }.into());
+        }
+        let clock = &self.coordinator.env.clock;
+        let end = clock.now() + context.deadline.since(clock.now()) / 2;
+        let mut pages = KeyReader::of(&self.service, &routes.catalog, name, entry).await?;
+        while clock.now() < end {
+            let page = pages.next(&self.service).await?;
+            if page.is_empty() {
+                precheck.is_complete = true;
+                break;
+            }
+            for (key, stored) in page {
+                precheck.keys += 1;
+                if let Err(why) = check_key_converts(&routes.catalog, entry, to, &key, stored) {
+                    precheck.obstacles += 1;
+                    if precheck.named.len() < SWITCH_NAMED_MAX {
+                        precheck.named.push(BlockedKey { key, why });
+                    }
+                }
+            }
+        }
+        Ok(precheck)
+    }
+}
+
+/// Checks whether a key can be converted to the new mode.
+fn check_key_converts(
+    catalog: &Catalog,
+    from: &NamespaceEntry,
+    to: &ModeSwitchTarget,
+    key: &Bytes,
+    stored: StoredKey,
+) -> Result<(), String> {
+    match (stored, to.mode, to.data_type) {
+        (StoredKey::View(view), Mode::Linearizable, _) => {
+            match to_plain_value(view, to.siblings)? {
+                Some(plain) => check_limits(from, key, &plain),
+                None => Ok(()),
+            }
+        }
+        (StoredKey::Row(row), Mode::Eventual, Some(data_type)) => {
+            let value_bytes_max = from.limits.value_bytes_max;
+            let actor = Actor::default();
+            let settings =
+                SeedSettings { actor, data_type, value_bytes_max, began_ms: to.began_ms };
+            let is_carried = has_ttl(&row) && takes_ttls(catalog, to.data_type);
+            settings.op(1, key.clone(), row, is_carried.then_some(u64::MAX)).map(drop)
+        }
+        _ => Ok(()),
+    }
+}
