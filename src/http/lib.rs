@@ -1,70 +1,25 @@
 //! The HTTP API: routes, headers, status codes, JSON bodies.
 //!
 //! ```text
-//!   server::accept ---> server::middleware ---> a handler ---> the coordinator (`Service`)
-//!   (connections)       (request id, deadline, session, limits, span, metrics)
-//!
-//!   handlers: keys, txn, batch, scan, watch, eventual, namespaces, leases, locks,
-//!             admin, limits_endpoint, openapi, probes, ui
+//!   connection   accept ---> dispatch ---> middleware (request id, deadline, session, limits) ---> routes
+//!   handlers     keys, txn, batch, scan, watch, ... ---> `Service`, `Admin` or `Jobs`
+//!   request      context, parsers, access checks, errors, response headers
 //! ```
 //!
+//! A folder imports only from those below it.
+//!
 //! Promises: an invalid request is refused before anything is written to a log; every error has a
-//! code and an outcome (`server::error`); the headers of every response show which state it
-//! reflects (`server::response_headers`).
+//! code and an outcome (`request::error`); the headers of every response show which state it
+//! reflects (`request::response_headers`).
 //! Does not know: the leaders of groups, the addresses of nodes, what is on disk.
-//! Relies on: axum and hyper; [`Service`] for every operation; [`tetrarch_wire`] for header names,
+//! Relies on: axum and hyper; the layers below for every operation; [`tetrarch_wire`] for header names,
 //! paths and JSON bodies.
 
-mod access;
-mod admin;
-mod audit;
-mod auth;
-mod batch;
-mod cluster_change;
-mod cluster_json;
-mod cors;
+mod connection;
 mod etcd_loader;
-mod eventual;
-mod exact;
-mod finish;
-mod group_rows;
-mod history;
-mod idempotency;
-mod json_ops;
-mod keys;
-mod last_backup;
-mod leases;
-mod limited;
+mod handlers;
 pub mod limits;
-mod limits_endpoint;
-mod lineage;
-mod lists;
-mod locks;
-mod members;
-mod metrics;
-mod namespace_metrics;
-mod namespaces;
-mod openapi;
-mod origin;
-mod other_api;
-mod overview;
-mod parameters;
-mod parse;
-mod placement;
-mod probes;
-mod resharding;
-mod restores;
-mod rollback;
-mod routes;
-mod scan;
-mod server;
-mod timeline;
-mod tolerance;
-mod trace;
-mod txn;
-mod ui;
-mod verify;
-mod watch;
+pub mod request;
 
 #[cfg(test)]
 mod tests;
@@ -76,33 +31,32 @@ use axum::Router;
 use axum::middleware::from_fn_with_state;
 
 use crate::limits::HTTP_REQUESTS_MAX;
-use cors::ChosenOrigins;
-use namespace_metrics::NamespaceCollector;
-use overview::SharedDocument;
-use server::concurrency_limits::ConcurrencyLimits;
-use server::middleware::RequestContext;
-use server::response_headers::NodeUrls;
+use handlers::namespace_metrics::NamespaceCollector;
+use handlers::overview::SharedDocument;
+use request::concurrency_limits::ConcurrencyLimits;
+use request::cors::ChosenOrigins;
+use request::response_headers::NodeUrls;
+use request::trace::TraceRecorder;
 use tetrarch_admin::Admin;
 use tetrarch_jobs::Jobs;
 use tetrarch_peer::handshake::candidate::CandidateCheck;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_service::Service;
-use trace::TraceRecorder;
 
-pub use audit::{AuditLog, AuditedTokenFile};
-pub use auth::is_token;
-pub use etcd_loader::EtcdLoader;
-pub use limited::Starting;
-pub use lineage::local_lineage;
-pub use metrics::HttpMetrics;
-pub use other_api::{OtherApi, OtherAudit, OtherRequest, Refused};
-pub use server::accept::{
+pub use connection::accept::{
     ClientConnections, ServerTls, listen, serve, serve_sharing, serve_with_tls,
 };
-pub use server::client_certificate::ClientCertificate;
-pub use server::dispatch::HttpService;
-pub use server::grpc_rules::{CallKind, GrpcRules};
-pub use server::urgent::OtherCall;
+pub use connection::dispatch::HttpService;
+pub use connection::grpc_rules::{CallKind, GrpcRules};
+pub use connection::limited::Starting;
+pub use connection::other_api::{OtherApi, OtherAudit, OtherRequest, Refused};
+pub use etcd_loader::EtcdLoader;
+pub use handlers::lineage::local_lineage;
+pub use request::access::is_token;
+pub use request::audit::{AuditLog, AuditedTokenFile};
+pub use request::client_certificate::ClientCertificate;
+pub use request::metrics::HttpMetrics;
+pub use request::urgent::OtherCall;
 
 /// The state that all handlers share. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -127,7 +81,7 @@ pub(crate) struct ApiParts {
     registry: Metrics,
     permits: ConcurrencyLimits,
     traces: TraceRecorder,
-    watch_events: watch::SharedEvents,
+    watch_events: handlers::watch::SharedEvents,
     overview_text: SharedDocument,
     node_urls: NodeUrls,
     /// Whether `/metrics` answers without a token.
@@ -203,7 +157,7 @@ pub fn router(
         registry: registry.clone(),
         permits: ConcurrencyLimits::new(&options),
         traces: TraceRecorder::default(),
-        watch_events: watch::SharedEvents::default(),
+        watch_events: handlers::watch::SharedEvents::default(),
         overview_text: SharedDocument::default(),
         node_urls: NodeUrls::new(options.is_https),
         has_open_metrics: options.has_open_metrics,
@@ -214,8 +168,8 @@ pub fn router(
         candidates: options.candidates,
     }));
     state.permits.report_to(&state.admin);
-    let router = routes::router()
-        .layer(from_fn_with_state(state.clone(), server::middleware::gate))
+    let router = connection::routes::router()
+        .layer(from_fn_with_state(state.clone(), connection::middleware::gate))
         .with_state(state.clone())
         .merge(internal);
     HttpService::new(state, router)

@@ -134,7 +134,12 @@ impl TestApi {
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, usize::MAX).await.unwrap();
         let answer = Answer { status: parts.status.as_u16(), headers: parts.headers, body };
-        openapi::tests::declared(&method, &path, answer.status, answer.header("content-type"));
+        connection::openapi::tests::declared(
+            &method,
+            &path,
+            answer.status,
+            answer.header("content-type"),
+        );
         assert!(!answer.header("cache-control").is_empty(), "{method} {path}: a cache may keep it");
         answer
     }

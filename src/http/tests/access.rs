@@ -6,7 +6,7 @@ use bytes::Bytes as Key;
 use serde_json::json;
 
 use super::*;
-use crate::openapi::document;
+use crate::connection::openapi::document;
 use tetrarch_placement::{AccessState, PlacementState, Right, Rule, TokenEntry};
 use tetrarch_service::token_hash;
 

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::TestApi;
-use crate::routes::TABLE;
+use crate::connection::routes::TABLE;
 use tetrarch_wire::ENTRY_TYPE;
 
 const KEY: &str = "/v1/ns/default/keys/k";

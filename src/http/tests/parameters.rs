@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::TestApi;
-use crate::openapi::document;
-use crate::parameters::sets::BY_OPERATION;
+use crate::connection::openapi::document;
+use crate::request::parameters::sets::BY_OPERATION;
 
 /// Creates an API with the linearizable namespace `default` and the eventual namespace `e`.
 async fn api_with_both_modes() -> TestApi {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::access::{ask, secure};
 use super::*;
-use crate::openapi::document;
+use crate::connection::openapi::document;
 use tetrarch_placement::{Right, Rule};
 
 /// Begins the restore of a namespace of each mode, and returns their aliases. The user `other` gets all

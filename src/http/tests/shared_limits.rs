@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 
 use super::access::{ask, secure};
 use super::*;
-use crate::server::concurrency_limits::LimitClass;
+use crate::request::concurrency_limits::LimitClass;
 use tetrarch_model::NamespaceId;
 use tetrarch_placement::limits::NAMESPACES_MAX;
 use tetrarch_placement::{NamespaceEntry, Right, Rule};

@@ -1,0 +1,219 @@
+//! Ranges of keys of an eventual namespace: in pages, as a stream, counted, deleted.
+//!
+//! Promises: the same bodies as for linearizable namespaces, with an eventual row for each key. A
+//! page shows what this node holds while it is read, so a key written between two pages may be in
+//! either.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::super::keys::envelope::json;
+use super::super::scan::{link, prefix_to_delete, room_in_link, short_line};
+use super::{EventualRequest, read_query, render};
+use crate::limits::SCAN_LIMIT_DEFAULT;
+use crate::request::error::HttpError;
+use crate::request::json_text::JsonText;
+use crate::request::key_selection::{range_of, text_or_64};
+use crate::request::memory::hold;
+use crate::request::parameters::query::{
+    CURSOR, DELIMITER, FIELDS, Fields, LIMIT, REVERSE, SIBLINGS, SNAPSHOT,
+};
+use crate::request::parameters::sets;
+use crate::request::parse::Query;
+use crate::request::parse::accept::Accept;
+use crate::request::response_headers::with_origin;
+use tetrarch_model::NamespaceId;
+use tetrarch_model::eventual::Vector;
+use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
+use tetrarch_service::limits::SCAN_LIMIT_MAX;
+use tetrarch_service::overload::STREAM_WAIT_MAX;
+use tetrarch_service::{Place, Session};
+use tetrarch_wire::{ENTRY_TYPE, NDJSON, PrefixDeleted, ScanEnd, ScanName, ScanPage, StreamError};
+
+const JSON: &str = "application/json";
+
+/// A [`tetrarch_wire::ScanItem`] whose row has its deadline.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum ItemJson {
+    Row(Box<render::RowJson>),
+    Name(ScanName),
+}
+
+/// A page of such items.
+#[derive(Serialize)]
+struct PageJson {
+    items: Vec<ItemJson>,
+    #[serde(flatten)]
+    rest: ScanPage,
+}
+
+/// Lists keys.
+pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Response, HttpError> {
+    let query = Query::of(parts.uri.query(), sets::SCAN.eventual_names())?;
+    if query.flag(&SNAPSHOT)? {
+        return Err(super::unsupported("snapshot=1 is for linearizable namespaces: leave it out"));
+    }
+    let (range, prefix_bytes) = range_of(&query)?;
+    let fields = query.get(&FIELDS)?.unwrap_or_default();
+    let need = read_query(&query)?;
+    let limit = query.get(&LIMIT)?;
+    let cursor = query.get(&CURSOR)?;
+    let reverse = query.flag(&REVERSE)?;
+    let delimiter = query.get(&DELIMITER)?.flatten();
+    let (keys_only, siblings_only) = (fields == Fields::Key, query.flag(&SIBLINGS)?);
+    let scan = EventualScanRequest {
+        range,
+        prefix_bytes,
+        reverse,
+        delimiter,
+        need,
+        keys_only,
+        siblings_only,
+    };
+    // The items of a page are envelopes already, so the media type of envelopes is accepted too.
+    let form = Accept::of(&parts.headers).best(&[JSON, NDJSON, ENTRY_TYPE])?;
+    let whole = limit.is_none() && cursor.is_none();
+    let context = eventual.request_ctx.context();
+    if fields == Fields::Count {
+        if !whole {
+            return Err(HttpError::invalid("fields=count takes no limit and no cursor"));
+        }
+        let (count, vector) = eventual.namespace.count(&scan, &context).await?;
+        let view = view(eventual, &vector);
+        let page = ScanPage { count: Some(count), view, ..ScanPage::default() };
+        return Ok(with_headers(eventual, json(StatusCode::OK, &page), &vector));
+    }
+    if form == NDJSON {
+        if !whole {
+            let detail = "a stream returns everything: it takes no limit and no cursor";
+            return Err(HttpError::invalid(detail));
+        }
+        eventual.namespace.wait_for_vector(scan.need.as_ref(), &context).await?;
+        let permit = eventual.state.permits.scan(&eventual.request_ctx.access)?;
+        let vector = eventual.namespace.vector();
+        let body = Body::from_stream(lines(eventual.clone(), scan, fields, permit));
+        let mut response = Response::new(body);
+        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
+        return Ok(with_headers(eventual, response, &vector));
+    }
+    let limit = limit.unwrap_or(SCAN_LIMIT_DEFAULT);
+    let mut scanned = eventual.namespace.scan(&scan, limit, cursor.as_deref(), &context).await?;
+    if scanned.next.is_some() {
+        let mut seen = Session::default();
+        seen.note_vector(eventual.namespace.id(), &scanned.vector);
+        let room = room_in_link(parts, &eventual.request_ctx, &seen);
+        Box::pin(eventual.namespace.shorten_cursor(&scan, &mut scanned, room, &context)).await;
+    }
+    let link = scanned.next.as_ref().and_then(|next| link(parts, next));
+    let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, fields);
+    let view = view(eventual, &scanned.vector);
+    let rest = ScanPage { next: scanned.next, view, ..ScanPage::default() };
+    let page = PageJson { items: scanned.items.iter().map(item).collect(), rest };
+    let mut response = hold(&eventual.state, json(StatusCode::OK, &page), Some(scanned.memory));
+    if let Some(link) = link {
+        response.headers_mut().insert(header::LINK, link);
+    }
+    Ok(with_headers(eventual, response, &scanned.vector))
+}
+
+fn with_headers(eventual: &EventualRequest, mut response: Response, vector: &Vector) -> Response {
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("accept"));
+    eventual.read(response, vector)
+}
+
+/// Returns what a page reflects, as a session.
+fn view(eventual: &EventualRequest, vector: &Vector) -> String {
+    let mut seen = Session::default();
+    seen.note_vector(eventual.namespace.id(), vector);
+    if let Some(known) = eventual.namespace.omitted_from_sessions() {
+        seen.omit(eventual.namespace.id(), &known);
+    }
+    seen.note_recoveries(eventual.state.service.recoveries().unwrap_or(0));
+    with_origin(seen, eventual.state.service.session_origin())
+}
+
+fn item(namespace: NamespaceId, found: &EventualScanItem, fields: Fields) -> ItemJson {
+    match found {
+        EventualScanItem::Folded { prefix } => {
+            let (prefix, prefix64) = text_or_64(prefix);
+            ItemJson::Name(ScanName { prefix, prefix64, ..ScanName::default() })
+        }
+        EventualScanItem::Key { key, view } if fields != Fields::Key => {
+            let with_value = fields == Fields::Value;
+            ItemJson::Row(Box::new(render::row(key, namespace, view, with_value)))
+        }
+        EventualScanItem::Key { key, .. } | EventualScanItem::Name { key } => {
+            let (key, key64) = text_or_64(key);
+            ItemJson::Name(ScanName { key, key64, ..ScanName::default() })
+        }
+    }
+}
+
+fn lines(
+    eventual: EventualRequest,
+    scan: EventualScanRequest,
+    fields: Fields,
+    permit: Place,
+) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
+    async_stream::stream! {
+        let (mut count, mut cursor) = (0u64, None::<String>);
+        loop {
+            // A stream has no deadline as a whole: each page has the timeout of a request, or the time to queue.
+            let mut context = eventual.request_ctx.context();
+            context.deadline =
+                eventual.state.service.env().clock.now() + eventual.request_ctx.timeout.max(STREAM_WAIT_MAX);
+            let after = cursor.as_deref();
+            let page = eventual.namespace.scan(&scan, SCAN_LIMIT_DEFAULT, after, &context).await;
+            let pieces = match page {
+                Ok(EventualScanPage { items, next, mut memory, .. }) => {
+                    count += items.len() as u64;
+                    let mut text = JsonText::default();
+                    for found in items {
+                        text.line(&item(eventual.namespace.id(), &found, fields));
+                    }
+                    cursor = next;
+                    if cursor.is_none() {
+                        text.line(&ScanEnd { end: true, count });
+                    }
+                    text.held(&mut memory)
+                }
+                Err(error) => {
+                    let error =
+                        HttpError::from(error).problem(&eventual.state, &eventual.request_ctx);
+                    yield Ok(short_line(&StreamError { error }));
+                    break;
+                }
+            };
+            for piece in pieces {
+                yield Ok(piece);
+            }
+            if cursor.is_none() {
+                break;
+            }
+        }
+        drop(permit);
+    }
+}
+
+/// Deletes all keys with a prefix that this node knows.
+pub(crate) async fn delete(
+    eventual: &EventualRequest,
+    parts: &Parts,
+) -> Result<Response, HttpError> {
+    let range = prefix_to_delete(parts)?;
+    crate::request::idempotency::refuse_tried_elsewhere(&parts.headers)?;
+    let key = crate::request::idempotency::key_of(parts, b"")?;
+    let context = eventual.request_ctx.context_with_idempotency(key);
+    let (deleted, vector) = eventual.namespace.delete_range(range, &context).await?;
+    let response = json(StatusCode::OK, &PrefixDeleted { deleted });
+    Ok(eventual.with_vector_headers(response, &vector, &vector, false))
+}
+
+const _: () = assert!(SCAN_LIMIT_DEFAULT <= SCAN_LIMIT_MAX, "a stream's pages are pages");

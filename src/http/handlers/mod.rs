@@ -1,0 +1,35 @@
+//! The handlers of the routes: each parses its request, calls a layer below, and renders the result.
+
+pub(crate) mod admin;
+pub(crate) mod auth;
+pub(crate) mod batch;
+pub(crate) mod cluster_change;
+pub(crate) mod cluster_json;
+pub(crate) mod eventual;
+pub(crate) mod group_rows;
+pub(crate) mod history;
+pub(crate) mod json_ops;
+pub(crate) mod keys;
+pub(crate) mod last_backup;
+pub(crate) mod leases;
+pub(crate) mod limits_endpoint;
+pub(crate) mod lineage;
+pub(crate) mod lists;
+pub(crate) mod locks;
+pub(crate) mod members;
+pub(crate) mod namespace_metrics;
+pub(crate) mod namespaces;
+pub(crate) mod node_metrics;
+pub(crate) mod overview;
+pub(crate) mod placement;
+pub(crate) mod probes;
+pub(crate) mod resharding;
+pub(crate) mod restores;
+pub(crate) mod rollback;
+pub(crate) mod scan;
+pub(crate) mod timeline;
+pub(crate) mod tolerance;
+pub(crate) mod txn;
+pub(crate) mod ui;
+pub(crate) mod verify;
+pub(crate) mod watch;

@@ -1,0 +1,236 @@
+//! Namespaces: create, list, read, change, delete.
+
+pub(crate) mod mode_switch;
+pub(crate) mod topology;
+
+use std::time::Duration;
+
+use axum::extract::{FromRequestParts, Path, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
+
+use super::keys::envelope::json;
+use crate::ApiState;
+use crate::limits::ADMIN_BODY_BYTES_MAX;
+use crate::request::access::check_namespace;
+use crate::request::body::read_json_and_bytes;
+use crate::request::context::RequestContext;
+use crate::request::error::HttpError;
+use crate::request::idempotency;
+use crate::request::parse::refuse_query;
+use crate::request::parse::time::{duration_of, duration_text};
+use crate::request::response_headers::KvHeaders;
+use tetrarch_placement::limits::HISTORY_MS_DEFAULT;
+use tetrarch_placement::{Layout, Mode, NamespaceLimits, Right};
+use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest, Namespaces};
+use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespaceDetailsList};
+
+/// Lists all namespaces.
+#[utoipa::path(get, path = "/v1/namespaces", operation_id = "list_namespaces", tag = "namespaces",
+    responses((status = 200, description = "All namespaces", body = NamespaceDetailsList)))]
+pub(crate) async fn list(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (parts, _) = request.into_parts();
+    refuse_query(parts.uri.query())?;
+    let namespaces = Namespaces(&state.service).list(request_ctx.context()).await?;
+    let is_known =
+        |found: &&service::NamespaceView| request_ctx.access.knows_namespace(&found.name);
+    let namespaces = namespaces.iter().filter(is_known).map(view).collect();
+    Ok(namespace_response(
+        StatusCode::OK,
+        &NamespaceDetailsList { namespaces },
+        false,
+        state,
+        request_ctx,
+    ))
+}
+
+/// Creates a namespace.
+#[utoipa::path(post, path = "/v1/namespaces", operation_id = "create_namespace", tag = "namespaces",
+    request_body = wire::NamespaceCreate,
+    responses(
+        (status = 201, description = "Created", body = wire::NamespaceDetails),
+        (status = 200, description = "It exists with equal settings", body = wire::NamespaceDetails),
+    ))]
+pub(crate) async fn create(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    refuse_query(request.uri().query())?;
+    let (parts, body) = request.into_parts();
+    let (requested, body): (wire::NamespaceCreate, _) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    check_namespace(&request_ctx.access, Right::Admin, &requested.name)?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
+    let made = Namespaces(&state.service).create(parse_create(requested)?, context).await?;
+    let status = if made.created { StatusCode::CREATED } else { StatusCode::OK };
+    let mut response =
+        namespace_response(status, &view(&made.view), made.replayed, state, request_ctx);
+    let location = HeaderValue::try_from(format!("{NAMESPACES_PATH}/{}", made.view.name));
+    if let (true, Ok(location)) = (made.created, location) {
+        response.headers_mut().insert(header::LOCATION, location);
+    }
+    Ok(response)
+}
+
+/// Reads a namespace.
+#[utoipa::path(get, path = "/v1/namespaces/{ns}", operation_id = "get_namespace", tag = "namespaces",
+    responses((status = 200, description = "The namespace", body = wire::NamespaceDetailsDocument)))]
+pub(crate) async fn describe(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, _) = request.into_parts();
+    let name = name_without_query(&mut parts).await?;
+    let found = Namespaces(&state.service).get(&name, request_ctx.context()).await?;
+    let document = wire::NamespaceDetailsDocument::new(view(&found), found.history_bytes);
+    Ok(namespace_response(StatusCode::OK, &document, false, state, request_ctx))
+}
+
+/// Changes the limits, quota, history or topology of a namespace.
+#[utoipa::path(patch, path = "/v1/namespaces/{ns}", operation_id = "change_namespace",
+    tag = "namespaces",
+    request_body = wire::NamespaceChange,
+    responses((status = 200, description = "The changed namespace", body = wire::NamespaceDetails)))]
+pub(crate) async fn change(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, body) = request.into_parts();
+    let name = name_without_query(&mut parts).await?;
+    let (requested, body) =
+        read_json_and_bytes(&parts.headers, body, ADMIN_BODY_BYTES_MAX, request_ctx, state).await?;
+    let requested = parse_change(requested)?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &body)?);
+    let changed = Namespaces(&state.service).change(&name, requested, context).await?;
+    Ok(namespace_response(
+        StatusCode::OK,
+        &view(&changed.view),
+        changed.replayed,
+        state,
+        request_ctx,
+    ))
+}
+
+/// Deletes a namespace with all its keys.
+#[utoipa::path(delete, path = "/v1/namespaces/{ns}", operation_id = "delete_namespace",
+    tag = "namespaces",
+    responses((status = 202, description = "Deleted; its data is removed in the background",
+        body = NamespaceDeleted)))]
+pub(crate) async fn delete(
+    state: &ApiState,
+    request_ctx: &RequestContext,
+    request: Request,
+) -> Result<Response, HttpError> {
+    let (mut parts, _) = request.into_parts();
+    let name = name_without_query(&mut parts).await?;
+    let context = request_ctx.context_with_idempotency(idempotency::key_of(&parts, &[])?);
+    let gone = Namespaces(&state.service).delete(&name, context).await?;
+    let body = NamespaceDeleted { state: "deleting".to_owned() };
+    Ok(namespace_response(StatusCode::ACCEPTED, &body, gone.replayed, state, request_ctx))
+}
+
+/// Returns the namespace that the path names. Refuses a query.
+pub(crate) async fn name_without_query(parts: &mut Parts) -> Result<String, HttpError> {
+    refuse_query(parts.uri.query())?;
+    let name = Path::<String>::from_request_parts(parts, &()).await;
+    name.map(|Path(name)| name).map_err(|error| HttpError::invalid(error.body_text()))
+}
+
+fn namespace_response<T: serde::Serialize>(
+    status: StatusCode,
+    body: &T,
+    replayed: bool,
+    state: &ApiState,
+    request_ctx: &RequestContext,
+) -> Response {
+    let mut response = json(status, body);
+    let kv_headers = KvHeaders { replayed, ..KvHeaders::default() };
+    kv_headers.insert_headers(response.headers_mut(), state, request_ctx);
+    response
+}
+
+pub(crate) fn parse_create(
+    requested: wire::NamespaceCreate,
+) -> Result<NamespaceRequest, HttpError> {
+    let wire::NamespaceCreate { name, mode, data_type, topology, layout, limits, quota, history } =
+        requested;
+    let mode = match mode.as_deref() {
+        None | Some("linearizable") => Mode::Linearizable,
+        Some("eventual") => Mode::Eventual,
+        Some(other) => {
+            let detail = format!(
+                "mode {other:?} is not linearizable or eventual; the kind of its values \
+                 belongs in type: lww, mv, counter, set or map"
+            );
+            return Err(HttpError::invalid(detail));
+        }
+    };
+    let layout = layout.map_or(Ok(Layout::Spread), |name| {
+        let unknown = || format!("layout {name:?} is not spread, ordered, etcd or kubernetes");
+        Layout::named(&name).ok_or_else(|| HttpError::invalid(unknown()))
+    })?;
+    let history = history.map(|text| duration_of("history", &text)).transpose()?;
+    let usual = match mode {
+        Mode::Linearizable => Duration::from_millis(HISTORY_MS_DEFAULT),
+        Mode::Eventual => Duration::ZERO,
+    };
+    Ok(NamespaceRequest {
+        name,
+        mode,
+        layout,
+        limits: merged(limits.unwrap_or_default(), layout.widest_limits()),
+        quota,
+        history: history.unwrap_or(usual),
+        data_type: data_type.as_deref().map(topology::type_of).transpose()?,
+        topology: topology.map(topology::from_wire).transpose()?.unwrap_or_default(),
+    })
+}
+
+fn parse_change(requested: wire::NamespaceChange) -> Result<NamespaceChange, HttpError> {
+    let wire::NamespaceChange { limits, quota, history, topology } = requested;
+    let history = history.map(|text| duration_of("history", &text)).transpose()?;
+    let limits = limits.unwrap_or_default();
+    let (key_bytes_max, value_bytes_max) = (limits.key_bytes, limits.value_bytes);
+    let topology = topology.map(topology::from_wire).transpose()?;
+    Ok(NamespaceChange { key_bytes_max, value_bytes_max, quota, history, topology, if_epoch: None })
+}
+
+/// Returns the requested limits; limits that the request leaves out keep their values.
+fn merged(requested: wire::NamespaceLimits, before: NamespaceLimits) -> NamespaceLimits {
+    NamespaceLimits {
+        key_bytes_max: requested.key_bytes.unwrap_or(before.key_bytes_max),
+        value_bytes_max: requested.value_bytes.unwrap_or(before.value_bytes_max),
+    }
+}
+
+fn view(namespace: &service::NamespaceView) -> wire::NamespaceDetails {
+    wire::NamespaceDetails {
+        name: namespace.name.clone(),
+        id: namespace.id,
+        mode: match namespace.mode {
+            Mode::Linearizable => "linearizable".to_owned(),
+            Mode::Eventual => "eventual".to_owned(),
+        },
+        layout: namespace.layout.name().to_owned(),
+        limits: wire::NamespaceLimits {
+            key_bytes: Some(namespace.limits.key_bytes_max),
+            value_bytes: Some(namespace.limits.value_bytes_max),
+        },
+        quota: namespace.quota,
+        history: duration_text(namespace.history),
+        keys: namespace.keys,
+        bytes: namespace.bytes,
+        groups: namespace.groups,
+        revision_floor: namespace.revision_floor,
+        data_type: namespace.data_type.map(|data_type| data_type.name().to_owned()),
+        topology: namespace.topology.as_ref().map(topology::to_wire),
+    }
+}

@@ -1,0 +1,80 @@
+//! A route: its path, its limit, and the permission that each of its methods needs.
+
+use axum::http::Method;
+use axum::routing::MethodRouter;
+
+use crate::ApiState;
+use crate::request::access::Need;
+use crate::request::concurrency_limits::LimitClass;
+use tetrarch_service::ErrorCode;
+
+/// The route of a key in the path.
+pub(crate) const KEY_ROUTE: &str = "/v1/ns/{ns}/keys/{*key}";
+
+/// The route of a key in `?key64=`.
+pub(crate) const KEY64_ROUTE: &str = "/v1/ns/{ns}/key";
+
+/// The route of a range of keys.
+pub(crate) const KEYS_ROUTE: &str = "/v1/ns/{ns}/keys";
+
+/// The route of transactions.
+pub(crate) const TXN_ROUTE: &str = "/v1/ns/{ns}/txn";
+
+/// The route of lease renewals.
+pub(crate) const RENEW_ROUTE: &str = "/v1/leases/{id}/renew";
+
+/// The route of batches.
+pub(crate) const BATCH_ROUTE: &str = "/v1/ns/{ns}/batch";
+
+/// A path and its handlers.
+pub(crate) struct RouteEntry {
+    /// The pattern; it is also the label in metrics.
+    pub(crate) path: &'static str,
+    /// The limit that its requests count against.
+    pub(crate) limit_class: LimitClass,
+    /// Its methods.
+    pub(crate) operations: &'static [Operation],
+    /// Creates the handlers.
+    pub(crate) open: fn() -> MethodRouter<ApiState>,
+}
+
+/// One method of a route.
+pub(crate) struct Operation {
+    /// The method, in lower case.
+    pub(crate) method: &'static str,
+    /// What a client needs for it.
+    pub(crate) need: Need,
+    /// The errors that it can return, besides those of [`errors::EVERY`].
+    pub(crate) errors: &'static [&'static [ErrorCode]],
+    /// Returns what the handler's `#[utoipa::path]` says.
+    pub(crate) describe: fn() -> utoipa::openapi::OpenApi,
+}
+
+impl RouteEntry {
+    /// Returns what a request with this method needs; `None` if the method has no handler.
+    pub(crate) fn need(&self, method: &Method) -> Option<Need> {
+        let of = |method: &str| {
+            let is_it = |operation: &&Operation| method.eq_ignore_ascii_case(operation.method);
+            self.operations.iter().find(is_it).map(|operation| operation.need)
+        };
+        // The handler of GET answers HEAD too, unless HEAD has its own.
+        of(method.as_str()).or_else(|| of("get").filter(|_| method == Method::HEAD))
+    }
+
+    /// Returns the methods, in lower case.
+    #[cfg(test)]
+    pub(crate) fn methods(&self) -> impl Iterator<Item = &'static str> {
+        self.operations.iter().map(|operation| operation.method)
+    }
+
+    /// Returns whether its requests are counted by namespace: those that read and write keys.
+    pub(crate) fn is_counted(&self) -> bool {
+        [KEY_ROUTE, KEY64_ROUTE, KEYS_ROUTE, TXN_ROUTE, BATCH_ROUTE].contains(&self.path)
+    }
+
+    /// Returns the pattern for an empty rest, which `{*rest}` does not match. The same handlers
+    /// refuse such requests, with a reason.
+    pub(crate) fn without_rest(&self) -> Option<&'static str> {
+        self.path.split_once("{*").map(|(before, _)| before)
+    }
+}
