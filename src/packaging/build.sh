@@ -36,7 +36,7 @@ if [ -z "$binary" ]; then
     "--remap-path-prefix=$root=/tetrarch" "--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=/cargo")
   CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${flags[*]}")
   export CARGO_ENCODED_RUSTFLAGS
-  (cd "$root" && cargo build --locked --release --target "$target" --target-dir target/static \
+  (cd "$root" && cargo build --locked --release --no-default-features --target "$target" --target-dir target/static \
     -p tetrarch --bin tetrarch)
   binary=$root/target/static/$target/release/tetrarch
 fi

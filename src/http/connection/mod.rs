@@ -8,6 +8,7 @@ pub(crate) mod finish;
 pub(crate) mod grpc_rules;
 pub(crate) mod limited;
 pub(crate) mod middleware;
+#[cfg(test)]
 pub(crate) mod openapi;
 pub(crate) mod other_api;
 pub(crate) mod routes;

@@ -9,17 +9,17 @@ use axum::handler::Handler;
 use axum::response::Response;
 use axum::routing::MethodRouter;
 use futures_util::future::BoxFuture;
-use utoipa::OpenApi;
 
-use super::openapi::{self, errors};
+#[cfg(test)]
+use super::openapi::errors;
 use crate::ApiState;
 use crate::handlers::eventual::{convergence, export, losses};
 use crate::handlers::keys::{read, write};
 use crate::handlers::namespaces::{self, mode_switch};
 use crate::handlers::{
     admin, auth, batch, group_rows, history, last_backup, leases, limits_endpoint, lineage, lists,
-    locks, members, overview, placement, probes, resharding, restores, rollback, scan, timeline,
-    txn, ui, verify, watch,
+    locks, members, openapi, overview, placement, probes, resharding, restores, rollback, scan,
+    timeline, txn, ui, verify, watch,
 };
 use crate::request::access::Need;
 use crate::request::concurrency_limits::LimitClass;
@@ -87,13 +87,14 @@ macro_rules! route_entry {
             operations: &[$(Operation {
                 method: stringify!($method),
                 need: $need,
+                #[cfg(test)]
                 errors: &[$(errors::$set,)* $(&[$(ErrorCode::$code),+])?],
-                // A function for each operation: one for all is slow to optimize.
+                #[cfg(test)]
                 describe: {
-                    #[derive(OpenApi)]
+                    #[derive(utoipa::OpenApi)]
                     #[openapi(paths($($handler)::+))]
                     struct Description;
-                    Description::openapi
+                    <Description as utoipa::OpenApi>::openapi
                 },
             }),+],
             open: || MethodRouter::new()$(.$method(handler!($($handler)::+)))+,
@@ -102,7 +103,7 @@ macro_rules! route_entry {
 }
 
 /// Declares all routes. A row has the paths, their [`LimitClass`], and for each method
-/// `method handler => need, [sets of errors; single error codes];`. The sets are those of [`errors`].
+/// `method handler => need, [sets of errors; single error codes];`. The sets are those of `openapi::errors`.
 macro_rules! table {
     ($($($path:expr),+ => $limit_class:ident $operations:tt)+) => {
         /// All routes.

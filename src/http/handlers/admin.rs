@@ -19,13 +19,12 @@ use tetrarch_placement::NodeAttributes;
 use tetrarch_service::ErrorCode;
 use tetrarch_tls::CertificateOwner;
 use tetrarch_wire::{
-    ChangeReply, DigestView, GroupDigest, NewNode, ReplaceOrder, RouteReplica, RouteView,
-    StatusDocument,
+    DigestView, GroupDigest, NewNode, ReplaceOrder, RouteReplica, RouteView, StatusDocument,
 };
 
 /// Returns the state of the cluster as this node sees it.
-#[utoipa::path(get, path = "/v1/cluster", operation_id = "get_cluster", tag = "cluster",
-    responses((status = 200, description = "Nodes and groups", body = StatusDocument)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster", operation_id = "get_cluster", tag = "cluster",
+    responses((status = 200, description = "Nodes and groups", body = StatusDocument))))]
 pub(crate) async fn cluster(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -46,8 +45,8 @@ pub(crate) async fn cluster(
 }
 
 /// Returns digests of this node's replicas, to compare them with those of other nodes.
-#[utoipa::path(get, path = "/v1/cluster/digest", operation_id = "get_digest", tag = "cluster",
-    responses((status = 200, description = "A digest for each replica", body = DigestView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/digest", operation_id = "get_digest", tag = "cluster",
+    responses((status = 200, description = "A digest for each replica", body = DigestView))))]
 pub(crate) async fn digest(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -66,8 +65,8 @@ pub(crate) async fn digest(
 }
 
 /// Returns the group and the nodes that hold a key.
-#[utoipa::path(get, path = "/v1/route", operation_id = "get_route", tag = "cluster",
-    responses((status = 200, description = "Its group and nodes", body = RouteView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/route", operation_id = "get_route", tag = "cluster",
+    responses((status = 200, description = "Its group and nodes", body = RouteView))))]
 pub(crate) async fn route(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -102,9 +101,9 @@ pub(crate) async fn route(
 /// If nodes must authenticate, the request needs the certificate of the node, or else the
 /// node that gets the request connects to the address, where the node must show its certificate or prove the cluster
 /// secret.
-#[utoipa::path(post, path = "/v1/cluster/nodes", operation_id = "add_node", tag = "cluster",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/nodes", operation_id = "add_node", tag = "cluster",
     request_body = NewNode,
-    responses((status = 200, description = "The node has joined", body = ChangeReply)))]
+    responses((status = 200, description = "The node has joined", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn join(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -159,9 +158,9 @@ async fn check_candidate(state: &ApiState, node: NodeId, address: &str) -> Resul
 }
 
 /// Replaces a node: another node takes over its replicas.
-#[utoipa::path(post, path = "/v1/cluster/replace", operation_id = "replace_node", tag = "cluster",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/replace", operation_id = "replace_node", tag = "cluster",
     request_body = ReplaceOrder,
-    responses((status = 200, description = "Accepted; replicas will move", body = ChangeReply)))]
+    responses((status = 200, description = "Accepted; replicas will move", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn replace(
     state: &ApiState,
     request_ctx: &RequestContext,

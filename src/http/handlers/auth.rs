@@ -23,13 +23,13 @@ use tetrarch_placement::{AccessCommand, AccessState, Right, Rule, TokenEntry, To
 use tetrarch_runtime::random_token;
 use tetrarch_service::{Access, Context, ErrorCode, ErrorKind, Outcome, ceil_ms, token_hash};
 use tetrarch_wire::{
-    AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, ChangeReply,
-    KV_WARNING, RoleChange, TokenCreated, TokenRequest, UserChange, ZERO_TTL_WARNING, name_warning,
+    AUTH_PATH, AuthRole, AuthRule, AuthSelf, AuthToken, AuthUser, AuthView, KV_WARNING, RoleChange,
+    TokenCreated, TokenRequest, UserChange, ZERO_TTL_WARNING, name_warning,
 };
 
 /// Lists users, roles and tokens.
-#[utoipa::path(get, path = "/v1/auth", operation_id = "get_auth", tag = "auth",
-    responses((status = 200, description = "All of them", body = AuthView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/auth", operation_id = "get_auth", tag = "auth",
+    responses((status = 200, description = "All of them", body = AuthView))))]
 pub(crate) async fn show(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -41,8 +41,8 @@ pub(crate) async fn show(
 }
 
 /// Returns the user of this request, and the user's permissions.
-#[utoipa::path(get, path = "/v1/auth/self", operation_id = "get_auth_self", tag = "auth",
-    responses((status = 200, description = "The user", body = AuthSelf)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/auth/self", operation_id = "get_auth_self", tag = "auth",
+    responses((status = 200, description = "The user", body = AuthSelf))))]
 pub(crate) async fn own(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -62,9 +62,9 @@ pub(crate) async fn own(
 /// Returns a token of an administrator, who is created if there is no such user. A client that sends a
 /// token of its own keeps it even if the response is lost. Otherwise an error with the outcome `unknown`
 /// has the generated token in its field `token`.
-#[utoipa::path(post, path = "/v1/auth/require", operation_id = "require_auth", tag = "auth",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/auth/require", operation_id = "require_auth", tag = "auth",
     request_body = TokenRequest,
-    responses((status = 200, description = "Every request needs a token now", body = TokenCreated)))]
+    responses((status = 200, description = "Every request needs a token now", body = TokenCreated))))]
 pub(crate) async fn require(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -83,8 +83,8 @@ pub(crate) async fn require(
 }
 
 /// Disables authentication: requests no longer need a token.
-#[utoipa::path(post, path = "/v1/auth/open", operation_id = "open_auth", tag = "auth",
-    responses((status = 200, description = "No request needs a token now", body = ChangeReply)))]
+#[cfg_attr(test, utoipa::path(post, path = "/v1/auth/open", operation_id = "open_auth", tag = "auth",
+    responses((status = 200, description = "No request needs a token now", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn open(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -94,9 +94,9 @@ pub(crate) async fn open(
 }
 
 /// Creates a user, or replaces the roles of one.
-#[utoipa::path(put, path = "/v1/auth/users/{user}", operation_id = "put_user", tag = "auth",
+#[cfg_attr(test, utoipa::path(put, path = "/v1/auth/users/{user}", operation_id = "put_user", tag = "auth",
     request_body = UserChange,
-    responses((status = 200, description = "The user has these roles", body = ChangeReply)))]
+    responses((status = 200, description = "The user has these roles", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn put_user(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -112,8 +112,8 @@ pub(crate) async fn put_user(
 }
 
 /// Deletes a user, and revokes all tokens of this user.
-#[utoipa::path(delete, path = "/v1/auth/users/{user}", operation_id = "delete_user", tag = "auth",
-    responses((status = 200, description = "Deleted", body = ChangeReply)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/auth/users/{user}", operation_id = "delete_user", tag = "auth",
+    responses((status = 200, description = "Deleted", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn delete_user(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -123,9 +123,9 @@ pub(crate) async fn delete_user(
 }
 
 /// Creates a role, or replaces the rules of one.
-#[utoipa::path(put, path = "/v1/auth/roles/{role}", operation_id = "put_role", tag = "auth",
+#[cfg_attr(test, utoipa::path(put, path = "/v1/auth/roles/{role}", operation_id = "put_role", tag = "auth",
     request_body = RoleChange,
-    responses((status = 200, description = "The role has these rules", body = ChangeReply)))]
+    responses((status = 200, description = "The role has these rules", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn put_role(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -142,8 +142,8 @@ pub(crate) async fn put_role(
 }
 
 /// Deletes a role that no user has.
-#[utoipa::path(delete, path = "/v1/auth/roles/{role}", operation_id = "delete_role", tag = "auth",
-    responses((status = 200, description = "Deleted", body = ChangeReply)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/auth/roles/{role}", operation_id = "delete_role", tag = "auth",
+    responses((status = 200, description = "Deleted", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn delete_role(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -155,9 +155,9 @@ pub(crate) async fn delete_role(
 /// Creates a token.
 ///
 /// An error with the outcome `unknown` has a generated token in its field `token`.
-#[utoipa::path(post, path = "/v1/auth/tokens", operation_id = "create_token", tag = "auth",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/auth/tokens", operation_id = "create_token", tag = "auth",
     request_body = TokenRequest,
-    responses((status = 200, description = "The token, shown this once", body = TokenCreated)))]
+    responses((status = 200, description = "The token, shown this once", body = TokenCreated))))]
 pub(crate) async fn create_token(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -172,8 +172,8 @@ pub(crate) async fn create_token(
 }
 
 /// Revokes a token.
-#[utoipa::path(delete, path = "/v1/auth/tokens/{token}", operation_id = "revoke_token", tag = "auth",
-    responses((status = 200, description = "Revoked", body = ChangeReply)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/auth/tokens/{token}", operation_id = "revoke_token", tag = "auth",
+    responses((status = 200, description = "Revoked", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn revoke_token(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -61,7 +61,7 @@ use summary::BatchSession;
 use tetrarch_runtime::Tasks;
 use tetrarch_service::memory::Purpose;
 use tetrarch_service::{ErrorCode, Place};
-use tetrarch_wire::{BatchLine, BatchResult, NDJSON};
+use tetrarch_wire::NDJSON;
 
 pub(crate) use result::{
     empty as empty_result, failed as failed_result, refused as refused_result,
@@ -69,17 +69,17 @@ pub(crate) use result::{
 pub(crate) use summary::BatchEnd;
 
 /// Executes many operations, each independently.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/ns/{ns}/batch",
     operation_id = "batch",
     tag = "keys",
-    request_body(content = BatchLine, content_type = "application/x-ndjson",
+    request_body(content = tetrarch_wire::BatchLine, content_type = "application/x-ndjson",
         description = "One operation per line"),
     responses((status = 200,
         description = "One result per line, in order, and a final line that marks the end",
-        content((BatchResult = "application/x-ndjson"))))
-)]
+        content((tetrarch_wire::BatchResult = "application/x-ndjson"))))
+))]
 pub(crate) async fn batch(
     state: &ApiState,
     request_ctx: &RequestContext,

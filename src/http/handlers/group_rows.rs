@@ -22,10 +22,10 @@ use tetrarch_wire::{CHANGES_TYPE, CutView, GroupIndex, ROWS_TYPE};
 /// Streams the rows of a group: of this node's replica, or relayed from another node.
 ///
 /// They reflect every write that was acknowledged before the request.
-#[utoipa::path(get, path = "/v1/cluster/groups/{group}/rows", operation_id = "get_group_rows",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/groups/{group}/rows", operation_id = "get_group_rows",
     tag = "cluster",
     responses((status = 200, description = "The rows; complete if they have their end",
-        content((String = "application/vnd.tetrarch.rows")))))]
+        content((String = "application/vnd.tetrarch.rows"))))))]
 pub(crate) async fn rows(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -45,10 +45,10 @@ pub(crate) async fn rows(
 /// Returns the changes of the keys of a group after an index.
 ///
 /// The page may end before the newest change: its last index tells where to continue.
-#[utoipa::path(get, path = "/v1/cluster/groups/{group}/changes", operation_id = "get_group_changes",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/groups/{group}/changes", operation_id = "get_group_changes",
     tag = "cluster",
     responses((status = 200, description = "A page of changes",
-        content((String = "application/vnd.tetrarch.changes")))))]
+        content((String = "application/vnd.tetrarch.changes"))))))]
 pub(crate) async fn changes(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -69,8 +69,8 @@ pub(crate) async fn changes(
 /// Returns one index of each group, all from the same point in time.
 ///
 /// All writes of the cluster wait meanwhile, usually for a few milliseconds.
-#[utoipa::path(post, path = "/v1/cluster/cut", operation_id = "cut", tag = "cluster",
-    responses((status = 200, description = "The indexes", body = CutView)))]
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/cut", operation_id = "cut", tag = "cluster",
+    responses((status = 200, description = "The indexes", body = CutView))))]
 pub(crate) async fn cut(
     state: &ApiState,
     request_ctx: &RequestContext,

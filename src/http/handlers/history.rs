@@ -21,13 +21,13 @@ use crate::request::parse::{Query, namespace_path, parse_u64};
 use crate::request::response_headers::KvHeaders;
 use tetrarch_service::memory::{Purpose, Reservation};
 use tetrarch_service::{ErrorCode, HISTORY_READ_BYTES, ReadResult, VersionAt};
-use tetrarch_wire::{KeyHistory, KeyHistoryDetails, KeyVersion};
+use tetrarch_wire::{KeyHistoryDetails, KeyVersion};
 
 /// Lists the versions of a key, the newest first.
 ///
 /// The list includes deletions, and ends with the value that the oldest retained change replaced.
-#[utoipa::path(get, path = "/v1/ns/{ns}/history", operation_id = "get_history", tag = "keys",
-    responses((status = 200, description = "A page of versions", body = KeyHistory)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/history", operation_id = "get_history", tag = "keys",
+    responses((status = 200, description = "A page of versions", body = tetrarch_wire::KeyHistory))))]
 pub(crate) async fn history(
     state: &ApiState,
     request_ctx: &RequestContext,

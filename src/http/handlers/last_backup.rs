@@ -25,9 +25,9 @@ use tetrarch_wire::{BackupRecorded, BackupReport, BackupView, public_place};
 /// Records that a backup of this cluster is complete.
 ///
 /// The overview and the metrics show the time at which the node got this request.
-#[utoipa::path(put, path = "/v1/cluster/last-backup", operation_id = "record_backup",
+#[cfg_attr(test, utoipa::path(put, path = "/v1/cluster/last-backup", operation_id = "record_backup",
     tag = "cluster", request_body = BackupReport,
-    responses((status = 200, description = "The backup is recorded", body = BackupRecorded)))]
+    responses((status = 200, description = "The backup is recorded", body = BackupRecorded))))]
 pub(crate) async fn record(
     state: &ApiState,
     request_ctx: &RequestContext,

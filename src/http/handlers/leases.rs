@@ -23,9 +23,9 @@ use tetrarch_service::{ErrorCode, KeyCount, LeaseGranted, LeaseView, ceil_ms};
 use tetrarch_wire::{self as wire, LEASES_PATH, LeaseEnded, LeaseGrant};
 
 /// Grants a lease.
-#[utoipa::path(post, path = "/v1/leases", operation_id = "grant_lease", tag = "leases",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/leases", operation_id = "grant_lease", tag = "leases",
     request_body = LeaseGrant,
-    responses((status = 201, description = "Granted", body = wire::LeaseView)))]
+    responses((status = 201, description = "Granted", body = wire::LeaseView))))]
 pub(crate) async fn grant(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -53,8 +53,8 @@ pub(crate) async fn grant(
 }
 
 /// Reads a lease.
-#[utoipa::path(get, path = "/v1/leases/{id}", operation_id = "get_lease", tag = "leases",
-    responses((status = 200, description = "The lease", body = wire::LeaseView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/leases/{id}", operation_id = "get_lease", tag = "leases",
+    responses((status = 200, description = "The lease", body = wire::LeaseView))))]
 pub(crate) async fn get(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -81,8 +81,8 @@ pub(crate) fn check_may_read(request_ctx: &RequestContext) -> Result<(), HttpErr
 }
 
 /// Renews a lease: its full time to live begins again.
-#[utoipa::path(post, path = "/v1/leases/{id}/renew", operation_id = "renew_lease", tag = "leases",
-    responses((status = 200, description = "Renewed", body = wire::LeaseView)))]
+#[cfg_attr(test, utoipa::path(post, path = "/v1/leases/{id}/renew", operation_id = "renew_lease", tag = "leases",
+    responses((status = 200, description = "Renewed", body = wire::LeaseView))))]
 pub(crate) async fn renew(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -96,8 +96,8 @@ pub(crate) async fn renew(
 }
 
 /// Revokes a lease, which deletes its keys and releases its locks.
-#[utoipa::path(delete, path = "/v1/leases/{id}", operation_id = "end_lease", tag = "leases",
-    responses((status = 200, description = "Ended", body = LeaseEnded)))]
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/leases/{id}", operation_id = "end_lease", tag = "leases",
+    responses((status = 200, description = "Ended", body = LeaseEnded))))]
 pub(crate) async fn end(
     state: &ApiState,
     request_ctx: &RequestContext,

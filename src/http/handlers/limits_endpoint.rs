@@ -40,8 +40,8 @@ use tetrarch_storage::limits::HISTORY_BYTES;
 use tetrarch_wire::{LimitView, LimitsView};
 
 /// Returns the limits of this node.
-#[utoipa::path(get, path = "/v1/limits", operation_id = "get_limits", tag = "operations",
-    responses((status = 200, description = "All limits for clients", body = LimitsView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/limits", operation_id = "get_limits", tag = "operations",
+    responses((status = 200, description = "All limits for clients", body = LimitsView))))]
 pub(crate) async fn limits(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -13,8 +13,8 @@ use tetrarch_service::{ErrorCode, Service};
 use tetrarch_wire::Lineage;
 
 /// Returns the lineage, which tells this cluster from its copies.
-#[utoipa::path(get, path = "/v1/cluster/lineage", operation_id = "get_lineage", tag = "cluster",
-    responses((status = 200, description = "The lineage", body = Lineage)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/lineage", operation_id = "get_lineage", tag = "cluster",
+    responses((status = 200, description = "The lineage", body = Lineage))))]
 pub(crate) async fn show(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -27,8 +27,8 @@ pub(crate) async fn show(
 /// Adds a mark to the lineage, and returns it.
 ///
 /// A cluster whose lineage has this mark has every linearizable write that was acknowledged before it.
-#[utoipa::path(post, path = "/v1/cluster/lineage", operation_id = "mark_lineage", tag = "cluster",
-    responses((status = 200, description = "The lineage", body = Lineage)))]
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/lineage", operation_id = "mark_lineage", tag = "cluster",
+    responses((status = 200, description = "The lineage", body = Lineage))))]
 pub(crate) async fn mark(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -30,8 +30,8 @@ pub(crate) fn invalid_cursor() -> HttpError {
 }
 
 /// Lists the leases that clients were granted: for an administrator of the cluster all, for another user its own.
-#[utoipa::path(get, path = "/v1/leases", operation_id = "list_leases", tag = "leases",
-    responses((status = 200, description = "A page of leases", body = LeaseDetailsPage)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/leases", operation_id = "list_leases", tag = "leases",
+    responses((status = 200, description = "A page of leases", body = LeaseDetailsPage))))]
 pub(crate) async fn leases(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -54,8 +54,8 @@ pub(crate) async fn leases(
 }
 
 /// Lists the keys and locks that are attached to a lease.
-#[utoipa::path(get, path = "/v1/leases/{id}/keys", operation_id = "list_lease_keys", tag = "leases",
-    responses((status = 200, description = "A page of keys and locks", body = LeaseKeys)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/leases/{id}/keys", operation_id = "list_lease_keys", tag = "leases",
+    responses((status = 200, description = "A page of keys and locks", body = LeaseKeys))))]
 pub(crate) async fn lease_keys(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -81,8 +81,8 @@ pub(crate) async fn lease_keys(
 }
 
 /// Lists the locks that are held.
-#[utoipa::path(get, path = "/v1/ns/{ns}/locks", operation_id = "list_locks", tag = "locks",
-    responses((status = 200, description = "A page of locks", body = LockList)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/locks", operation_id = "list_locks", tag = "locks",
+    responses((status = 200, description = "A page of locks", body = LockList))))]
 pub(crate) async fn locks(
     state: &ApiState,
     request_ctx: &RequestContext,

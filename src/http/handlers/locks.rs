@@ -30,9 +30,9 @@ use tetrarch_service::{ErrorCode, LockLifetime, LockRequest, ceil_ms};
 use tetrarch_wire::{LockAcquire, LockHeld, LockHolder, LockReleased, LockView};
 
 /// Acquires a lock; waits in its queue if requested.
-#[utoipa::path(post, path = "/v1/ns/{ns}/locks/{name}", operation_id = "acquire_lock", tag = "locks",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/ns/{ns}/locks/{name}", operation_id = "acquire_lock", tag = "locks",
     request_body = LockAcquire,
-    responses((status = 200, description = "Held", body = LockHeld)))]
+    responses((status = 200, description = "Held", body = LockHeld))))]
 pub(crate) async fn acquire(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -87,9 +87,9 @@ fn parse_acquire(requested: LockAcquire) -> Result<LockRequest, HttpError> {
 }
 
 /// Reads a lock.
-#[utoipa::path(get, path = "/v1/ns/{ns}/locks/{name}", operation_id = "get_lock", tag = "locks",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/locks/{name}", operation_id = "get_lock", tag = "locks",
     responses((status = 200, description = "The lock; without a holder when it is free",
-        body = LockView)))]
+        body = LockView))))]
 pub(crate) async fn get(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -111,9 +111,9 @@ pub(crate) async fn get(
 }
 
 /// Releases a lock, or leaves its queue.
-#[utoipa::path(delete, path = "/v1/ns/{ns}/locks/{name}", operation_id = "release_lock",
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/ns/{ns}/locks/{name}", operation_id = "release_lock",
     tag = "locks",
-    responses((status = 200, description = "Released", body = LockReleased)))]
+    responses((status = 200, description = "Released", body = LockReleased))))]
 pub(crate) async fn release(
     state: &ApiState,
     request_ctx: &RequestContext,

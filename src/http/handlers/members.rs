@@ -19,8 +19,8 @@ use tetrarch_wire::{KV_SAFE_RETRIES, MembersView};
 ///
 /// The header `KV-Safe-Retries` says that every node recognises the `Idempotency-Key` of a change of the
 /// cluster, and of the deletion of a prefix.
-#[utoipa::path(get, path = "/v1/cluster/members", operation_id = "get_members", tag = "cluster",
-    responses((status = 200, description = "The members", body = MembersView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/members", operation_id = "get_members", tag = "cluster",
+    responses((status = 200, description = "The members", body = MembersView))))]
 pub(crate) async fn members(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -20,6 +20,7 @@ pub(crate) mod members;
 pub(crate) mod namespace_metrics;
 pub(crate) mod namespaces;
 pub(crate) mod node_metrics;
+pub(crate) mod openapi;
 pub(crate) mod overview;
 pub(crate) mod placement;
 pub(crate) mod probes;

@@ -27,8 +27,8 @@ use tetrarch_service::{self as service, NamespaceChange, NamespaceRequest, Names
 use tetrarch_wire::{self as wire, NAMESPACES_PATH, NamespaceDeleted, NamespaceDetailsList};
 
 /// Lists all namespaces.
-#[utoipa::path(get, path = "/v1/namespaces", operation_id = "list_namespaces", tag = "namespaces",
-    responses((status = 200, description = "All namespaces", body = NamespaceDetailsList)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/namespaces", operation_id = "list_namespaces", tag = "namespaces",
+    responses((status = 200, description = "All namespaces", body = NamespaceDetailsList))))]
 pub(crate) async fn list(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -50,12 +50,12 @@ pub(crate) async fn list(
 }
 
 /// Creates a namespace.
-#[utoipa::path(post, path = "/v1/namespaces", operation_id = "create_namespace", tag = "namespaces",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/namespaces", operation_id = "create_namespace", tag = "namespaces",
     request_body = wire::NamespaceCreate,
     responses(
         (status = 201, description = "Created", body = wire::NamespaceDetails),
         (status = 200, description = "It exists with equal settings", body = wire::NamespaceDetails),
-    ))]
+    )))]
 pub(crate) async fn create(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -79,8 +79,8 @@ pub(crate) async fn create(
 }
 
 /// Reads a namespace.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}", operation_id = "get_namespace", tag = "namespaces",
-    responses((status = 200, description = "The namespace", body = wire::NamespaceDetailsDocument)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/namespaces/{ns}", operation_id = "get_namespace", tag = "namespaces",
+    responses((status = 200, description = "The namespace", body = wire::NamespaceDetailsDocument))))]
 pub(crate) async fn describe(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -94,10 +94,10 @@ pub(crate) async fn describe(
 }
 
 /// Changes the limits, quota, history or topology of a namespace.
-#[utoipa::path(patch, path = "/v1/namespaces/{ns}", operation_id = "change_namespace",
+#[cfg_attr(test, utoipa::path(patch, path = "/v1/namespaces/{ns}", operation_id = "change_namespace",
     tag = "namespaces",
     request_body = wire::NamespaceChange,
-    responses((status = 200, description = "The changed namespace", body = wire::NamespaceDetails)))]
+    responses((status = 200, description = "The changed namespace", body = wire::NamespaceDetails))))]
 pub(crate) async fn change(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -120,10 +120,10 @@ pub(crate) async fn change(
 }
 
 /// Deletes a namespace with all its keys.
-#[utoipa::path(delete, path = "/v1/namespaces/{ns}", operation_id = "delete_namespace",
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/namespaces/{ns}", operation_id = "delete_namespace",
     tag = "namespaces",
     responses((status = 202, description = "Deleted; its data is removed in the background",
-        body = NamespaceDeleted)))]
+        body = NamespaceDeleted))))]
 pub(crate) async fn delete(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -40,9 +40,9 @@ use tetrarch_wire::{
 ///
 /// With `follow=1` the response is a stream of such documents, one per line: a new one when something
 /// has changed, and at least every ten seconds.
-#[utoipa::path(get, path = "/v1/cluster/overview", operation_id = "get_overview", tag = "cluster",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/overview", operation_id = "get_overview", tag = "cluster",
     responses((status = 200, description = "The state, the problems and the load",
-        content((OverviewDocument = "application/json"), (OverviewDocument = "application/x-ndjson")))))]
+        content((OverviewDocument = "application/json"), (OverviewDocument = "application/x-ndjson"))))))]
 pub(crate) async fn overview(
     state: &ApiState,
     request_ctx: &RequestContext,

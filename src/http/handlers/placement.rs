@@ -15,14 +15,14 @@ use crate::request::parse::refuse_query;
 use tetrarch_admin::{ClusterSettings, SettingsChange as Change};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_wire::{
-    CancelRemovalRequest, ChangeReply, ClusterName, DrainRequest, FinalizeRequest,
-    GroupExplanation, MoveRequest, RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
+    CancelRemovalRequest, ClusterName, DrainRequest, FinalizeRequest, GroupExplanation,
+    MoveRequest, RemoveOrder, ReplicaReason, SettingsChange, SettingsView,
 };
 
 /// Removes a node: its replicas move to the other nodes.
-#[utoipa::path(post, path = "/v1/cluster/remove", operation_id = "remove_node", tag = "cluster",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/remove", operation_id = "remove_node", tag = "cluster",
     request_body = RemoveOrder,
-    responses((status = 200, description = "Accepted; replicas will move", body = ChangeReply)))]
+    responses((status = 200, description = "Accepted; replicas will move", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn remove(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -39,9 +39,9 @@ pub(crate) async fn remove(
 }
 
 /// Cancels the removal or replacement of a node: it stays, and gets its share of the replicas again.
-#[utoipa::path(post, path = "/v1/cluster/cancel-removal", operation_id = "cancel_removal",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/cancel-removal", operation_id = "cancel_removal",
     tag = "cluster", request_body = CancelRemovalRequest,
-    responses((status = 200, description = "The node stays", body = ChangeReply)))]
+    responses((status = 200, description = "The node stays", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn cancel_removal(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -56,9 +56,9 @@ pub(crate) async fn cancel_removal(
 ///
 /// The node keeps its replicas and votes. The field `drained` of `GET /v1/cluster` lists the groups that it still
 /// leads.
-#[utoipa::path(post, path = "/v1/cluster/drain", operation_id = "drain_node", tag = "cluster",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/drain", operation_id = "drain_node", tag = "cluster",
     request_body = DrainRequest,
-    responses((status = 200, description = "Accepted; leadership will move", body = ChangeReply)))]
+    responses((status = 200, description = "Accepted; leadership will move", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn drain(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -70,9 +70,9 @@ pub(crate) async fn drain(
 }
 
 /// Undoes the drain of a node: it gets its share of the leaderships again.
-#[utoipa::path(post, path = "/v1/cluster/undrain", operation_id = "undrain_node", tag = "cluster",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/undrain", operation_id = "undrain_node", tag = "cluster",
     request_body = DrainRequest,
-    responses((status = 200, description = "The node may lead", body = ChangeReply)))]
+    responses((status = 200, description = "The node may lead", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn undrain(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -84,9 +84,9 @@ pub(crate) async fn undrain(
 }
 
 /// Moves one replica of a group to another node.
-#[utoipa::path(post, path = "/v1/cluster/move", operation_id = "move_replica", tag = "cluster",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/move", operation_id = "move_replica", tag = "cluster",
     request_body = MoveRequest,
-    responses((status = 200, description = "Accepted; the replica will move", body = ChangeReply)))]
+    responses((status = 200, description = "Accepted; the replica will move", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn move_replica(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -100,9 +100,9 @@ pub(crate) async fn move_replica(
 }
 
 /// Finalizes an upgrade: from then on no node can go back to the older release.
-#[utoipa::path(post, path = "/v1/cluster/finalize", operation_id = "finalize_upgrade",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/finalize", operation_id = "finalize_upgrade",
     tag = "cluster", request_body = FinalizeRequest,
-    responses((status = 200, description = "No upgrade is pending any more", body = ChangeReply)))]
+    responses((status = 200, description = "No upgrade is pending any more", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn finalize(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -115,8 +115,8 @@ pub(crate) async fn finalize(
 }
 
 /// Returns the settings for the placement of replicas and leaders.
-#[utoipa::path(get, path = "/v1/cluster/settings", operation_id = "get_settings", tag = "cluster",
-    responses((status = 200, description = "The settings", body = SettingsView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/settings", operation_id = "get_settings", tag = "cluster",
+    responses((status = 200, description = "The settings", body = SettingsView))))]
 pub(crate) async fn settings(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -128,9 +128,9 @@ pub(crate) async fn settings(
 }
 
 /// Changes the settings for the placement of replicas and leaders.
-#[utoipa::path(patch, path = "/v1/cluster/settings", operation_id = "change_settings",
+#[cfg_attr(test, utoipa::path(patch, path = "/v1/cluster/settings", operation_id = "change_settings",
     tag = "cluster", request_body = SettingsChange,
-    responses((status = 200, description = "The settings are changed", body = ChangeReply)))]
+    responses((status = 200, description = "The settings are changed", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn change_settings(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -148,8 +148,8 @@ pub(crate) async fn change_settings(
 }
 
 /// Returns the name of the cluster.
-#[utoipa::path(get, path = "/v1/cluster/name", operation_id = "get_name", tag = "cluster",
-    responses((status = 200, description = "The name", body = ClusterName)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/name", operation_id = "get_name", tag = "cluster",
+    responses((status = 200, description = "The name", body = ClusterName))))]
 pub(crate) async fn name(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -161,9 +161,9 @@ pub(crate) async fn name(
 }
 
 /// Names the cluster, or removes its name.
-#[utoipa::path(put, path = "/v1/cluster/name", operation_id = "set_name", tag = "cluster",
+#[cfg_attr(test, utoipa::path(put, path = "/v1/cluster/name", operation_id = "set_name", tag = "cluster",
     request_body = ClusterName,
-    responses((status = 200, description = "The name is changed", body = ChangeReply)))]
+    responses((status = 200, description = "The name is changed", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn set_name(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -183,9 +183,9 @@ pub(crate) fn group_in(path: &str) -> Result<GroupId, HttpError> {
 }
 
 /// Explains the placement of a group's replicas and leader.
-#[utoipa::path(get, path = "/v1/cluster/groups/{group}", operation_id = "explain_group",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/groups/{group}", operation_id = "explain_group",
     tag = "cluster",
-    responses((status = 200, description = "The reasons", body = GroupExplanation)))]
+    responses((status = 200, description = "The reasons", body = GroupExplanation))))]
 pub(crate) async fn explain(
     state: &ApiState,
     request_ctx: &RequestContext,

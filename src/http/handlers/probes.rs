@@ -30,8 +30,8 @@ const CLASSIC_METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Returns 200 if the process is alive.
 ///
 /// The header `KV-Cluster` has the id of the node's cluster, if the node knows it.
-#[utoipa::path(get, path = "/livez", operation_id = "livez", tag = "operations",
-    responses((status = 200, description = "Alive", body = String, content_type = "text/plain")))]
+#[cfg_attr(test, utoipa::path(get, path = "/livez", operation_id = "livez", tag = "operations",
+    responses((status = 200, description = "Alive", body = String, content_type = "text/plain"))))]
 pub(crate) async fn livez(
     state: &ApiState,
     _request_ctx: &RequestContext,
@@ -60,9 +60,9 @@ pub(crate) fn alive() -> Response {
 /// Returns whether this node can serve requests: its catalog, its groups' leaders, its log.
 ///
 /// Query parameters other than `serves` are ignored: monitoring tools add parameters of their own.
-#[utoipa::path(get, path = "/readyz", operation_id = "readyz", tag = "operations",
+#[cfg_attr(test, utoipa::path(get, path = "/readyz", operation_id = "readyz", tag = "operations",
     responses((status = 200, description = "It can",
-        content((String = "text/plain"), (Readiness = "application/json")))))]
+        content((String = "text/plain"), (Readiness = "application/json"))))))]
 pub(crate) async fn readyz(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -113,9 +113,9 @@ pub(crate) fn not_ready(response: Response, problem: Problem, readiness: Readine
 ///
 /// The format is OpenMetrics. A client that accepts `text/plain` but not OpenMetrics gets the same samples in
 /// the classic text format of Prometheus.
-#[utoipa::path(get, path = "/metrics", operation_id = "metrics", tag = "operations",
+#[cfg_attr(test, utoipa::path(get, path = "/metrics", operation_id = "metrics", tag = "operations",
     responses((status = 200, description = "In the text format of OpenMetrics, or of Prometheus",
-        content((String = "application/openmetrics-text"), (String = "text/plain")))))]
+        content((String = "application/openmetrics-text"), (String = "text/plain"))))))]
 pub(crate) async fn metrics(
     state: &ApiState,
     _request_ctx: &RequestContext,

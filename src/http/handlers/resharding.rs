@@ -12,11 +12,11 @@ use crate::request::parse::refuse_query;
 use tetrarch_admin::ReshardingInfo;
 use tetrarch_consensus::resharding::ReshardStage;
 use tetrarch_model::GroupId;
-use tetrarch_wire::{ChangeReply, ReshardOrder, ReshardingView};
+use tetrarch_wire::{ReshardOrder, ReshardingView};
 
 /// Returns the number of groups, and the progress of resharding.
-#[utoipa::path(get, path = "/v1/cluster/resharding", operation_id = "get_resharding", tag = "cluster",
-    responses((status = 200, description = "The number of groups and the progress of resharding", body = ReshardingView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/resharding", operation_id = "get_resharding", tag = "cluster",
+    responses((status = 200, description = "The number of groups and the progress of resharding", body = ReshardingView))))]
 pub(crate) async fn read(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -28,9 +28,9 @@ pub(crate) async fn read(
 }
 
 /// Splits and merges the groups to a number, or lets their number follow the nodes.
-#[utoipa::path(put, path = "/v1/cluster/resharding", operation_id = "set_groups", tag = "cluster",
+#[cfg_attr(test, utoipa::path(put, path = "/v1/cluster/resharding", operation_id = "set_groups", tag = "cluster",
     request_body = ReshardOrder,
-    responses((status = 200, description = "Accepted; the groups will change", body = ChangeReply)))]
+    responses((status = 200, description = "Accepted; the groups will change", body = tetrarch_wire::ChangeReply))))]
 pub(crate) async fn set(
     state: &ApiState,
     request_ctx: &RequestContext,

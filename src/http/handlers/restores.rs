@@ -31,8 +31,8 @@ use tetrarch_service::NamespaceRequest;
 use tetrarch_wire as wire;
 
 /// Lists the namespaces whose restore is not finished.
-#[utoipa::path(get, path = "/v1/restores", operation_id = "list_restores", tag = "namespaces",
-    responses((status = 200, description = "The unfinished restores", body = wire::RestoresView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/restores", operation_id = "list_restores", tag = "namespaces",
+    responses((status = 200, description = "The unfinished restores", body = wire::RestoresView))))]
 pub(crate) async fn list(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -57,9 +57,9 @@ pub(crate) async fn list(
 }
 
 /// Starts or resumes a restore, and closes its namespaces to clients.
-#[utoipa::path(post, path = "/v1/restores", operation_id = "begin_restore", tag = "namespaces",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/restores", operation_id = "begin_restore", tag = "namespaces",
     request_body = wire::RestoreRequest,
-    responses((status = 200, description = "The run may write", body = wire::RestoreRun)))]
+    responses((status = 200, description = "The run may write", body = wire::RestoreRun))))]
 pub(crate) async fn begin(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -85,9 +85,9 @@ pub(crate) async fn begin(
 }
 
 /// Records what a restore run has written.
-#[utoipa::path(patch, path = "/v1/restores/{run}", operation_id = "advance_restore",
+#[cfg_attr(test, utoipa::path(patch, path = "/v1/restores/{run}", operation_id = "advance_restore",
     tag = "namespaces", request_body = wire::RestoreAdvance,
-    responses((status = 204, description = "A later run continues from there")))]
+    responses((status = 204, description = "A later run continues from there"))))]
 pub(crate) async fn advance(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -104,10 +104,10 @@ pub(crate) async fn advance(
 }
 
 /// Writes a block of sorted keys into a namespace that a restore run fills.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/restore/blocks", operation_id = "restore_block",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/namespaces/{ns}/restore/blocks", operation_id = "restore_block",
     tag = "namespaces",
     request_body(content = Vec<u8>, content_type = "application/octet-stream", description = "The block"),
-    responses((status = 204, description = "All keys are written")))]
+    responses((status = 204, description = "All keys are written"))))]
 pub(crate) async fn block(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -143,9 +143,9 @@ fn parse_block(block: &[u8]) -> Result<Vec<BlockRow<'_>>, HttpError> {
 }
 
 /// Writes keys and leases into a namespace with the layout `etcd` or `kubernetes`.
-#[utoipa::path(post, path = "/v1/restores/{run}/keys", operation_id = "restore_keys", tag = "namespaces",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/restores/{run}/keys", operation_id = "restore_keys", tag = "namespaces",
     request_body = wire::RestoreKeys,
-    responses((status = 204, description = "All are written")))]
+    responses((status = 204, description = "All are written"))))]
 pub(crate) async fn load(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -194,9 +194,9 @@ fn parse_key(asked: wire::RestoredKey) -> Result<KeyValue, HttpError> {
 }
 
 /// Opens all namespaces of a restore run for clients.
-#[utoipa::path(post, path = "/v1/restores/{run}/finish", operation_id = "finish_restore",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/restores/{run}/finish", operation_id = "finish_restore",
     tag = "namespaces", request_body = wire::RestoreFinish,
-    responses((status = 204, description = "Clients can use the namespaces")))]
+    responses((status = 204, description = "Clients can use the namespaces"))))]
 pub(crate) async fn finish(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -212,9 +212,9 @@ pub(crate) async fn finish(
 }
 
 /// Aborts the restore of a namespace, and deletes what it has written.
-#[utoipa::path(delete, path = "/v1/namespaces/{ns}/restore", operation_id = "abort_restore",
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/namespaces/{ns}/restore", operation_id = "abort_restore",
     tag = "namespaces",
-    responses((status = 204, description = "The name is as before the restore")))]
+    responses((status = 204, description = "The name is as before the restore"))))]
 pub(crate) async fn abort(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -37,14 +37,14 @@ const ROLLBACK_BODY_BYTES_MAX: usize = ROLLBACK_CURSOR_BYTES_MAX + 1024;
 /// A request makes one step: repeat it with `next` as the cursor until that is missing. Only a request with a cursor
 /// is safe to retry, so begin with a dry run, and write from its `start`. Writing needs the permissions `write` and
 /// `delete` too.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/ns/{ns}/rollback",
     operation_id = "rollback",
     tag = "keys",
     request_body = wire::RollbackBody,
     responses((status = 200, description = "The changes of this step", body = wire::RollbackStep))
-)]
+))]
 pub(crate) async fn rollback(
     state: &ApiState,
     request_ctx: &RequestContext,

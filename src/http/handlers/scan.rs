@@ -40,7 +40,7 @@ use tetrarch_service::{
     SessionOrigin,
 };
 use tetrarch_wire::{
-    ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanItem, ScanPage, StreamError,
+    ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanPage, StreamError,
 };
 
 const JSON: &str = "application/json";
@@ -48,14 +48,14 @@ const JSON: &str = "application/json";
 /// Lists keys in order.
 ///
 /// Returns pages, or with `Accept: application/x-ndjson` a stream of all keys, one per line.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/ns/{ns}/keys",
     operation_id = "scan",
     tag = "keys",
     responses((status = 200, description = "A page, or one line per item and a final line",
-        content((ScanPage = "application/json"), (ScanItem = "application/x-ndjson"))))
-)]
+        content((ScanPage = "application/json"), (tetrarch_wire::ScanItem = "application/x-ndjson"))))
+))]
 pub(crate) async fn list(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -255,14 +255,14 @@ fn lines(
 /// This is not atomic: keys that are written meanwhile may remain. With an `Idempotency-Key`, neither
 /// the request nor a retry deletes a key that was written after the first attempt began. Eventual
 /// namespaces ignore the key, and so does a cluster whose upgrade is not finalized.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/v1/ns/{ns}/keys",
     operation_id = "delete_prefix",
     tag = "keys",
     responses((status = 200, description = "All keys that existed before are deleted",
         body = PrefixDeleted))
-)]
+))]
 pub(crate) async fn delete_prefix(
     state: &ApiState,
     request_ctx: &RequestContext,

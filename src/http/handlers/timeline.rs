@@ -20,8 +20,8 @@ use tetrarch_placement::NodeState;
 use tetrarch_wire::{ClusterEvent, LoadPoint, TimelineView};
 
 /// Returns the recent events of the cluster, and its load over up to a day.
-#[utoipa::path(get, path = "/v1/cluster/timeline", operation_id = "get_timeline", tag = "cluster",
-    responses((status = 200, description = "The events and the load", body = TimelineView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/cluster/timeline", operation_id = "get_timeline", tag = "cluster",
+    responses((status = 200, description = "The events and the load", body = TimelineView))))]
 pub(crate) async fn timeline(
     state: &ApiState,
     request_ctx: &RequestContext,

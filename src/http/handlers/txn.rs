@@ -31,7 +31,7 @@ use tetrarch_service::{Condition, EntityTag, KeyStep, TxnRequest, TxnResult};
 use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
 
 /// Executes a transaction: several operations atomically, depending on conditions.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/ns/{ns}/txn",
     operation_id = "txn",
@@ -39,7 +39,7 @@ use tetrarch_wire::{self as wire, KV_REVISION, OpResult};
     request_body = wire::TxnBody,
     responses((status = 200, description = "Executed, also if a condition did not hold",
         body = wire::TxnReply))
-)]
+))]
 pub(crate) async fn txn(
     state: &ApiState,
     request_ctx: &RequestContext,

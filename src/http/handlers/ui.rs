@@ -63,8 +63,8 @@ static PAGE: LazyLock<(String, HeaderValue)> = LazyLock::new(|| {
 });
 
 /// Returns the web UI: the cluster, its keys, leases, locks and lost writes.
-#[utoipa::path(get, path = "/ui", operation_id = "ui", tag = "operations",
-    responses((status = 200, description = "The web UI", body = String, content_type = "text/html")))]
+#[cfg_attr(test, utoipa::path(get, path = "/ui", operation_id = "ui", tag = "operations",
+    responses((status = 200, description = "The web UI", body = String, content_type = "text/html"))))]
 pub(crate) async fn page(
     _state: &ApiState,
     _request_ctx: &RequestContext,
@@ -74,8 +74,8 @@ pub(crate) async fn page(
 }
 
 /// Redirects a browser that was given only the address of the node to the web UI.
-#[utoipa::path(get, path = "/", operation_id = "root", tag = "operations",
-    responses((status = 303, description = "The web UI is at /ui")))]
+#[cfg_attr(test, utoipa::path(get, path = "/", operation_id = "root", tag = "operations",
+    responses((status = 303, description = "The web UI is at /ui"))))]
 pub(crate) async fn root(
     _state: &ApiState,
     _request_ctx: &RequestContext,
@@ -87,8 +87,8 @@ pub(crate) async fn root(
 }
 
 /// Redirects to the web UI, whose relative addresses would be wrong after a slash.
-#[utoipa::path(get, path = "/ui/", operation_id = "ui_with_slash", tag = "operations",
-    responses((status = 303, description = "The web UI is at /ui")))]
+#[cfg_attr(test, utoipa::path(get, path = "/ui/", operation_id = "ui_with_slash", tag = "operations",
+    responses((status = 303, description = "The web UI is at /ui"))))]
 pub(crate) async fn with_slash(
     _state: &ApiState,
     _request_ctx: &RequestContext,

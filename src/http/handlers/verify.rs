@@ -23,9 +23,9 @@ use tetrarch_wire::{
 ///
 /// A request works for up to about a second; repeat it with the cursor until there is none. It changes no data. A
 /// difference becomes a critical problem of the cluster, until a later comparison finds the replicas equal.
-#[utoipa::path(post, path = "/v1/cluster/verify", operation_id = "verify_replicas", tag = "cluster",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/cluster/verify", operation_id = "verify_replicas", tag = "cluster",
     request_body = VerifyRequest,
-    responses((status = 200, description = "The groups that are finished", body = VerifyPage)))]
+    responses((status = 200, description = "The groups that are finished", body = VerifyPage))))]
 pub(crate) async fn verify(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -33,7 +33,7 @@ use encoding::EncodedEvent;
 use sender::{FrameSender, TooSlow, body_of};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_service::{Kinds, Since, Watch, WatchRequest, WatchShare};
-use tetrarch_wire::{self as wire, NDJSON, WatchPoll};
+use tetrarch_wire::NDJSON;
 
 pub(crate) use encoding::SharedEvents;
 pub(crate) use event_source::EventSource;
@@ -46,18 +46,18 @@ const RETRY_MS: u64 = 1_000;
 /// Watches keys.
 ///
 /// Returns a stream of events, or with `Prefer: wait=30` the events of one long poll.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/ns/{ns}/watch",
     operation_id = "watch",
     tag = "keys",
     responses(
         (status = 200, description = "Events",
-            content((String = "text/event-stream"), (wire::WatchEvent = "application/x-ndjson"),
-                (WatchPoll = "application/json"))),
+            content((String = "text/event-stream"), (tetrarch_wire::WatchEvent = "application/x-ndjson"),
+                (tetrarch_wire::WatchPoll = "application/json"))),
         (status = 204, description = "No event during a long poll; see KV-Cursor"),
     )
-)]
+))]
 pub(crate) async fn watch(
     state: &ApiState,
     request_ctx: &RequestContext,

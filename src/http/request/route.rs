@@ -6,7 +6,6 @@ use axum::routing::MethodRouter;
 use crate::ApiState;
 use crate::request::access::Need;
 use crate::request::concurrency_limits::LimitClass;
-use tetrarch_service::ErrorCode;
 
 /// The route of a key in the path.
 pub(crate) const KEY_ROUTE: &str = "/v1/ns/{ns}/keys/{*key}";
@@ -44,9 +43,11 @@ pub(crate) struct Operation {
     pub(crate) method: &'static str,
     /// What a client needs for it.
     pub(crate) need: Need,
-    /// The errors that it can return, besides those of [`errors::EVERY`].
-    pub(crate) errors: &'static [&'static [ErrorCode]],
+    /// The errors that it can return, besides those of every route.
+    #[cfg(test)]
+    pub(crate) errors: &'static [&'static [tetrarch_service::ErrorCode]],
     /// Returns what the handler's `#[utoipa::path]` says.
+    #[cfg(test)]
     pub(crate) describe: fn() -> utoipa::openapi::OpenApi,
 }
 

@@ -1,4 +1,4 @@
-//! `GET /openapi.json`: a description of the whole API, generated from the code that serves it.
+//! Generates the text of `/openapi.json` from the code that serves the API. Only tests compile this.
 //!
 //! Why it exists: clients and test tools are generated from it, so it must be complete and correct.
 //! Schemas come from the wire types, successful responses from the handlers, parameters from
@@ -10,28 +10,17 @@ pub(crate) mod errors;
 mod generators;
 mod security;
 
-#[cfg(test)]
 pub(crate) mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 
-use axum::body::Body;
-use axum::extract::Request;
-use axum::http::{HeaderValue, header};
-use axum::response::Response;
-use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use utoipa::OpenApi;
 
 use super::routes::TABLE;
-use crate::ApiState;
 use crate::request::concurrency_limits::LimitClass;
-use crate::request::context::RequestContext;
-use crate::request::error::HttpError;
 use crate::request::parameters::query::{NAME64, TARGET_KEY64};
 use crate::request::parameters::{Declaration, documented};
-use crate::request::parse::refuse_query;
 use crate::request::route::{Operation, RouteEntry};
 use tetrarch_service::ErrorCode;
 use tetrarch_wire as wire;
@@ -54,26 +43,6 @@ use tetrarch_wire as wire;
     ))
 )]
 struct ApiDoc;
-
-/// Returns this description of the API.
-#[utoipa::path(get, path = "/openapi.json", operation_id = "openapi", tag = "operations",
-    responses((status = 200, description = "OpenAPI 3.1", body = Object)))]
-pub(crate) async fn openapi(
-    _state: &ApiState,
-    _request_ctx: &RequestContext,
-    request: Request,
-) -> Result<Response, HttpError> {
-    refuse_query(request.uri().query())?;
-    static TEXT: OnceLock<Bytes> = OnceLock::new();
-    let text = TEXT.get_or_init(|| {
-        let text = serde_json::to_vec(&document()).expect("a JSON value is written as JSON");
-        Bytes::from(text)
-    });
-    let mut response = Response::new(Body::from(text.clone()));
-    let json = HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, json);
-    Ok(response)
-}
 
 /// Returns the whole description.
 pub(crate) fn document() -> Value {

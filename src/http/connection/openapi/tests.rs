@@ -2,6 +2,7 @@
 //! that any test of the HTTP API gets ([`declared`]).
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 use super::*;
 
@@ -158,5 +159,19 @@ fn values_are_declared_only_as_bytes() {
             assert_eq!(responses["200"]["content"], either, "{method} {path}");
             assert!(responses["300"].get("content").is_none(), "{method} {path}");
         }
+    }
+}
+
+#[test]
+fn embedded_openapi_is_current() {
+    let text = serde_json::to_vec(&document()).unwrap();
+    if zstd::decode_all(crate::handlers::openapi::COMPRESSED).unwrap() != text {
+        let update = "TETRARCH_UPDATE_DOCS=1 cargo test --workspace --lib embedded_openapi";
+        assert!(
+            std::env::var_os("TETRARCH_UPDATE_DOCS").is_some(),
+            "the API has changed: run `{update}`"
+        );
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/handlers/openapi.json.zst");
+        std::fs::write(path, zstd::encode_all(&*text, 19).unwrap()).unwrap();
     }
 }

@@ -17,7 +17,8 @@ use tetrarch_service::{BatchOpResult, ServiceError, Session, SessionOrigin};
 /// The last line of a response. Without it the response was cut off, and operations without a
 /// result have an unknown outcome.
 #[skip_serializing_none]
-#[derive(Debug, Serialize, utoipa::ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(crate) struct BatchEnd {
     /// Always true.
     pub(super) end: bool,

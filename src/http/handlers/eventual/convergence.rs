@@ -24,10 +24,10 @@ use tetrarch_service::{ErrorCode, ceil_ms};
 use tetrarch_wire::{self as wire, ConvergenceLag, ConvergenceMember, PassView};
 
 /// Returns whether the nodes hold the same data.
-#[utoipa::path(get, path = "/v1/ns/{ns}/convergence", operation_id = "get_convergence",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/convergence", operation_id = "get_convergence",
     tag = "eventual",
     responses((status = 200, description = "What each node has received, and what it lacks",
-        body = wire::Convergence)))]
+        body = wire::Convergence))))]
 pub(crate) async fn convergence(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -43,9 +43,9 @@ pub(crate) async fn convergence(
 ///
 /// Send it to the node that the link leads to. The pass begins within the link's hours, and
 /// transfers what the source had at that moment. Several requests before it begins cause one pass.
-#[utoipa::path(post, path = "/v1/ns/{ns}/convergence/pass", operation_id = "ask_pass",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/ns/{ns}/convergence/pass", operation_id = "ask_pass",
     tag = "eventual",
-    responses((status = 202, description = "The pass is requested", body = PassView)))]
+    responses((status = 202, description = "The pass is requested", body = PassView))))]
 pub(crate) async fn pass(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -30,8 +30,8 @@ use tetrarch_service::{ErrorCode, Outcome};
 use tetrarch_wire::{COPY_TYPE, ImportView, VectorView};
 
 /// Returns the vector of what this node has received, or another one.
-#[utoipa::path(get, path = "/v1/ns/{ns}/vector", operation_id = "get_vector", tag = "eventual",
-    responses((status = 200, description = "The vector", body = VectorView)))]
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/vector", operation_id = "get_vector", tag = "eventual",
+    responses((status = 200, description = "The vector", body = VectorView))))]
 pub(crate) async fn vector(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -51,9 +51,9 @@ pub(crate) async fn vector(
 }
 
 /// Exports what this node holds, or only what another replica lacks.
-#[utoipa::path(post, path = "/v1/ns/{ns}/export", operation_id = "export_copy", tag = "eventual",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/ns/{ns}/export", operation_id = "export_copy", tag = "eventual",
     responses((status = 200, description = "An export; complete if it has its end record",
-        content((String = "application/vnd.tetrarch.copy")))))]
+        content((String = "application/vnd.tetrarch.copy"))))))]
 pub(crate) async fn export(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -86,10 +86,10 @@ fn node_of(query: &Query<'_>, eventual: &EventualRequest) -> Result<NodeId, Http
 }
 
 /// Imports an export from any replica of any namespace of the same type.
-#[utoipa::path(post, path = "/v1/ns/{ns}/import", operation_id = "import_copy", tag = "eventual",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/ns/{ns}/import", operation_id = "import_copy", tag = "eventual",
     request_body(content = String, content_type = "application/vnd.tetrarch.copy",
         description = "The body of an export"),
-    responses((status = 200, description = "What was applied", body = ImportView)))]
+    responses((status = 200, description = "What was applied", body = ImportView))))]
 pub(crate) async fn import(
     state: &ApiState,
     request_ctx: &RequestContext,

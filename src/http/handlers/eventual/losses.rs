@@ -39,10 +39,10 @@ use tetrarch_wire::{
 const JSON: &str = "application/json";
 
 /// Returns the status of a write.
-#[utoipa::path(get, path = "/v1/ns/{ns}/receipts/{receipt}", operation_id = "get_receipt",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/receipts/{receipt}", operation_id = "get_receipt",
     tag = "eventual",
     responses((status = 200, description = "Its status, as far as this node knows",
-        body = ReceiptView)))]
+        body = ReceiptView))))]
 pub(crate) async fn receipt(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -59,10 +59,10 @@ pub(crate) async fn receipt(
 ///
 /// Returns pages, or with `Accept: application/x-ndjson` a stream of all losses, one per line. With
 /// `follow=1` the stream continues with new losses.
-#[utoipa::path(get, path = "/v1/ns/{ns}/conflicts", operation_id = "list_conflicts",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/conflicts", operation_id = "list_conflicts",
     tag = "eventual",
     responses((status = 200, description = "A page, or one line per loss",
-        content((ConflictDetailsPage = "application/json"), (ConflictDetails = "application/x-ndjson")))))]
+        content((ConflictDetailsPage = "application/json"), (ConflictDetails = "application/x-ndjson"))))))]
 pub(crate) async fn conflicts(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -98,9 +98,9 @@ pub(crate) async fn conflicts(
 }
 
 /// Returns how many writes were lost.
-#[utoipa::path(get, path = "/v1/ns/{ns}/conflicts/totals", operation_id = "get_conflict_totals",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/conflicts/totals", operation_id = "get_conflict_totals",
     tag = "eventual",
-    responses((status = 200, description = "The totals", body = LossTotals)))]
+    responses((status = 200, description = "The totals", body = LossTotals))))]
 pub(crate) async fn totals(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -120,10 +120,10 @@ pub(crate) async fn totals(
 }
 
 /// Lists requests with an `Idempotency-Key` that took effect at more than one node.
-#[utoipa::path(get, path = "/v1/ns/{ns}/conflicts/duplicates", operation_id = "list_duplicates",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/ns/{ns}/conflicts/duplicates", operation_id = "list_duplicates",
     tag = "eventual",
     responses((status = 200, description = "A page of those that this node has found",
-        body = DuplicatePage)))]
+        body = DuplicatePage))))]
 pub(crate) async fn duplicates(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -149,9 +149,9 @@ pub(crate) async fn duplicates(
 ///
 /// This is a new write: to the field of a map, or else to the key. It becomes a sibling of the
 /// current values if the type is `mv`, and replaces the value otherwise.
-#[utoipa::path(post, path = "/v1/ns/{ns}/conflicts/{receipt}/restore",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/ns/{ns}/conflicts/{receipt}/restore",
     operation_id = "restore_conflict", tag = "eventual",
-    responses((status = 200, description = "Written", body = Restored)))]
+    responses((status = 200, description = "Written", body = Restored))))]
 pub(crate) async fn restore(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -15,7 +15,6 @@ use crate::request::exact::Exact;
 use crate::request::parse::content_type;
 use crate::request::parse_limits::{OpCounts, check_steps, invalid, is_long, reserve_parsing};
 use tetrarch_model::{Decimal, NumberOp, Patch};
-use tetrarch_service::ErrorCode;
 use tetrarch_wire::{Amount, JSON_PATCH, KV_OP, KvOp, MERGE_PATCH};
 
 /// The kind of a patch, which its content type names.

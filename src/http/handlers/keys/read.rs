@@ -37,7 +37,7 @@ pub(crate) fn accepted(query: &Query<'_>, headers: &HeaderMap) -> Result<Accept,
 ///
 /// Returns the raw value with its content type. With `Accept: application/vnd.tetrarch.entry+json`
 /// it returns a JSON envelope with the value and all metadata.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "get_key",
@@ -49,7 +49,7 @@ pub(crate) fn accepted(query: &Query<'_>, headers: &HeaderMap) -> Result<Accept,
             replaces the others", body = tetrarch_wire::EventualRow),
         (status = 304, description = "The client has this version already"),
     )
-)]
+))]
 pub(crate) async fn get_key(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -122,7 +122,7 @@ pub(crate) async fn get_key(
 }
 
 /// Reads the metadata of a key, without its value.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     head,
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "head_key",
@@ -132,7 +132,7 @@ pub(crate) async fn get_key(
         (status = 300, description = "It has several values"),
         (status = 304, description = "The client has this version already"),
     )
-)]
+))]
 pub(crate) async fn head_key(
     state: &ApiState,
     request_ctx: &RequestContext,

@@ -40,7 +40,7 @@ use tetrarch_service::{EntityTag, KeyRequest, WriteResult};
 use tetrarch_wire::{Changed, IDEMPOTENCY_KEY, KV_LEASE};
 
 /// Sets a key.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put,
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "put_key",
@@ -56,7 +56,7 @@ use tetrarch_wire::{Changed, IDEMPOTENCY_KEY, KV_LEASE};
         (status = 300, description = "Written; the requested body has several values",
             body = tetrarch_wire::EventualRow),
     )
-)]
+))]
 pub(crate) fn put_key(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -129,7 +129,7 @@ pub(crate) fn location(parts: &Parts) -> Cow<'_, str> {
 }
 
 /// Deletes a key.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete,
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "delete_key",
@@ -138,7 +138,7 @@ pub(crate) fn location(parts: &Parts) -> Cow<'_, str> {
         (status = 200, description = "Deleted; the previous value if requested", body = Changed),
         (status = 204, description = "Deleted"),
     )
-)]
+))]
 pub(crate) async fn delete_key(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -175,7 +175,7 @@ pub(crate) async fn delete_key(
 }
 
 /// Patches the value of a key.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch,
     path = "/v1/ns/{ns}/keys/{key}",
     operation_id = "patch_key",
@@ -190,7 +190,7 @@ pub(crate) async fn delete_key(
             content((Vec<u8> = "*/*"), (tetrarch_wire::Envelope = "application/json"))),
         (status = 204, description = "Patched; the key holds nothing now, or its value is omitted"),
     )
-)]
+))]
 pub(crate) async fn patch_key(
     state: &ApiState,
     request_ctx: &RequestContext,

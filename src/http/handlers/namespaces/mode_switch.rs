@@ -24,10 +24,10 @@ use tetrarch_service::ceil_ms;
 use tetrarch_wire as wire;
 
 /// Begins to switch a namespace to the other mode.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/switch", operation_id = "begin_switch",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/namespaces/{ns}/switch", operation_id = "begin_switch",
     tag = "namespaces",
     request_body = wire::SwitchRequest,
-    responses((status = 202, description = "The switch has begun", body = wire::SwitchView)))]
+    responses((status = 202, description = "The switch has begun", body = wire::SwitchView))))]
 pub(crate) async fn begin(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -44,10 +44,10 @@ pub(crate) async fn begin(
 }
 
 /// Checks what would block a switch.
-#[utoipa::path(post, path = "/v1/namespaces/{ns}/switch/check", operation_id = "check_switch",
+#[cfg_attr(test, utoipa::path(post, path = "/v1/namespaces/{ns}/switch/check", operation_id = "check_switch",
     tag = "namespaces",
     request_body = wire::SwitchRequest,
-    responses((status = 200, description = "Keys that block it", body = wire::SwitchSurvey)))]
+    responses((status = 200, description = "Keys that block it", body = wire::SwitchSurvey))))]
 pub(crate) async fn check(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -70,9 +70,9 @@ pub(crate) async fn check(
 }
 
 /// Returns the progress of a switch, or the result of the latest one.
-#[utoipa::path(get, path = "/v1/namespaces/{ns}/switch", operation_id = "get_switch",
+#[cfg_attr(test, utoipa::path(get, path = "/v1/namespaces/{ns}/switch", operation_id = "get_switch",
     tag = "namespaces",
-    responses((status = 200, description = "The switch", body = wire::SwitchView)))]
+    responses((status = 200, description = "The switch", body = wire::SwitchView))))]
 pub(crate) async fn get(
     state: &ApiState,
     request_ctx: &RequestContext,
@@ -91,9 +91,9 @@ pub(crate) async fn get(
 }
 
 /// Cancels a switch that is not complete.
-#[utoipa::path(delete, path = "/v1/namespaces/{ns}/switch", operation_id = "cancel_switch",
+#[cfg_attr(test, utoipa::path(delete, path = "/v1/namespaces/{ns}/switch", operation_id = "cancel_switch",
     tag = "namespaces",
-    responses((status = 200, description = "The switch is cancelled", body = wire::SwitchView)))]
+    responses((status = 200, description = "The switch is cancelled", body = wire::SwitchView))))]
 pub(crate) async fn cancel(
     state: &ApiState,
     request_ctx: &RequestContext,

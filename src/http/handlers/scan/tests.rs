@@ -137,6 +137,7 @@ async fn items_have_the_text_of_envelopes() {
     assert!(envelopes.iter().any(|envelope| envelope.lease.is_some()));
     let body = api.request("GET", "/v1/ns/default/keys", "").await.body;
     let mut page: super::ScanPage = serde_json::from_slice(&body).unwrap();
-    page.items = Some(envelopes.into_iter().map(|it| super::ScanItem::Row(Box::new(it))).collect());
+    page.items =
+        Some(envelopes.into_iter().map(|it| tetrarch_wire::ScanItem::Row(Box::new(it))).collect());
     assert_eq!(body, serde_json::to_string(&page).unwrap());
 }

@@ -8,6 +8,8 @@
 //! Promises: a value of a query is read only by the parser of its declaration. Every limit declared
 //! here is enforced: the tests of the description send what it allows.
 
+#![cfg_attr(not(test), expect(dead_code, reason = "only tests generate `/openapi.json`"))]
+
 mod headers;
 mod path;
 pub(crate) mod query;

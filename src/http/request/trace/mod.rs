@@ -186,14 +186,14 @@ impl Drop for RecordingGuard {
 ///
 /// With `Prefer: per-key`, it returns one line for each key instead, also of transactions, batches and etcd's API
 /// (`op` is `etcd`). A range has the `kind` `range`, and its prefix as `key`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get,
     path = "/v1/ns/{ns}/trace",
     operation_id = "trace",
     tag = "operations",
     responses((status = 200, description = "A first line, one line per request, a final line",
         content((TraceRecord = "application/x-ndjson"))))
-)]
+))]
 pub(crate) async fn trace(
     state: &ApiState,
     request_ctx: &RequestContext,
