@@ -22,6 +22,7 @@ use crate::limits::{ACCESS_FENCE_ATTEMPT_MAX, ACCESS_FENCE_PAUSE};
 use crate::rpc_server::HEALTH_REPORT;
 use tetrarch_model::GroupId;
 use tetrarch_placement::{AccessCommand, AccessState, CatalogCommand, Feature, RejectionCode};
+use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::replica_read::{read_index, scan_error};
@@ -65,6 +66,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Unavailable` when the system group does not respond in time.
+    #[boxed]
     pub async fn access_state(&self, context: &Context) -> Result<AccessState, ServiceError> {
         Ok(self.service.newest_routes(context).await?.catalog.access.clone())
     }
@@ -76,6 +78,7 @@ impl Admin {
     ///
     /// `Refused` when the change is invalid, or the upgrade from release 0.1.0 is not finalized.
     /// `OutcomeUnknown` also when the catalog has the change, and a group does not enforce it yet.
+    #[boxed]
     pub async fn change_access(
         &self,
         command: AccessCommand,
@@ -205,6 +208,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Unavailable` when one has none in time.
+    #[boxed]
     pub async fn check_groups_respond(&self, context: &Context) -> Result<(), ServiceError> {
         across_resharding!(self.coordinator, context, self.ask_all_groups(context).await)
     }

@@ -11,6 +11,7 @@ use crate::limits::{BACKUP_EVERY_ASSUMED, BACKUP_FUTURE_MAX_MS};
 use tetrarch_model::rows::{BACKUP_LINEAGE_KEY, LAST_BACKUP_KEY};
 use tetrarch_model::{BackupLineage, Command, GroupId, LastBackup, LineageChange};
 use tetrarch_placement::{Feature, not_finalized};
+use tetrarch_runtime::boxed;
 use tetrarch_service::Service;
 use tetrarch_service::error::{ErrorCode, ErrorKind, ServiceError};
 use tetrarch_service::limits::CATALOG_APPLY_WAIT_MAX;
@@ -42,6 +43,7 @@ impl BackupRecords<'_> {
     /// # Errors
     ///
     /// When this is another cluster, or its upgrade from release 0.2.0 is not finalized.
+    #[boxed]
     pub async fn record_backup(
         &self,
         cluster: &str,
@@ -89,6 +91,7 @@ impl BackupRecords<'_> {
     /// # Errors
     ///
     /// When the upgrade from release 0.4.0 is not finalized.
+    #[boxed]
     pub async fn update_lineage(
         &self,
         marks: bool,

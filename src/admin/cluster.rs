@@ -24,6 +24,7 @@ use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NodeId, SlotRange};
 use tetrarch_peer::Encoded;
 use tetrarch_placement::{Catalog, FaultTolerance, GroupEntry, NodeState, weakest_voters};
+use tetrarch_runtime::boxed;
 
 pub use drain::Drain;
 pub use join::READER_WOULD_VOTE;
@@ -210,6 +211,7 @@ impl Admin {
     /// and a little.
     ///
     /// [`STATUS_TIMEOUT`]: crate::limits::STATUS_TIMEOUT
+    #[boxed]
     pub async fn cluster(&self) -> ClusterView {
         let (mut view, (placement, upgrade)) =
             tokio::join!(self.nodes_and_groups(), self.placement(false));

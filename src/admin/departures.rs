@@ -17,6 +17,7 @@ use tetrarch_placement::waits::refusal;
 use tetrarch_placement::{
     Catalog, CatalogCommand, ClusterFacts, Feature, NodeFacts, PlacementCommand, RejectionCode,
 };
+use tetrarch_runtime::boxed;
 use tetrarch_service::CatalogChange;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::request::Context;
@@ -29,6 +30,7 @@ impl Admin {
     /// # Errors
     ///
     /// As [`Admin::remove_node`] and [`Admin::replace`].
+    #[boxed]
     pub async fn drop_node(
         &self,
         node: NodeId,
@@ -60,6 +62,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when the node is removed already, or an upgrade is not finalized.
+    #[boxed]
     pub async fn cancel_removal(
         &self,
         node: NodeId,

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::Admin;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, boxed};
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::internal;
 use tetrarch_service::request::Context;
@@ -40,6 +40,7 @@ impl Admin {
     ///
     /// `Overloaded` while another request computes them, `Unavailable` when the deadline comes
     /// first.
+    #[boxed]
     pub async fn digests(&self, context: &Context) -> Result<Digests, ServiceError> {
         let (admin, tasks) = (self.clone(), self.coordinator.env.tasks.clone());
         let Ok(permit) = Arc::clone(&self.state.digest_limiter.0).try_acquire_owned() else {

@@ -5,6 +5,7 @@
 use crate::Admin;
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_placement::CatalogCommand;
+use tetrarch_runtime::boxed;
 use tetrarch_service::CatalogChange;
 use tetrarch_service::error::ServiceError;
 use tetrarch_service::request::Context;
@@ -16,6 +17,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when the system group rejects the node.
+    #[boxed]
     pub async fn add_node(
         &self,
         node: NodeId,
@@ -33,6 +35,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when the system group rejects the replacement, or it could not end.
+    #[boxed]
     pub async fn replace(
         &self,
         old: NodeId,

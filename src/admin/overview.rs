@@ -27,8 +27,8 @@ use tetrarch_consensus::fitness::{Diagnosis, Symptom};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{CallChannel, Encoded, Suspicion};
 use tetrarch_placement::{Catalog, Mode, NodeState};
-use tetrarch_runtime::Moment;
 use tetrarch_runtime::clock::ms;
+use tetrarch_runtime::{Moment, boxed};
 use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::limits::USAGE_FIRST_MAX;
 use tetrarch_service::request_counts::NamespaceRequests;
@@ -115,6 +115,7 @@ pub(crate) struct OverviewCache(tokio::sync::Mutex<Option<Arc<Overview>>>);
 impl Admin {
     /// Returns the overview of the cluster: the newest one if it is younger than `max_age`, or during the
     /// pause after it; else a new one. Callers that come meanwhile get the same.
+    #[boxed]
     pub async fn overview(&self, max_age: Duration) -> Arc<Overview> {
         let mut newest = self.state.overview.0.lock().await;
         let now = self.coordinator.env.clock.now();

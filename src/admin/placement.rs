@@ -23,6 +23,7 @@ use tetrarch_placement::{
     Catalog, CatalogCommand, ClusterFacts, PlacementCommand, PlacementSettings, RejectionCode,
     ReplicaChange,
 };
+use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::request::Context;
 use tetrarch_service::{CatalogChange, no_catalog};
@@ -76,6 +77,7 @@ impl Admin {
     ///
     /// `Refused` when too few answering nodes would be left, or the upgrade from release 0.1.0 is not
     /// finalized.
+    #[boxed]
     pub async fn remove_node(
         &self,
         node: NodeId,
@@ -89,6 +91,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when the group cannot change so now, or the upgrade from release 0.1.0 is not finalized.
+    #[boxed]
     pub async fn move_replica(
         &self,
         group: GroupId,
@@ -105,6 +108,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when the cluster has no such node, or an upgrade is not finalized.
+    #[boxed]
     pub async fn set_drained(
         &self,
         node: NodeId,
@@ -120,6 +124,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when a value is invalid, or the upgrade from release 0.1.0 is not finalized.
+    #[boxed]
     pub async fn change_settings(
         &self,
         change: SettingsChange,
@@ -154,6 +159,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Unavailable` when the system group does not respond in time.
+    #[boxed]
     pub async fn settings(&self, context: &Context) -> Result<ClusterSettings, ServiceError> {
         let catalog = &self.service.newest_routes(context).await?.catalog;
         let placement = catalog.placement.as_ref().map(|placement| placement.settings.clone());
@@ -165,6 +171,7 @@ impl Admin {
     /// # Errors
     ///
     /// When there is no such group, or no catalog is known.
+    #[boxed]
     pub async fn explain(
         &self,
         group: GroupId,

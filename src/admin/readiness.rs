@@ -17,7 +17,7 @@ use tetrarch_consensus::fitness::Symptom;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspicion;
 use tetrarch_placement::weakest_voters;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, boxed};
 use tetrarch_service::routing::route::RoutingTable;
 
 /// The kinds of requests that a node can serve.
@@ -38,6 +38,7 @@ pub struct Readiness {
 
 impl Admin {
     /// Returns when the node has been ready for the first time, so that this is known also if no client has asked.
+    #[boxed]
     pub async fn wait_until_ready(self) {
         while self.state.first_ready.get().is_none() {
             tokio::time::sleep(READY_CHECK_EVERY).await;

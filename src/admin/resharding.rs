@@ -6,6 +6,7 @@ use crate::Admin;
 use tetrarch_consensus::resharding::{ReshardProgress, ReshardStage};
 use tetrarch_model::GroupId;
 use tetrarch_placement::{Catalog, CatalogCommand, ReshardCommand};
+use tetrarch_runtime::boxed;
 use tetrarch_service::error::ServiceError;
 use tetrarch_service::{CatalogChange, Context};
 
@@ -42,6 +43,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when the number is invalid, or an upgrade is not finalized.
+    #[boxed]
     pub async fn set_groups(
         &self,
         groups: Option<u64>,
@@ -57,6 +59,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Unavailable` when the system group does not respond in time.
+    #[boxed]
     pub async fn resharding(&self, context: &Context) -> Result<ReshardingInfo, ServiceError> {
         let catalog = Arc::clone(&self.service.newest_routes(context).await?.catalog);
         Ok(self.resharding_in(&catalog).await)

@@ -10,6 +10,7 @@ use crate::limits::STATUS_TIMEOUT;
 use tetrarch_consensus::{PendingUpgrade, PlacementReport};
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, RejectionCode};
+use tetrarch_runtime::boxed;
 use tetrarch_service::CatalogChange;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::request::Context;
@@ -36,6 +37,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when a node runs an older release, or may do so.
+    #[boxed]
     pub async fn finalize_upgrade(
         &self,
         without: Option<NodeId>,

@@ -9,6 +9,7 @@ use crate::Admin;
 use crate::limits::VERIFY_PAGE_MAX;
 use tetrarch_model::{ClusterId, GroupId};
 use tetrarch_placement::RejectionCode;
+use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::request::Context;
 use tetrarch_service::{cursor, no_catalog};
@@ -41,6 +42,7 @@ impl Admin {
     /// # Errors
     ///
     /// When there is no such group, or the cursor belongs to another request.
+    #[boxed]
     pub async fn verify(
         &self,
         only: Option<GroupId>,

@@ -41,12 +41,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::app::limits::{STOP_ANSWERS_MAX, STOP_LEADER_TRANSFER_MAX, STOP_MAX, STOP_REQUESTS_MAX};
 use tetrarch_cli::config::Config;
-use tetrarch_consensus::maintenance::{self, RemoteLeaseOwners, log_gc};
+use tetrarch_consensus::background::{self, BackgroundOptions};
 use tetrarch_consensus::membership::identity::IdentityError;
-use tetrarch_consensus::membership::{leader_balancer, learners, local_replicas, placement_driver};
-use tetrarch_consensus::raft::{check_quorum, rebuild};
-use tetrarch_consensus::reads::commit_reports;
-use tetrarch_consensus::{divergence, quiesce, takeover};
+use tetrarch_consensus::membership::local_replicas;
 use tetrarch_http as http;
 use tetrarch_jobs::mode_switch;
 use tetrarch_peer::NetworkFaults;
@@ -230,7 +227,7 @@ async fn serve_node(
     node.service.end_watches();
     if result.is_ok() && env.tasks.failure().is_none() {
         node.peers.announce_stop();
-        transfer_all_leaders(node).await;
+        background::transfer_all_leaders(&node.groups, STOP_LEADER_TRANSFER_MAX).await;
     }
     env.tasks.end_retries();
     server.close(node).await;
@@ -255,33 +252,25 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     // A node without replicas of data groups is ready from here on.
     tasks.progress().clear();
     node.consensus_rpc.open(Arc::clone(groups));
-    tasks.spawn("local replicas", local_replicas::run(Arc::clone(groups)));
-    tasks.spawn("rebuild", rebuild::run(Arc::clone(groups)));
-    tasks.spawn("leader balancer", leader_balancer::run(Arc::clone(groups)));
-    tasks.spawn("commit reports", commit_reports::run(Arc::clone(groups)));
-    tasks.spawn("takeover", takeover::run(Arc::clone(groups)));
-    tasks.spawn("check quorum", check_quorum::run(Arc::clone(groups)));
-    let (log_budget, shards) = (config.log.checkpoint_after_bytes, Arc::clone(&node.shards));
-    let catalog_stored = move |epoch| shards.set_stored_epoch(epoch);
-    tasks.spawn("log gc", log_gc::run(Arc::clone(groups), log_budget, catalog_stored));
-    let lease_owners = Arc::new(RemoteLeaseOwners::new(Arc::clone(groups)));
-    tasks.spawn("maintenance", maintenance::run(Arc::clone(groups), lease_owners));
+    let shards = Arc::clone(&node.shards);
+    let options = BackgroundOptions {
+        record,
+        founding_format: node.bootstrap.founding_format(),
+        log_budget: config.log.checkpoint_after_bytes,
+        verify_every: config.verify_every,
+        catalog_stored: Box::new(move |epoch| shards.set_stored_epoch(epoch)),
+    };
+    background::spawn_all(groups, options);
     tasks.spawn("usage", usage::run(Arc::clone(groups) as Arc<_>, node.usage()));
     tasks.spawn("mode switches", mode_switch::driver::run(node.jobs.clone()));
     tasks
         .spawn("transactions", tetrarch_service::transactions::resolver::run(node.service.clone()));
-    tasks.spawn("verification", divergence::run(Arc::clone(groups), config.verify_every));
     tasks.spawn("etcd deletions", node.etcd.clone().finish_deletions());
     tasks.spawn("history starts", node.jobs.clone().maintain_history_starts());
     tasks.spawn("freezes", node.service.clone().detect_freezes());
-    tasks.spawn("learners", learners::run(Arc::clone(groups)));
-    let founding_format = node.bootstrap.founding_format();
-    tasks.spawn("placement", placement_driver::drive(Arc::clone(groups), record, founding_format));
-    tasks.spawn("resharding", tetrarch_consensus::resharding::run(Arc::clone(groups)));
     tasks
         .spawn("peer logs", Arc::clone(&node.rollback_detector).poll(Arc::clone(&node.peers) as _));
     tasks.spawn("peers", node.track_peers());
-    tasks.spawn("quiesce", quiesce::driver::run(Arc::clone(groups)));
     tasks.spawn("readiness", node.admin.clone().wait_until_ready());
     tasks.spawn("activation", node.admin.clone().activate(limits::ACTIVATION_CHECK_EVERY));
     if let Some(token) = &node.admin_token {
@@ -295,24 +284,6 @@ pub async fn run(config: &Config, node: &Node) -> Result<(), AppError> {
     tokio::select! {
         ended = node.bootstrap.wait_until_rejected(&*node.peers) => Ok(ended?),
         never = async { node.announce_address().await; std::future::pending().await } => never,
-    }
-}
-
-/// Transfers the leadership of all groups led here, so that a planned stop causes no election.
-async fn transfer_all_leaders(node: &Node) {
-    let led = node.groups.all().into_iter().filter(|group| group.is_leader());
-    let groups = &node.groups;
-    let given = futures_util::future::join_all(led.map(|group| async move {
-        // A slow or drained node is better than an election.
-        if !group.transfer_leader_to_any(|voter| groups.may_lead(voter)).await {
-            let is_last_resort = |voter| groups.is_available(voter) && !groups.may_lead(voter);
-            group.transfer_leader_to_any(is_last_resort).await;
-        }
-    }));
-    // A transfer takes up to two round trips for each of its three steps.
-    let limit = groups.time_limit(STOP_LEADER_TRANSFER_MAX, 6);
-    if tokio::time::timeout(limit, given).await.is_err() {
-        tracing::warn!("the node stopped before it had transferred all leaderships");
     }
 }
 

@@ -10,12 +10,11 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 
-use tetrarch_client::{Client, ClientError};
-use tetrarch_runtime::Env;
-use tetrarch_wire::{AuthRole, AuthUser, AuthView};
-
 use super::error::{BackupError, failed};
 use super::retry::retry_read;
+use tetrarch_client::{Client, ClientError};
+use tetrarch_runtime::{Env, boxed};
+use tetrarch_wire::{AuthRole, AuthUser, AuthView};
 
 const NOT_READ: &str = "cannot read the cluster's users and roles";
 
@@ -36,6 +35,7 @@ impl SavedAccess {
     /// # Errors
     ///
     /// When the cluster does not answer, or the client is no administrator.
+    #[boxed]
     pub async fn read(client: &Client) -> Result<Option<Self>, BackupError> {
         Self::request(client).await.map_err(failed(NOT_READ))
     }

@@ -9,8 +9,6 @@
 //! 0.4.0 was finalized has no lineage. It belongs to each history that has recorded it, or a later one of its kind,
 //! unless the processes of its nodes prove otherwise (`members`).
 
-use tetrarch_wire::Lineage;
-
 use super::choice::{Candidates, State, Stored, Wanted};
 use super::error::BackupError;
 use super::error::choice::{Branch, ChoiceError};
@@ -18,6 +16,8 @@ use super::listing::is_lost;
 use super::manifest::Point;
 use super::position::{Ancestry, Position};
 use super::repository::Repository;
+use tetrarch_runtime::boxed;
+use tetrarch_wire::Lineage;
 
 /// The last state of each backup of one cluster up to some time, the newest first.
 pub(super) struct Histories<'a>(Vec<(State<'a>, Position)>);
@@ -83,6 +83,7 @@ impl Repository {
     /// # Errors
     ///
     /// When the location cannot be read, or has no backup of that cluster.
+    #[boxed]
     pub async fn branches(&self, cluster: &str, now_ms: u64) -> Result<Vec<Branch>, BackupError> {
         let wanted = Wanted { cluster: Some(cluster.to_owned()), now_ms, ..Wanted::default() };
         Ok(self.histories(&self.stored().await?, &wanted).await?.branches())

@@ -16,9 +16,6 @@ mod rows;
 
 use std::fmt;
 
-use tetrarch_client::Client;
-use tetrarch_runtime::Env;
-
 use super::access::SavedAccess;
 use super::error::BackupError;
 use super::gaps::Gap;
@@ -27,6 +24,9 @@ use super::limits::{FOLLOW_EVERY, RESHARDED_RESTARTS_MAX};
 use super::manifest::{FORMAT, Manifest};
 use super::repository::Repository;
 use super::retry::retry_read;
+use tetrarch_client::Client;
+use tetrarch_runtime::Env;
+
 pub(crate) use reader::BackupReader;
 
 /// The group whose rows describe the cluster itself: a restored cluster is a new one.

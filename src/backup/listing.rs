@@ -14,6 +14,7 @@ use super::location::Location;
 use super::manifest::Manifest;
 use super::names::{self, BACKUPS};
 use super::repository::Repository;
+use tetrarch_runtime::boxed;
 
 /// An object with an exact name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +68,7 @@ impl Repository {
     /// # Errors
     ///
     /// When the location cannot be read.
+    #[boxed]
     pub async fn is_empty(&self) -> Result<bool, BackupError> {
         Ok(self.names().await?.is_empty())
     }
@@ -77,6 +79,7 @@ impl Repository {
     /// # Errors
     ///
     /// When the location cannot be read.
+    #[boxed]
     pub async fn backups(
         &self,
     ) -> Result<Vec<(String, Result<Manifest, BackupError>)>, BackupError> {
@@ -95,6 +98,7 @@ impl Repository {
     /// # Errors
     ///
     /// When there is none, or its manifest is damaged.
+    #[boxed]
     pub async fn backup(&self, id: Option<&str>) -> Result<Manifest, BackupError> {
         let names = self.names().await?;
         let name = match id {

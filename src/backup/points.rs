@@ -16,8 +16,6 @@ mod parts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tetrarch_wire::{Lineage, NamespaceDetails};
-
 use super::access::SavedAccess;
 use super::choice::{Candidates, Wanted, present_end_ms};
 use super::create::{BackupReader, CutPolicy, Source, create};
@@ -32,6 +30,7 @@ use super::repository::{Repository, damaged};
 use parts::Parts;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{Env, causes};
+use tetrarch_wire::{Lineage, NamespaceDetails};
 
 /// What an archive has stored last.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,6 +20,7 @@ use super::repository::Repository;
 use super::retention::{KeptFor, Removal};
 use super::sources::Unfinished;
 use super::survey::{Condition, Stored, Survey};
+use tetrarch_runtime::boxed;
 
 /// What a clean-up has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -154,6 +155,7 @@ impl Repository {
     ///
     /// When the location cannot be read, the order names something that is not there or the last backup that can be
     /// restored, or the manifest of a backup that stays is damaged.
+    #[boxed]
     pub async fn plan_prune(
         &self,
         removal: &Removal,
@@ -196,6 +198,7 @@ impl Repository {
     ///
     /// When the store fails or refuses a removal. A backup that stays then keeps all its parts, and what only the
     /// removed backups had is removed all the same.
+    #[boxed]
     pub async fn carry_out(&self, plan: &PrunePlan) -> Result<Pruned, BackupError> {
         let going = plan.with(Option::is_none);
         let mut failure = None;

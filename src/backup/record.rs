@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
-use tetrarch_client::{Client, ClientError, ExpectedCluster};
-use tetrarch_wire::{BackupReport, public_place};
-
 use super::error::BackupError;
 use super::location::Location;
 use super::repository::Repository;
-use tetrarch_runtime::{Env, causes};
+use tetrarch_client::{Client, ClientError, ExpectedCluster};
+use tetrarch_runtime::{Env, boxed, causes};
+use tetrarch_wire::{BackupReport, public_place};
 
 /// Why the cluster does not know of a good backup.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +41,7 @@ impl Recorder {
     /// # Errors
     ///
     /// When the cluster does not confirm it.
+    #[boxed]
     pub async fn record(
         &mut self,
         client: &Client,

@@ -29,7 +29,7 @@ use super::location::{Change, Location};
 use super::manifest::{Chunk, FORMAT, Manifest};
 use super::names::{BACKUPS, CHUNKS};
 use super::waits::Waits;
-use tetrarch_runtime::{DirectoryLock, Env};
+use tetrarch_runtime::{DirectoryLock, Env, boxed};
 use tetrarch_storage::checkpoint::{KeyChange, decode_changes, decode_rows};
 
 /// The hex digits of a manifest's hash in its name.
@@ -92,6 +92,7 @@ impl Repository {
     ///
     /// When another process makes a change that excludes this one, or the location cannot be used. In a
     /// directory all changes exclude each other; in a bucket several processes can add backups.
+    #[boxed]
     pub async fn open_to_change(
         location: &Location,
         change: Change,
@@ -122,6 +123,7 @@ impl Repository {
 
     /// Ends a change, so that other processes can begin theirs at once. Returns a warning if they may have to
     /// wait; the change itself is not affected.
+    #[boxed]
     pub async fn close(self) -> Option<BackupError> {
         let Lock::Bucket(lock) = &self.lock else {
             // At a node, this call comes after those of a change that was given up.

@@ -26,12 +26,6 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_client::Client;
-use tetrarch_model::rows;
-use tetrarch_runtime::Env;
-use tetrarch_storage::checkpoint::RowTotals;
-use tetrarch_wire::{RestoreFinish, RestoreRequest};
-
 use super::apply::verify_changes;
 use super::error::{BackupError, failed};
 use super::limits::READ_PARALLEL_MAX;
@@ -39,6 +33,11 @@ use super::manifest::Manifest;
 use super::repository::Repository;
 use super::sources::{Part, Unfinished};
 use targets::{Target, restores};
+use tetrarch_client::Client;
+use tetrarch_model::rows;
+use tetrarch_runtime::{Env, boxed};
+use tetrarch_storage::checkpoint::RowTotals;
+use tetrarch_wire::{RestoreFinish, RestoreRequest};
 use writer::{Stop, Writer};
 
 /// What was read or written.
@@ -59,6 +58,7 @@ pub struct Counts {
 /// # Errors
 ///
 /// When something is missing or damaged.
+#[boxed(?Send)]
 pub async fn verify(
     repository: &Repository,
     manifest: &Manifest,
@@ -116,6 +116,7 @@ pub struct Restored {
 /// # Errors
 ///
 /// When the cluster does not answer.
+#[boxed]
 pub async fn unfinished(client: &Client) -> Result<Vec<Unfinished>, BackupError> {
     let filling = restores(client).await?.unfinished.into_iter().filter(|one| one.filling);
     let all = filling.map(|one| Unfinished {
@@ -133,6 +134,7 @@ pub async fn unfinished(client: &Client) -> Result<Vec<Unfinished>, BackupError>
 /// # Errors
 ///
 /// When the cluster does not answer.
+#[boxed]
 pub async fn restore_warning(client: &Client) -> Result<Option<&'static str>, BackupError> {
     let warning = "the cluster has release 0.2.0, or its upgrade is not finalized: keep all clients away until the \
         restore has ended, since they would see a part of the keys. An interrupted restore cannot be continued. \
@@ -146,6 +148,7 @@ pub async fn restore_warning(client: &Client) -> Result<Option<&'static str>, Ba
 ///
 /// When a backup is damaged, or a target has keys or an unfinished restore of other data: then nothing
 /// was written. `Interrupted` when the namespaces stay closed.
+#[boxed(?Send)]
 pub async fn restore(
     repository: &Repository,
     parts: &[Part<'_>],

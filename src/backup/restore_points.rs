@@ -14,6 +14,7 @@ use super::listing::is_lost;
 use super::manifest::{Manifest, Point};
 use super::names::{POINTS, point_time_ms};
 use super::repository::{Repository, damaged};
+use tetrarch_runtime::boxed;
 
 /// The digits of a point's time in its name, so that names are in order.
 const TIME_DIGITS: usize = 15;
@@ -106,6 +107,7 @@ impl Repository {
     /// # Errors
     ///
     /// When there is no such backup, or a part of it is damaged.
+    #[boxed]
     pub async fn at(&self, id: &str, until_ms: u64) -> Result<Manifest, BackupError> {
         let mut backup = self.backup(Some(id)).await?;
         self.advance(&mut backup, until_ms).await?;
@@ -132,6 +134,7 @@ impl Repository {
     /// # Errors
     ///
     /// When the location cannot be read.
+    #[boxed]
     pub async fn last_restore_point(&self, backup: &Manifest) -> Result<Option<u64>, BackupError> {
         let Some(own) = backup.moment_ms else { return Ok(None) };
         Ok(Some(self.last_point(&backup.id).await?.unwrap_or(own)))

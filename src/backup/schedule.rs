@@ -39,7 +39,7 @@ use sharing::{Recorded, is_on_disk_of};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_model::LastBackup;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
-use tetrarch_runtime::{Env, Moment, causes};
+use tetrarch_runtime::{Env, Moment, boxed, causes};
 use tetrarch_wire::Lineage;
 
 /// When backups are made, and where they are kept.
@@ -208,6 +208,7 @@ impl ScheduleStatus {
 }
 
 /// Makes the backups of a schedule until the node stops.
+#[boxed]
 pub async fn run_schedule(schedule: Schedule, host: Host, status: ScheduleStatus, env: Env) {
     let (schedule, host) = (Arc::new(schedule), Arc::new(host));
     while !env.tasks.are_waits_ended() {

@@ -6,9 +6,6 @@
 #[cfg(test)]
 mod tests;
 
-use tetrarch_runtime::causes;
-use tetrarch_wire::NamespaceDetails;
-
 use super::choice::{Candidates, State, Stored, Wanted, is_ahead};
 use super::error::BackupError;
 use super::error::choice::ChoiceError;
@@ -19,6 +16,8 @@ use super::listing::is_lost;
 use super::manifest::{Manifest, Selection, is_recorded};
 use super::position::Position;
 use super::repository::Repository;
+use tetrarch_runtime::{boxed, causes};
+use tetrarch_wire::NamespaceDetails;
 
 /// Namespaces that a restore takes from one backup.
 #[derive(Clone, Debug)]
@@ -176,6 +175,7 @@ impl Repository {
     /// # Errors
     ///
     /// When the user must choose, the location has nothing of that time, or a source is damaged.
+    #[boxed]
     pub async fn choose(
         &self,
         wanted: &Wanted,

@@ -35,7 +35,7 @@ use super::targets::{Change, NodeAgreement, Replaces, Target};
 use crate::distributions::{ZIPF, Zipf};
 use crate::limits::{BENCH_CHECK_CONCURRENCY, BENCH_CONVERGE_MAX, BENCH_OP_MAX};
 use tetrarch_client::Client;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Moment, boxed};
 
 /// The number of writes per second whose time to visibility is sampled.
 const WATCHED_PER_SECOND: f64 = 20.0;
@@ -62,6 +62,7 @@ impl std::fmt::Debug for RunContext<'_> {
 }
 
 /// Measures Tetrarch in a new namespace.
+#[boxed]
 pub async fn run(context: &RunContext<'_>, spec: &RunSpec) -> Run {
     let name =
         format!("bench-{:08x}-{:04x}", spec.seed & 0xffff_ffff, context.env.rng.below(65_536));

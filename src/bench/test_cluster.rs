@@ -25,7 +25,7 @@ use tetrarch_client::Client;
 use tetrarch_local_cluster::{
     Credentials, LocalClusterError, NodeCommand, NodeProcess, Protection, SecureFiles, wait_ready,
 };
-use tetrarch_runtime::{DirectoryLock, Env};
+use tetrarch_runtime::{DirectoryLock, Env, boxed};
 use tetrarch_wire::LabOrder;
 
 /// The options of a cluster.
@@ -66,6 +66,7 @@ impl TestCluster {
     /// # Errors
     ///
     /// When they do not become ready.
+    #[boxed]
     pub async fn start(options: TestClusterOptions, env: &Env) -> Result<Self, LocalClusterError> {
         Self::start_with_flags(options, &[], env).await
     }
@@ -160,6 +161,7 @@ impl TestCluster {
     }
 
     /// Stops all nodes and removes their data; their logs stay.
+    #[boxed]
     pub async fn stop(self) {
         let mut children = self.children.into_inner();
         join_all(children.iter_mut().map(NodeProcess::stop)).await;

@@ -23,7 +23,7 @@ use super::http2::{HttpVersion, is_not_begun};
 use super::retry_state::RetryState;
 use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, boxed};
 use tetrarch_wire::{
     IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE, KV_RECEIPT,
     KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
@@ -103,9 +103,10 @@ impl Answer {
 
 impl Client {
     /// Does what [`Self::call`] does, without the waits of the throttle.
-    pub(super) async fn call_within_timeout(
-        &self,
-        mut call: Call<'_>,
+    #[boxed]
+    pub(super) async fn call_within_timeout<'a>(
+        &'a self,
+        mut call: Call<'a>,
     ) -> Result<Answer, ClientError> {
         call.check()?;
         let inner = &self.inner;

@@ -21,6 +21,7 @@
 //! `model` and `placement` for deterministic commands. It does not know HTTP, the names of
 //! namespaces or the eventual module.
 
+pub mod background;
 mod detour;
 mod disk_space;
 pub mod divergence;

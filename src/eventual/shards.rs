@@ -30,9 +30,10 @@ use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
 use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeEntry, NodeState};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Moment, boxed};
 use tetrarch_storage::budget::DiskPressure;
-use tetrarch_storage::{GroupId, State, log::Log};
+use tetrarch_storage::log::Log;
+use tetrarch_storage::{GroupId, State};
 
 /// The components that all shards use.
 #[derive(Debug)]
@@ -205,6 +206,7 @@ impl Shards {
     }
 
     /// Follows the catalog and runs the periodic tasks. Never returns.
+    #[boxed]
     pub async fn run(self: Arc<Self>) {
         tokio::join!(self.follow_catalog(), self.tick(), self.maintain_shards(), self.audits());
     }
@@ -433,6 +435,7 @@ impl Shards {
     }
 
     /// Closes all shards cleanly; commands that still wait are dropped.
+    #[boxed]
     pub async fn close(&self) {
         let mut following = self.following.lock().await;
         *following = true;

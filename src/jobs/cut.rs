@@ -24,6 +24,7 @@ use crate::Jobs;
 use tetrarch_consensus::raft::write_hold::HoldScope;
 use tetrarch_model::GroupId;
 use tetrarch_model::rows::{ETCD_PARTITION, kind_rows};
+use tetrarch_runtime::boxed;
 use tetrarch_service::cut::WriteHold;
 use tetrarch_service::error::ServiceError;
 use tetrarch_service::etcd::deletions::EtcdDeletions;
@@ -46,6 +47,7 @@ impl Jobs {
     /// # Errors
     ///
     /// `Unavailable` when a group has no majority, or leaders change all the time.
+    #[boxed]
     pub async fn cut(&self, context: &Context) -> Result<Cut, ServiceError> {
         // A deletion cannot end while the writes are held.
         EtcdDeletions(&self.service)

@@ -17,12 +17,14 @@ use crate::Jobs;
 use tetrarch_eventual::stream::WALL_CLOCK;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, CatalogCommand, Feature, ReshardCommand};
+use tetrarch_runtime::boxed;
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
 use tetrarch_service::{Context, ServiceError};
 
 impl Jobs {
     /// Maintains the starts of the histories while this node leads the system group, for ever.
+    #[boxed]
     pub async fn maintain_history_starts(self) {
         let mut catalogs = self.coordinator.groups.catalog();
         loop {

@@ -25,6 +25,7 @@ use crate::limits::SWITCH_STEP_MAX;
 use tetrarch_model::{GroupId, NamespaceId, rows};
 use tetrarch_placement::restore::{RestoreCommand, RestoreProgress, RestoreTarget, restore_alias};
 use tetrarch_placement::{Catalog, CatalogCommand, CatalogReply, Mode, NamespaceEntry};
+use tetrarch_runtime::boxed;
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorCode, ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
@@ -48,6 +49,7 @@ impl Jobs {
     /// # Errors
     ///
     /// When the system group does not respond in time.
+    #[boxed]
     pub async fn restores(&self, context: &Context) -> Result<Arc<Catalog>, ServiceError> {
         Ok(Arc::clone(&self.service.newest_routes(context).await?.catalog))
     }
@@ -59,6 +61,7 @@ impl Jobs {
     ///
     /// When one of them has keys, or an unfinished restore from another source. Then all are as
     /// they were.
+    #[boxed]
     pub async fn begin_restore(
         &self,
         targets: BTreeMap<String, RestoreTarget>,
@@ -124,6 +127,7 @@ impl Jobs {
     /// # Errors
     ///
     /// When another run has taken over, or too few nodes have the operations yet.
+    #[boxed]
     pub async fn advance_restore(
         &self,
         run: u64,
@@ -152,6 +156,7 @@ impl Jobs {
     /// # Errors
     ///
     /// When one of them is not complete, or the run has lost one.
+    #[boxed]
     pub async fn finish_restore(
         &self,
         run: u64,
@@ -177,6 +182,7 @@ impl Jobs {
     /// # Errors
     ///
     /// When the namespace has no unfinished restore.
+    #[boxed]
     pub async fn abort_restore(&self, name: &str, context: &Context) -> Result<(), ServiceError> {
         self.restores(context).await?;
         self.step_restore(RestoreCommand::Abort { name: name.to_owned() }, context).await.map(drop)

@@ -39,6 +39,7 @@ use self::limits::{ROLLBACK_KEY_MEMORY_BYTES, ROLLBACK_MEMORY_BYTES};
 use crate::Jobs;
 use tetrarch_model::WriteOp;
 use tetrarch_placement::{Catalog, NamespaceLimits};
+use tetrarch_runtime::boxed;
 use tetrarch_service::memory::Reservation;
 use tetrarch_service::replica_read::namespace_groups::NamespaceGroups;
 use tetrarch_service::{
@@ -199,6 +200,7 @@ impl Jobs {
     /// # Errors
     ///
     /// `BeforeHistory`, `InvalidCursor`, `CursorGone`, or the error of a group. The call has no effect.
+    #[boxed]
     pub async fn plan_rollback(
         &self,
         name: &str,

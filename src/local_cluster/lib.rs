@@ -16,14 +16,14 @@ mod secure_files;
 
 use std::path::PathBuf;
 
+use tetrarch_client::{Client, ClientError};
+use tetrarch_runtime::{Env, boxed};
+
 pub use credentials::{Credentials, CredentialsError, plain_address};
 pub use node_process::{
     NodeCommand, NodeProcess, pause_process, processors_of_node, resume_process,
 };
 pub use secure_files::{Protection, SecureFiles, SecureFilesError};
-
-use tetrarch_client::{Client, ClientError};
-use tetrarch_runtime::Env;
 
 /// An error of a local cluster.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +82,7 @@ pub enum LocalClusterError {
 /// # Errors
 ///
 /// When a child ended, or the time limit passed.
+#[boxed]
 pub async fn wait_ready(
     clients: &[Client],
     children: &mut [NodeProcess],

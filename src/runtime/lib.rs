@@ -34,6 +34,9 @@ mod when_woken;
 use std::cell::Cell;
 use std::sync::Arc;
 
+/// Makes an `async fn` return a boxed future, which its own package compiles. Otherwise each package that awaits the
+/// function compiles it again, with all that it awaits. It costs an allocation, so GET and PUT do without.
+pub use async_recursion::async_recursion as boxed;
 pub use backoff::Backoff;
 pub use clock::{Clock, Moment};
 pub use directory_lock::DirectoryLock;

@@ -19,6 +19,7 @@ use tetrarch_model::{Action, NamespaceId, Reply};
 use tetrarch_placement::{
     CatalogCommand, CatalogReply, NamespaceEntry, RejectionCode, not_finalized,
 };
+use tetrarch_runtime::boxed;
 
 /// The changes of the catalog belong to no namespace: their idempotency keys share one scope.
 const SCOPE: NamespaceId = NamespaceId(0);
@@ -52,6 +53,7 @@ impl Context {
 
 impl Service {
     /// Changes the catalog. The next request to this node sees the change.
+    #[boxed]
     pub async fn change(
         &self,
         command: &CatalogCommand,
@@ -99,6 +101,7 @@ impl Service {
 
     /// Returns whether the request is the retry of a change that was made. Its first result counts, whatever
     /// a check says now.
+    #[boxed]
     pub async fn is_retried_change(&self, context: &Context) -> Result<bool, ServiceError> {
         match context.key_of_user() {
             Some(key) => self.has_record(Target::System, SCOPE, &key, context).await,
@@ -107,6 +110,7 @@ impl Service {
     }
 
     /// Refuses what needs a newer format than the newest catalog has.
+    #[boxed]
     pub async fn require_format(
         &self,
         min_format: u64,
@@ -123,6 +127,7 @@ impl Service {
     }
 
     /// Returns a routing table with every change that was acknowledged before.
+    #[boxed]
     pub async fn newest_routes(
         &self,
         context: &Context,
@@ -149,6 +154,7 @@ impl Service {
 
     /// Starts a mode switch or a restore, or advances one by a step; returns the epoch of the change,
     /// once the catalog of this node has it.
+    #[boxed]
     pub async fn step_switch(
         &self,
         name: &str,

@@ -36,19 +36,18 @@ mod tests;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_model::mark::{CHANGE_TXN_MARK, TxnMark};
-use tetrarch_model::recovery::first_index_after;
-use tetrarch_model::{CodecError, GroupId};
-use tetrarch_storage::state::Change;
-
 use crate::cursor::Vector;
 use crate::limits::CUT_READS_MAX;
 use crate::memory::Purpose;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::{Context, ErrorKind, Service, ServiceError};
-
 use limits::MARK_PAGES_MEMORY_BYTES;
 use search::Search;
+use tetrarch_model::mark::{CHANGE_TXN_MARK, TxnMark};
+use tetrarch_model::recovery::first_index_after;
+use tetrarch_model::{CodecError, GroupId};
+use tetrarch_runtime::boxed;
+use tetrarch_storage::state::Change;
 
 /// A state of a namespace with whole transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +61,7 @@ pub struct CausalCut {
 impl Service {
     /// Returns the least causal cut at or after `from`, which has only indexes that were committed before the call.
     /// `namespace` has the present groups, `from` these or earlier ones.
+    #[boxed]
     pub async fn causal_cut(
         &self,
         namespace: &NamespaceGroups,

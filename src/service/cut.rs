@@ -16,6 +16,7 @@ use super::{Service, no_catalog};
 use tetrarch_consensus::raft::write_hold::{HoldRequest, HoldScope};
 use tetrarch_model::transaction::{Decisions, LockTable, Locks, TxnId};
 use tetrarch_model::{GroupId, NodeId};
+use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The locks and the decisions of some groups, each with its index.
@@ -52,6 +53,7 @@ pub struct WriteHold<'a> {
 
 impl<'a> WriteHold<'a> {
     /// Asks all nodes to hold back their writes.
+    #[boxed]
     pub async fn begin(service: &'a Service, scope: HoldScope) -> Result<Self, ServiceError> {
         let catalog = service.catalog().ok_or_else(no_catalog)?;
         let nodes = catalog.present_nodes().map(|(node, _)| node).collect();
@@ -86,6 +88,7 @@ impl<'a> WriteHold<'a> {
 
 impl Service {
     /// Returns the open transactions at these indexes or later ones.
+    #[boxed]
     pub async fn transactions_since(
         &self,
         indexes: &BTreeMap<GroupId, u64>,
@@ -100,6 +103,7 @@ impl Service {
     }
 
     /// Returns the read index of each group.
+    #[boxed]
     pub async fn indexes(
         &self,
         groups: &[GroupId],

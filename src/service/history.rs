@@ -30,6 +30,7 @@ use deadlines::Deadlines;
 use limits::{PARENT_MARGIN_MS, RETRY_MARGIN_MS_MAX};
 use tetrarch_model::{GroupId, NamespaceId, Row, Slot, data_key};
 use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::boxed;
 use tetrarch_storage::state::TimeIndex;
 use walk::{KeyLog, Source};
 
@@ -107,6 +108,7 @@ impl Service {
     /// # Errors
     ///
     /// When the namespace is eventual or keeps no history, an upgrade is not finalized, or a group does not respond.
+    #[boxed]
     pub async fn key_history(
         &self,
         name: &str,
@@ -136,6 +138,7 @@ impl Service {
     ///
     /// As [`Self::key_history`]; `BeforeHistory` if the state is not retained; `key_not_found` for an id that
     /// names neither a row nor a deletion.
+    #[boxed]
     pub async fn read_version(
         &self,
         name: &str,
@@ -147,6 +150,7 @@ impl Service {
     }
 
     /// Does the same. If the id must be listed, it refuses a number between two ids.
+    #[boxed]
     pub async fn read_past(
         &self,
         name: &str,
@@ -181,6 +185,7 @@ impl Service {
     }
 
     /// Returns a namespace whose history can be read, the newest catalog, and the earliest time that this allows.
+    #[boxed]
     pub async fn history_of(
         &self,
         name: &str,
@@ -209,6 +214,7 @@ impl Service {
     }
 
     /// Returns where a time falls in a group's history of a namespace. A dropped group is `Resharded`.
+    #[boxed]
     pub async fn index_at(
         &self,
         namespace: NamespaceId,

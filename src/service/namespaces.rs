@@ -23,6 +23,7 @@ use crate::routing::route::missing_namespace;
 use tetrarch_model::NamespaceId;
 use tetrarch_placement::limits::{NAMESPACES_MAX, NAMESPACES_RESERVE};
 use tetrarch_placement::{CatalogCommand, Feature, Layout, Mode, NamespaceEntry, Right};
+use tetrarch_runtime::boxed;
 
 /// The namespaces of the cluster, as one node reaches them.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +36,8 @@ impl Namespaces<'_> {
     /// # Errors
     ///
     /// When no catalog is known in time.
-    pub async fn list(self, context: Context) -> Result<Vec<NamespaceView>, ServiceError> {
+    #[boxed]
+    pub async fn list(&self, context: Context) -> Result<Vec<NamespaceView>, ServiceError> {
         let routes = self.0.newest_routes(&context).await?;
         let ids: Vec<NamespaceId> = routes.catalog.namespaces.values().map(|e| e.id).collect();
         self.0.wait_for_usage(&ids, &context).await;
@@ -49,7 +51,8 @@ impl Namespaces<'_> {
     /// # Errors
     ///
     /// When no namespace has this name, or no catalog is known in time.
-    pub async fn get(self, name: &str, context: Context) -> Result<NamespaceView, ServiceError> {
+    #[boxed]
+    pub async fn get(&self, name: &str, context: Context) -> Result<NamespaceView, ServiceError> {
         let routes = self.0.newest_routes(&context).await?;
         let entry = routes
             .catalog
@@ -64,8 +67,9 @@ impl Namespaces<'_> {
     /// # Errors
     ///
     /// `NamespaceExists` when one of this name exists with other settings.
+    #[boxed]
     pub async fn create(
-        self,
+        &self,
         request: NamespaceRequest,
         context: Context,
     ) -> Result<NamespaceChangeResult, ServiceError> {
@@ -131,8 +135,9 @@ impl Namespaces<'_> {
     /// # Errors
     ///
     /// When no namespace has this name, or the settings are rejected.
+    #[boxed]
     pub async fn change(
-        self,
+        &self,
         name: &str,
         change: NamespaceChange,
         context: Context,
@@ -193,8 +198,9 @@ impl Namespaces<'_> {
     /// # Errors
     ///
     /// When no namespace has this name, or it may not be deleted.
+    #[boxed]
     pub async fn delete(
-        self,
+        &self,
         name: &str,
         context: Context,
     ) -> Result<NamespaceRemoved, ServiceError> {

@@ -6,9 +6,6 @@
 
 use std::sync::Arc;
 
-use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Env, Moment};
-
 use super::access::changes_epoch::EpochReader;
 use super::cursor::Vector;
 use super::error::{ErrorKind, ServiceError};
@@ -17,6 +14,8 @@ use super::replica_read::ReplicaReader;
 use super::replica_read::namespace_groups::NamespaceGroups;
 use super::routing::catalog_refresh::CatalogRefresher;
 use super::watch::{WatchHub, WatchMemory};
+use tetrarch_placement::Catalog;
+use tetrarch_runtime::{Env, Moment, boxed};
 
 /// The replica reader and the watch hub of this node.
 #[derive(Debug)]
@@ -64,6 +63,7 @@ impl QueryContext {
     /// Returns whether the namespace is still the one that was looked up, by a catalog that is at
     /// least as new as the one that a group knew when it responded. If not, another namespace has
     /// its name now.
+    #[boxed]
     pub async fn is_current(
         &self,
         namespace: &NamespaceGroups,

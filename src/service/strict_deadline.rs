@@ -20,12 +20,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use tetrarch_runtime::{Env, Moment};
-
 use self::limits::{FREEZE_BACKLOG_CHECKS, FREEZE_CHECK_EVERY, FREEZE_MIN};
 use super::error::{ErrorKind, ServiceError};
 use super::request::{Context, Lateness};
 use super::{Coordinator, Service};
+use tetrarch_runtime::{Env, Moment, boxed};
 
 /// A time of the monotonic clock of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +98,7 @@ fn freeze_between(checked_at: Moment, now: Moment) -> Duration {
 
 impl Service {
     /// Notices when this process was frozen: by SIGSTOP, a suspended machine, or swapping. Runs for ever.
+    #[boxed]
     pub async fn detect_freezes(self) {
         let mut freezes = [Duration::ZERO; FREEZE_BACKLOG_CHECKS];
         loop {

@@ -30,6 +30,7 @@ use tetrarch_consensus::Groups;
 use tetrarch_consensus::maintenance::usage_reports::{self, GroupUsage};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, Mode, NamespaceEntry};
+use tetrarch_runtime::boxed;
 
 /// The source of usage reports.
 #[async_trait]
@@ -201,6 +202,7 @@ async fn refresh(source: &dyn UsageSource, usage: &Usage) {
 }
 
 /// Refreshes the sums, for ever.
+#[boxed]
 pub async fn run(source: Arc<dyn UsageSource>, usage: Usage) {
     let mut tick = tokio::time::interval(USAGE_TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

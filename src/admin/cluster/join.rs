@@ -15,6 +15,7 @@ use tetrarch_placement::{
     Catalog, CatalogCommand, CatalogReply, Feature, NodeAttributes, NodeState, PlacementCommand,
     RejectionCode,
 };
+use tetrarch_runtime::boxed;
 use tetrarch_service::{CatalogChange, Context, ErrorKind, ServiceError, no_catalog};
 
 /// Why a reader may not join a cluster whose catalog cannot record its role at once.
@@ -49,6 +50,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Refused` when the system group rejects the node, or a reader would get votes.
+    #[boxed]
     pub async fn join(
         &self,
         node: NodeId,
@@ -90,6 +92,7 @@ impl Admin {
     ///
     /// Only the node itself proposes that, because it must first store which eventual namespaces it
     /// awaits. It begins that list only while it is joining.
+    #[boxed]
     pub async fn activate(self, check_every: Duration) {
         let (coordinator, node) = (&self.coordinator, self.coordinator.node);
         loop {

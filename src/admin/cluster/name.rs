@@ -2,6 +2,7 @@
 
 use crate::Admin;
 use tetrarch_placement::{CatalogCommand, check_cluster_name};
+use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::{CatalogChange, Context};
 
@@ -16,6 +17,7 @@ impl Admin {
     /// # Errors
     ///
     /// When the system group does not respond in time.
+    #[boxed]
     pub async fn newest_cluster_name(
         &self,
         context: &Context,
@@ -29,6 +31,7 @@ impl Admin {
     /// # Errors
     ///
     /// When the name is invalid, or an upgrade is not finalized.
+    #[boxed]
     pub async fn set_cluster_name(
         &self,
         name: String,

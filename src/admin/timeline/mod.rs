@@ -32,7 +32,7 @@ use limits::{
 use records::{Load, Records};
 use tetrarch_model::NodeId;
 use tetrarch_placement::Feature;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, boxed};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_service::request_counts::bucket_ends;
 use tetrarch_service::{ServiceError, no_catalog};
@@ -113,6 +113,7 @@ impl Admin {
     /// # Errors
     ///
     /// `Unavailable` without a catalog: the node knows neither the members nor who may read its records.
+    #[boxed]
     pub async fn timeline(&self, range: TimeRange) -> Result<Arc<Timeline>, ServiceError> {
         let catalog = self.service.catalog().ok_or_else(no_catalog)?;
         let (node, clock) = (&self.coordinator, Arc::clone(&self.service.env().clock));

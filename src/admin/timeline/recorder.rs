@@ -16,6 +16,7 @@ use super::records::{Event, Records, TimedEvent};
 use crate::Admin;
 use tetrarch_consensus::Groups;
 use tetrarch_placement::Feature;
+use tetrarch_runtime::boxed;
 use tetrarch_storage::budget::Purpose;
 use tetrarch_storage::engine::SideStore;
 
@@ -33,6 +34,7 @@ pub struct Recorder {
 
 impl Recorder {
     /// Gives the timeline the records of earlier runs, as far as they can be read.
+    #[boxed]
     pub async fn open(admin: Admin, groups: Arc<Groups>, store: Arc<dyn SideStore>) -> Arc<Self> {
         let (env, stored) = (admin.service.env(), Arc::clone(&store));
         match env.tasks.blocking(move || stored.load()).await {
@@ -46,6 +48,7 @@ impl Recorder {
     }
 
     /// Records and saves, for ever.
+    #[boxed]
     pub async fn run(self: Arc<Self>) {
         self.add_own(Event::Started(self.admin.service.node()));
         tokio::join!(self.keep_observing(), self.keep_saving());

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+use super::SavedAccess;
+use crate::manifest::Selection;
 use tetrarch_client::{Client, ClientError};
 use tetrarch_placement::access::matches_pattern;
 use tetrarch_placement::limits::{ROLES_MAX, RULES_MAX, USERS_MAX};
 use tetrarch_placement::{ADMIN_ROLE, Right};
+use tetrarch_runtime::boxed;
 use tetrarch_wire::{AuthRole, AuthRule, AuthUser, RoleChange, UserChange};
-
-use super::SavedAccess;
-use crate::manifest::Selection;
 
 /// What a restore does with the users and roles of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -203,6 +203,7 @@ impl AccessPlan {
     /// # Errors
     ///
     /// When the cluster does not confirm one. The next plan has what is still missing.
+    #[boxed]
     pub async fn apply(&self, client: &Client) -> Result<(), AccessError> {
         let failed = |what, name: &String| {
             let name = name.clone();

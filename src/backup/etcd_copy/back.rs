@@ -13,6 +13,11 @@ use std::pin::pin;
 
 use futures_util::{Stream, StreamExt, TryStreamExt, future, stream};
 
+use super::check::{EtcdChecked, shown};
+use super::read::{self, Contents, call};
+use crate::limits::{
+    CLOCK_ERROR_S, ETCD_CALLS_PARALLEL_MAX, ETCD_QUOTA_WARN_BYTES, ETCD_RENEW_EVERY, ETCD_TXN_BYTES,
+};
 use tetrarch_client::{Client, ClientError, Item, Row, ScanRequest};
 use tetrarch_etcd_client::messages::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, PutRequest, Request, TxnRequest,
@@ -20,14 +25,8 @@ use tetrarch_etcd_client::messages::{
 use tetrarch_etcd_client::{Code, EtcdClient, Status};
 use tetrarch_model::floor::{FLOOR_MAX, floor_above, short_floor_above};
 use tetrarch_model::limits::ETCD_TXN_OPS_DEFAULT;
-use tetrarch_runtime::Clock;
+use tetrarch_runtime::{Clock, boxed};
 use tetrarch_wire::NamespaceDetails;
-
-use super::check::{EtcdChecked, shown};
-use super::read::{self, Contents, call};
-use crate::limits::{
-    CLOCK_ERROR_S, ETCD_CALLS_PARALLEL_MAX, ETCD_QUOTA_WARN_BYTES, ETCD_RENEW_EVERY, ETCD_TXN_BYTES,
-};
 
 /// Why a copy to an etcd has failed.
 #[derive(Debug, thiserror::Error)]
@@ -156,6 +155,7 @@ impl EtcdExport<'_> {
     /// # Errors
     ///
     /// When it is not or does not, or either side fails.
+    #[boxed(?Send)]
     pub async fn check(
         &self,
         progress: &dyn Fn(u64, &str),

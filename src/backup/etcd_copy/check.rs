@@ -7,6 +7,9 @@ use std::pin::pin;
 
 use futures_util::TryStreamExt;
 
+use super::{EtcdCopyError, read};
+use crate::limits::ETCD_KEY_SHOWN_CHARS;
+use crate::restore::capacity::{lacks_disk_for, lease_limits, may_lack};
 use tetrarch_client::{Client, ScanRequest};
 use tetrarch_etcd_client::EtcdClient;
 use tetrarch_etcd_client::messages::LeaseLeasesRequest;
@@ -16,11 +19,8 @@ use tetrarch_model::limits::{
     GRANTED_LEASES_MAX,
 };
 use tetrarch_placement::{Feature, Layout};
+use tetrarch_runtime::boxed;
 use tetrarch_wire::NamespaceCreate;
-
-use super::{EtcdCopyError, read};
-use crate::limits::ETCD_KEY_SHOWN_CHARS;
-use crate::restore::capacity::{lacks_disk_for, lease_limits, may_lack};
 
 /// What a copy would write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -123,6 +123,7 @@ impl Survey {
 /// # Errors
 ///
 /// `Unfit`, or when either side fails.
+#[boxed(?Send)]
 pub async fn check_etcd_copy(
     source: &EtcdClient,
     client: &Client,

@@ -8,12 +8,6 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use tetrarch_client::Client;
-use tetrarch_model::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
-use tetrarch_model::{Row, Slot, rows};
-use tetrarch_placement::Feature;
-use tetrarch_wire::{GroupView, OverviewDocument};
-
 use super::steps::{self, Step};
 use super::targets::{self, Target, restores};
 use crate::error::{BackupError, failed};
@@ -23,6 +17,12 @@ use crate::limits::{
 use crate::manifest::Manifest;
 use crate::repository::Repository;
 use crate::sources::Part;
+use tetrarch_client::Client;
+use tetrarch_model::limits::{LEASES_MAX, LEASES_MAX_SLOTS};
+use tetrarch_model::{Row, Slot, rows};
+use tetrarch_placement::Feature;
+use tetrarch_runtime::boxed;
+use tetrarch_wire::{GroupView, OverviewDocument};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -212,6 +212,7 @@ pub(crate) fn lacks_disk_for(document: &OverviewDocument, bytes: u64) -> Option<
 /// # Errors
 ///
 /// `NoDiskSpace`, `TooManyTtlKeys`, or why the restore would be refused anyway.
+#[boxed(?Send)]
 pub async fn check_capacity(
     repository: &Repository,
     parts: &[Part<'_>],

@@ -31,6 +31,7 @@ use crate::results::{CartFigures, Loss, Run, SumFigures, Verified};
 use crate::run_stats::RunStats;
 use crate::stats::ratio;
 use crate::targets::{Fate, OperationError, ReadView};
+use tetrarch_runtime::boxed;
 
 /// The acknowledged writes of cells with exact losses.
 #[derive(Debug, Default)]
@@ -78,6 +79,7 @@ impl Findings {
 
 /// Verifies a run. The first `filled` writes in the oracle were made before the load: they are
 /// verified too, but belong to no share.
+#[boxed]
 pub async fn verify(runner: &WorkloadRunner, stats: &RunStats, filled: u64, run: &mut Run) {
     let findings = Mutex::new(Findings { filled, ..Findings::default() });
     compare_counts(runner, stats, &mut findings.lock());

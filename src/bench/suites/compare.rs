@@ -34,7 +34,7 @@ use crate::stats::ratio;
 use crate::targets::NullTarget;
 use crate::test_cluster::{self, TestCluster};
 use tetrarch_local_cluster::{LocalClusterError, Protection};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Moment, boxed};
 
 /// Why a comparison ended.
 #[derive(Debug, thiserror::Error)]
@@ -92,6 +92,7 @@ fn remarks(settings: &Settings) -> Vec<String> {
 }
 
 /// Creates a report without runs.
+#[boxed]
 pub async fn begin(settings: &Settings, env: &Env) -> Report {
     Report {
         version: VERSION,
@@ -112,6 +113,7 @@ pub async fn begin(settings: &Settings, env: &Env) -> Report {
 /// # Errors
 ///
 /// When the nodes do not start, or results cannot be stored.
+#[boxed]
 pub async fn compare(
     settings: &Settings,
     env: &Env,

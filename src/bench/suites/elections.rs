@@ -24,7 +24,7 @@ use crate::progress::{Progress, ProgressEvent};
 use crate::resource_usage::{self, cpu_us};
 use crate::results::{Build, Machine};
 use crate::test_cluster::TestClusterOptions;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 use tetrarch_wire::ClusterView;
 
 /// The number of keys, and the length of their values.
@@ -120,6 +120,7 @@ pub struct Row {
 /// # Errors
 ///
 /// When a cluster does not start, or a condition did not take effect.
+#[boxed]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

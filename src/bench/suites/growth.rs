@@ -26,7 +26,7 @@ use crate::progress::{Progress, ProgressEvent};
 use crate::resource_usage::{self, ResourceCounters};
 use crate::results::{Build, Machine};
 use tetrarch_local_cluster::Protection;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// The version of the format.
 pub const VERSION: u32 = 1;
@@ -176,6 +176,7 @@ fn sizes(settings: &Settings) -> Vec<(Axis, RowSettings)> {
 /// # Errors
 ///
 /// When nodes do not start.
+#[boxed]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

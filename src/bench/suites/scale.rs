@@ -21,7 +21,7 @@ use crate::resource_usage::{self, cpu_us};
 use crate::results::{Build, Machine};
 use crate::stats::ratio;
 use crate::test_cluster::TestClusterOptions;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// The callers for each node: with a fixed total, batches would shrink as nodes are added.
 pub const CALLERS_PER_NODE: u64 = 85;
@@ -81,6 +81,7 @@ pub struct ScaleReport {
 /// # Errors
 ///
 /// When a cluster does not start.
+#[boxed]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

@@ -28,7 +28,7 @@ use crate::progress::{Progress, ProgressEvent};
 use crate::resource_usage;
 use crate::results::{Build, Machine};
 use tetrarch_local_cluster::Protection;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// The version of the format.
 pub const VERSION: u32 = 1;
@@ -134,6 +134,7 @@ struct Measured {
 /// # Errors
 ///
 /// When nodes do not start.
+#[boxed]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

@@ -23,7 +23,7 @@ use crate::results::{Build, Machine};
 use crate::stats::{median, ratio};
 use crate::test_cluster::TestClusterOptions;
 use tetrarch_local_cluster::{pause_process, resume_process};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 use tetrarch_wire::NamespaceChange;
 
 const MIB: u64 = 1024 * 1024;
@@ -142,6 +142,7 @@ struct NodeInTurn {
 /// # Errors
 ///
 /// When a node does not start, or cannot be filled.
+#[boxed]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

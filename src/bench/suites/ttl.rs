@@ -21,7 +21,7 @@ use crate::stats::ratio;
 use crate::test_cluster::{TestCluster, TestClusterOptions};
 use tetrarch_client::{BatchOp, Client, ClientError, Idempotency, WriteOptions};
 use tetrarch_runtime::limits::LEASE_TTL_MIN;
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{Env, boxed, causes};
 use tetrarch_wire::Op;
 
 const NAMESPACE: &str = "default";
@@ -119,6 +119,7 @@ fn failed(error: &ClientError) -> String {
 /// # Errors
 ///
 /// When a node does not start, or a request fails.
+#[boxed]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

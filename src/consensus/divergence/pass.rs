@@ -23,7 +23,7 @@ use crate::rpc_channels::{DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES, DIGEST_VERDIC
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::CallChannel;
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Backoff, Moment};
+use tetrarch_runtime::{Backoff, Moment, boxed};
 
 /// Replicas with different rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +85,7 @@ impl Pass {
     }
 
     /// Compares the next range; returns the pause for which the replicas ask.
+    #[boxed]
     pub async fn step(&mut self, groups: &Groups, deadline: Moment) -> Duration {
         let Some(from) = self.next.take() else { return Duration::ZERO };
         let step = Step { groups, id: groups.env().rng.next(), deadline };

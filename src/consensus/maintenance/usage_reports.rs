@@ -16,6 +16,7 @@ use crate::rpc_channels::NAMESPACE_USAGE;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_peer::Encoding;
+use tetrarch_runtime::boxed;
 
 /// Bytes of history by namespace.
 pub type HistoryUsage = Vec<(NamespaceId, u64)>;
@@ -64,6 +65,7 @@ pub fn here(groups: &Groups, wanted: &[NamespaceId]) -> Vec<GroupUsage> {
 }
 
 /// Requests from a node the usage in the groups that it leads; `None` when it does not answer.
+#[boxed]
 pub async fn ask(groups: &Groups, node: NodeId, wanted: &[NamespaceId]) -> Option<Vec<GroupUsage>> {
     NAMESPACE_USAGE.call(groups.detours(), node, &wanted.to_vec(), USAGE_CALL_MAX).await.ok()
 }

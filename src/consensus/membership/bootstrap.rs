@@ -29,7 +29,7 @@ use crate::refusals::Refusal;
 use crate::rpc_channels::BOOTSTRAP;
 use tetrarch_model::{ClusterId, NodeId};
 use tetrarch_peer::{HandshakeRejection, PeerPool, Rejected, Transport};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 use tetrarch_storage::{Disk, StorageError};
 
 /// Why a node may not take part in the cluster.
@@ -172,6 +172,7 @@ impl Bootstrap {
     /// # Errors
     ///
     /// Always, with the rejection.
+    #[boxed]
     pub async fn wait_until_rejected(
         &self,
         transport: &dyn Transport,
@@ -196,6 +197,7 @@ impl Bootstrap {
     /// # Errors
     ///
     /// See [`BootstrapError`].
+    #[boxed]
     pub async fn bootstrap_record(
         &self,
         plan: &BootstrapPlan,
@@ -300,6 +302,7 @@ impl Bootstrap {
     /// # Errors
     ///
     /// See [`BootstrapError`].
+    #[boxed]
     pub async fn distribute(
         &self,
         record: &BootstrapRecord,
@@ -343,6 +346,7 @@ impl Bootstrap {
     /// # Errors
     ///
     /// See [`BootstrapError`].
+    #[boxed]
     pub async fn wait_until_accepted(
         &self,
         transport: &dyn PeerPool,
@@ -418,6 +422,7 @@ impl Bootstrap {
     }
 
     /// Learns the present members from those of these nodes that are connected.
+    #[boxed]
     pub async fn ask_for_members(&self, transport: &dyn PeerPool, nodes: Vec<NodeId>) {
         for node in nodes.into_iter().filter(|node| transport.is_connected(*node)) {
             if let Some(members) = member_list::ask(transport, node).await {

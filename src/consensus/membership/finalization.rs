@@ -20,7 +20,7 @@ use crate::limits::FOUND_REPORTS_MAX;
 use crate::raft::groups::Groups;
 use tetrarch_model::NodeId;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, Feature, ReshardCommand};
-use tetrarch_runtime::{Moment, causes};
+use tetrarch_runtime::{Moment, boxed, causes};
 use tetrarch_storage::StorageError;
 
 /// An upgrade that is not finalized.
@@ -69,6 +69,7 @@ fn sentence(nodes: &[NodeId], of_one: &str, of_many: &str) -> Option<String> {
 }
 
 /// Returns what the upgrade waits for that is not finalized, from reports that are requested now.
+#[boxed]
 pub async fn pending_upgrade(groups: &Groups, catalog: &Catalog) -> PendingUpgrade {
     let nodes = catalog.present_nodes().map(|(node, _)| node).collect();
     let mut observations = Observations::default();

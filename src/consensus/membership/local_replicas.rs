@@ -27,15 +27,16 @@ use crate::raft::rebuild;
 use crate::resharding;
 use tetrarch_model::{self as model, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, GroupEntry};
-use tetrarch_runtime::causes;
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{boxed, causes};
 
 /// Opens the system group; the first founding member initializes it.
 ///
 /// # Errors
 ///
 /// When it cannot be opened.
+#[boxed]
 pub async fn open_system(groups: &Groups, record: &BootstrapRecord) -> Result<(), OpenError> {
     let system = groups.open(GroupId::SYSTEM).await?;
     let node = groups.node();

@@ -15,6 +15,7 @@ use crate::rpc_channels::PLACEMENT_VIEW;
 use tetrarch_model::{GroupId, codec};
 use tetrarch_peer::{Encoding, Rejected};
 use tetrarch_placement::ClusterFacts;
+use tetrarch_runtime::boxed;
 
 /// What the driver knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,7 @@ pub fn answer(groups: &Groups) -> Result<PlacementReport, Rejected> {
 }
 
 /// Asks the driver, wherever it runs; `None` if it does not answer.
+#[boxed]
 pub async fn ask(groups: &Groups) -> Option<PlacementReport> {
     let leader = groups.leader(GroupId::SYSTEM)?;
     if leader == groups.node() {

@@ -31,6 +31,7 @@ use crate::rpc_channels::{CHECK_LEADER, OUTDATE_COPIES};
 use tetrarch_model::{Incarnation, NodeId};
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_peer::{Admission, HandshakeRejection, Hello, Transport};
+use tetrarch_runtime::boxed;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::Disk;
 use tetrarch_storage::log::{Log, OfflineLog};
@@ -147,6 +148,7 @@ impl RollbackDetector {
     }
 
     /// Asks the peers for their LSNs while this node's log grows, and stores them. Never returns.
+    #[boxed]
     pub async fn poll(self: Arc<Self>, transport: Arc<dyn Transport>) {
         let (mut polled_at, no_claims) = (None, Vec::new());
         // The sizes of the entries in the log at the last two polls. Notes do not change them.

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, Semaphore, watch};
 
-pub use self::open::OpenError;
 use super::copy_pace::CopyPace;
 use super::format_gate;
 use super::group::{Group, RaftTiming};
@@ -47,10 +46,12 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::clock::Moment;
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{Env, boxed, causes};
 use tetrarch_storage::log::{DiskProblem, Log};
 use tetrarch_storage::state::{Read, State};
 use tetrarch_storage::{Disk, StorageError};
+
+pub use self::open::OpenError;
 
 /// The components that the groups are built from.
 #[derive(Debug)]
@@ -443,6 +444,7 @@ impl Groups {
     }
 
     /// Waits until everything appended to the log is durable, or can never be.
+    #[boxed]
     pub async fn flush_log(&self) {
         let (done, flushed) = tokio::sync::oneshot::channel();
         self.config.log.flush(Box::new(move |result| {
@@ -464,6 +466,7 @@ impl Groups {
     }
 
     /// Stops all groups, for a clean stop of the node.
+    #[boxed]
     pub async fn stop(&self) {
         let groups = self.all();
         futures_util::future::join_all(groups.iter().map(|group| group.stop())).await;

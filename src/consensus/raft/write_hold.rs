@@ -29,7 +29,7 @@ use crate::limits::{
 use crate::rpc_channels::WRITE_HOLD;
 use tetrarch_model::{Action, CodecError, Command, LeaseOp, NamespaceId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, Transport};
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Moment, boxed};
 
 /// The commands that a cut holds back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,6 +197,7 @@ impl Groups {
     /// # Errors
     ///
     /// When the node does not answer in time, or runs a release that cannot do this.
+    #[boxed]
     pub async fn hold_writes(&self, node: NodeId, request: HoldRequest) -> Result<(), PeerError> {
         if node == self.node() {
             self.hold_own_writes(request);

@@ -19,7 +19,7 @@ use crate::rpc_channels::{REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{Command, GroupId, NodeId, Reply};
 use tetrarch_peer::{CallChannel, Transport};
-use tetrarch_runtime::{Backoff, Moment};
+use tetrarch_runtime::{Backoff, Moment, boxed};
 
 /// What the driver does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,6 +212,7 @@ pub(super) async fn copy(
 }
 
 /// Asks the driver what it does, wherever it runs; `None` if it does not answer.
+#[boxed]
 pub async fn progress(groups: &Arc<Groups>) -> Option<ReshardProgress> {
     let leader = groups.leader(GroupId::SYSTEM)?;
     if leader == groups.node() {

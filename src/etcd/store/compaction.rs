@@ -16,6 +16,7 @@ use crate::store::limits::{
 };
 use tetrarch_model::Slot;
 use tetrarch_model::etcd::{Done, EtcdOp, Refusal};
+use tetrarch_runtime::boxed;
 use tetrarch_service::{Context, ErrorKind};
 
 impl EtcdNamespace {
@@ -93,6 +94,7 @@ impl EtcdNamespace {
 
 impl EtcdStore {
     /// Compacts the history of a namespace that is older than `age`, for ever. Several nodes may do that.
+    #[boxed]
     pub async fn compact_by_age(self, name: Arc<str>, age: Duration) {
         let clock = &self.service().env().clock;
         let (mut samples, mut has_failed) = (VecDeque::new(), false);

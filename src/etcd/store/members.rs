@@ -12,6 +12,7 @@ use crate::store::query::Freshness;
 use tetrarch_model::NodeId;
 use tetrarch_model::etcd::Wanted;
 use tetrarch_placement::{CatalogCommand, EtcdUrls, Feature};
+use tetrarch_runtime::boxed;
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::routing::retry::wait_until;
@@ -112,6 +113,7 @@ impl EtcdNamespace {
 
 impl EtcdStore {
     /// Keeps the URLs at which this node serves etcd's API in the catalog, for ever.
+    #[boxed]
     pub async fn announce_urls(self, urls: EtcdUrls) {
         let node = self.service().node();
         loop {

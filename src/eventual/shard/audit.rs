@@ -13,6 +13,7 @@ use super::types::{Audit, ReadError};
 use super::write_batch::{ShardRows, decode_cell};
 use crate::limits::{AUDIT_TRIES, SHARD_SCAN_ROWS};
 use tetrarch_model::eventual::rows;
+use tetrarch_runtime::boxed;
 
 /// Returns the digests over the visible rows, and the number of rows.
 pub(crate) fn compute_digests(shard_rows: &ShardRows) -> Result<(ShardDigests, u64), ReadError> {
@@ -67,6 +68,7 @@ impl Shard {
     /// # Errors
     ///
     /// When the rows cannot be read.
+    #[boxed]
     pub async fn audit(&self) -> Result<Option<Audit>, ReadError> {
         let shard = self.clone();
         let found = self.inner.env.tasks.blocking(move || shard.audit_now()).await?;

@@ -23,6 +23,7 @@ use crate::limits::{
 };
 use tetrarch_model::codec;
 use tetrarch_model::eventual::Member;
+use tetrarch_runtime::boxed;
 
 /// A page of duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -118,6 +119,7 @@ impl Shard {
     /// # Errors
     ///
     /// When the rows cannot be read.
+    #[boxed]
     pub async fn duplicates(
         &self,
         from: Option<Bytes>,

@@ -28,8 +28,8 @@ use tetrarch_model::eventual::{
     Cell, Content, DataType, Dot, Fate, Field, FieldChange, FieldEdit, FieldKind, KeyChange,
     KeyContent, KeyView, LostRecord, Ttl, Vector, ViewSize, read, rows,
 };
-use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
+use tetrarch_runtime::{Moment, boxed};
 use tetrarch_storage::state::Page;
 
 /// Rows, and whether their range has more.
@@ -235,6 +235,7 @@ impl Shard {
     /// # Errors
     ///
     /// When the rows cannot be read.
+    #[boxed]
     pub async fn conflicts(
         &self,
         cursor: Option<Bytes>,
@@ -276,6 +277,7 @@ impl Shard {
     /// # Errors
     ///
     /// When the rows cannot be read.
+    #[boxed]
     pub async fn totals(&self, prefix: Bytes) -> Result<LossTotals, ReadError> {
         let shard = self.clone();
         self.inner.env.tasks.blocking(move || shard.totals_now(&prefix)).await
@@ -341,6 +343,7 @@ impl Shard {
     /// # Errors
     ///
     /// [`WriteError::Restore`] when there is no such loss, or its value is no longer kept.
+    #[boxed]
     pub async fn restore(
         &self,
         key: Bytes,

@@ -18,6 +18,7 @@ use super::worker::ShardCommand;
 use super::write_batch::WriteBatch;
 use super::{Shard, ShardSettings};
 use tetrarch_model::eventual::{Record, WriteFence};
+use tetrarch_runtime::boxed;
 
 /// What clients may do with a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,6 +90,7 @@ impl Shard {
     /// # Errors
     ///
     /// When the shard has stopped.
+    #[boxed]
     pub async fn fence_writes(&self, fence: WriteFence) -> Result<(), ShardStopped> {
         self.request(|answer| ShardCommand::FenceWrites(fence, answer)).await
     }

@@ -21,7 +21,7 @@ use crate::stream::limits::{CONVERGENCE_CALL_MAX, OLDEST_LOOK_BYTES, STREAM_BATC
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_peer::{CallChannel, Rejected};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, boxed};
 
 /// What a node reports of its replica besides the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +84,7 @@ pub struct ReplicationLag {
 
 impl Streams {
     /// Compares all members of a namespace. `None` if the namespace is not open here.
+    #[boxed]
     pub async fn convergence(
         &self,
         namespace: NamespaceId,

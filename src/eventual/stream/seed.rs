@@ -9,6 +9,7 @@
 use super::namespace_sync::NamespaceSync;
 use crate::shard::types::ShardStopped;
 use tetrarch_model::eventual::Op;
+use tetrarch_runtime::boxed;
 
 impl NamespaceSync {
     /// Applies the next operations; returns when they are flushed here.
@@ -16,6 +17,7 @@ impl NamespaceSync {
     /// # Errors
     ///
     /// When the shard has stopped, or an operation before these is missing.
+    #[boxed]
     pub async fn seed(&self, ops: Vec<Op>) -> Result<(), ShardStopped> {
         self.mark_foreign_actors(ops.iter().map(|op| op.dot.actor));
         let received = self.shard.receive(ops).await?;

@@ -24,7 +24,7 @@ use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::links::{Link, holders, links, sites};
 use tetrarch_placement::{Catalog, LinkMode, Topology};
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// All streams of a node.
 #[derive(Debug)]
@@ -91,6 +91,7 @@ impl Streams {
     }
 
     /// Follows the catalog and the shards until the node stops.
+    #[boxed]
     pub async fn run(self: Arc<Self>) {
         self.env.tasks.spawn("clocks", clock_exchange::run(Arc::clone(&self)));
         self.env.tasks.spawn("stream-lag", Self::watch_lag(Arc::clone(&self)));

@@ -57,7 +57,7 @@ use connection_limits::ConnectionLimits;
 use linger::linger;
 use tetrarch_admin::Admin;
 use tetrarch_runtime::limits::HTTP_SPARE_CONNECTIONS_MAX;
-use tetrarch_runtime::{Env, Tasks, WhenWoken};
+use tetrarch_runtime::{Env, Tasks, WhenWoken, boxed};
 use tetrarch_service::LimitUsage;
 use tls::TlsListener;
 
@@ -149,6 +149,7 @@ impl Default for ClientConnections {
 }
 
 /// Serves as [`serve_with_tls`] does, as one of several listeners. It ends when the connections of all have ended.
+#[boxed]
 pub async fn serve_sharing(
     listener: TcpListener,
     service: HttpService,

@@ -41,6 +41,7 @@ use crate::request::error::{HttpError, rendered, status};
 use crate::request::response_head::{Proxy, adapt};
 use crate::request::route::{KEY_ROUTE, KEYS_ROUTE, RENEW_ROUTE, RouteEntry, TXN_ROUTE};
 use crate::{ApiState, OtherApi};
+use tetrarch_runtime::boxed;
 
 /// The HTTP service that answers the requests of a listener. Cheap to clone, since each request
 /// does.
@@ -75,6 +76,7 @@ impl std::fmt::Debug for Handler {
 
 impl HttpService {
     /// Records that `--admin-token-file` begins to make a token that of an administrator; `None` without an audit log.
+    #[boxed]
     pub async fn audit_token_file(&self, user: &str, token_id: &str) -> Option<AuditedTokenFile> {
         AuditedTokenFile::begin(self.state()?, user, token_id).await
     }

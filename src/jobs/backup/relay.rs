@@ -27,6 +27,7 @@ use tetrarch_model::eventual::Vector;
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::PeerStream;
 use tetrarch_placement::{Feature, NodeState};
+use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::eventual::EventualNamespace;
 use tetrarch_service::memory::Purpose;
@@ -100,6 +101,7 @@ impl Jobs {
     /// # Errors
     ///
     /// As [`Jobs::rows_at`]; `CursorGone` when the replica no longer has all of them.
+    #[boxed]
     pub async fn changes_at(
         &self,
         node: Option<NodeId>,
@@ -136,6 +138,7 @@ impl Jobs {
     /// # Errors
     ///
     /// When the node is unknown, or does not answer.
+    #[boxed]
     pub async fn vector_at(
         &self,
         node: NodeId,

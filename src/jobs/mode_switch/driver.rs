@@ -28,10 +28,12 @@ use tetrarch_model::GroupId;
 use tetrarch_placement::{
     CatalogCommand, Mode, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, NamespaceEntry,
 };
+use tetrarch_runtime::boxed;
 use tetrarch_service::routing::epoch_fence::{groups_with_keys, holders_of};
 
 /// Drives the mode switches and removes their expired idempotency records while this node leads
 /// group 0, for ever.
+#[boxed]
 pub async fn run(jobs: Jobs) {
     tokio::join!(drive_all(&jobs), record_expiry::run(&jobs.service));
 }

@@ -38,6 +38,7 @@ use tetrarch_model::GroupId;
 use tetrarch_placement::{
     CatalogCommand, ModeSwitch, ModeSwitchPhase, ModeSwitchStep, ModeSwitchTarget, NamespaceEntry,
 };
+use tetrarch_runtime::boxed;
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorCode, ErrorKind, ServiceError};
 use tetrarch_service::routing::route::missing_namespace;
@@ -123,6 +124,7 @@ impl Jobs {
     /// # Errors
     ///
     /// `Rejected` with `switch_blocked` when keys block the switch.
+    #[boxed]
     pub async fn switch_namespace(
         &self,
         name: &str,
@@ -149,6 +151,7 @@ impl Jobs {
     /// # Errors
     ///
     /// `NoSwitch` when there never was one.
+    #[boxed]
     pub async fn switch_status(
         &self,
         name: &str,
@@ -178,6 +181,7 @@ impl Jobs {
     /// # Errors
     ///
     /// `NoSwitch` when none is in progress.
+    #[boxed]
     pub async fn cancel_switch(
         &self,
         name: &str,

@@ -15,6 +15,7 @@ use crate::limits::SWITCH_NAMED_MAX;
 use tetrarch_model::eventual::Actor;
 use tetrarch_placement::links::{connects_all, holders};
 use tetrarch_placement::{Catalog, Mode, ModeSwitchTarget, NamespaceEntry};
+use tetrarch_runtime::boxed;
 use tetrarch_service::Context;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::routing::route::missing_namespace;
@@ -47,6 +48,7 @@ impl Jobs {
     /// # Errors
     ///
     /// When the namespace does not exist, or it cannot be read.
+    #[boxed]
     pub async fn precheck_switch(
         &self,
         name: &str,

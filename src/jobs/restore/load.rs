@@ -16,6 +16,7 @@ use tetrarch_model::load::{BlockRow, Load, encode_block};
 use tetrarch_model::{Action, Command, GroupId, NamespaceSpec, Reply, Slot};
 use tetrarch_placement::restore::is_restore_alias;
 use tetrarch_placement::{Catalog, Feature, Mode, slot_of};
+use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::limits::EPOCH_FENCE_PARALLEL_MAX;
 use tetrarch_service::request::namespace_spec;
@@ -47,6 +48,7 @@ impl Jobs {
     /// # Panics
     ///
     /// If the keys do not ascend, as those of a decoded block do. Such an entry would stop its group.
+    #[boxed]
     pub async fn restore_block(
         &self,
         alias: &str,

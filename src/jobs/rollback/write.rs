@@ -16,6 +16,7 @@ use super::limits::{ROLLBACK_READS_PARALLEL_MAX, ROLLBACK_SAME_DEADLINE_MS};
 use super::{RollbackChange, RollbackStatus, RollbackStep};
 use crate::Jobs;
 use tetrarch_model::{KeyExpiry, Row, WriteOp};
+use tetrarch_runtime::boxed;
 use tetrarch_service::scan::delete::error_to_report;
 use tetrarch_service::{
     BatchOp, Condition, Context, ErrorCode, ErrorKind, KeyRequest, KeyStep, ReadMode, ServiceError,
@@ -72,6 +73,7 @@ impl Jobs {
     ///
     /// `precondition_failed` for a conflict of an atomic rollback. [`ServiceError::outcome`] shows whether this call
     /// has written anything.
+    #[boxed]
     pub async fn apply_rollback(
         &self,
         name: &str,

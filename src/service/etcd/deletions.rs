@@ -17,6 +17,7 @@ use tetrarch_model::etcd::{Deletion, Partition, PartitionId};
 use tetrarch_model::rows::{ETCD_PARTITION, namespace_rows};
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::boxed;
 
 type States = BTreeMap<PartitionId, Partition>;
 
@@ -76,6 +77,7 @@ impl EtcdDeletions<'_> {
     }
 
     /// Returns whether a deletion runs in a partition with its state among these rows, at an index or a later one.
+    #[boxed]
     pub async fn has_deletion(
         &self,
         at: (GroupId, u64),
@@ -87,6 +89,7 @@ impl EtcdDeletions<'_> {
     }
 
     /// Waits until no deletion runs in a partition with its state among these rows, and returns the states then.
+    #[boxed]
     pub async fn wait_for_deletions(
         &self,
         group: GroupId,
@@ -111,6 +114,7 @@ impl EtcdDeletions<'_> {
     }
 
     /// Waits for that in all groups.
+    #[boxed]
     pub async fn wait_for_all_deletions(
         &self,
         states: &(Bytes, Bytes),

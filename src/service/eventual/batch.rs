@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::{EventualNamespace, EventualRead, EventualWrite, EventualWriteResult};
 use crate::BlockedKeys;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::BATCH_PORTION;
@@ -19,8 +20,7 @@ use crate::memory::{ReadAllowance, Reservation, view_bytes};
 use crate::request::Context;
 use tetrarch_eventual::limits::KEY_CELLS_MAX;
 use tetrarch_model::eventual::KeyChange;
-
-use super::{EventualNamespace, EventualRead, EventualWrite, EventualWriteResult};
+use tetrarch_runtime::boxed;
 
 /// An operation.
 #[derive(Clone, Debug)]
@@ -77,6 +77,7 @@ impl EventualNamespace {
     /// Executes a portion of at most [`BATCH_PORTION`] operations; returns the results in their
     /// order. A read whose value exceeds the allowance fails, and so does that of a large set or map
     /// if the allowance lets the caller repeat it.
+    #[boxed]
     pub async fn run(
         &self,
         ops: Vec<EventualBatchOp>,

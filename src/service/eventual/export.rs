@@ -17,6 +17,7 @@ use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_eventual::{AccessMode, ShardStopped};
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::Vector;
+use tetrarch_runtime::boxed;
 
 /// The memory of the section that an import reads: its bytes, and as much for their decoded form.
 struct SectionMemory(MemoryBudget, Option<Reservation>);
@@ -42,6 +43,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When this node has not received the namespace yet.
+    #[boxed]
     pub async fn export(&self, name: &str, since: Vector) -> Result<NamespaceExport, ServiceError> {
         self.check_received()?;
         let (shard, name, cluster) = (self.shard.clone(), name.to_owned(), self.cluster);

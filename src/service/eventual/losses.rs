@@ -6,6 +6,8 @@
 
 use bytes::Bytes;
 
+use super::EventualNamespace;
+use super::keys::{read_failed, rejected};
 use crate::cursor::{ScanCursor, query_hash};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
@@ -15,9 +17,7 @@ use tetrarch_eventual::{
     ConflictPage, Duplicate, LogUnavailable, LossTotals, LossesSince, ShardWriteResult, WriteFate,
 };
 use tetrarch_model::eventual::{Dot, LostRecord, Member};
-
-use super::EventualNamespace;
-use super::keys::{read_failed, rejected};
+use tetrarch_runtime::boxed;
 
 /// A page of losses.
 #[derive(Debug)]
@@ -36,6 +36,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When this node does not receive in time what the session requires.
+    #[boxed]
     pub async fn fate(
         &self,
         dot: Dot,
@@ -59,6 +60,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When the cursor belongs to another query.
+    #[boxed]
     pub async fn losses(
         &self,
         prefix: &Bytes,
@@ -89,6 +91,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When the cursor belongs to another query or node.
+    #[boxed]
     pub async fn duplicates(
         &self,
         prefix: &Bytes,
@@ -147,6 +150,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// `CursorGone` when the log is trimmed after that position.
+    #[boxed]
     pub async fn losses_since(&self, from: u64) -> Result<LossesSince, ServiceError> {
         if self.coordinator.shards.shard(self.id).is_none() {
             let reason = "the namespace is not open on this node any more".to_owned();
@@ -174,6 +178,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When this node does not receive in time what the session requires.
+    #[boxed]
     pub async fn totals(
         &self,
         prefix: &Bytes,
@@ -189,6 +194,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When this node has no record of the loss, or its value is no longer retained.
+    #[boxed]
     pub async fn restore(
         &self,
         key: Bytes,

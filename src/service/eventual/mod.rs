@@ -26,14 +26,14 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 
+use super::error::{ErrorKind, ServiceError};
+use super::request::Context;
+use super::{Coordinator, Service, check_key, no_catalog};
 use tetrarch_eventual::{AccessMode, ConvergenceReport, Shard};
 use tetrarch_model::eventual::{DataType, Vector};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::{LinkMode, Mode, NamespaceLimits, Topology};
-
-use super::error::{ErrorKind, ServiceError};
-use super::request::Context;
-use super::{Coordinator, Service, check_key, no_catalog};
+use tetrarch_runtime::boxed;
 
 pub use batch::{EventualBatchOp, EventualBatchResult, EventualBatchStep};
 pub use keys::{EventualRead, EventualWrite, EventualWriteResult};
@@ -176,6 +176,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When the namespace is not on this node any more.
+    #[boxed]
     pub async fn convergence(&self, context: &Context) -> Result<ConvergenceReport, ServiceError> {
         // Nodes that do not respond are named: a part of the time is reserved for that response.
         let remaining = context.deadline.since(self.coordinator.env.clock.now());
@@ -217,6 +218,7 @@ impl EventualNamespace {
     ///
     /// `Unavailable` while this node has not received the namespace that it got by joining the
     /// cluster; `VectorBehind` when the operations do not arrive in time.
+    #[boxed]
     pub async fn wait_for_vector(
         &self,
         need: Option<&Vector>,

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::keys::read_failed;
+use super::{EventualNamespace, EventualWrite};
 use crate::cursor::{CursorScope, ScanCursor, edge_within, query_hash};
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::{
@@ -22,9 +24,7 @@ use crate::scan::range::after;
 use tetrarch_eventual::{KeyPage, KeyPageRequest};
 use tetrarch_model::eventual::{KeyChange, KeyContent, KeyView, Vector};
 use tetrarch_model::{NamespaceId, end_of_prefix};
-
-use super::keys::read_failed;
-use super::{EventualNamespace, EventualWrite};
+use tetrarch_runtime::boxed;
 
 /// A scan: its keys, and the form of the result.
 #[derive(Clone, Debug, Default)]
@@ -149,6 +149,7 @@ impl EventualNamespace {
     ///
     /// When the cursor belongs to another query, or this node does not receive in time what the
     /// session requires.
+    #[boxed]
     pub async fn scan(
         &self,
         scan: &EventualScanRequest,
@@ -188,6 +189,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// The errors of [`EventualNamespace::scan`]; and when the deadline passes.
+    #[boxed]
     pub async fn count(
         &self,
         scan: &EventualScanRequest,
@@ -217,6 +219,7 @@ impl EventualNamespace {
     /// # Errors
     ///
     /// When some keys were not deleted.
+    #[boxed]
     pub async fn delete_range(
         &self,
         range: KeyRange,

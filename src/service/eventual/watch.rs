@@ -29,14 +29,15 @@ use crate::memory::view_bytes;
 use crate::scan::KeyRange;
 use crate::watch::limits::{FEED_EVENT_OVERHEAD, FEED_EXPIRY_STEP_MS, FEED_KEPT_BYTES};
 use crate::watch::{EndReason, Kind, Kinds, WatchRegistration, WatchReservation, WatchShare};
-use tetrarch_eventual::{AccessMode, ChangedKeys};
-use tetrarch_model::NamespaceId;
-use tetrarch_model::eventual::{KeyContent, KeyView, ViewSize};
-
-pub(crate) use dispatcher::Feeds;
 use dispatcher::Subscription;
 use feed::{ExpiryQuery, Feed, KeyList, Page};
 use position::{Listing, Position};
+use tetrarch_eventual::{AccessMode, ChangedKeys};
+use tetrarch_model::NamespaceId;
+use tetrarch_model::eventual::{KeyContent, KeyView, ViewSize};
+use tetrarch_runtime::boxed;
+
+pub(crate) use dispatcher::Feeds;
 
 /// The state of a key that has changed, or that belongs to the initial state.
 #[derive(Debug)]
@@ -110,6 +111,7 @@ impl EventualWatch {
     }
 
     /// Returns the next event. Waits for a change until a moment, and for memory so long.
+    #[boxed]
     pub async fn next(&mut self, until: Instant, memory_wait: Duration) -> EventualEvent {
         // The log may have a long run of other keys.
         let search_until = until.max(Instant::now() + WATCH_BOOKMARK_EVERY);

@@ -19,13 +19,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use tetrarch_model::mark::mark_key;
-use tetrarch_model::ttl_mark::ttl_lease_of;
-use tetrarch_model::{CHANGE_EXPIRE, GroupId, data_key, split_data_key};
-use tetrarch_placement::Feature;
-use tetrarch_runtime::Moment;
-use tetrarch_storage::state::KeyChangesQuery;
-
 use super::limits::{DEADLINES_PER_QUERY_MAX, ENDED_TTL_PAGE_BYTES};
 use super::sources;
 use crate::cursor::Vector;
@@ -37,6 +30,12 @@ use crate::replica_read::{
     scan_error, unexpected_response,
 };
 use crate::{Item, ServiceError};
+use tetrarch_model::mark::mark_key;
+use tetrarch_model::ttl_mark::ttl_lease_of;
+use tetrarch_model::{CHANGE_EXPIRE, GroupId, data_key, split_data_key};
+use tetrarch_placement::Feature;
+use tetrarch_runtime::{Moment, boxed};
+use tetrarch_storage::state::KeyChangesQuery;
 
 /// The deadlines of versions that were read in one view, or before it.
 #[derive(Debug)]
@@ -82,6 +81,7 @@ impl Deadlines<'_> {
     }
 
     /// Returns the deadline of each version in milliseconds since 1970, if it is known. That of an expired one is past.
+    #[boxed]
     pub async fn read(&self, versions: &[TtlVersion]) -> Result<Vec<Option<u64>>, ServiceError> {
         let catalog = self.query_context.catalog_at(self.namespace.epoch, self.until).await?;
         let sources_of = |version: &TtlVersion| {

@@ -23,16 +23,9 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::limits::{BATCH_ENTRY_OPS_MAX, BATCH_PORTION, BATCH_SINGLES_PARALLEL_MAX};
-use tetrarch_model::{
-    Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
-    Slot, WriteOp,
-};
-use tetrarch_placement::{Feature, Layout, NamespaceEntry, slot_of};
-
-pub use self::blocked_keys::BlockedKeys;
 use self::entries::returns_value;
 use crate::error::{ErrorKind, Outcome, ServiceError};
+use crate::limits::{BATCH_ENTRY_OPS_MAX, BATCH_PORTION, BATCH_SINGLES_PARALLEL_MAX};
 use crate::memory::ReadAllowance;
 use crate::overload::{Resource, Sample};
 use crate::request::{BatchOp, Context, IdempotencyKey, KeyRequest, ReadMode, Step};
@@ -40,6 +33,14 @@ use crate::response::{BatchOpResult, BatchResult, ReadResult};
 use crate::routing::full_disk::FullDiskWaits;
 use crate::routing::route::RoutingTable;
 use crate::{Service, check_key};
+use tetrarch_model::{
+    Action, Command, GroupId, KeyExpiry, KeyOp, KeyReply, NamespaceId, NamespaceSpec, Request,
+    Slot, WriteOp,
+};
+use tetrarch_placement::{Feature, Layout, NamespaceEntry, slot_of};
+use tetrarch_runtime::boxed;
+
+pub use self::blocked_keys::BlockedKeys;
 
 /// A batch in one namespace, which runs in portions.
 #[derive(Clone, Debug)]
@@ -96,6 +97,7 @@ impl Batch {
 
     /// Executes a portion of at most [`BATCH_PORTION`] operations; returns the results in their
     /// order. Dropping the future does not cancel operations that were started.
+    #[boxed]
     pub async fn run(&self, ops: Vec<BatchOp>, context: Context) -> Vec<BatchResult> {
         let count = ops.len();
         if count > BATCH_PORTION {

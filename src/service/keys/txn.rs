@@ -25,6 +25,7 @@ use crate::{Coordinator, Service, across_resharding, check_key, internal};
 use tetrarch_model::txn_outcome::{StepKind, TxnShape};
 use tetrarch_model::{Action, Compare, GroupId, Reply, RowTest, Slot, Txn, TxnOp, WriteOp};
 use tetrarch_placement::{Feature, NamespaceEntry, slot_of};
+use tetrarch_runtime::boxed;
 
 impl Service {
     /// Compares, and executes one list of operations or the other, atomically. The transaction may take effect
@@ -34,6 +35,7 @@ impl Service {
     ///
     /// [`ServiceError::outcome`] shows whether it took effect. A denied operation is an error: then
     /// nothing was done.
+    #[boxed]
     pub async fn txn(
         &self,
         namespace: &str,
@@ -126,6 +128,7 @@ impl Service {
     /// # Errors
     ///
     /// `CrossGroup` if its keys belong to several groups, and those of [`Service::txn`].
+    #[boxed]
     pub async fn txn_in_one_group(
         &self,
         namespace: &str,

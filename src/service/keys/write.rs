@@ -14,7 +14,7 @@ use crate::locks::lease::{NamespaceSlot, check_ttl_is_known};
 use crate::request::{Context, EntityTag, KeyRequest, namespace_spec};
 use crate::response::WriteResult;
 use crate::routing::forward::GroupResponse;
-use crate::routing::retry::{GroupResult, execute_with_retry};
+use crate::routing::retry::{GroupResult, execute_routed};
 use crate::routing::route::{RoutingTable, Target};
 use crate::transactions::replay::not_kept;
 use crate::{Coordinator, Service, across_resharding, check_key, internal};
@@ -131,7 +131,7 @@ impl Service {
             let action = Action::Key(self.coordinator.namespace_spec(routes, entry), op);
             self.coordinator.proposal(routes, target, entry.id, action, idempotency_key.as_ref())
         };
-        execute_with_retry(&self.coordinator, context, &router).await?.proposal_result()
+        execute_routed(&self.coordinator, context, &router, None).await?.proposal_result()
     }
 
     /// Rejects an attached lease of another group that has ended. A lease of the key's own group is

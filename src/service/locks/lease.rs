@@ -11,12 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 
-use tetrarch_model::{
-    Action, GroupId, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot,
-};
-use tetrarch_placement::{Feature, slot_of};
-use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
-
 use super::lease_access::{LeaseCheck, LeaseUse, lease_user};
 use super::switched_ttls::switched_namespaces;
 use crate::error::{ErrorKind, ServiceError};
@@ -29,6 +23,12 @@ use crate::routing::forward::{GroupRequest, GroupResponse};
 use crate::routing::retry::{GroupResult, RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, ceil_ms, check_key, internal};
+use tetrarch_model::{
+    Action, GroupId, LeaseId, LeaseOp, LeaseReply, LeaseRow, NamespaceId, Reply, Slot,
+};
+use tetrarch_placement::{Feature, slot_of};
+use tetrarch_runtime::boxed;
+use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 
 /// Leases belong to no namespace: their idempotency keys share one scope.
 const SCOPE: NamespaceId = NamespaceId(0);
@@ -65,6 +65,7 @@ impl Service {
     /// # Errors
     ///
     /// [`ServiceError::outcome`] shows whether the lease was created.
+    #[boxed]
     pub async fn lease_grant(
         &self,
         ttl: Duration,
@@ -126,6 +127,7 @@ impl Service {
     /// # Errors
     ///
     /// `NoLease` when it has ended, `forbidden` when it is not the client's. Renewing twice is harmless.
+    #[boxed]
     pub async fn lease_renew(
         &self,
         id: LeaseId,
@@ -165,6 +167,7 @@ impl Service {
     /// # Errors
     ///
     /// `NoLease` when it has ended.
+    #[boxed]
     pub async fn revoke(
         &self,
         id: LeaseId,
@@ -203,6 +206,7 @@ impl Service {
     /// # Errors
     ///
     /// `NoLease` when it has ended.
+    #[boxed]
     pub async fn lease_get(
         &self,
         id: LeaseId,

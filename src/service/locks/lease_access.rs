@@ -38,7 +38,7 @@ use crate::{Service, across_resharding, internal};
 use tetrarch_model::rows::{lease_user_key, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
 use tetrarch_placement::Right;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, boxed};
 
 /// What a client wants to do with a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +142,7 @@ fn may_end_any_lease(access: &Access) -> bool {
 
 impl Service {
     /// Refuses a client that may not use a lease in this way.
+    #[boxed]
     pub async fn check_lease_use(
         &self,
         id: LeaseId,

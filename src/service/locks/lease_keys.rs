@@ -17,6 +17,7 @@ use tetrarch_model::limits::LEASE_KEYS_MAX;
 use tetrarch_model::rows::{attached_rows, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, split_data_key};
 use tetrarch_placement::Right;
+use tetrarch_runtime::boxed;
 
 /// A key or a lock that depends on a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +55,7 @@ impl Service {
     /// # Errors
     ///
     /// `NoLease` when it has ended, or when a group does not respond in time.
+    #[boxed]
     pub async fn lease_keys(
         &self,
         id: LeaseId,

@@ -27,6 +27,7 @@ use tetrarch_model::rows::{
 };
 use tetrarch_model::{GroupId, LeaseId, LeaseRow, LockRow, Slot, end_of_prefix, lease_key};
 use tetrarch_placement::Catalog;
+use tetrarch_runtime::boxed;
 
 /// A lease that a client was granted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +72,7 @@ impl Service {
     /// # Errors
     ///
     /// When a group does not respond in time.
+    #[boxed]
     pub async fn lease_list(
         &self,
         from: LeaseId,
@@ -204,6 +206,7 @@ impl Service {
     /// # Errors
     ///
     /// When the namespace is missing or eventual, or a group does not respond in time.
+    #[boxed]
     pub async fn lock_list(
         &self,
         namespace: &str,

@@ -16,11 +16,6 @@
 
 use bytes::Bytes;
 
-use tetrarch_model::{
-    Action, GroupId, HolderProof, LeaseId, LockOp, LockReply, LockRow, Reply, Slot, lock_key,
-};
-use tetrarch_placement::{Feature, slot_of};
-
 use super::waiter::LockWaiter;
 use crate::error::{ErrorKind, ServiceError};
 use crate::keys::write::ProposalResult;
@@ -33,6 +28,11 @@ use crate::routing::forward::{
 use crate::routing::retry::{GroupResult, RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Service, check_key, internal};
+use tetrarch_model::{
+    Action, GroupId, HolderProof, LeaseId, LockOp, LockReply, LockRow, Reply, Slot, lock_key,
+};
+use tetrarch_placement::{Feature, slot_of};
+use tetrarch_runtime::boxed;
 
 /// The result of leaving the queue of a lock.
 pub(super) enum Dequeued {
@@ -54,6 +54,7 @@ impl Service {
     /// # Errors
     ///
     /// `LockBusy` when the lock was not acquired in time: the request has left the queue then.
+    #[boxed]
     pub async fn lock_acquire(
         &self,
         namespace: &str,
@@ -116,6 +117,7 @@ impl Service {
     /// # Errors
     ///
     /// `LockNotHeld` when there is no such queue entry.
+    #[boxed]
     pub async fn lock_release(
         &self,
         namespace: &str,
@@ -178,6 +180,7 @@ impl Service {
     /// # Errors
     ///
     /// Reads have no effect, so every error but `Internal` may be retried.
+    #[boxed]
     pub async fn lock_get(
         &self,
         namespace: &str,

@@ -32,8 +32,8 @@ use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use tetrarch_model::GroupId;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
-use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
+use tetrarch_runtime::{Moment, boxed};
 
 pub use local_reader::LocalReader;
 pub use messages::{
@@ -113,6 +113,7 @@ pub trait ReplicaReader: Send + Sync + Debug {
 }
 
 /// Returns the response to a query for a page or a count.
+#[boxed]
 pub async fn read_page(
     reader: &dyn ReplicaReader,
     group: GroupId,
@@ -181,6 +182,7 @@ impl<'a> Pages<'a> {
 }
 
 /// Returns the response to a query for changes.
+#[boxed]
 pub async fn read_changes(
     reader: &dyn ReplicaReader,
     group: GroupId,
@@ -194,6 +196,7 @@ pub async fn read_changes(
 }
 
 /// Returns the index that a linearizable read of the group must reflect.
+#[boxed]
 pub async fn read_index(
     reader: &dyn ReplicaReader,
     group: GroupId,

@@ -13,15 +13,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Mutex;
 
-use tetrarch_consensus::ReadError;
-use tetrarch_model::GroupId;
-use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Env, Moment};
-
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::REPLICA_READ_RETRY;
 use crate::local_groups::LocalGroups;
 use crate::replica_read::{ReplicaReader, read_index, scan_error};
+use tetrarch_consensus::ReadError;
+use tetrarch_model::GroupId;
+use tetrarch_placement::Catalog;
+use tetrarch_runtime::{Env, Moment, boxed};
 
 /// The requests for the newest catalog.
 #[derive(Debug)]
@@ -53,6 +52,7 @@ impl CatalogRefresher {
     /// # Errors
     ///
     /// `Unavailable` when the system group does not respond in time.
+    #[boxed]
     pub async fn catalog(&self, deadline: Moment) -> Result<Arc<Catalog>, ServiceError> {
         let started_before = self.started.load(Ordering::SeqCst);
         let remaining = deadline.since(self.env.clock.now());

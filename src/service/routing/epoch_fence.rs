@@ -10,18 +10,18 @@
 
 use futures_util::StreamExt;
 
-use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
-use tetrarch_model::rows::LOCKS_KEY;
-use tetrarch_model::transaction::LockTable;
-use tetrarch_model::{Command, GroupId, OWNED_KEY, Ownership};
-use tetrarch_placement::{Catalog, Layout, NamespaceEntry, slot_of};
-
 use super::forward::GroupRequest;
 use super::retry::{RoutedRequest, execute_with_retry};
 use super::route::{RoutingTable, Target};
 use crate::error::{ErrorKind, ServiceError};
+use crate::limits::EPOCH_FENCE_PARALLEL_MAX;
 use crate::request::Context;
 use crate::{Coordinator, no_catalog};
+use tetrarch_model::rows::LOCKS_KEY;
+use tetrarch_model::transaction::LockTable;
+use tetrarch_model::{Command, GroupId, OWNED_KEY, Ownership};
+use tetrarch_placement::{Catalog, Layout, NamespaceEntry, slot_of};
+use tetrarch_runtime::boxed;
 
 /// Returns all groups that can hold keys.
 pub fn groups_with_keys(catalog: &Catalog) -> Vec<GroupId> {
@@ -55,6 +55,7 @@ impl Coordinator {
     /// # Errors
     ///
     /// When one of them does not confirm it in time; the others may have.
+    #[boxed]
     pub async fn raise_epoch(
         &self,
         groups: Vec<GroupId>,

@@ -24,20 +24,20 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::limits::{
-    FORWARD_MARGIN, READ_ATTEMPT_MAX, RESHARDED_PAUSE, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX,
-};
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::{Catalog, Feature};
-use tetrarch_runtime::Backoff;
-
 use super::attempt::{Attempt, AttemptResult, classify};
 use super::forward::{ForwardError, GroupRequest, StalenessBound, describe};
 use super::full_disk::FullDiskWaits;
 use super::route::{ReplicaRotation, RoutingTable};
 use crate::error::{ErrorKind, ServiceError};
+use crate::limits::{
+    FORWARD_MARGIN, READ_ATTEMPT_MAX, RESHARDED_PAUSE, RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX,
+};
 use crate::overload::{Permit, Resource};
 use crate::{Context, Coordinator};
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::{Catalog, Feature};
+use tetrarch_runtime::{Backoff, boxed};
+
 pub use routed::{GroupResult, RequestRouter, Routed, RoutedRequest};
 
 /// The state of one request between its attempts.
@@ -69,10 +69,11 @@ struct RetryLoop<'a> {
 }
 
 /// Executes a request within the deadline of the context. Cancel-safe as `execute_local` is.
-pub async fn execute_with_retry(
-    coordinator: &Coordinator,
+#[boxed]
+pub async fn execute_with_retry<'a>(
+    coordinator: &'a Coordinator,
     context: &Context,
-    router: RequestRouter<'_>,
+    router: RequestRouter<'a>,
 ) -> Result<GroupResult, ServiceError> {
     execute_routed(coordinator, context, router, None).await
 }

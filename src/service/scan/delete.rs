@@ -23,6 +23,7 @@ use crate::{
     Service, Step, TxnRequest, across_resharding,
 };
 use tetrarch_model::{Cmp, GroupId, KeyReply, WriteOp};
+use tetrarch_runtime::boxed;
 
 /// Returns the error to report of several: the first with an unknown outcome, or else the first.
 pub fn error_to_report(errors: Vec<ServiceError>) -> Option<ServiceError> {
@@ -87,6 +88,7 @@ impl Service {
     /// # Errors
     ///
     /// When some keys were not deleted; the error says how many are.
+    #[boxed]
     pub async fn delete_range(
         &self,
         name: &str,

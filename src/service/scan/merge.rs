@@ -30,9 +30,9 @@ use crate::replica_read::{
 };
 use tetrarch_model::GroupId;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
-use tetrarch_runtime::Moment;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{Moment, boxed};
 
 /// The most bytes of an item beside its key and value.
 const ROW_OVERHEAD: usize = 1024;
@@ -179,6 +179,7 @@ impl MergeScan {
 
     /// Returns the next items, at least one if there are any: no more than `limit`, about `bytes`
     /// of them. Not cancel-safe, and unusable after an error: the items that were taken are lost.
+    #[boxed]
     pub async fn take(
         &mut self,
         limit: usize,

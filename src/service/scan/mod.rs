@@ -43,7 +43,7 @@ use crate::across_resharding;
 use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
 use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
 use tetrarch_model::{GroupId, Row, split_data_key};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::{Moment, boxed};
 
 pub use delete::RangeDeleted;
 pub use range::KeyRange;
@@ -131,6 +131,7 @@ impl Service {
     /// # Errors
     ///
     /// `InvalidCursor`, `CursorGone`, or the error of a group. Scans have no effect.
+    #[boxed]
     pub async fn scan(
         &self,
         name: &str,
@@ -190,6 +191,7 @@ impl Service {
     /// # Errors
     ///
     /// The errors of [`Service::scan`].
+    #[boxed]
     pub async fn count(
         &self,
         name: &str,
@@ -325,6 +327,7 @@ impl Scan<'_> {
     }
 
     /// Starts the scan at its first key.
+    #[boxed]
     pub async fn begin(&self, hint: usize, context: &Context) -> Result<MergeScan, ServiceError> {
         Ok(self.merge(ScanStart::Now(self.min_indexes(context).await?), hint))
     }

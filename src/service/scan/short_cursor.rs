@@ -10,12 +10,12 @@
 
 use bytes::Bytes;
 
-use tetrarch_model::{NamespaceId, data_key};
-
 use super::{Item, ScanPage, ScanRequest};
 use crate::cursor::ScanCursor;
 use crate::eventual::{EventualNamespace, EventualScanItem, EventualScanPage, EventualScanRequest};
 use crate::{Context, RowFields, Service};
+use tetrarch_model::{NamespaceId, data_key};
+use tetrarch_runtime::boxed;
 
 /// The room that a response has for its cursor.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +28,7 @@ pub struct CursorRoom {
 
 impl Service {
     /// Makes the cursor of a page of [`Service::scan`] fit, if that is possible.
+    #[boxed]
     pub async fn shorten_cursor(
         &self,
         name: &str,
@@ -55,6 +56,7 @@ impl Service {
 
 impl EventualNamespace {
     /// Makes the cursor of a page of [`EventualNamespace::scan`] fit, if that is possible.
+    #[boxed]
     pub async fn shorten_cursor(
         &self,
         scan: &EventualScanRequest,

@@ -5,15 +5,11 @@
 
 use std::sync::Arc;
 
-use tetrarch_runtime::Moment;
-
-use super::merge::MergeScan;
-use super::merge::{ScanStart, edge_of};
+use super::merge::{MergeScan, ScanStart, edge_of};
 use super::{Item, Scan, ScanRequest, item};
 use crate::error::{ErrorKind, ServiceError};
 use crate::history::deadlines::Deadlines;
-use crate::limits::RESHARDED_PAUSE;
-use crate::limits::{MEMORY_SMALL_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
+use crate::limits::{MEMORY_SMALL_BYTES, RESHARDED_PAUSE, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX};
 use crate::memory::{MemoryBudget, Purpose, Reservation};
 use crate::overload::{AdmissionControl, ReadKind, STREAM_WAIT_MAX};
 use crate::query_context::QueryContext;
@@ -21,6 +17,7 @@ use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
 use crate::session::Session;
 use crate::{Context, Service};
+use tetrarch_runtime::{Moment, boxed};
 
 /// The most bytes of a portion; the rest waits in the cursors.
 const PORTION_BYTES: usize = 256 * 1024;
@@ -35,6 +32,7 @@ impl Service {
     /// # Errors
     ///
     /// When the first portion fails.
+    #[boxed]
     pub async fn scan_stream(
         &self,
         name: &str,
@@ -102,6 +100,7 @@ impl ScanStream {
     /// # Errors
     ///
     /// The errors of [`Service::scan`].
+    #[boxed]
     pub async fn next(&mut self) -> Result<Portion, ServiceError> {
         if let Some(ready) = self.ready.take() {
             return Ok(ready);

@@ -165,7 +165,7 @@ async fn unknown_namespace_refreshes_the_catalog() {
         };
         other.watch(NAME, request, within(&other, 5_000)).await
     };
-    let described = Namespaces(&other).get(NAME, within(&other, 5_000));
+    let described = async { Namespaces(&other).get(NAME, within(&other, 5_000)).await };
     let requests = async {
         tokio::join!(
             put_in(&other, "k"),
@@ -242,19 +242,21 @@ fn idempotent_context(service: &Service, key: &'static str, fingerprint: u8) -> 
 async fn repeated_namespace_change_is_replayed() {
     let world = World::new();
     let (leader, other) = (world.service(1, true), world.service(2, true));
-    let make = || {
+    let make = async || {
         Namespaces(&leader)
             .create(namespace_request(Layout::Ordered), idempotent_context(&leader, "make", 1))
+            .await
     };
     let first = make().await.unwrap();
     let again = Namespaces(&other)
-        .create(namespace_request(Layout::Ordered), idempotent_context(&other, "make", 1));
-    let again = again.await.unwrap();
+        .create(namespace_request(Layout::Ordered), idempotent_context(&other, "make", 1))
+        .await
+        .unwrap();
     assert!(first.created && !first.replayed && again.created && again.replayed);
     assert_eq!(first.view.id, again.view.id);
-    let quota = |quota, key| {
+    let quota = async |quota, key| {
         let change = NamespaceChange { quota: Some(Some(quota)), ..NamespaceChange::default() };
-        Namespaces(&leader).change(NAME, change, idempotent_context(&leader, key, 2))
+        Namespaces(&leader).change(NAME, change, idempotent_context(&leader, key, 2)).await
     };
     quota(5_000, "one").await.unwrap();
     quota(6_000, "two").await.unwrap();

@@ -101,7 +101,7 @@ impl Transaction<'_> {
                 let router = |_: &RoutingTable| {
                     Ok(RoutedRequest::read(Target::Slot(part.slot), GroupRequest::ReadIndex))
                 };
-                Box::pin(execute_with_retry(coordinator, context, &router)).await?;
+                execute_with_retry(coordinator, context, &router).await?;
             }
         }
         Ok(())

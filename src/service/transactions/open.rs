@@ -1,10 +1,5 @@
 //! Reads the open transactions of a group at any of its replicas, for scans and cuts.
 
-use tetrarch_model::rows::{ABORTS_KEY, DECISIONS_KEY, LOCKS_KEY};
-use tetrarch_model::transaction::{Decisions, LockTable, Locks, decode_table};
-use tetrarch_model::{CodecError, GroupId, NamespaceId};
-use tetrarch_runtime::planted::{self, Bug};
-
 use crate::error::ServiceError;
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::query_context::QueryContext;
@@ -12,6 +7,11 @@ use crate::replica_read::{PageQuery, ReplicaQuery, RowFields, read_page, scan_er
 use crate::routing::forward::ForwardError;
 use crate::routing::local::{LocalExecution, read_rejection};
 use crate::{Context, internal};
+use tetrarch_model::rows::{ABORTS_KEY, DECISIONS_KEY, LOCKS_KEY};
+use tetrarch_model::transaction::{Decisions, LockTable, Locks, decode_table};
+use tetrarch_model::{CodecError, GroupId, NamespaceId};
+use tetrarch_runtime::boxed;
+use tetrarch_runtime::planted::{self, Bug};
 
 impl QueryContext {
     /// Returns the locks and the decisions of a group, and their index, which is `at_least` or later.
@@ -42,6 +42,7 @@ impl QueryContext {
 
     /// Returns an index from which on a group has ended the intents that may write to a namespace at `index`.
     /// They may be those of committed transactions.
+    #[boxed]
     pub async fn index_after_intents(
         &self,
         (group, index): (GroupId, u64),

@@ -12,12 +12,6 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
-use tetrarch_model::rows::{DECISIONS_KEY, LOCKS_KEY};
-use tetrarch_model::transaction::{Decision, Decisions, LockTable, Locks, Settle, TxnId};
-use tetrarch_model::{GroupId, NodeId, Slot};
-use tetrarch_runtime::Moment;
-use tetrarch_runtime::planted::{self, Bug};
-
 use crate::limits::{
     TXN_ASK_AFTER, TXN_ASK_MAX, TXN_RESOLVER_IDLE_TICK, TXN_RESOLVER_TICK, TXN_RESOLVING_MAX,
     TXN_SETTLE_MAX,
@@ -25,6 +19,11 @@ use crate::limits::{
 use crate::routing::forward::{Forwarded, GroupRequest, GroupResponse};
 use crate::routing::leaders::RemoteAttempt;
 use crate::{Context, Coordinator, Service};
+use tetrarch_model::rows::{DECISIONS_KEY, LOCKS_KEY};
+use tetrarch_model::transaction::{Decision, Decisions, LockTable, Locks, Settle, TxnId};
+use tetrarch_model::{GroupId, NodeId, Slot};
+use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{Moment, boxed};
 
 /// An intent, the intents of a batch, or a decision in a replica of this node.
 #[derive(Clone, Debug)]
@@ -44,6 +43,7 @@ struct Age {
 }
 
 /// Looks after the transactions of the groups that this node leads, for ever.
+#[boxed]
 pub async fn run(service: Service) {
     let node = &*service.coordinator;
     let mut ages: BTreeMap<(GroupId, TxnId), Age> = BTreeMap::new();

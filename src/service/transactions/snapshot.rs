@@ -31,8 +31,8 @@ use crate::{Context, ErrorKind, Service};
 use tetrarch_consensus::raft::write_hold::HoldScope;
 use tetrarch_model::transaction::Locks;
 use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
+use tetrarch_runtime::{Moment, boxed};
 
 /// The last cut that this node has made of each namespace, for as long as one of its scans may need it.
 #[derive(Debug, Default)]
@@ -53,6 +53,7 @@ impl SharedCut {
 
 impl Service {
     /// Returns the indexes of a snapshot of the rows from the first bound on and below the second.
+    #[boxed]
     pub async fn snapshot(
         &self,
         namespace: &NamespaceGroups,

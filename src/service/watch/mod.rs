@@ -50,6 +50,7 @@ use change_notifier::ChangeNotifier;
 use position::Position;
 use start::WatchStart;
 use tetrarch_model::GroupId;
+use tetrarch_runtime::boxed;
 use watcher::Filter;
 
 pub use event::{EndReason, Kind, Kinds, WatchEvent, Watched};
@@ -97,6 +98,7 @@ impl Service {
     ///
     /// `HistoryOff`, `TooManyWatches`, `InvalidCursor`, `CursorGone` with a cursor to restart from,
     /// or the reason why a group cannot be followed.
+    #[boxed]
     pub async fn watch(
         &self,
         name: &str,

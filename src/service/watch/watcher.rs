@@ -18,17 +18,6 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::limits::{
-    SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX, WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES,
-};
-use crate::query_context::QueryContext;
-use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::scan::merge::{MergeScan, edge_of};
-use crate::scan::{Item, KeyRange, Scan, item};
-use tetrarch_model::floor::FLOOR_MIN;
-use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_runtime::Moment;
-
 use super::change_notifier::{ChangeNotifier, EntryRange};
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
 use super::handover::Handover;
@@ -40,6 +29,16 @@ use super::position::Position;
 use super::read::reason_of;
 use super::units::Units;
 use super::{continue_scan, scan_of};
+use crate::limits::{
+    SCAN_BUFFER_BYTES, SCAN_CHUNK_WAIT_MAX, SCAN_LIMIT_MAX, WATCH_BOOKMARK_EVERY, WATCH_READ_BYTES,
+};
+use crate::query_context::QueryContext;
+use crate::replica_read::namespace_groups::NamespaceGroups;
+use crate::scan::merge::{MergeScan, edge_of};
+use crate::scan::{Item, KeyRange, Scan, item};
+use tetrarch_model::floor::FLOOR_MIN;
+use tetrarch_model::{GroupId, NamespaceId};
+use tetrarch_runtime::{Moment, boxed};
 
 /// The filter of a watch.
 #[derive(Clone, Debug)]
@@ -117,6 +116,7 @@ impl Drop for Watch {
 impl Watch {
     /// Returns the next event; `None` after the end. If the future is dropped before it completes,
     /// only [`Watch::cursor`] and [`Watch::end_if_unconfirmed`] may still be called.
+    #[boxed]
     pub async fn next(&mut self) -> Option<WatchEvent> {
         loop {
             if self.ended {

@@ -47,7 +47,7 @@ use crate::results::FILE;
 use crate::results_file::{ResultsFileError, read_report, write_report};
 use crate::test_cluster::TestClusterOptions;
 use tetrarch_local_cluster::processors_of_node;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// The number of connections of the heaviest phases, over all nodes.
 const CONNECTIONS: u64 = 256;
@@ -110,6 +110,7 @@ fn mismatch(settings: &Settings, what: &'static str) -> ResultsFileError {
 /// # Errors
 ///
 /// When a cluster does not start, or results cannot be stored.
+#[boxed(?Send)]
 pub async fn compare(
     report: &mut PeerReport,
     settings: &Settings,

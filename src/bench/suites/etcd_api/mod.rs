@@ -20,8 +20,7 @@ use crate::resource_usage;
 use crate::results::{Build, Machine};
 use crate::test_cluster::{TestCluster, TestClusterOptions, free_addresses};
 use tetrarch_etcd_client::EtcdClient;
-
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 use tetrarch_wire::NamespaceCreate;
 
 const NODES: u64 = 3;
@@ -79,6 +78,7 @@ pub struct ApiReport {
 /// # Errors
 ///
 /// When a store does not start, a call fails, or a result is wrong.
+#[boxed]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

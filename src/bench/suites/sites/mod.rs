@@ -17,7 +17,7 @@ use crate::progress::{Progress, ProgressEvent};
 use crate::resource_usage;
 use crate::results::{Build, Machine};
 use crate::test_cluster::TestClusterOptions;
-use tetrarch_runtime::Env;
+use tetrarch_runtime::{Env, boxed};
 
 /// A phase of the measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +105,7 @@ pub struct SitesReport {
 /// # Errors
 ///
 /// When a cluster does not start, a request without contention fails, or a read returns a wrong value.
+#[boxed(?Send)]
 pub async fn measure(
     settings: &Settings,
     env: &Env,

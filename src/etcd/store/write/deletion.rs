@@ -14,6 +14,7 @@ use tetrarch_model::etcd::{Done, EtcdOp, PartitionId, StepResult, TxnResult, del
 use tetrarch_model::rows::{ETCD_PARTITION, namespace_rows};
 use tetrarch_model::{GroupId, Slot, View};
 use tetrarch_placement::Feature;
+use tetrarch_runtime::boxed;
 use tetrarch_service::etcd::deletions::{EtcdDeletions, may_have_deletions};
 use tetrarch_service::etcd::replica::ReplicaRows;
 use tetrarch_service::routing::retry::wait_until;
@@ -148,6 +149,7 @@ impl EtcdNamespace {
 
 impl EtcdStore {
     /// Finishes the deletions that make no progress in the groups that this node leads, for ever.
+    #[boxed]
     pub async fn finish_deletions(self) {
         let mut before = BTreeMap::new();
         loop {

@@ -10,6 +10,7 @@ use crate::shard::rows::{IdempotencyRow, after};
 use crate::shard::types::ReadError;
 use tetrarch_model::eventual::rows::{IDEMPOTENCY, idempotency_row_key};
 use tetrarch_model::inherited::InheritedRecord;
+use tetrarch_runtime::boxed;
 
 impl Shard {
     /// Reads up to `limit` records after a hash. Returns those that are still remembered, and the
@@ -18,6 +19,7 @@ impl Shard {
     /// # Errors
     ///
     /// When the rows cannot be read.
+    #[boxed]
     pub async fn idempotency_records(
         &self,
         after_hash: Option<u64>,

@@ -12,6 +12,7 @@ use crate::scan::KeyRange;
 use crate::watch::limits::FEED_RESUME_WAIT_MAX;
 use crate::{Context, Service, Since, WatchRequest};
 use tetrarch_eventual::NotLocated;
+use tetrarch_runtime::boxed;
 
 impl Service {
     /// Starts a watch of the eventual namespace with this name.
@@ -20,6 +21,7 @@ impl Service {
     ///
     /// `ModeUnsupported`, `TooManyWatches`, `InvalidCursor`, `CursorGone`, or `VectorBehind` if this node
     /// lacks writes that the watch has shown.
+    #[boxed]
     pub async fn watch_eventual(
         &self,
         name: &str,

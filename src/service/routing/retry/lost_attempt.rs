@@ -1,11 +1,11 @@
 //! Carries a lost attempt from one proposal to the next, for writes that may be divided between their attempts.
 //! These proposals also share their wait for a full disk.
 
-use tetrarch_model::GroupId;
-
 use super::{ForwardError, FullDiskWaits, GroupResult, RequestRouter, RetryLoop, Routed};
 use crate::error::ServiceError;
 use crate::{Context, Coordinator};
+use tetrarch_model::GroupId;
+use tetrarch_runtime::boxed;
 
 /// An attempt of a repeatable proposal that may have been applied, or may still be.
 #[derive(Clone, Debug)]
@@ -17,10 +17,11 @@ pub struct LostAttempt {
 
 /// As [`super::execute_routed`], after the attempt `lost`, which it also sets. While that is set, an error does not
 /// show that the writes had no effect.
-pub async fn execute_after(
-    coordinator: &Coordinator,
+#[boxed]
+pub async fn execute_after<'a>(
+    coordinator: &'a Coordinator,
     context: &Context,
-    router: RequestRouter<'_>,
+    router: RequestRouter<'a>,
     mut first: Option<Routed>,
     lost: &mut Option<LostAttempt>,
     full_disks: &FullDiskWaits,
