@@ -9,8 +9,8 @@ use bytes::Bytes;
 use reqwest::Method;
 
 use super::ClientError;
-use tetrarch_model::limits;
 use tetrarch_runtime::Env;
+use tetrarch_types::limits;
 use tetrarch_wire::Outcome;
 
 /// The idempotency key of a write, by which the server recognises a retry.

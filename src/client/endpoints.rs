@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use super::call::Target;
 use super::endpoint::{PLAIN, TLS};
 use crate::limits;
-use tetrarch_model::NamespaceId;
 use tetrarch_runtime::Moment;
+use tetrarch_types::NamespaceId;
 use tetrarch_wire::ClusterView;
 
 /// The id of the namespace `default`, the only one whose slots a client can compute by itself.

@@ -15,7 +15,7 @@ use reqwest::Method;
 use super::retry::classify;
 use super::{Answer, Client, ClientError, ClientOptions, ConnectionOptions, RetryPolicy};
 use crate::limits;
-use tetrarch_model::NodeId;
+use tetrarch_types::NodeId;
 use tetrarch_wire::{CLUSTER_PATH, ClusterView, KV_CLUSTER};
 
 /// The only cluster that a client may use. Create it with [`ExpectedCluster::new`] and set its fields.

@@ -30,7 +30,7 @@ use super::error::reason;
 use super::retry::{Answer, connection_error, timeout_error};
 use super::{Client, ClientError};
 use crate::limits;
-use tetrarch_model::eventual::Vector;
+use tetrarch_types::Vector;
 use tetrarch_wire::{CLUSTER_PATH, COPY_TYPE, ImportView, KV_CLUSTER, VectorView};
 
 /// The stream of an export. It is complete when it contains its end marker, which the importing

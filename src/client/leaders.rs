@@ -8,9 +8,7 @@
 
 use super::endpoint;
 use super::endpoints::DEFAULT_NAMESPACE;
-use tetrarch_model::NamespaceId;
-use tetrarch_placement::catalog::Layout;
-use tetrarch_placement::slots::slot_of;
+use tetrarch_types::{Layout, NamespaceId, slot_of};
 use tetrarch_wire::{ClusterView, NamespaceView};
 
 /// The leaders of the keys of one namespace.

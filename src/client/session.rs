@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Client;
 use super::encoding::{from_base64, to_base64};
-use tetrarch_model::eventual::Vector;
 use tetrarch_runtime::limits::{SESSION_SPACES_MAX, SESSION_TEXT_BYTES_MAX};
+use tetrarch_types::Vector;
 
 /// The supported versions of the format: without eventual namespaces, and with them.
 const VERSION: u8 = 1;
@@ -129,7 +129,7 @@ fn encode(seen: &Seen) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tetrarch_model::eventual::Actor;
+    use tetrarch_types::Actor;
 
     fn token(groups: &[(u64, u64)]) -> String {
         encode(&(groups.iter().copied().collect(), Vec::new())).unwrap()

@@ -17,7 +17,6 @@ pub mod command;
 pub mod etcd;
 pub mod eventual;
 pub mod floor;
-pub mod id;
 mod json;
 mod last_backup;
 pub mod lease;
@@ -36,7 +35,6 @@ pub mod reply;
 pub mod reshard;
 pub mod row;
 pub mod rows;
-pub mod sealed_text;
 pub mod transaction;
 pub mod ttl_index;
 pub mod ttl_mark;
@@ -71,6 +69,7 @@ pub use rows::{
     CATALOG_KEY, OWNED_KEY, data_key, end_of_prefix, idempotency_row_key, lease_key, lock_key,
     split_data_key,
 };
+pub use tetrarch_types::{id, sealed_text};
 pub use usage::{GroupTotals, NamespaceUsage};
 
 pub use tetrarch_runtime::Effect;

@@ -1,7 +1,6 @@
 //! Limits of the package `model`.
 
-/// Longest `Idempotency-Key`, in bytes: it is stored with the result.
-pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+pub use tetrarch_types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 
 /// Longest content type that is stored with a value, in bytes. Real ones have a tenth of this.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;

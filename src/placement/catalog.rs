@@ -22,6 +22,7 @@ use tetrarch_model::eventual::DataType;
 use tetrarch_model::limits::ETCD_REQUEST_BYTES_DEFAULT;
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot, SlotRange};
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
+pub use tetrarch_types::Layout;
 
 /// The nodes, groups and namespaces of the cluster at one epoch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -163,55 +164,6 @@ pub enum Mode {
     Eventual,
 }
 
-/// How the keys of a namespace are assigned to slots. New layouts go to the end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Layout {
-    /// By the hash of the key, or of the `{tag}` in it: the keys are spread over all groups.
-    Spread,
-    /// All keys in one slot: one group orders all changes.
-    Ordered,
-    /// All keys in one slot, with the semantics of etcd. Needs catalog format 3.
-    Etcd,
-    /// The keys of each resource type of Kubernetes in one slot, with the semantics of etcd. Needs catalog format 3.
-    Kubernetes,
-}
-
-impl Layout {
-    /// All layouts.
-    pub const ALL: [Self; 4] = [Self::Spread, Self::Ordered, Self::Etcd, Self::Kubernetes];
-
-    /// Returns the name of the layout, which is part of the public API.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Spread => "spread",
-            Self::Ordered => "ordered",
-            Self::Etcd => "etcd",
-            Self::Kubernetes => "kubernetes",
-        }
-    }
-
-    /// Returns the layout with this name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|layout| layout.name() == name)
-    }
-
-    /// Returns whether all keys are in one slot.
-    pub const fn has_one_slot(self) -> bool {
-        matches!(self, Self::Ordered | Self::Etcd)
-    }
-
-    /// Returns whether the keys are written through etcd's API.
-    pub const fn is_etcd(self) -> bool {
-        matches!(self, Self::Etcd | Self::Kubernetes)
-    }
-
-    /// Returns the widest limits of a namespace with this layout.
-    pub fn widest_limits(self) -> NamespaceLimits {
-        let value = if self.is_etcd() { ETCD_REQUEST_BYTES_DEFAULT } else { VALUE_BYTES_MAX };
-        NamespaceLimits { value_bytes_max: wide(value), ..NamespaceLimits::default() }
-    }
-}
-
 /// The longest keys and values that a namespace accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceLimits {
@@ -219,6 +171,14 @@ pub struct NamespaceLimits {
     pub key_bytes_max: u64,
     /// Longest value, in bytes.
     pub value_bytes_max: u64,
+}
+
+impl NamespaceLimits {
+    /// Returns the widest limits of a namespace with a layout.
+    pub fn widest(layout: Layout) -> Self {
+        let value = if layout.is_etcd() { ETCD_REQUEST_BYTES_DEFAULT } else { VALUE_BYTES_MAX };
+        Self { value_bytes_max: wide(value), ..Self::default() }
+    }
 }
 
 impl Default for NamespaceLimits {

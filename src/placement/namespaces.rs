@@ -401,7 +401,7 @@ pub(super) fn check_limits(
             format!("the longest key of a namespace has 1 to {KEY_BYTES_MAX} bytes, not {key}"),
         );
     }
-    let max = layout.widest_limits().value_bytes_max;
+    let max = NamespaceLimits::widest(layout).value_bytes_max;
     if value > max {
         return refuse(
             RejectionCode::Invalid,

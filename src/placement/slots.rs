@@ -1,64 +1,11 @@
-//! Assigns keys to slots and slots to groups.
+//! Assigns slots to groups.
 //!
-//! Promises: [`slot_of`] depends on its arguments alone, in this and every later release. A change
-//! would misplace every stored key, so tests pin its values. [`ranges`] assigns every slot to
-//! exactly one group, and the numbers of slots differ by at most one.
+//! Promises: [`ranges`] assigns every slot to exactly one group, and the numbers of slots differ by at most one.
 
-use xxhash_rust::xxh3::xxh3_64;
+use super::catalog::Catalog;
+use tetrarch_model::{GroupId, Slot, SlotRange};
 
-use super::catalog::{Catalog, Layout};
-use tetrarch_model::etcd::{kubernetes_partition, pinned_slot};
-use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange};
-
-/// Returns the slot of a key: xxh3-64 of the namespace id (little-endian) and the partition key,
-/// modulo the number of slots.
-pub fn slot_of(namespace: NamespaceId, layout: Layout, key: &[u8]) -> Slot {
-    let partition = match layout {
-        Layout::Spread => partition_key(key),
-        Layout::Ordered | Layout::Etcd => &[],
-        Layout::Kubernetes => {
-            let partition = kubernetes_partition(key);
-            if let Some(slot) = pinned_slot(partition) {
-                return slot;
-            }
-            partition
-        }
-    };
-    let id = namespace.0.to_le_bytes();
-    // Most keys are short: hashing them allocates nothing.
-    let mut short = [0; SHORT_BYTES];
-    match short.get_mut(..id.len() + partition.len()) {
-        Some(hashed) => {
-            let (start, rest) = hashed.split_at_mut(id.len());
-            start.copy_from_slice(&id);
-            rest.copy_from_slice(partition);
-            Slot::of_hash(xxh3_64(hashed))
-        }
-        None => Slot::of_hash(xxh3_64(&[&id, partition].concat())),
-    }
-}
-
-/// The most bytes that are hashed on the stack.
-const SHORT_BYTES: usize = 128;
-
-/// Returns the part between the first `{` and the next `}` if it is not empty, otherwise the whole
-/// key.
-fn partition_key(key: &[u8]) -> &[u8] {
-    tag_bounds(key).and_then(|(first, close)| key.get(first..close)).unwrap_or(key)
-}
-
-/// Returns a key up to the `}` of its tag, if it has one. In a spread namespace all keys with that
-/// prefix have one slot.
-pub fn tagged_prefix(key: &[u8]) -> Option<&[u8]> {
-    key.get(..=tag_bounds(key)?.1)
-}
-
-/// Returns the positions of the first byte of a tag and of its `}`.
-fn tag_bounds(key: &[u8]) -> Option<(usize, usize)> {
-    let first = key.iter().position(|&byte| byte == b'{')? + 1;
-    let length = key.get(first..)?.iter().position(|&byte| byte == b'}')?;
-    (length > 0).then_some((first, first + length))
-}
+pub use tetrarch_types::layout::{slot_of, tagged_prefix};
 
 /// Returns the slots of groups 1 to `groups`: contiguous ranges of equal size, in order.
 ///

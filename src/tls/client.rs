@@ -15,7 +15,7 @@ use super::error::TlsError;
 use super::files::Contents;
 use super::node_name::node_name;
 use super::provider;
-use tetrarch_model::NodeId;
+use tetrarch_types::NodeId;
 
 /// The files of a client, in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -27,8 +27,8 @@ use super::node::NodeFiles;
 use super::node_name::node_name;
 use super::owner::is_in_node_domain;
 use super::signing_key::AuthorityKey;
-use tetrarch_model::NodeId;
 use tetrarch_runtime::Clock;
+use tetrarch_types::NodeId;
 
 /// Why a certificate was not made. Nothing was changed.
 #[derive(Debug, thiserror::Error)]

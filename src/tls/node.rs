@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use prometheus_client::metrics::gauge::Gauge;
-use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::{Resumption, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{
     ClientCertVerifierBuilder, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier,
@@ -34,9 +33,9 @@ use super::node_name::node_name;
 use super::owner::{CertificateOwner, common_name};
 use super::provider;
 use super::refusal::refusal_reason;
-use tetrarch_model::NodeId;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Clock, Env, Moment, causes};
+use tetrarch_types::NodeId;
 
 /// The files of a node, in PEM format.
 #[derive(Clone, Debug, PartialEq, Eq)]

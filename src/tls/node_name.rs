@@ -1,6 +1,6 @@
 //! The internal DNS name of a node, which nodes and clients verify.
 
-use tetrarch_model::NodeId;
+use tetrarch_types::NodeId;
 
 /// The domain of the names of nodes.
 pub(super) const NODE_DOMAIN: &str = "tetrarch.internal";

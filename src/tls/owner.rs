@@ -12,7 +12,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::node_name::{NODE_DOMAIN, node_name};
-use tetrarch_model::NodeId;
+use tetrarch_types::NodeId;
 
 /// The nodes or the user that a certificate is for.
 #[derive(Clone, Debug, PartialEq, Eq)]

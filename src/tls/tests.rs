@@ -12,10 +12,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
-use tetrarch_model::NodeId;
 use tetrarch_runtime::clock::ManualClock;
 use tetrarch_runtime::metrics::Metrics;
 use tetrarch_runtime::{Env, causes};
+use tetrarch_types::NodeId;
 
 const DAY: Duration = Duration::from_secs(86_400);
 

@@ -133,7 +133,10 @@ pub async fn check_etcd_copy(
 ) -> Result<EtcdChecked, EtcdCopyError> {
     check_no_keys(client, &namespace.name).await?;
     let overview = client.overview_document().await?.unwrap_or_default();
-    let (given, widest) = (namespace.limits.unwrap_or_default(), Layout::Etcd.widest_limits());
+    let (given, widest) = (
+        namespace.limits.unwrap_or_default(),
+        tetrarch_placement::NamespaceLimits::widest(Layout::Etcd),
+    );
     let longest = if may_lack(&overview, Feature::EtcdLargeWrites) {
         ETCD_REQUEST_BYTES_DEFAULT
     } else {

@@ -9,10 +9,8 @@ use serde::Deserialize;
 
 use super::{DEFAULT_NAMESPACE, EndpointSelector, Known};
 use crate::limits;
-use tetrarch_model::NamespaceId;
-use tetrarch_placement::catalog::Layout;
-use tetrarch_placement::slots::slot_of;
 use tetrarch_runtime::Moment;
+use tetrarch_types::{Layout, NamespaceId, slot_of};
 
 #[derive(Debug, Default)]
 pub(super) struct Namespace {

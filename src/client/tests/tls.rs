@@ -12,8 +12,8 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use tetrarch_model::NodeId;
 use tetrarch_tls::{CertificateDirectory, NodeTls};
+use tetrarch_types::NodeId;
 
 const DAY: Duration = Duration::from_secs(86_400);
 

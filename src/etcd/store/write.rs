@@ -88,7 +88,8 @@ impl EtcdNamespace {
             return Err(Refusal::KeyTooLong(limits.key_bytes_max).into());
         }
         // A namespace that has not lowered its limit leaves it to the setting of the listener.
-        let is_lowered = limits.value_bytes_max < self.layout.widest_limits().value_bytes_max;
+        let is_lowered =
+            limits.value_bytes_max < NamespaceLimits::widest(self.layout).value_bytes_max;
         if is_lowered && put.value.len() as u64 > limits.value_bytes_max {
             return Err(Refusal::TooLarge.into());
         }

@@ -186,7 +186,7 @@ pub(crate) fn parse_create(
         name,
         mode,
         layout,
-        limits: merged(limits.unwrap_or_default(), layout.widest_limits()),
+        limits: merged(limits.unwrap_or_default(), NamespaceLimits::widest(layout)),
         quota,
         history: history.unwrap_or(usual),
         data_type: data_type.as_deref().map(topology::type_of).transpose()?,

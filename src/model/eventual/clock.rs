@@ -13,21 +13,6 @@
 use super::dot::Hlc;
 use tetrarch_runtime::planted::{self, Bug};
 
-/// Bits of the counter below the milliseconds.
-const COUNTER_BITS: u32 = 16;
-
-impl Hlc {
-    /// Returns the first timestamp of a millisecond.
-    pub const fn at_ms(ms: u64) -> Self {
-        Self(ms << COUNTER_BITS)
-    }
-
-    /// Returns the milliseconds since 1970.
-    pub const fn ms(self) -> u64 {
-        self.0 >> COUNTER_BITS
-    }
-}
-
 /// A hybrid clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HybridClock {
@@ -97,7 +82,7 @@ mod tests {
         let mut clock = HybridClock::new(Hlc::at_ms(1000), 500);
         assert!(clock.observe(Hlc::at_ms(1501), 1000));
         assert_eq!(clock.last, Hlc::at_ms(1000));
-        assert!(clock.observe(Hlc(u64::MAX), u64::MAX >> COUNTER_BITS) || clock.last.0 == u64::MAX);
+        assert!(clock.observe(Hlc(u64::MAX), Hlc(u64::MAX).ms()) || clock.last.0 == u64::MAX);
     }
 
     #[test]

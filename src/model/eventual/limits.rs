@@ -1,5 +1,7 @@
 //! Limits of the data types of eventual namespaces.
 
+pub use tetrarch_types::limits::{CONTEXT_DOTS_MAX, OPAQUE_TEXT_BYTES_MAX};
+
 /// Most siblings of a key: each read returns all of them, and a client has to merge them.
 pub const SIBLINGS_MAX: usize = 100;
 
@@ -8,13 +10,6 @@ pub const SIBLINGS_MAX: usize = 100;
 /// namespace wait. A single value is always accepted, whatever its length. Nodes that are
 /// disconnected from each other may each reach the limit.
 pub const SIBLINGS_BYTES_MAX: usize = 2 * 1024 * 1024;
-
-/// Most versions in a context: what one read can have returned after several replicas each filled
-/// the siblings of a key while disconnected.
-pub const CONTEXT_DOTS_MAX: usize = 4096;
-
-/// Longest opaque text that is decoded; a vector of a thousand actors takes half of it.
-pub const OPAQUE_TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// Most cells that one operation changes: it is one record of the log and one batch of rows. A
 /// larger set or map is deleted in parts.

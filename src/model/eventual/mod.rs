@@ -24,7 +24,6 @@ pub mod clock;
 mod deletion;
 pub mod digest;
 mod document;
-pub mod dot;
 mod expiry;
 pub mod fate;
 pub mod identity;
@@ -42,7 +41,6 @@ pub mod request;
 pub mod rows;
 #[cfg(test)]
 mod tests;
-pub mod text;
 mod view_builder;
 
 pub use apply::apply;
@@ -70,5 +68,6 @@ pub use renaming::Renaming;
 pub use request::{
     DataType, FieldChange, FieldEdit, KeyChange, KeyWrite, LocalError, OpOrigin, OpRejection,
 };
+pub use tetrarch_types::{dot, text};
 pub use text::{Context, TextError};
 pub use view_builder::{ViewBuilder, ViewSize};

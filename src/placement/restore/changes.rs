@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{Restore, RestoreCommand, RestoreProgress, RestoreTarget};
+use crate::NamespaceLimits;
 use crate::catalog::{Catalog, Layout, Mode, NamespaceEntry, wide};
 use crate::change::{CatalogRejection, Change, refuse};
 use crate::command::RejectionCode;
@@ -34,7 +35,7 @@ impl RestoreTarget {
             id,
             mode: self.mode,
             layout: self.layout,
-            limits: self.layout.widest_limits(),
+            limits: NamespaceLimits::widest(self.layout),
             quota: None,
             history_ms: self.history_ms,
             epoch,

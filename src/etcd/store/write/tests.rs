@@ -45,7 +45,7 @@ async fn large_writes_need_a_finalized_upgrade() {
         etcd.world.edit_catalog(|catalog| {
             (catalog.finalized_format, catalog.epoch) = (format, catalog.epoch + 1);
             catalog.namespaces.get_mut(TestEtcd::NAME).unwrap().limits =
-                Layout::Etcd.widest_limits();
+                NamespaceLimits::widest(Layout::Etcd);
         });
     };
     set_format(3);

@@ -74,6 +74,21 @@ impl fmt::Display for Dot {
     }
 }
 
+/// Bits of the counter below the milliseconds.
+const COUNTER_BITS: u32 = 16;
+
+impl Hlc {
+    /// Returns the first timestamp of a millisecond.
+    pub const fn at_ms(ms: u64) -> Self {
+        Self(ms << COUNTER_BITS)
+    }
+
+    /// Returns the milliseconds since 1970.
+    pub const fn ms(self) -> u64 {
+        self.0 >> COUNTER_BITS
+    }
+}
+
 impl Vector {
     /// Returns the highest known counter of an actor; 0 if none of its operations is known.
     pub fn of(&self, actor: Actor) -> u64 {

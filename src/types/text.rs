@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dot::{Actor, Dot, Vector};
 use crate::NamespaceId;
-use crate::eventual::limits::{CONTEXT_DOTS_MAX, OPAQUE_TEXT_BYTES_MAX};
+use crate::limits::{CONTEXT_DOTS_MAX, OPAQUE_TEXT_BYTES_MAX};
 use crate::sealed_text;
 
 /// The version of opaque texts.
