@@ -16,9 +16,9 @@ pub use tetrarch_bench as bench;
 #[doc(inline)]
 pub use tetrarch_cli as cli;
 #[doc(inline)]
-pub use tetrarch_cli::config;
-#[doc(inline)]
 pub use tetrarch_client as client;
+#[doc(inline)]
+pub use tetrarch_config as config;
 #[doc(inline)]
 pub use tetrarch_consensus as consensus;
 #[doc(inline)]

@@ -7,7 +7,7 @@ use rustix::io::Errno;
 use tokio::net::TcpListener;
 
 use super::error::AppError;
-use tetrarch_cli::config::Config;
+use tetrarch_config::Config;
 use tetrarch_consensus::membership::identity::Identity;
 use tetrarch_consensus::membership::own_cluster::stored_address;
 use tetrarch_runtime::Env;

@@ -10,7 +10,7 @@ use std::path::Path;
 use super::error::AppError;
 use crate::app::limits::{ADMIN_TOKEN_RETRY, ADMIN_TOKEN_TIMEOUT};
 use tetrarch_admin::{Admin, TOKEN_FILE_LABEL};
-use tetrarch_cli::config::Config;
+use tetrarch_config::Config;
 use tetrarch_http::HttpService;
 use tetrarch_http::limits::{TOKEN_BYTES_MAX, TOKEN_BYTES_MIN};
 use tetrarch_http::request::access::is_token;

@@ -10,8 +10,8 @@ use super::node::Node;
 use super::security;
 use crate::app::limits::BACKUP_REQUEST_MAX;
 use tetrarch_backup::{Host, Schedule, ScheduleStatus, run_schedule};
-use tetrarch_cli::config::Config;
 use tetrarch_client::{Client, ClientError, ClientOptions, ConnectionOptions, ExpectedCluster};
+use tetrarch_config::Config;
 use tetrarch_model::GroupId;
 use tetrarch_runtime::metrics::Metrics;
 

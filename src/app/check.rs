@@ -10,15 +10,15 @@ use rustix::fs::{Access, access};
 
 use super::administrator::{AdminToken, read_token};
 use super::limits::CHECK_BACKUPS_MAX;
-use tetrarch_backup::{Place, Repository};
-use tetrarch_cli::Findings;
-use tetrarch_cli::config::Config;
+use tetrarch_backup::{Location, Repository};
+use tetrarch_config::{Config, Findings};
 use tetrarch_peer::ClusterSecret;
-use tetrarch_runtime::{Env, causes};
+use tetrarch_runtime::{Env, boxed, causes};
 use tetrarch_tls::NodeTls;
 
 /// Returns all problems that the node would meet.
-pub(super) async fn check(config: Config) -> Findings {
+#[boxed(?Send)]
+pub async fn check(config: Config) -> Findings {
     let (env, security) = (Env::system(), &config.security);
     let (mut errors, mut warnings) = (Vec::new(), Vec::new());
     if let Some(tls) = &security.tls {
@@ -96,11 +96,13 @@ fn foreign(setting: &str, ip: IpAddr) -> Option<String> {
 }
 
 /// Returns why a directory for backups cannot be written, or a bucket cannot be listed.
-async fn unusable(place: Place, env: &Env) -> Option<String> {
-    match place {
-        Place::Directory(path) => {
+async fn unusable(location: Location, env: &Env) -> Option<String> {
+    match location {
+        Location::Directory(path) => {
             env.tasks.blocking(move || unwritable("backup-to", &path, usize::MAX)).await
         }
-        Place::Bucket(_) => failure(async { Repository::open(&place)?.is_empty().await }.await),
+        Location::Bucket(_) => {
+            failure(async { Repository::open(&location)?.is_empty().await }.await)
+        }
     }
 }

@@ -172,7 +172,7 @@ pub enum AppError {
 
 impl AppError {
     /// Returns whether the cluster refuses the node's data directory, so that every start ends the same way.
-    pub(super) fn is_rejection(&self) -> bool {
+    pub fn is_rejection(&self) -> bool {
         matches!(
             self,
             Self::Identity(IdentityError::Barred { .. })

@@ -7,14 +7,13 @@ use std::sync::Arc;
 
 use tokio::net::TcpListener;
 
-use tetrarch_cli::config::Config;
+use super::limits::{OPEN_CHECK_EVERY, OPEN_REPORT_EVERY};
+use super::{AppError, Node};
+use tetrarch_config::Config;
 use tetrarch_etcd::EtcdOptions;
 use tetrarch_http as http;
 use tetrarch_placement::EtcdUrls;
 use tetrarch_service::Service;
-
-use super::limits::{OPEN_CHECK_EVERY, OPEN_REPORT_EVERY};
-use super::{AppError, Node};
 
 /// What client certificates at these listeners do not prevent.
 pub(super) const OPEN_WARNING: &str = "anybody can read the keys of the etcd listeners without a certificate, through \

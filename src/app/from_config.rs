@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::error::AppError;
-use tetrarch_cli::config::{AuditSettings, ClusterEntry, Config};
+use tetrarch_config::{AuditSettings, ClusterEntry, Config};
 use tetrarch_consensus::SelfDescription;
 use tetrarch_consensus::membership::bootstrap::BootstrapPlan;
 use tetrarch_consensus::membership::identity::BootstrapRecord;

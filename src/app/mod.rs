@@ -30,7 +30,6 @@ mod security;
 use std::future::Future;
 use std::io::{self, IsTerminal};
 use std::pin::pin;
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
@@ -40,7 +39,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::app::limits::{STOP_ANSWERS_MAX, STOP_LEADER_TRANSFER_MAX, STOP_MAX, STOP_REQUESTS_MAX};
-use tetrarch_cli::config::Config;
+use tetrarch_config::Config;
 use tetrarch_consensus::background::{self, BackgroundOptions};
 use tetrarch_consensus::membership::identity::IdentityError;
 use tetrarch_consensus::membership::local_replicas;
@@ -48,38 +47,22 @@ use tetrarch_http as http;
 use tetrarch_jobs::mode_switch;
 use tetrarch_peer::NetworkFaults;
 use tetrarch_runtime::descriptors::Descriptors;
-use tetrarch_runtime::{Clock, Env, Tasks};
+use tetrarch_runtime::{Clock, Env, Tasks, boxed};
 use tetrarch_service::usage;
 use tetrarch_storage::engine::{SledSideStore, is_panic_tolerated};
 
 pub use administrator::AdminToken;
+pub use check::check;
 pub use error::AppError;
 pub use node::Node;
 pub use platform::{BuildPeerPool, Platform};
-
-/// Runs the command that the process's arguments name, and returns its exit code.
-pub fn main() -> ExitCode {
-    let serve_node: tetrarch_cli::ServeNode = |config| {
-        Box::pin(async move {
-            match serve(config).await {
-                Err(error @ (AppError::OwnCluster { .. } | AppError::NoAddress { .. })) => {
-                    Err(tetrarch_cli::WrongSettings(error.to_string()).into())
-                }
-                Err(error) if error.is_rejection() => {
-                    Err(tetrarch_cli::RejectedNode(error.to_string()).into())
-                }
-                served => Ok(served?),
-            }
-        })
-    };
-    tetrarch_cli::run(serve_node, |config| Box::pin(check::check(config)))
-}
 
 /// Runs a node until it receives a stop signal or must stop.
 ///
 /// # Errors
 ///
 /// When the node cannot start, or had to stop because an invariant was violated.
+#[boxed(?Send)]
 pub async fn serve(config: Config) -> Result<(), AppError> {
     // Installed before anything that takes long: as the first process of a container, this process
     // receives only the signals that it handles.

@@ -20,7 +20,7 @@ use super::error::AppError;
 use super::join;
 use super::security::DATA;
 use crate::app::limits::JOIN_PROBE_MAX;
-use tetrarch_cli::config::{ClusterEntry, Config};
+use tetrarch_config::{ClusterEntry, Config};
 use tetrarch_consensus::membership::identity::Identity;
 use tetrarch_consensus::membership::own_cluster::Standing;
 use tetrarch_placement::Catalog;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::administrator::AdminToken;
 use super::error::AppError;
-use tetrarch_cli::config::Config;
+use tetrarch_config::Config;
 use tetrarch_peer::{
     HandshakePolicy, NetworkFaults, PEER_PATH, PeerMetrics, PeerOptions, PeerPool, PeerSecurity,
     TcpPeerPool,

@@ -7,7 +7,7 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use super::error::AppError;
-use tetrarch_cli::config::Config;
+use tetrarch_config::Config;
 use tetrarch_http::ServerTls;
 use tetrarch_peer::{ClusterSecret, PeerSecurity};
 use tetrarch_runtime::Env;

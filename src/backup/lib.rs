@@ -72,6 +72,3 @@ pub use retention::{KeptFor, Removal};
 pub use schedule::{Host, Schedule, ScheduleStatus, run_schedule};
 pub use sources::{Choice, NamespaceSource, Part, Unfinished};
 pub use waits::Waits;
-
-/// The former name of [`Location`].
-pub type Place = Location;

@@ -17,8 +17,8 @@ use serde_json::json;
 
 use super::namespaces::ClusterArgs;
 use super::{CommandError, print};
-use crate::units::duration_for_node;
 use tetrarch_client::{Client, ClientError};
+use tetrarch_config::units::duration_for_node;
 use tetrarch_placement::{BuiltInRole, token_hash};
 use tetrarch_runtime::{Env, random_token};
 use tetrarch_wire::{

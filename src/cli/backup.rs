@@ -21,10 +21,10 @@ use super::connection::{print_waiting, print_warning};
 use super::namespaces::ClusterArgs;
 use super::{CommandError, advice, print};
 use crate::limits::BACKUP_LOCK_RETRY_EVERY;
-use crate::units::{MIB, MS, duration_in, duration_or_zero, size_in};
 use tetrarch_backup::{
     BackupError, Change, Choice, CutPolicy, Location, Manifest, Recorder, Repository, Source, Waits,
 };
+use tetrarch_config::units::{MIB, MS, duration_in, duration_or_zero, size_in};
 use tetrarch_runtime::{Env, causes};
 
 #[derive(Debug, Subcommand)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::{CommandError, print};
-use crate::units::{DAYS, duration_in};
+use tetrarch_config::units::{DAYS, duration_in};
 use tetrarch_model::NodeId;
 use tetrarch_runtime::{Env, causes};
 use tetrarch_tls::{CertificateDirectory, CreateError};

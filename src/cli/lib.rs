@@ -19,7 +19,6 @@ mod bridge;
 mod cert;
 mod cluster;
 mod cluster_grid;
-pub mod config;
 mod connection;
 mod dev;
 mod documents;
@@ -63,7 +62,6 @@ mod syntax;
 mod top;
 mod tsv;
 mod txn_batch;
-mod units;
 mod watch_command;
 
 use std::error::Error;
@@ -74,8 +72,8 @@ use clap::{FromArgMatches, Parser, Subcommand};
 
 use self::connection::ConnectionArgs;
 use self::error::{CommandError, advice};
-use self::units::duration;
-use crate::config::Config;
+use tetrarch_config::Config;
+use tetrarch_config::units::duration;
 use tetrarch_runtime::{Env, planted};
 
 /// A replicated key-value store over HTTP in which every node leads part of the writes.
@@ -196,7 +194,7 @@ enum KvCommand {
     Verify(export::VerifyArgs),
 }
 
-pub use serve::{CheckNode, Findings, RejectedNode, WrongSettings};
+pub use serve::{CheckNode, RejectedNode, WrongSettings};
 pub use syntax::{CONNECTION_HEADING, command};
 
 /// Runs a node until it is stopped. A pointer, not a type parameter: otherwise the compiler would
@@ -459,6 +457,36 @@ mod tests {
             "tetrarch bench load --connections 5 --rate 5",
         ] {
             parse(line).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn round_trip_times_may_have_a_unit() {
+        assert_eq!(
+            ["0", "80", "80ms", "0.2s"].map(tetrarch_config::units::duration_ms),
+            [0, 80, 80, 200].map(Ok)
+        );
+        Cli::try_parse_from(["tetrarch", "bench", "compare", "--rtt-ms", "0,80ms"]).unwrap();
+    }
+
+    #[test]
+    fn flags_accept_units_within_their_bounds() {
+        for line in [
+            "tetrarch kv put --ttl 1h30m --timeout 1.5s k v",
+            "tetrarch ns set --quota 1GiB --key-bytes 1KiB --value-bytes 1MB --history 1d orders",
+            "tetrarch cluster set --replace-after 1d --copy-mib-per-s 1GiB",
+            "tetrarch backup create --limit 100MB /backups",
+            "tetrarch cert client ada certs --days 36h",
+        ] {
+            Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+        }
+        for line in [
+            "tetrarch kv put --ttl 0s k v",
+            "tetrarch cluster set --copy-mib-per-s 1KiB",
+            "tetrarch backup create --limit 0 /backups",
+            "tetrarch cert client ada certs --days 3651",
+        ] {
+            Cli::try_parse_from(line.split(' ')).unwrap_err();
         }
     }
 }

@@ -71,9 +71,6 @@ pub const COMMAND_KILL_NOTE_AFTER: Duration = Duration::from_secs(5);
 /// How long `etcd copy` tries to connect to the etcd.
 pub const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The shortest time between progress notifications of etcd's API, and the lowest age for compactions.
-pub(crate) const ETCD_INTERVAL_MIN: Duration = Duration::from_secs(1);
-
 /// Tries of `cluster verify` to find the nodes of an eventual namespace with the same writes, and the pause between them.
 pub(super) const VERIFY_TRIES: (u32, Duration) = (10, Duration::from_millis(200));
 

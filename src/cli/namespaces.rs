@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::key::NameArgs;
 use super::{CommandError, ConnectionArgs, print};
-use crate::units::duration_for_node;
 use tetrarch_client::Client;
+use tetrarch_config::units::duration_for_node;
 use tetrarch_placement::Layout;
 use tetrarch_runtime::Env;
 use tetrarch_units::parse_size;

@@ -2,7 +2,7 @@
 //!
 //! Promises: nothing starts before all settings are checked.
 //!
-//! Relies on: clap for flags and environment, [`crate::config`] for the checks, the function that
+//! Relies on: clap for flags and environment, [`tetrarch_config`] for the checks, the function that
 //! `main` passes in for the node itself.
 
 use std::io::Read;
@@ -14,11 +14,12 @@ use clap::Args;
 use tracing_subscriber::EnvFilter;
 
 use super::{CommandError, ServeNode, print};
-use crate::config::{
-    Config, FaultInjectionSettings, LogFormat, Machine, SettingArgs, SettingsFile, resolve, sample,
-};
 use crate::connection::print_warning;
-use crate::units::{MS, duration_in};
+use tetrarch_config::units::{MS, duration_in};
+use tetrarch_config::{
+    Config, FaultInjectionSettings, Findings, LogFormat, Machine, SettingArgs, SettingsFile,
+    resolve, sample,
+};
 use tetrarch_local_cluster::limits;
 use tetrarch_recovery::{DirectoryOwner, Origin};
 use tetrarch_runtime::{Tasks, causes, planted};
@@ -128,15 +129,6 @@ pub(super) async fn run(
 
 /// Examines what the settings of a node name, without starting it.
 pub type CheckNode = fn(Config) -> Pin<Box<dyn Future<Output = Findings>>>;
-
-/// What [`CheckNode`] has found.
-#[derive(Debug)]
-pub struct Findings {
-    /// Why the node could not start.
-    pub errors: Vec<String>,
-    /// What would fail while it runs.
-    pub warnings: Vec<String>,
-}
 
 /// Prints the result of `--check`.
 fn report(config: &Config, findings: Findings, is_strict: bool) -> Result<(), CommandError> {

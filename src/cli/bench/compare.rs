@@ -41,7 +41,7 @@ pub(crate) struct CompareArgs {
     #[arg(long, value_delimiter = ',')]
     workloads: Vec<Workload>,
     /// Only these round-trip times between sites, in milliseconds: 0, 10, 80, 200.
-    #[arg(long, value_delimiter = ',', value_parser = crate::units::duration_ms)]
+    #[arg(long, value_delimiter = ',', value_parser = tetrarch_config::units::duration_ms)]
     rtt_ms: Vec<u64>,
     /// Only these faults: none, partition, partition-1-1-1, node-down, clock-off.
     #[arg(long, value_delimiter = ',')]

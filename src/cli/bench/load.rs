@@ -61,7 +61,7 @@ pub(crate) struct LoadArgs {
     warmup: Duration,
     /// The round-trip time between the sites, in milliseconds: only for the prediction of the
     /// model.
-    #[arg(long, default_value_t = 0, value_parser = crate::units::duration_ms)]
+    #[arg(long, default_value_t = 0, value_parser = tetrarch_config::units::duration_ms)]
     rtt_ms: u64,
     /// The random seed [default: random].
     #[arg(long)]

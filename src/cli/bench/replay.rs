@@ -30,7 +30,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long, value_delimiter = ',')]
     modes: Vec<Mode>,
     /// Round-trip times between sites, in milliseconds.
-    #[arg(long, value_delimiter = ',', default_value = "0,80", value_parser = crate::units::duration_ms)]
+    #[arg(long, value_delimiter = ',', default_value = "0,80", value_parser = tetrarch_config::units::duration_ms)]
     rtt_ms: Vec<u64>,
     /// The speed relative to the recording.
     #[arg(long, default_value_t = 1.0)]

@@ -4,9 +4,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::{known_groups, tolerance};
-use crate::units::MIB;
 use crate::{CommandError, ConnectionArgs, print};
 use tetrarch_client::{Client, ClientError};
+use tetrarch_config::units::MIB;
 use tetrarch_model::zone;
 use tetrarch_placement::limits::GROUPS_SET_MAX;
 use tetrarch_runtime::Env;

@@ -10,9 +10,9 @@ use toml::{Table, Value};
 use super::address::Address;
 use super::environment::quoted;
 use super::files;
-use crate::config::{Machine, SETTINGS, SettingsFile, Source, resolve};
 use crate::connection::print_warning;
 use crate::{CommandError, cert};
+use tetrarch_config::{Machine, SETTINGS, SettingsFile, Source, resolve};
 use tetrarch_model::NodeId;
 use tetrarch_tls::CertificateDirectory;
 

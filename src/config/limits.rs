@@ -15,3 +15,6 @@ pub const QUIESCE_HEARTBEAT: Duration = Duration::from_millis(300);
 
 /// Shortest time from one scheduled backup to the next.
 pub const BACKUP_EVERY_MIN: Duration = Duration::from_secs(1);
+
+/// The shortest time between progress notifications of etcd's API, and the lowest age for compactions.
+pub(crate) const ETCD_INTERVAL_MIN: Duration = Duration::from_secs(1);

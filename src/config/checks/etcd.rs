@@ -1,8 +1,8 @@
 //! The check of the settings of etcd's API.
 
 use super::{SettingsResolver, check_host_port};
-use crate::config::EtcdSettings;
-use crate::config::settings::Values;
+use crate::EtcdSettings;
+use crate::settings::Values;
 use tetrarch_placement::EtcdUrls;
 use tetrarch_placement::limits::{ADDRESS_BYTES_MAX, ETCD_LISTENERS_MAX};
 

@@ -24,6 +24,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod text;
+pub mod units;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -31,13 +32,14 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use crate::config::limits::QUIESCE_HEARTBEAT;
+use crate::limits::QUIESCE_HEARTBEAT;
 use tetrarch_backup::Schedule;
 use tetrarch_model::NodeId;
 use tetrarch_tls::NodeFiles;
 
+pub use checks::Findings;
 pub use checks::resolve;
-pub(crate) use declaration::SettingArgs;
+pub use declaration::SettingArgs;
 pub use machine::Machine;
 pub use sample::sample;
 

@@ -1,9 +1,9 @@
 //! The check of the settings for TLS, the cluster secret, and nodes without both.
 
 use super::SettingsResolver;
-use crate::config::parsers::Requirement;
-use crate::config::settings::Values;
-use crate::config::{AuditSettings, SecretSettings, SecuritySettings, TlsSettings};
+use crate::parsers::Requirement;
+use crate::settings::Values;
+use crate::{AuditSettings, SecretSettings, SecuritySettings, TlsSettings};
 use tetrarch_tls::NodeFiles;
 
 impl SettingsResolver {

@@ -87,7 +87,7 @@ pub(super) fn name_of_key(key: &str) -> String {
 
 /// The settings that flags and variables give, as text.
 #[derive(Debug)]
-pub(crate) struct SettingArgs(pub(crate) Vec<RawSetting>);
+pub struct SettingArgs(pub Vec<RawSetting>);
 
 impl Args for SettingArgs {
     fn augment_args(command: Command) -> Command {

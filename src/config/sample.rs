@@ -69,7 +69,7 @@ fn wrapped(text: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, ConfigError, Machine, SETTINGS, SettingsFile, resolve};
+    use crate::{Config, ConfigError, Machine, SETTINGS, SettingsFile, resolve};
 
     /// Reads the file as it is after an operator has removed the `#` before these settings.
     fn with(settings: &[&str]) -> Result<Config, ConfigError> {

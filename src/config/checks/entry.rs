@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::{SettingsResolver, check_host_port};
-use crate::config::settings::Values;
-use crate::config::{BootstrapSettings, ClusterEntry};
+use crate::settings::Values;
 use crate::units::number;
+use crate::{BootstrapSettings, ClusterEntry};
 use tetrarch_model::limits::{REPLICAS_DEFAULT, REPLICAS_MAX};
 use tetrarch_model::{NodeId, Slot};
 use tetrarch_recovery::{DirectoryOwner, Origin};

@@ -59,7 +59,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::tests::resolved;
+    use crate::tests::resolved;
 
     const TEXT: &str =
         "# Grüße\ndata_dir = \"no-such-directory\"\nnode = 2\njoin = \"http://é:1\"\n";

@@ -250,3 +250,12 @@ fn check_host_port(text: &str) -> Result<(), &'static str> {
         Err(_) => Err("has an invalid port"),
     }
 }
+
+/// What `--check` has found.
+#[derive(Debug)]
+pub struct Findings {
+    /// Why the node could not start.
+    pub errors: Vec<String>,
+    /// What would fail while it runs.
+    pub warnings: Vec<String>,
+}

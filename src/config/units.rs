@@ -12,7 +12,7 @@ use tetrarch_units::{UnitError, parse_duration, parse_size};
 /// Why a text is not a valid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{problem}; {remedy}")]
-pub(crate) struct ValueError {
+pub struct ValueError {
     pub(crate) problem: String,
     pub(crate) remedy: String,
 }
@@ -24,7 +24,7 @@ impl ValueError {
 }
 
 /// Parses a positive duration. A number without a unit is seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     match milliseconds(text).map_err(|error| error.to_string())? {
         0 => Err("not a duration above zero; give for example 500ms, 5s or 2m".to_owned()),
         ms => Ok(Duration::from_millis(ms)),
@@ -32,13 +32,13 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a duration that may be zero. A number without a unit is seconds.
-pub(crate) fn duration_or_zero(text: &str) -> Result<Duration, UnitError> {
+pub fn duration_or_zero(text: &str) -> Result<Duration, UnitError> {
     milliseconds(text).map(Duration::from_millis)
 }
 
 /// Converts a duration to the form that nodes of all releases accept: digits and one of `ms`, `s`,
 /// `m` and `h`. A text that is no duration stays as it is, and the node refuses it.
-pub(crate) fn duration_for_node(text: &str) -> String {
+pub fn duration_for_node(text: &str) -> String {
     let is_digits = |number: &str| number.bytes().all(|byte| byte.is_ascii_digit());
     match milliseconds(text) {
         Ok(ms) if !number_of_one_unit(text).is_some_and(is_digits) => format!("{ms}ms"),
@@ -79,7 +79,7 @@ pub(crate) fn number(text: &str, range: &RangeInclusive<u64>) -> Result<u64, Val
 
 /// The unit of a plain number, for a flag or setting such as `--segment-mib`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Unit {
+pub struct Unit {
     symbol: &'static str,
     /// The milliseconds or bytes of one unit.
     pub(crate) factor: u64,
@@ -87,16 +87,19 @@ pub(crate) struct Unit {
     parse_with_unit: fn(&str) -> Result<u64, UnitError>,
 }
 
-pub(crate) const MS: Unit = Unit { symbol: "ms", factor: 1, parse_with_unit: milliseconds };
-pub(crate) const DAYS: Unit = Unit { symbol: "d", factor: 86_400_000, ..MS };
+/// Milliseconds.
+pub const MS: Unit = Unit { symbol: "ms", factor: 1, parse_with_unit: milliseconds };
+/// Days.
+pub const DAYS: Unit = Unit { symbol: "d", factor: 86_400_000, ..MS };
 pub(crate) const KIB: Unit = Unit { symbol: "KiB", factor: 1 << 10, parse_with_unit: parse_size };
 pub(crate) const BYTES: Unit = Unit { symbol: "B", factor: 1, ..KIB };
-pub(crate) const MIB: Unit = Unit { symbol: "MiB", factor: 1 << 20, ..KIB };
+/// Mebibytes.
+pub const MIB: Unit = Unit { symbol: "MiB", factor: 1 << 20, ..KIB };
 
 impl Unit {
     /// Parses a whole number of this unit, or a text with its own unit, to milliseconds or bytes.
     /// The range is in this unit.
-    pub(crate) fn parse(self, text: &str, range: &RangeInclusive<u64>) -> Result<u64, ValueError> {
+    pub fn parse(self, text: &str, range: &RangeInclusive<u64>) -> Result<u64, ValueError> {
         let Self { symbol, factor, parse_with_unit } = self;
         if !text.ends_with(char::is_alphabetic) {
             return number(text, range).map(|number| number.saturating_mul(factor));
@@ -115,7 +118,7 @@ impl Unit {
 }
 
 /// Returns a parser of durations whose plain numbers and range are in `unit`.
-pub(crate) fn duration_in(
+pub fn duration_in(
     unit: Unit,
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<Duration, ValueError> + Clone {
@@ -123,12 +126,12 @@ pub(crate) fn duration_in(
 }
 
 /// Parses a duration to milliseconds, including zero. A number without a unit is milliseconds.
-pub(crate) fn duration_ms(text: &str) -> Result<u64, ValueError> {
+pub fn duration_ms(text: &str) -> Result<u64, ValueError> {
     MS.parse(text, &(0..=u64::MAX))
 }
 
 /// Returns a parser of sizes whose plain numbers and range are in `unit`. It returns bytes.
-pub(crate) fn size_in(
+pub fn size_in(
     unit: Unit,
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<u64, ValueError> + Clone {
@@ -137,17 +140,9 @@ pub(crate) fn size_in(
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::Cli;
-
-    #[test]
-    fn round_trip_times_may_have_a_unit() {
-        assert_eq!(["0", "80", "80ms", "0.2s"].map(duration_ms), [0, 80, 80, 200].map(Ok));
-        Cli::try_parse_from(["tetrarch", "bench", "compare", "--rtt-ms", "0,80ms"]).unwrap();
-    }
 
     #[test]
     fn durations_are_positive_whole_milliseconds() {
@@ -203,27 +198,6 @@ mod tests {
             ("big", "it is not a whole number; give a number from 9 to 1024"),
         ] {
             assert_eq!(size(text).unwrap_err().to_string(), error);
-        }
-    }
-
-    #[test]
-    fn flags_accept_units_within_their_bounds() {
-        for line in [
-            "tetrarch kv put --ttl 1h30m --timeout 1.5s k v",
-            "tetrarch ns set --quota 1GiB --key-bytes 1KiB --value-bytes 1MB --history 1d orders",
-            "tetrarch cluster set --replace-after 1d --copy-mib-per-s 1GiB",
-            "tetrarch backup create --limit 100MB /backups",
-            "tetrarch cert client ada certs --days 36h",
-        ] {
-            Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
-        }
-        for line in [
-            "tetrarch kv put --ttl 0s k v",
-            "tetrarch cluster set --copy-mib-per-s 1KiB",
-            "tetrarch backup create --limit 0 /backups",
-            "tetrarch cert client ada certs --days 3651",
-        ] {
-            Cli::try_parse_from(line.split(' ')).unwrap_err();
         }
     }
 

@@ -116,7 +116,7 @@ fn absent_settings_have_their_defaults() {
 
 #[test]
 fn the_manual_names_every_setting() {
-    let manual = include_str!("../../../docs/reference/settings.md");
+    let manual = include_str!("../../docs/reference/settings.md");
     for setting in SETTINGS.iter() {
         assert!(
             manual.contains(&format!("`{setting}`")),
