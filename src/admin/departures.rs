@@ -79,7 +79,7 @@ impl Admin {
         command: &CatalogCommand,
         context: &Context,
     ) -> Result<(), ServiceError> {
-        if self.coordinator.wait_for_catalog(context).await?.catalog.placement.is_none() {
+        if !self.coordinator.wait_for_catalog(context).await?.catalog.allows(Feature::Placement) {
             return Ok(());
         }
         let env = &self.coordinator.env;

@@ -20,8 +20,8 @@ use tetrarch_placement::planner::estimate::{WorkLeft, work_left};
 use tetrarch_placement::planner::explain::{Explanation, describe_change, explain_with_leader};
 use tetrarch_placement::waits::{reported_waits, waits};
 use tetrarch_placement::{
-    Catalog, CatalogCommand, ClusterFacts, PlacementCommand, PlacementSettings, RejectionCode,
-    ReplicaChange,
+    Catalog, CatalogCommand, ClusterFacts, Feature, PlacementCommand, PlacementSettings,
+    RejectionCode, ReplicaChange,
 };
 use tetrarch_runtime::boxed;
 use tetrarch_service::error::{ErrorKind, ServiceError};
@@ -209,10 +209,11 @@ impl Admin {
         let report = if is_leader_old { None } else { self.coordinator.groups.placement().await };
         let upgrade = self.upgrade(&catalog, report.as_ref()).await;
         // Replicas move in every format but the first.
-        let waits_for = upgrade.as_ref().filter(|_| catalog.placement.is_none()).map(|upgrade| {
-            let finalize = "the upgrade is not finalized: run `tetrarch cluster finalize`";
-            upgrade.waits_for.clone().unwrap_or_else(|| finalize.to_owned())
-        });
+        let waits_for =
+            upgrade.as_ref().filter(|_| !catalog.allows(Feature::Placement)).map(|upgrade| {
+                let finalize = "the upgrade is not finalized: run `tetrarch cluster finalize`";
+                upgrade.waits_for.clone().unwrap_or_else(|| finalize.to_owned())
+            });
         let info = match report {
             Some(report) => Some(moves(self, catalog, report, waits_for).await),
             None => None,

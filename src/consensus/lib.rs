@@ -22,6 +22,7 @@
 //! namespaces or the eventual module.
 
 pub mod background;
+pub mod compat;
 mod detour;
 mod disk_space;
 pub mod divergence;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::compat::replica_moves::MoveReply;
 use crate::divergence::digests::{Begin, Begun, Values};
 use crate::divergence::{NoDigest, Verdict};
 use crate::follower_commit::NoticeHeader;
@@ -16,7 +17,6 @@ use crate::membership::identity::BootstrapRecord;
 use crate::membership::member_list::MemberList;
 use crate::membership::node_report::NodeReport;
 use crate::membership::placement_view::PlacementReport;
-use crate::membership::replica_moves::MoveReply;
 use crate::membership::rollback_detector::PeerLogClaim;
 use crate::quiesce::messages::QuiesceHeartbeat;
 use crate::raft::codec;

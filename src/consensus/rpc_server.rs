@@ -18,12 +18,11 @@ use super::divergence::{digests, log_check, record_verdict};
 use super::maintenance::{namespace_purge, remote_leases, usage_reports};
 use super::membership::bootstrap::Bootstrap;
 use super::membership::member_list::MemberList;
-use super::membership::{node_report, placement_view, replica_change, replica_moves};
-use super::raft::codec;
+use super::membership::{node_report, placement_view, replica_change};
 use super::raft::group::Group;
 use super::raft::groups::Groups;
-use super::raft::rebuild;
 use super::raft::types::{AppendRequest, LeaderId, Snapshot, SnapshotMeta};
+use super::raft::{codec, rebuild};
 use super::reads::commit_reports;
 use super::rpc_channels::{
     ACCEPTED_CLAIM, BOOTSTRAP, CHECK_LEADER, COMMIT_REPORTS, DETOUR, DIGEST_BEGIN, DIGEST_END,
@@ -34,6 +33,7 @@ use super::rpc_channels::{
     RESHARD_PROGRESS, RESHARD_PROPOSE, SNAPSHOT, TAKEOVER, WRITE_HOLD,
 };
 use super::{detour, disk_space, follower_commit, quiesce, resharding, takeover};
+use crate::compat::replica_moves;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Channel, PeerRequestHandler, PeerStream, Rejected, serve_calls};
 use tetrarch_placement::ReplicaMove;

@@ -13,6 +13,7 @@
 //! the catalog for the list of namespaces. docs/internals/replication.md defines the rules R1 to R10.
 
 mod clock_offsets;
+mod compat;
 pub mod export;
 mod first_sync;
 pub mod limits;

@@ -24,7 +24,6 @@
 
 mod effects;
 mod etcd;
-pub mod idempotency;
 pub mod inherited;
 mod key;
 mod lease;
@@ -39,7 +38,7 @@ pub mod records;
 pub mod reshard;
 pub mod transaction;
 mod txn;
-mod write_batch;
+pub(crate) mod write_batch;
 
 use bytes::Bytes;
 

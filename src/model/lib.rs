@@ -14,6 +14,7 @@ mod backup_lineage;
 pub mod change_time;
 pub mod codec;
 pub mod command;
+pub mod compat;
 pub mod etcd;
 pub mod eventual;
 pub mod floor;
@@ -44,7 +45,7 @@ pub mod zone;
 
 pub use apply::{
     ApplyError, CHANGE_DELETE, CHANGE_EXPIRE, CHANGE_PUT, MetadataCache, Outcome, View, ViewError,
-    apply, idempotency, inherited, leases, records, rows_to_prefetch,
+    apply, inherited, leases, records, rows_to_prefetch,
 };
 pub use backup_lineage::{BackupLineage, LineageChange};
 pub use codec::CodecError;

@@ -20,6 +20,7 @@ use super::feature::not_finalized;
 use super::joining::check_zone;
 use super::namespaces::{NamespaceSettings, NamespaceSettingsChange};
 use super::node_checks::{check_address, check_founders};
+use crate::Feature;
 use crate::limits::{NODES_KNOWN_MAX, NODES_MAX};
 use tetrarch_model::{ClusterId, GroupId, Incarnation, NamespaceId, NodeId, Slot};
 
@@ -351,7 +352,7 @@ impl Catalog {
             );
         }
         let holds_data = self.groups_on(new).any(|group| group != GroupId::SYSTEM);
-        if self.placement.is_some() && holds_data {
+        if self.allows(Feature::Placement) && holds_data {
             // It cannot take everything over, since it has some of it already.
             self.check_enough_stay(old)?;
         }
@@ -404,7 +405,7 @@ impl Catalog {
             self.groups.values().flat_map(|entry| entry.replicas.iter().copied()).collect();
         // Once replicas move by themselves, `FinishRemoval` ends a replacement: the node may have
         // writes of eventual namespaces that no other node has.
-        let is_ended = self.placement.is_none();
+        let is_ended = !self.allows(Feature::Placement);
         for (node, entry) in &mut self.nodes {
             let is_replaced = matches!(entry.state, NodeState::Replaced { .. });
             if is_ended && is_replaced && !holders.contains(node) {

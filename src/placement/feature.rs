@@ -22,6 +22,8 @@ pub const CATALOG_FORMAT: u64 = 5;
 /// Something that an older release does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// Planned moves of replicas, zones, and learners that the catalog records.
+    Placement,
     /// Requests of version 2: idempotency records that last and belong to a user, and limited replies.
     RequestsV2,
     /// Transactions across groups, and numeric conditions.
@@ -120,6 +122,7 @@ impl Feature {
     /// Returns the first format of the catalog that allows the feature.
     pub const fn min_format(self) -> u64 {
         match self {
+            Self::Placement => 2,
             Self::RequestsV2
             | Self::Transactions
             | Self::LeaseClock

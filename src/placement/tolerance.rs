@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::catalog::{Catalog, NodeState};
+use crate::Feature;
 use tetrarch_model::zone::is_in_zone;
 use tetrarch_model::{GroupId, NodeId};
 
@@ -131,7 +132,9 @@ impl Catalog {
         let planned = self.change_of(group).map(|change| (change.add, change.remove));
         // A catalog of format 1 has replacements in the place of planned changes.
         let replacements = voters.iter().filter_map(|node| match self.nodes.get(node)?.state {
-            NodeState::Replaced { by } if self.placement.is_none() => Some((Some(by), Some(*node))),
+            NodeState::Replaced { by } if !self.allows(Feature::Placement) => {
+                Some((Some(by), Some(*node)))
+            }
             _ => None,
         });
         let is_joint = |(add, remove): &(Option<NodeId>, Option<NodeId>)| {

@@ -72,7 +72,7 @@ pub enum Wait {
 
 /// Returns what the unfinished changes wait for.
 pub fn waits(catalog: &Catalog, facts: &ClusterFacts) -> Vec<Wait> {
-    if catalog.placement.is_none() {
+    if !catalog.allows(Feature::Placement) {
         return Vec::new();
     }
     let mut waits = Forecast::new(catalog, facts).into_waits();

@@ -19,6 +19,7 @@
 pub mod access;
 mod catalog_change;
 pub mod causal_cut;
+mod compat;
 mod current_routes;
 pub mod cursor;
 pub mod cut;

@@ -78,7 +78,7 @@ impl Admin {
         let add = CatalogCommand::AddNode { node, address, incarnation };
         let added = self.service.change(&add, &context).await?;
         // The driver of replica changes also describes a node, before it plans anything for it.
-        if !is_new || catalog.placement.is_none() {
+        if !is_new || !catalog.allows(Feature::Placement) {
             return Ok(added);
         }
         let describe = PlacementCommand::DescribeNode { node, attributes };

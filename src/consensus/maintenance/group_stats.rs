@@ -16,6 +16,7 @@ use crate::error::ReadError;
 use crate::limits::NAMESPACE_USAGES_MAX;
 use crate::raft::groups::Groups;
 use crate::raft::state_machine::StoredRows;
+use tetrarch_model::compat::idempotency_v1;
 use tetrarch_model::rows::{
     DATA, ETCD_PARTITION, FIGURES, LOCK, attached_key, kind_rows, lease_key, split_lease_key,
     split_usage_key,
@@ -23,7 +24,6 @@ use tetrarch_model::rows::{
 use tetrarch_model::ttl_index::TtlEntry;
 use tetrarch_model::{
     ApplyError, GroupId, LeaseId, LeaseRow, LeaseState, NamespaceId, NamespaceUsage, View,
-    idempotency,
 };
 use tetrarch_storage::state::{Page, PageRows};
 
@@ -108,7 +108,7 @@ impl Groups {
 
     /// Returns how many idempotency records all groups here hold.
     pub fn idempotency_records(&self) -> u64 {
-        let of = |group: GroupId| idempotency::records(&self.rows(group)).unwrap_or_default();
+        let of = |group: GroupId| idempotency_v1::records(&self.rows(group)).unwrap_or_default();
         self.all().iter().map(|group| of(group.id())).sum()
     }
 
@@ -142,7 +142,7 @@ impl Groups {
     /// When there is no replica here or the rows cannot be read.
     pub fn oldest_idempotency_record(&self, group: GroupId) -> Result<Option<u64>, ReadError> {
         self.require_replica(group)?;
-        idempotency::oldest(&self.rows(group)).map_err(|error| stopped(&error))
+        idempotency_v1::oldest(&self.rows(group)).map_err(|error| stopped(&error))
     }
 
     fn require_replica(&self, group: GroupId) -> Result<(), ReadError> {

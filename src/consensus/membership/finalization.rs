@@ -15,7 +15,7 @@ use super::founding_format::{self, FoundingFormatFile};
 use super::identity::BootstrapRecord;
 use super::node_report::{self, NodeReport};
 use super::observations::Observations;
-use super::replica_moves::propose;
+use crate::compat::replica_moves::propose;
 use crate::limits::FOUND_REPORTS_MAX;
 use crate::raft::groups::Groups;
 use tetrarch_model::NodeId;

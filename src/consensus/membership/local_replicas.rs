@@ -26,7 +26,7 @@ use crate::raft::groups::{Groups, OpenError};
 use crate::raft::rebuild;
 use crate::resharding;
 use tetrarch_model::{self as model, Command, GroupId, NodeId};
-use tetrarch_placement::{Catalog, GroupEntry};
+use tetrarch_placement::{Catalog, Feature, GroupEntry};
 use tetrarch_runtime::clock::Moment;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{boxed, causes};
@@ -109,7 +109,7 @@ async fn reconcile(
                 } else {
                     is_reconciled = false;
                 }
-            } else if catalog.placement.is_some() && has_stored_data(groups, *id) {
+            } else if catalog.allows(Feature::Placement) && has_stored_data(groups, *id) {
                 is_settled = false;
                 if may_delete {
                     discard(groups, *id).await;
@@ -181,7 +181,7 @@ fn is_removed_from_group(groups: &Groups, catalog: &Catalog, id: GroupId) -> boo
     groups.group(id).is_some_and(|group| {
         // A planned change ends in the catalog only after the group has removed the replica, which
         // may never hear of it.
-        let is_recorded = catalog.placement.is_some();
+        let is_recorded = catalog.allows(Feature::Placement);
         // A leader that was cut off meanwhile never hears of the new one either, if the replicas that
         // it knows are gone.
         let is_cut_off = || is_recorded && has_lost_quorum(&group, groups.timing().heartbeat);

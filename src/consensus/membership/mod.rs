@@ -16,6 +16,5 @@ pub mod peer_verifier;
 pub mod placement_driver;
 pub mod placement_view;
 pub mod replica_change;
-pub mod replica_moves;
 pub mod rollback_detector;
 pub mod starts;

@@ -24,7 +24,7 @@ use super::node_report::{self, NodeReport};
 use super::observations::Observations;
 use super::placement_view::PlacementReport;
 use super::replica_change;
-use super::replica_moves::{MoveReply, OlderMoves, likely_leader, propose};
+use crate::compat::replica_moves::{MoveReply, OlderMoves, likely_leader, propose};
 use crate::limits::{
     MOVE_REST, MOVE_STEP_MAX, MOVE_TICK, NODE_REPORT_REST, NODE_REPORT_TICK, OLDER_NODE_REST,
     PREFER_PAUSE,
@@ -149,7 +149,7 @@ impl Driver {
                 )
                 .await;
         }
-        if catalog.placement.is_none() {
+        if !catalog.allows(Feature::Placement) {
             let is_at_rest = self.older.advance(&self.groups, catalog).await;
             self.publish(catalog);
             return if is_at_rest { MOVE_REST } else { MOVE_TICK };

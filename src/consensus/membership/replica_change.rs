@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::node_report;
-use super::replica_moves::{MoveReply, is_settled};
+use crate::compat::replica_moves::{MoveReply, is_settled};
 use crate::limits::{CATALOG_PROPOSE_MAX, MOVE_LAG_MAX};
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;

@@ -16,7 +16,7 @@ use super::limits::{
 };
 use super::messages::{self, ReshardProgress, ReshardStage, step};
 use super::{activation, retired};
-use crate::membership::replica_moves::propose;
+use crate::compat::replica_moves::propose;
 use crate::raft::groups::Groups;
 use tetrarch_model::reshard::{BASE_DISTANCE, GroupUsage, Reshard, ReshardReply};
 use tetrarch_model::{GroupId, NodeId};

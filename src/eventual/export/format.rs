@@ -63,7 +63,7 @@ pub struct ExportHeader {
 
 /// A section of an export file.
 #[derive(Clone, Debug)]
-pub(super) enum ExportSection {
+pub(crate) enum ExportSection {
     /// The header.
     Head(Box<ExportHeader>),
     /// Operations, in an order in which they can be applied.

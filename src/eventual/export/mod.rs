@@ -21,8 +21,7 @@
 //! across clusters and namespaces. `naming` deals with those of older releases, which are not.
 
 mod contents;
-mod format;
-mod naming;
+pub(crate) mod format;
 mod offline;
 mod reader;
 mod writer;
@@ -30,9 +29,9 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use crate::compat::export_naming::MergedSources;
+pub use crate::compat::export_naming::{ImportOptions, NameConflict};
 pub use contents::{ExportCheck, ExportContents};
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
-pub(crate) use naming::MergedSources;
-pub use naming::{ImportOptions, NameConflict};
 pub use reader::{ImportError, ImportErrorKind, ImportMemory, ImportSummary, take, take_within};
 pub use writer::NamespaceExport;

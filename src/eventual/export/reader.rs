@@ -14,7 +14,7 @@ use futures_util::{Stream, StreamExt};
 use super::format::{
     ExportFormatError, ExportHeader, ExportReader, ExportSection, NamespaceOrigin,
 };
-use super::naming::{self, ImportOptions, NameConflict};
+use crate::compat::export_naming::{self, ImportOptions, NameConflict};
 use crate::limits::{EXPORT_RATE_MIN, EXPORT_STALL_MAX, EXPORT_TURN_MAX};
 use crate::shard::state_sync::LossesFirst;
 use crate::shard::types::{ShardStopped, SnapshotPage};
@@ -241,7 +241,8 @@ impl Importer<'_> {
         }
         if let Some(head) = self.undecided.take() {
             let sources = &self.sync.merged_sources;
-            let naming = naming::by_content(shard, &head, &section, sources, self.options).await;
+            let naming =
+                export_naming::by_content(shard, &head, &section, sources, self.options).await;
             self.renaming =
                 naming.map_err(|error| ShardStopped { reason: error.to_string() })??;
             self.begin(head).await?;
@@ -249,7 +250,8 @@ impl Importer<'_> {
         match (section, self.has_head) {
             (ExportSection::Head(head), false) => {
                 self.has_head = true;
-                let Some(naming) = naming::by_header(shard, self.cluster, &head, self.options)
+                let Some(naming) =
+                    export_naming::by_header(shard, self.cluster, &head, self.options)
                 else {
                     self.undecided = Some(head);
                     return Ok(());

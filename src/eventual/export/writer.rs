@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{ExportHeader, ExportWriter, NamespaceOrigin, START};
-use super::naming::proven_since;
+use crate::compat::export_naming::proven_since;
 use crate::limits::SNAPSHOT_PAGE_BYTES;
 use crate::shard::Shard;
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage, SyncHeads};

@@ -32,7 +32,6 @@ mod digest_diff;
 mod first_sync;
 mod handover;
 pub mod limits;
-mod loss_repair;
 mod message;
 mod metrics;
 pub(crate) mod namespace_sync;

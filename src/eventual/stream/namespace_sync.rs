@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, RwLock, Semaphore, SemaphorePermit};
 
 use super::clock_skew::ClockSkew;
-use super::loss_repair::LossRepair;
 use super::message::ReplicaDigest;
 use super::metrics::StreamMetrics;
 use super::open_streams::OpenStreams;
@@ -23,6 +22,7 @@ use super::preferred_source::PreferredSources;
 use super::rate_limit::RateLimiter;
 use super::reorder_buffer::{ReorderBuffer, ReorderBufferFull};
 use super::sites::Sites;
+use crate::compat::loss_repair::LossRepair;
 use crate::export::MergedSources;
 use crate::shard::Shard;
 use crate::shard::types::{Digest, ShardStopped};

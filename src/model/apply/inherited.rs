@@ -20,8 +20,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::{ApplyError, Outcome, View, idempotency, records};
+use super::{ApplyError, Outcome, View, records};
 use crate::codec::{self, CodecError};
+use crate::compat::idempotency_v1;
 use crate::id::NamespaceId;
 use crate::reply::Reply;
 use crate::rows::{IDEMPOTENCY, INHERITED, RECORD, numbered, split_numbered};
@@ -104,7 +105,7 @@ impl InheritedRecord {
         let (hash, user, (fingerprint, part)) = if let Some((hash, user)) = version_2 {
             (*hash, user.first_chunk().copied(), origins.part(row)?)
         } else if let Some((_, key)) = split_numbered(IDEMPOTENCY, row_key) {
-            let (fingerprint, reply) = idempotency::contents(row)?;
+            let (fingerprint, reply) = idempotency_v1::contents(row)?;
             (group_hash(key), None, (fingerprint, StoredPart { reply, is_own: true }))
         } else {
             return Ok(Vec::new());

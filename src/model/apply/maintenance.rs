@@ -13,8 +13,9 @@ use bytes::Bytes;
 use super::etcd::delays_lease;
 use super::transaction::postpones_expiry;
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, View, idempotency, lease, records};
+use super::{ApplyError, View, lease, records};
 use crate::command::Maintenance;
+use crate::compat::idempotency_v1;
 use crate::etcd::deleting_partitions;
 use crate::etcd::rows::named_lease;
 use crate::id::NamespaceId;
@@ -73,7 +74,7 @@ pub(super) fn run(
             reply.remote_expired += 1;
         }
     }
-    let (forgotten, more) = idempotency::forget(batch, asked.idempotency_up_to, |_| true)?;
+    let (forgotten, more) = idempotency_v1::forget(batch, asked.idempotency_up_to, |_| true)?;
     reply.forgotten = forgotten;
     reply.more |= more;
     let (expired, more) = records::expire(batch, asked.idempotency_up_to)?;
@@ -183,7 +184,7 @@ fn remove(
             }
             batch.put(row_key.clone(), None);
         }
-        Some(&IDEMPOTENCY) => idempotency::purge(batch, row_key.clone(), &bytes)?,
+        Some(&IDEMPOTENCY) => idempotency_v1::purge(batch, row_key.clone(), &bytes)?,
         Some(&RECORD) => records::purge(batch, namespace, row_key.clone())?,
         Some(&(LARGE_REPLY | ETCD_PARTITION | ETCD_EVENT | ETCD_PAST)) => {
             batch.put(row_key.clone(), None);

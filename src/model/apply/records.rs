@@ -31,8 +31,9 @@ use self::format::{
     list_key,
 };
 use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, MetadataCache, Outcome, View, idempotency};
+use super::{ApplyError, MetadataCache, Outcome, View};
 use crate::command::{Command, Ownership, Request, RequestV2, ScopedIdempotencyKey};
+use crate::compat::idempotency_v1;
 use crate::id::Slot;
 use crate::limits::{
     NAMESPACE_RECORDS_MIN, NAMESPACE_RECORDS_PER_SLOT, RECORD_LIST_INDEXES, RECORD_REPLY_BYTES_MAX,
@@ -47,7 +48,7 @@ pub(super) use format::{CountsCache, displaced_hash};
 pub use format::{GROUP_COUNTS_KEY, stored_count};
 pub(super) use many::write_many;
 pub(super) use moved::{convert, expired, export, import, raise_expired};
-pub(super) use removal::{expire, oldest, purge};
+pub(crate) use removal::{expire, oldest, purge};
 
 /// Returns the reply to a request that must not be applied because of its idempotency key: it was
 /// applied before, or the group cannot promise that it is applied once.
@@ -68,7 +69,7 @@ pub fn check(
             // The upgrade is finalized, and the sender will learn that from a newer catalog.
             return Ok(Some(Reply::NotOwner { epoch: epoch.saturating_add(1) }));
         }
-        return idempotency::lookup(view, key);
+        return idempotency_v1::lookup(view, key);
     };
     check_key(metadata, view, asked, key, asked.quoted_key.as_ref())
 }
@@ -176,11 +177,11 @@ fn find_version_1(
 ) -> Result<Option<Reply>, ApplyError> {
     if let Some(quoted) = quoted.cloned()
         && let Some(reply) =
-            idempotency::lookup(view, &ScopedIdempotencyKey { key: quoted, ..*key })?
+            idempotency_v1::lookup(view, &ScopedIdempotencyKey { key: quoted, ..*key })?
     {
         return Ok(Some(reply));
     }
-    idempotency::lookup(view, key)
+    idempotency_v1::lookup(view, key)
 }
 
 /// Returns the reply to a repetition of the request in a record.
@@ -274,7 +275,9 @@ pub(super) fn retain(
     reply: &Reply,
 ) -> Result<(), ApplyError> {
     let Some(Request { idempotency_key: Some(key), .. }) = command.request() else { return Ok(()) };
-    let Command::RequestV2(asked) = command else { return idempotency::retain(batch, key, reply) };
+    let Command::RequestV2(asked) = command else {
+        return idempotency_v1::retain(batch, key, reply);
+    };
     let entry = put_record(batch, asked, (key, asked.slot), reply, &reply.encode())?;
     reserve::count(batch, asked, key.space)?;
     add_to_list(batch, entry, Vec::new())
@@ -374,7 +377,7 @@ pub(super) fn shorten_reasons(reply: &mut Reply) {
 }
 
 /// Returns the number of records that have not expired.
-pub(super) fn count(view: &dyn View) -> Result<u64, ApplyError> {
+pub(crate) fn count(view: &dyn View) -> Result<u64, ApplyError> {
     Ok(CountsCache::default().group(view)?.records)
 }
 

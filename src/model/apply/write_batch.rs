@@ -28,10 +28,10 @@ use crate::usage::{GroupTotals, NamespaceUsage};
 use tetrarch_runtime::{Effect, Recorded};
 
 /// The changes of one log entry.
-pub(super) struct EntryWriteBatch<'a> {
+pub(crate) struct EntryWriteBatch<'a> {
     pub(super) metadata: &'a mut MetadataCache,
-    pub(super) view: &'a dyn View,
-    pub(super) index: u64,
+    pub(crate) view: &'a dyn View,
+    pub(crate) index: u64,
     /// The entry's number in ETags, revisions and fencing tokens: its index, plus the group's offset if
     /// the namespace has a floor.
     pub(super) number: u64,
@@ -157,7 +157,7 @@ impl<'a> EntryWriteBatch<'a> {
     }
 
     /// Returns a row, including the entry's changes.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ApplyError> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ApplyError> {
         match self.changes.effects.get(key) {
             Some(effect) => Ok(effect.value.clone()),
             None => Ok(self.view.get(key)?),
@@ -170,7 +170,7 @@ impl<'a> EntryWriteBatch<'a> {
     }
 
     /// Changes a row without a record in the change history.
-    pub(super) fn put(&mut self, key: Bytes, value: Option<Bytes>) {
+    pub(crate) fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         self.change(Effect::plain(key, value));
     }
 
@@ -224,7 +224,7 @@ impl<'a> EntryWriteBatch<'a> {
     }
 
     /// Returns the group's totals, including the entry's changes.
-    pub(super) fn totals(&mut self) -> Result<GroupTotals, ApplyError> {
+    pub(crate) fn totals(&mut self) -> Result<GroupTotals, ApplyError> {
         match self.changes.totals {
             Some(totals) => Ok(totals),
             None => self.metadata.totals(self.view),
@@ -232,7 +232,7 @@ impl<'a> EntryWriteBatch<'a> {
     }
 
     /// Sets the group's totals.
-    pub(super) fn set_totals(&mut self, totals: GroupTotals) {
+    pub(crate) fn set_totals(&mut self, totals: GroupTotals) {
         self.changes.totals = Some(totals);
     }
 

@@ -9,7 +9,6 @@
 //! groups to remember the results.
 
 pub(crate) mod inherited;
-pub(crate) mod large_replies;
 pub(crate) mod repeats;
 
 use bytes::Bytes;

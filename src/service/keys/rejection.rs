@@ -2,11 +2,10 @@
 //!
 //! Promises: every rejection has its own kind or keeps its own code; none of them changed anything.
 
-use tetrarch_model::{GroupId, PatchError, WriteRejection};
-
-use super::idempotency::large_replies::RESULT_LIMIT;
+use crate::compat::large_replies::RESULT_LIMIT;
 use crate::error::{ErrorCode, ErrorKind};
 use crate::request::EntityTag;
+use tetrarch_model::{GroupId, PatchError, WriteRejection};
 
 /// Returns the error for a rejection. `namespace` is the name for errors that concern a namespace.
 pub(crate) fn rejection_kind(

@@ -5,20 +5,19 @@
 
 use std::time::Duration;
 
-use tetrarch_model::{GroupId, NodeId, Reply};
-use tetrarch_placement::Feature;
-
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::forward_batch::Answer;
 use super::leaders::RemoteAttempt;
 use super::local::{LocalExecution, execute_local};
 use super::retry::RoutedRequest;
+use crate::compat::large_replies;
 use crate::error::ErrorKind;
-use crate::keys::idempotency::large_replies;
 use crate::limits::{IDEMPOTENCY_ATTEMPT_MAX, READ_ATTEMPT_MAX};
 use crate::overload::Sample;
 use crate::strict_deadline::ProcessTime;
 use crate::{Context, Coordinator, Lateness};
+use tetrarch_model::{GroupId, NodeId, Reply};
+use tetrarch_placement::Feature;
 
 /// The result of one attempt.
 pub(super) enum AttemptResult {

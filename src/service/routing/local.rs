@@ -12,6 +12,12 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
+use super::forward::{
+    ForwardError, GroupRequest, GroupResponse, LockWaitRequest, RowRead, StalenessBound, ceil_ms,
+};
+use super::peer_memory::PeerMemory;
+use crate::Coordinator;
+use crate::compat::large_replies;
 use crate::limits::{LOCK_WAIT_STEP, SESSION_WAIT_MAX, TTL_LOOKUPS_MAX};
 use crate::local_groups::LocalRow;
 use tetrarch_consensus::{CommandBytes, ProposeError, ReadError, Ticket};
@@ -20,13 +26,6 @@ use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Slot, lease_key, spli
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Moment;
 use tetrarch_runtime::planted::{self, Bug};
-
-use super::forward::{
-    ForwardError, GroupRequest, GroupResponse, LockWaitRequest, RowRead, StalenessBound, ceil_ms,
-};
-use super::peer_memory::PeerMemory;
-use crate::Coordinator;
-use crate::keys::idempotency::large_replies;
 
 /// The group, the epoch of the catalog that routed the request, and the deadline.
 #[derive(Clone, Copy, Debug)]

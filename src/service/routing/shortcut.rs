@@ -11,18 +11,17 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use tetrarch_consensus::Ticket;
-use tetrarch_model::{GroupId, NodeId};
-use tetrarch_placement::Feature;
-use tetrarch_runtime::planted::{self, Bug};
-
 use super::forward::{ForwardError, Forwarded, GroupRequest, GroupResponse};
 use super::leaders::RemoteAttempt;
 use super::peer_memory::request_size;
 use crate::Coordinator;
-use crate::keys::idempotency::large_replies;
+use crate::compat::large_replies;
 use crate::limits::{MEMORY_UNRESERVED_BYTES, RELAY_DISTANCE_DIVISOR};
 use crate::metrics::ForwardOutcome;
+use tetrarch_consensus::Ticket;
+use tetrarch_model::{GroupId, NodeId};
+use tetrarch_placement::Feature;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// What a forwarded write asks of its receiver. Needs catalog format 4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,9 +16,10 @@ use super::format::{
     CountsCache, ListEntry, Record, RecordId, StoredReply, large_reply_key, list_key,
 };
 use crate::apply::write_batch::EntryWriteBatch;
-use crate::apply::{ApplyError, View, idempotency};
+use crate::apply::{ApplyError, View};
 use crate::codec::CodecError;
 use crate::command::ScopedIdempotencyKey;
+use crate::compat::idempotency_v1;
 use crate::id::{NamespaceId, Slot};
 use crate::limits::MOVED_REPLY_BYTES_MAX;
 use crate::reply::Reply;
@@ -66,8 +67,8 @@ pub(in crate::apply) fn convert(
     slot: Slot,
     allows_version_3: bool,
 ) -> Result<Vec<MovedRow>, ApplyError> {
-    let (fingerprint, _) = idempotency::contents(row)?;
-    let Reply::Replayed { index, reply } = idempotency::stored_reply(row, &fingerprint)? else {
+    let (fingerprint, _) = idempotency_v1::contents(row)?;
+    let Reply::Replayed { index, reply } = idempotency_v1::stored_reply(row, &fingerprint)? else {
         return Ok(Vec::new());
     };
     let bytes = reply.encode();

@@ -19,7 +19,7 @@ use crate::rows::{LARGE_REPLY, RECORD_LIST, kind_rows, namespace_rows, split_num
 
 /// Removes the oldest records up to a log index. Returns how many were removed, and whether more may
 /// be left.
-pub(in crate::apply) fn expire(
+pub(crate) fn expire(
     batch: &mut EntryWriteBatch<'_>,
     up_to: u64,
 ) -> Result<(u64, bool), ApplyError> {
@@ -77,7 +77,7 @@ fn remove(batch: &mut EntryWriteBatch<'_>, entry: &ListEntry) -> Result<(), Appl
 }
 
 /// Removes the row of a record, and leaves its large reply and its list as they are.
-pub(in crate::apply) fn purge(
+pub(crate) fn purge(
     batch: &mut EntryWriteBatch<'_>,
     namespace: NamespaceId,
     row_key: Bytes,
@@ -134,7 +134,7 @@ pub(super) fn make_room(
 }
 
 /// Returns the log index of the oldest record.
-pub(in crate::apply) fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
+pub(crate) fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
     let counts = *CountsCache::default().group(view)?;
     if !counts.has_records() {
         return Ok(None);

@@ -5,6 +5,7 @@ mod many;
 use super::*;
 use crate::apply::maintenance::namespace_has_rows;
 use crate::apply::tests::{Group, on, own, put, request, request_once, slot, spread};
+use crate::compat::idempotency_v1;
 use crate::limits::{
     IDEMPOTENCY_RECORDS_MAX, LARGE_REPLIES_BYTES_MAX, RECORD_LISTS_AT_ONCE, RESULT_BYTES_MAX,
 };
@@ -201,7 +202,7 @@ fn repetition_straddles_the_finalization_in_both_directions() {
     assert!(group.replays(RequestV2 { quoted_key, ..keyed("quoted", add()) }));
     group.ask(by("ann", keyed("new", add())));
     assert_eq!(group.run(&request_once("new", 1, add())), Reply::NotOwner { epoch: 2 });
-    assert_eq!((group.sum().as_str(), idempotency::records(&group.rows)), ("3", Ok(3)));
+    assert_eq!((group.sum().as_str(), idempotency_v1::records(&group.rows)), ("3", Ok(3)));
     assert!(matches!(group.run(&request(add())), Reply::Key(_)), "a write without a key passes");
 }
 
@@ -263,12 +264,12 @@ fn expiry_removes_exactly_the_records_up_to_its_index() {
     let (first, second) = (group.expire(up_to), group.expire(up_to));
     assert_eq!((first.forgotten, first.more), (at_once - 2, true));
     assert_eq!((second.forgotten, second.more), (51, false));
-    assert_eq!(idempotency::oldest(&group.rows), Ok(Some(up_to + 1)));
+    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(up_to + 1)));
     assert!((up_to + 1..=newest).all(|index| group.replays(keyed(&index.to_string(), add()))));
     assert!(!group.replays(keyed(&up_to.to_string(), add())));
     assert_eq!(group.expire(u64::MAX).forgotten, 51);
     assert_eq!([RECORD, RECORD_LIST, RECORD_COUNTS].map(|k| group.rows_of(k).count()), [0, 0, 1]);
-    assert_eq!((idempotency::oldest(&group.rows), count(&group.rows)), (Ok(None), Ok(0)));
+    assert_eq!((idempotency_v1::oldest(&group.rows), count(&group.rows)), (Ok(None), Ok(0)));
 }
 
 #[test]

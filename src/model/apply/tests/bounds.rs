@@ -2,6 +2,7 @@
 
 use super::scenarios::{acquire, granted, lease, lock};
 use super::*;
+use crate::compat::idempotency_v1;
 use crate::limits::{
     IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RECORDS_MAX, LEASE_KEYS_MAX, LEASES_MAX, LOCK_QUEUE_MAX,
     MAINTENANCE_KEYS_MAX, PATCH_WORK_MAX, PURGE_ROWS_MAX,
@@ -9,7 +10,7 @@ use crate::limits::{
 use crate::op::{LeaseOp, Patch};
 use crate::reply::{LeaseReply, LockReply, MaintenanceReply};
 use crate::rows::{DATA, IDEMPOTENCY_ORDER, TOTALS_KEY, kind_rows, lock_key, usage_key};
-use crate::{GroupTotals, Maintenance, NamespaceUsage, idempotency};
+use crate::{GroupTotals, Maintenance, NamespaceUsage};
 
 fn totals(group: &Group) -> GroupTotals {
     let row = group.rows.rows.get(TOTALS_KEY);
@@ -127,7 +128,7 @@ fn oldest_results_are_evicted_at_the_limit() {
         let idempotency_bytes = over.idempotency_bytes.max(known.idempotency_bytes);
         set_totals(&mut group, GroupTotals { once_records, idempotency_bytes, ..known });
         group.run(&request_once("m", 1, write("c")));
-        assert_eq!(idempotency::oldest(&group.rows), Ok(Some(group.index)), "the newest stays");
+        assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(group.index)), "the newest stays");
         assert!(matches!(group.run(&request_once("k", 1, write("a"))), Reply::Key(_)));
     }
 }
@@ -162,7 +163,7 @@ fn eviction_resumes_and_skips_no_later_result() {
     assert_eq!(totals(&group).once_forgotten, group.index - 1);
     group.run(&request_once("l", 1, write()));
     group.rows.scans.0.take();
-    assert_eq!(idempotency::oldest(&group.rows), Ok(Some(group.index)));
+    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(group.index)));
     let scans = group.rows.scans.0.take();
     assert!(scans[0] > kind_rows(IDEMPOTENCY_ORDER).0 && scans.len() == 1);
 }

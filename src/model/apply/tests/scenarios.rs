@@ -1,13 +1,14 @@
 //! One test for each guarantee of `apply`.
 
 use super::*;
+use crate::Maintenance;
+use crate::compat::idempotency_v1;
 use crate::lock::LockRow;
 use crate::op::{
     Cmp, Compare, HolderProof, LeaseOp, LockOp, Patch, RowTest, Txn, TxnOp, WriteIndex,
 };
 use crate::reply::{LeaseReply, LockReply, TxnReply};
 use crate::rows::{attached_rows, lock_key};
-use crate::{Maintenance, idempotency};
 
 fn txn(group: &mut Group, space: NamespaceSpec, txn: Txn) -> TxnReply {
     match group.run(&request(Action::Txn(space, txn))) {
@@ -171,13 +172,13 @@ fn request_with_idempotency_key_applies_once() {
     assert_eq!(again.reply, Reply::Replayed { index: 2, reply: Box::new(first) });
     assert!(again.effects.is_empty());
     assert_eq!(group.run(&request_once("k", 2, action("one"))), Reply::IdempotencyMismatch);
-    assert_eq!(idempotency::oldest(&group.rows), Ok(Some(2)));
+    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(Some(2)));
     let Reply::Maintenance(report) = group
         .run(&Command::Maintenance(Maintenance { idempotency_up_to: 2, ..Maintenance::default() }))
     else {
         panic!("tended")
     };
-    assert_eq!((report.forgotten, idempotency::oldest(&group.rows)), (1, Ok(None)));
+    assert_eq!((report.forgotten, idempotency_v1::oldest(&group.rows)), (1, Ok(None)));
     assert!(matches!(group.run(&request_once("k", 2, action("one"))), Reply::Key(_)));
 }
 
@@ -201,7 +202,7 @@ fn a_refusal_by_epoch_is_not_remembered() {
     group.run(&own(0, 99, 2));
     let request = request_once("k", 1, Action::Key(spread(), put("a", "")));
     assert_eq!(group.run(&request), Reply::NotOwner { epoch: 2 });
-    assert_eq!(idempotency::oldest(&group.rows), Ok(None));
+    assert_eq!(idempotency_v1::oldest(&group.rows), Ok(None));
 }
 
 #[test]

@@ -12,11 +12,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
-use tetrarch_model::{
-    Command, GroupId, NamespaceId, OWNED_KEY, Reply, Request, idempotency, idempotency_row_key,
-};
-use tetrarch_runtime::Moment;
-
 use super::slot_of_target;
 use crate::error::{ErrorKind, ServiceError};
 use crate::limits::KNOWN_INDEX_AGE_MAX;
@@ -25,6 +20,11 @@ use crate::routing::forward::{GroupRequest, GroupResponse, RowRead, StalenessBou
 use crate::routing::retry::{GroupResult, RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Context, Coordinator};
+use tetrarch_model::compat::idempotency_v1;
+use tetrarch_model::{
+    Command, GroupId, NamespaceId, OWNED_KEY, Reply, Request, idempotency_row_key,
+};
+use tetrarch_runtime::Moment;
 
 /// For each group an index that it has committed, and when this node learned that.
 #[derive(Debug, Default)]
@@ -149,7 +149,7 @@ impl Coordinator {
             let write = routed.earlier.as_ref()?;
             let (read, row) = self.read_record(routed.target, &write.row, context).await.ok()?;
             let GroupResponse::Read { index, .. } = read.response else { return None };
-            let reply = idempotency::stored_reply(&row?, &write.fingerprint).ok()?;
+            let reply = idempotency_v1::stored_reply(&row?, &write.fingerprint).ok()?;
             let response = GroupResponse::Applied { index, reply: reply.encode() };
             Some(GroupResult { response, reply: Some(reply), ..read })
         })

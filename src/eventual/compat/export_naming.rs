@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::format::{ExportHeader, ExportSection, NamespaceOrigin};
+use crate::export::format::{ExportHeader, ExportSection, NamespaceOrigin};
 use crate::limits::{IMPORT_EQUAL_WRITES_ENOUGH, IMPORT_SOURCES_MAX, SNAPSHOT_PAGE_BYTES};
 use crate::shard::types::{LogUnavailable, ReadError, SnapshotPage};
 use crate::{Shard, decode_op};
@@ -75,7 +75,7 @@ pub enum NameConflict {
 pub(crate) struct MergedSources(Mutex<VecDeque<(NamespaceOrigin, Vector)>>);
 
 impl MergedSources {
-    pub(super) fn insert(&self, source: NamespaceOrigin, vector: Vector) {
+    pub(crate) fn insert(&self, source: NamespaceOrigin, vector: Vector) {
         let mut sources = self.0.lock();
         sources.retain(|(known, _)| *known != source);
         sources.push_front((source, vector));
@@ -89,14 +89,14 @@ impl MergedSources {
 }
 
 /// The new dots of a file's writes, if they need any.
-pub(super) type Naming = Result<Option<Renaming>, NameConflict>;
+pub(crate) type Naming = Result<Option<Renaming>, NameConflict>;
 
 /// The time and the key of an operation; the key of a stability ack is empty.
 type Fingerprint = (Hlc, Bytes);
 
 /// Returns what an export may leave out for a receiver with this vector. A receiver that may have its dots from
 /// another namespace gets everything once, so that it can compare.
-pub(super) fn proven_since(shard: &Shard, since: Vector) -> Vector {
+pub(crate) fn proven_since(shard: &Shard, since: Vector) -> Vector {
     let vector = shard.vector();
     let ambiguous = ambiguous_actors(&vector, &since);
     // Without a random actor, the next export would be as ambiguous.
@@ -115,7 +115,7 @@ fn has_own_actors(shard: &Shard, head: &ExportHeader) -> bool {
 }
 
 /// Decides by the header of a file; `None` if that needs [`by_content`].
-pub(super) fn by_header(
+pub(crate) fn by_header(
     shard: &Shard,
     cluster: u64,
     head: &ExportHeader,
@@ -156,7 +156,7 @@ fn doubling(shard: &Shard, head: &ExportHeader) -> Option<Doubling> {
 }
 
 /// Decides by the first section after the header.
-pub(super) async fn by_content(
+pub(crate) async fn by_content(
     shard: &Shard,
     head: &ExportHeader,
     first: &ExportSection,

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use super::limits::{LOSS_REPAIR_PAUSE_MAX, LOSS_REPAIR_PAUSE_MIN};
+use crate::stream::limits::{LOSS_REPAIR_PAUSE_MAX, LOSS_REPAIR_PAUSE_MIN};
 use tetrarch_runtime::Moment;
 
 /// The repairs for one peer since its records began to differ.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LossRepair {
+pub(crate) struct LossRepair {
     is_due: bool,
     /// When the last repair began, and the pause that follows from then.
     last: Option<(Moment, Duration)>,
@@ -19,7 +19,7 @@ pub(super) struct LossRepair {
 
 impl LossRepair {
     /// Records a comparison of digests of the same operations.
-    pub(super) fn compared(&mut self, only_losses_differ: bool, now: Moment) {
+    pub(crate) fn compared(&mut self, only_losses_differ: bool, now: Moment) {
         if only_losses_differ {
             self.is_due |= self.last.is_none_or(|(began, pause)| now.since(began) >= pause);
         } else {
@@ -28,7 +28,7 @@ impl LossRepair {
     }
 
     /// Returns whether a repair is due. If so, it counts as begun.
-    pub(super) fn begin(&mut self, now: Moment) -> bool {
+    pub(crate) fn begin(&mut self, now: Moment) -> bool {
         if self.is_due {
             let pause = self.last.map_or(LOSS_REPAIR_PAUSE_MIN, |(_, pause)| 2 * pause);
             self.last = Some((now, pause.min(LOSS_REPAIR_PAUSE_MAX)));

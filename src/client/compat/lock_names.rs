@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use super::call::Call;
-use super::encoding::{encode, is_safe_in_path, space_path, to_base64};
-use super::retry::Answer;
-use super::{Client, ClientError};
+use crate::call::Call;
+use crate::encoding::{encode, is_safe_in_path, space_path, to_base64};
+use crate::retry::Answer;
+use crate::{Client, ClientError};
 use tetrarch_wire::LockView;
 
 /// The code of a route that a node does not have.
@@ -18,7 +18,7 @@ const NO_ROUTE: &str = "not_found";
 
 impl Client {
     /// Sends a call whose path ends with the name of a lock.
-    pub(super) async fn call_lock(
+    pub(crate) async fn call_lock(
         &self,
         ns: &str,
         name: &str,

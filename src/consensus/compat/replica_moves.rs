@@ -99,7 +99,7 @@ pub(crate) async fn step(groups: &Groups, asked: &ReplicaMove) -> MoveReply {
 
 /// Returns whether the present membership is committed; another leader may still undo one that is
 /// not.
-pub(super) fn is_settled(group: &Group) -> bool {
+pub(crate) fn is_settled(group: &Group) -> bool {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
@@ -141,14 +141,14 @@ async fn ask_leader(groups: &Arc<Groups>, next: &ReplicaMove, leader: NodeId) ->
 
 /// The moves of replicas from replaced nodes, until all nodes can move replicas by themselves.
 #[derive(Debug, Default)]
-pub(super) struct OlderMoves {
+pub(crate) struct OlderMoves {
     /// The presumed leader of the moving group.
     hint: Option<(GroupId, NodeId)>,
 }
 
 impl OlderMoves {
     /// Requests the next step; returns whether nothing is left to do.
-    pub(super) async fn advance(&mut self, groups: &Arc<Groups>, catalog: &Catalog) -> bool {
+    pub(crate) async fn advance(&mut self, groups: &Arc<Groups>, catalog: &Catalog) -> bool {
         let Some(system) = groups.group(GroupId::SYSTEM) else { return false };
         let is_complete = add_learners(&system, catalog).await;
         let Some(next) = next_move(catalog) else { return is_complete };
@@ -242,7 +242,7 @@ async fn advance(
 
 /// Returns a connected node that probably leads a group: the one that was named last, the one that
 /// this node knows, or any that holds it.
-pub(super) fn likely_leader(
+pub(crate) fn likely_leader(
     groups: &Groups,
     catalog: &Catalog,
     group: GroupId,

@@ -1,5 +1,5 @@
 //! Idempotency records of version 1, as releases 0.1.0 and 0.2.0 store them. They are written until
-//! the upgrade is finalized; [`records`](mod@super::records) has version 2.
+//! the upgrade is finalized; [`records`](mod@crate::apply::records) has version 2.
 //!
 //! Promises: a second request with the same key and fingerprint changes nothing and gets the result
 //! and log index of the first. With another fingerprint it is rejected. The records are bounded:
@@ -12,8 +12,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::write_batch::EntryWriteBatch;
-use super::{ApplyError, View};
+use crate::apply::write_batch::EntryWriteBatch;
+use crate::apply::{ApplyError, View};
 use crate::command::ScopedIdempotencyKey;
 use crate::id::NamespaceId;
 use crate::limits::{
@@ -78,13 +78,13 @@ pub fn stored_reply(row: &Bytes, fingerprint: &[u8; 16]) -> Result<Reply, ApplyE
 }
 
 /// Returns the fingerprint and the reply in a record.
-pub(super) fn contents(row: &Bytes) -> Result<([u8; 16], Reply), ApplyError> {
+pub(crate) fn contents(row: &Bytes) -> Result<([u8; 16], Reply), ApplyError> {
     let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, row)?;
     Ok((record.fingerprint, Reply::decode(&reply)?))
 }
 
 /// Stores a result in the log entry that produced it.
-pub(super) fn retain(
+pub(crate) fn retain(
     batch: &mut EntryWriteBatch<'_>,
     idempotency_key: &ScopedIdempotencyKey,
     reply: &Reply,
@@ -131,7 +131,7 @@ fn evict_oldest(batch: &mut EntryWriteBatch<'_>) -> Result<(), ApplyError> {
 
 /// Removes the oldest records up to a log index while `wanted`. Returns how many were removed, and
 /// whether more are left.
-pub(super) fn forget(
+pub(crate) fn forget(
     batch: &mut EntryWriteBatch<'_>,
     up_to: u64,
     wanted: impl Fn(&GroupTotals) -> bool,
@@ -175,7 +175,7 @@ pub(super) fn forget(
 }
 
 /// Removes an idempotency record as a row of a deleted namespace.
-pub(super) fn purge(
+pub(crate) fn purge(
     batch: &mut EntryWriteBatch<'_>,
     row_key: Bytes,
     row: &Bytes,
@@ -197,7 +197,7 @@ pub(super) fn purge(
 /// When the row cannot be read.
 pub fn records(view: &dyn View) -> Result<u64, ApplyError> {
     let totals = view.get(TOTALS_KEY)?.map(|bytes| GroupTotals::decode(&bytes)).transpose()?;
-    Ok(totals.unwrap_or_default().once_records + super::records::count(view)?)
+    Ok(totals.unwrap_or_default().once_records + crate::apply::records::count(view)?)
 }
 
 /// Returns the log index of the oldest idempotency record of either version.
@@ -210,5 +210,5 @@ pub fn oldest(view: &dyn View) -> Result<Option<u64>, ApplyError> {
     let from = idempotency_order_key(totals.unwrap_or_default().once_forgotten.saturating_add(1));
     let rows = view.scan(&from, &kind_rows(IDEMPOTENCY_ORDER).1, 1)?;
     let oldest = rows.first().and_then(|(key, _)| split_idempotency_order_key(key));
-    Ok(oldest.into_iter().chain(super::records::oldest(view)?).min())
+    Ok(oldest.into_iter().chain(crate::apply::records::oldest(view)?).min())
 }
