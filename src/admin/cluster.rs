@@ -53,14 +53,14 @@ impl NodeReport {
             VoterSets::Joint(sets) => Some((status.group, sets.clone())),
             VoterSets::Uniform | VoterSets::Unknown => None,
         });
-        codec::seal(self, &[&codec::seal(&joint.collect::<JointChanges>(), &[])])
+        codec::encode(self, &[&codec::encode(&joint.collect::<JointChanges>(), &[])])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (mut report, appended): (Self, _) = codec::open(WHAT, bytes)?;
+        let (mut report, appended): (Self, _) = codec::decode(WHAT, bytes)?;
         if !appended.is_empty() {
             // A later release may append more.
-            let (mut joint, _): (JointChanges, _) = codec::open(WHAT, &appended)?;
+            let (mut joint, _): (JointChanges, _) = codec::decode(WHAT, &appended)?;
             for status in &mut report.groups {
                 status.voter_sets =
                     joint.remove(&status.group).map_or(VoterSets::Uniform, VoterSets::Joint);

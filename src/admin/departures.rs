@@ -84,7 +84,7 @@ impl Admin {
         }
         let env = &self.coordinator.env;
         let began = env.clock.now();
-        let patience = ORDER_CHECK_MAX.min(context.deadline.since(began) / 4);
+        let wait_max = ORDER_CHECK_MAX.min(context.deadline.since(began) / 4);
         let mut known = None;
         loop {
             let catalog = Arc::clone(&self.service.newest_routes(context).await?.catalog);
@@ -97,7 +97,7 @@ impl Admin {
                 return Ok(());
             }
             // A node that has just started answers in a moment.
-            if env.clock.now().since(began) >= patience {
+            if env.clock.now().since(began) >= wait_max {
                 return Err(ErrorKind::Refused { code: RejectionCode::TooFewNodes, reason }.into());
             }
             known = Some(reason);

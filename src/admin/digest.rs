@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::Admin;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_service::error::{ErrorKind, ServiceError};
 use tetrarch_service::internal;
 use tetrarch_service::request::Context;
@@ -66,7 +66,7 @@ impl Admin {
         receiver.await.map_err(stopping)?
     }
 
-    fn all_digests(&self, until: Moment) -> Result<Digests, ServiceError> {
+    fn all_digests(&self, until: Instant) -> Result<Digests, ServiceError> {
         let mut digests = Vec::new();
         for group in self.coordinator.groups.statuses().into_iter().map(|status| status.group) {
             match self.coordinator.groups.digest(group, until) {

@@ -34,7 +34,7 @@ mod tests;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::{Coordinator, Service};
 
 pub use access_changes::TOKEN_FILE_LABEL;
@@ -70,7 +70,7 @@ struct State {
     digest_limiter: digest::DigestLimiter,
     reported_limits: health::ReportedLimits,
     /// When the node has first served everything since its start.
-    first_ready: OnceLock<Moment>,
+    first_ready: OnceLock<Instant>,
 }
 
 impl fmt::Debug for Admin {

@@ -28,7 +28,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{CallChannel, Encoded, Suspicion};
 use tetrarch_placement::{Catalog, Mode, NodeState};
 use tetrarch_runtime::clock::ms;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::limits::USAGE_FIRST_MAX;
 use tetrarch_service::request_counts::NamespaceRequests;
@@ -44,7 +44,7 @@ pub struct Overview {
     /// all the time.
     pub changes: u64,
     /// When it was computed.
-    pub computed_at: Moment,
+    pub computed_at: Instant,
     /// The work that it took, in nanoseconds.
     work: AtomicU64,
 }
@@ -71,7 +71,7 @@ impl Overview {
     }
 
     /// Returns when the next one is computed, for callers to whom this one is new enough until `max_age`.
-    pub fn next_at(&self, max_age: Duration) -> Moment {
+    pub fn next_at(&self, max_age: Duration) -> Instant {
         let work = Duration::from_nanos(self.work.load(Ordering::Relaxed));
         self.computed_at + max_age.max(work * OVERVIEW_PAUSE_FACTOR)
     }
@@ -151,7 +151,7 @@ impl Admin {
         let admin = self.clone();
         let compute = move || {
             let began = clock.now();
-            let (view, reports, clock_leads) = admin.merged(catalog.as_deref(), &replies);
+            let (view, reports, clock_offsets) = admin.merged(catalog.as_deref(), &replies);
             let sick = sick_nodes(&admin.coordinator, &view, &reports);
             let mut facts = Facts {
                 now_ms: clock.wall_ms(),
@@ -162,13 +162,13 @@ impl Admin {
                     .and_then(|c| c.placement.as_ref()?.settings.leader_zone.clone()),
                 sick,
                 reports,
-                clock_leads,
+                clock_offsets,
                 namespaces: catalog.as_ref().map_or_else(Vec::new, |c| admin.sizes(c)),
                 progress: admin.coordinator.env.tasks.progress().text(),
                 last_backup: BackupRecords(&admin.service).last_backup(),
                 backups_forked_ms: BackupRecords(&admin.service)
                     .lineage()
-                    .and_then(|it| Some(it.forked_place?.1)),
+                    .and_then(|it| Some(it.forked_location?.1)),
             };
             facts.view.forget_leaders_without_majority(&facts.running());
             let mut problems = problems(&facts);
@@ -231,7 +231,7 @@ impl Admin {
         let here = self.coordinator.node;
         let mut statuses: BTreeMap<NodeId, NodeReport> = [(here, self.report())].into();
         let mut reports: BTreeMap<NodeId, HealthReport> = [(here, self.health_report())].into();
-        let mut clock_leads: BTreeMap<NodeId, i64> = [(here, 0)].into();
+        let mut clock_offsets: BTreeMap<NodeId, i64> = [(here, 0)].into();
         for reply in replies {
             let status =
                 reply.status.as_ref().and_then(|status| NodeReport::read(reply.node, status));
@@ -241,7 +241,7 @@ impl Admin {
                 // A node without a catalog knows nothing yet, also not which nodes it has lost.
                 Some(Ok(report)) if report.wall_ms == 0 => {}
                 Some(Ok(report)) => {
-                    clock_leads.insert(reply.node, reply.clock_lead(report.wall_ms));
+                    clock_offsets.insert(reply.node, reply.clock_offset(report.wall_ms));
                     reports.insert(reply.node, report);
                 }
                 Some(Err(error)) => {
@@ -254,7 +254,7 @@ impl Admin {
             Some(catalog) => merge(catalog, here, &statuses),
             None => ClusterView::unknown(here),
         };
-        (view, reports, clock_leads)
+        (view, reports, clock_offsets)
     }
 
     /// Returns the namespaces with their sizes.
@@ -330,7 +330,7 @@ struct Replies {
 impl Replies {
     /// Returns by how much the clock of the node is at least ahead of the own one: its time belongs to
     /// some moment between request and reply.
-    fn clock_lead(&self, theirs_ms: u64) -> i64 {
+    fn clock_offset(&self, theirs_ms: u64) -> i64 {
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
         let theirs = signed(theirs_ms);
         theirs - theirs.clamp(signed(self.sent_ms), signed(self.received_ms.max(self.sent_ms)))

@@ -17,7 +17,7 @@ use tetrarch_consensus::fitness::Symptom;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspicion;
 use tetrarch_placement::weakest_voters;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_service::routing::route::RoutingTable;
 
 /// The kinds of requests that a node can serve.
@@ -148,7 +148,7 @@ impl Admin {
         let is_down = |why: &Suspicion| matches!(why, Suspicion::Dead | Suspicion::Stopped);
         let are_others_down = self.coordinator.transport.suspects().borrow().values().all(is_down);
         let has_settled =
-            |at: &Moment| self.coordinator.env.clock.now().since(*at) >= READY_SLOW_GRACE;
+            |at: &Instant| self.coordinator.env.clock.now().since(*at) >= READY_SLOW_GRACE;
         let counts = |symptom: &Symptom| match symptom {
             Symptom::Absent => !are_others_down,
             Symptom::SlowLink | Symptom::CpuStarved => {

@@ -28,7 +28,7 @@ pub(crate) const PLAIN_STATUS: CallChannel<(), NodeReport> = CallChannel::new(
     17,
     Data,
     Encoding::EMPTY,
-    Encoding::new(|report| codec::seal(report, &[]), NodeReport::decode),
+    Encoding::new(|report| codec::encode(report, &[]), NodeReport::decode),
 );
 
 /// A node's report about its health.

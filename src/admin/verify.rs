@@ -67,7 +67,7 @@ impl Admin {
                 *pass = Pass::new(&catalog, *next);
             }
             if clock.now() >= end {
-                let cursor = Some(cursor::seal(cursor::VERIFY, &position));
+                let cursor = Some(cursor::encode(cursor::VERIFY, &position));
                 return Ok(Verified { groups_left: later.count() + 1, cursor, ..verified });
             }
         }
@@ -83,7 +83,7 @@ impl Admin {
             let invalid =
                 |why| ErrorKind::InvalidCursor { reason: cursor::CursorError { why }.to_string() };
             let position: Position =
-                cursor::open(cursor::VERIFY, text).map_err(|error| invalid(error.why))?;
+                cursor::decode(cursor::VERIFY, text).map_err(|error| invalid(error.why))?;
             if (position.cluster, position.only) != (catalog.cluster, only) {
                 return Err(invalid("it is from another cluster or group").into());
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::backups::Backups;
 use tetrarch_admin::health::{
-    BackupPlace, BackupReport, DescribeMachine, MachineReport, RefusedPeer,
+    BackupLocation, BackupReport, DescribeMachine, MachineReport, RefusedPeer,
 };
 use tetrarch_backup::ScheduleStatus;
 use tetrarch_consensus::Groups;
@@ -67,7 +67,7 @@ fn backup_report(status: &ScheduleStatus) -> BackupReport {
         place: status.place().to_string(),
         last_success_ms: status.last_success().map(|seconds| seconds.saturating_mul(1_000)),
         failure: status.failure(),
-        found: BackupPlace {
+        found: BackupLocation {
             lacks_backup: status.lacks_backup(),
             is_on_data_disk: status.is_on_data_disk(),
         },

@@ -39,7 +39,7 @@ use super::limits::{
 };
 use super::location::Change;
 use super::names::{self, LOCKS};
-use tetrarch_runtime::{Env, Moment, causes};
+use tetrarch_runtime::{Env, Instant, causes};
 
 /// The ending of the object that says that a lock has ended.
 const RELEASED: &str = "released";
@@ -54,7 +54,7 @@ pub(super) struct BucketLock {
     name: Path,
     env: Env,
     /// When the last successful renewal began.
-    renewed: Arc<Mutex<Moment>>,
+    renewed: Arc<Mutex<Instant>>,
     renewal: JoinHandle<()>,
 }
 
@@ -218,7 +218,7 @@ async fn end(store: &dyn ObjectStore, name: &Path) -> object_store::Result<()> {
 fn renew(
     store: Arc<dyn ObjectStore>,
     name: Path,
-    renewed: Arc<Mutex<Moment>>,
+    renewed: Arc<Mutex<Instant>>,
     env: &Env,
 ) -> JoinHandle<()> {
     let clock = Arc::clone(&env.clock);

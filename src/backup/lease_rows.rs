@@ -35,7 +35,7 @@ impl LeaseRows {
             }
             self.leases.push((id, lease));
         } else if key.first() == Some(&ETCD_LEASE) {
-            self.named.insert(codec::open_whole("name of a lease", value)?);
+            self.named.insert(codec::decode_whole("name of a lease", value)?);
         } else if key == TTL_SUMMARY_KEY {
             self.clock.reading.time_ms = TtlSummary::decode(value)?.time_ms;
         }
@@ -63,7 +63,7 @@ impl LeaseRows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tetrarch_model::rows::{LEASE_CLOCK_KEY, lease_mark_key};
+    use tetrarch_model::rows::{LEASE_CLOCK_KEY, lease_checkpoint_key};
     use tetrarch_model::{ClockReading, codec};
 
     #[test]
@@ -92,8 +92,8 @@ mod tests {
             rows.add(&lease_key(LeaseId(granted)), &row.encode()).unwrap();
         }
         let reading = ClockReading { index: 7, time_ms: 40_000 };
-        rows.add(LEASE_CLOCK_KEY, &codec::seal(&reading, &[])).unwrap();
-        rows.add(&lease_mark_key(5), &codec::seal(&10_000_u64, &[])).unwrap();
+        rows.add(LEASE_CLOCK_KEY, &codec::encode(&reading, &[])).unwrap();
+        rows.add(&lease_checkpoint_key(5), &codec::encode(&10_000_u64, &[])).unwrap();
         let ttls = rows.into_rows().map(|(_, row)| LeaseRow::decode(&row).unwrap().ttl_ms);
         assert_eq!(ttls.collect::<Vec<_>>(), [30_000, 1_000, 60_000, 60_000]);
     }

@@ -4,7 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use tetrarch_client::ClientError;
-use tetrarch_runtime::{Clock, Env, Moment};
+use tetrarch_runtime::{Clock, Env, Instant};
 
 use crate::error::{BackupError, failed};
 use crate::limits::{
@@ -19,7 +19,7 @@ pub(crate) struct RetryBudget {
     failures: u32,
     /// With a clock, more tries follow for [`NODE_WAIT_MAX`] from `failing_since`.
     clock: Option<Arc<dyn Clock>>,
-    failing_since: Option<Moment>,
+    failing_since: Option<Instant>,
     /// The most bytes that a stream has given before it broke.
     farthest: u64,
     /// The streams that broke since one got farther than all before it.

@@ -39,7 +39,7 @@ use sharing::{Recorded, is_on_disk_of};
 use tetrarch_client::{Client, ClientError};
 use tetrarch_model::LastBackup;
 use tetrarch_runtime::metrics::{AddMetric, Metrics};
-use tetrarch_runtime::{Env, Moment, boxed, causes};
+use tetrarch_runtime::{Env, Instant, boxed, causes};
 use tetrarch_wire::Lineage;
 
 /// When backups are made, and where they are kept.
@@ -127,7 +127,7 @@ struct LastCheck {
     /// Why the last clean-up failed, unless another node has made a backup since.
     prune_failure: Option<String>,
     /// When this node last ran a clean-up, or else when it was first its turn.
-    pruned_at: Option<Moment>,
+    pruned_at: Option<Instant>,
     has_pruned: bool,
     /// Whether a call on the location has not returned for too long.
     hangs: bool,

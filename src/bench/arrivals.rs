@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::distributions::arrivals;
-use tetrarch_runtime::{Clock, Env, Moment, Rng};
+use tetrarch_runtime::{Clock, Env, Instant, Rng};
 
 /// A planned operation of an open load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,7 @@ pub fn plan(sites: u64, rate: f64, duration: Duration, seed: u64) -> Vec<Arrival
 /// The intended starts of the due operations of one site.
 #[derive(Debug)]
 pub(crate) struct ArrivalQueue {
-    starts: Mutex<VecDeque<Moment>>,
+    starts: Mutex<VecDeque<Instant>>,
     /// The number of due operations; closed when no more follow.
     count: Semaphore,
 }
@@ -60,7 +60,7 @@ impl ArrivalQueue {
     }
 
     /// Adds a due operation.
-    pub(crate) fn push(&self, intended: Moment) {
+    pub(crate) fn push(&self, intended: Instant) {
         self.starts.lock().push_back(intended);
         self.count.add_permits(1);
     }
@@ -71,7 +71,7 @@ impl ArrivalQueue {
     }
 
     /// Waits for the next due operation; returns `None` when there are no more.
-    pub(crate) async fn next(&self) -> Option<Moment> {
+    pub(crate) async fn next(&self) -> Option<Instant> {
         if let Ok(permit) = self.count.acquire().await {
             permit.forget();
         }
@@ -83,7 +83,7 @@ impl ArrivalQueue {
 /// the queues after the last one.
 pub(crate) fn start_pacing(
     env: &Env,
-    begin: Moment,
+    begin: Instant,
     plan: Vec<Arrival>,
     queues: Vec<Arc<ArrivalQueue>>,
 ) {
@@ -101,7 +101,7 @@ pub(crate) fn start_pacing(
     }));
 }
 
-fn block_until(clock: &dyn Clock, until: Moment) {
+fn block_until(clock: &dyn Clock, until: Instant) {
     loop {
         let now = clock.now();
         if now >= until {
@@ -113,7 +113,7 @@ fn block_until(clock: &dyn Clock, until: Moment) {
 
 /// Returns the present time, if an operation may still begin. In a closed load that is the intended
 /// start of the caller's next operation.
-pub(crate) fn start_before(env: &Env, until: Moment) -> Option<Moment> {
+pub(crate) fn start_before(env: &Env, until: Instant) -> Option<Instant> {
     let now = env.clock.now();
     (now < until && !env.tasks.is_stopping()).then_some(now)
 }
@@ -128,7 +128,7 @@ pub(crate) mod tests {
     struct SteppingClock(ManualClock);
 
     impl Clock for SteppingClock {
-        fn now(&self) -> Moment {
+        fn now(&self) -> Instant {
             self.0.advance(Duration::from_millis(1));
             self.0.now()
         }
@@ -156,14 +156,14 @@ pub(crate) mod tests {
     #[test]
     fn pacing_thread_does_not_wake_early() {
         let env = stepping_env();
-        let until = Moment(0) + Duration::from_millis(5);
+        let until = Instant(0) + Duration::from_millis(5);
         block_until(&*env.clock, until);
         assert_eq!(env.clock.now(), until + Duration::from_millis(1));
     }
 
     #[tokio::test]
     async fn pacing_fills_the_queue_of_each_site() {
-        let (env, begin) = (stepping_env(), Moment(0));
+        let (env, begin) = (stepping_env(), Instant(0));
         let plan = plan(2, 200.0, Duration::from_millis(100), 1);
         let queues = vec![ArrivalQueue::new(), ArrivalQueue::new()];
         start_pacing(&env, begin, plan.clone(), queues.clone());
@@ -179,11 +179,11 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn stopped_run_begins_no_operations() {
         let (env, queue) = (stepping_env(), ArrivalQueue::new());
-        assert!(start_before(&env, Moment(u64::MAX)).is_some());
+        assert!(start_before(&env, Instant(u64::MAX)).is_some());
         env.tasks.stop();
-        assert_eq!(start_before(&env, Moment(u64::MAX)), None);
+        assert_eq!(start_before(&env, Instant(u64::MAX)), None);
         let plan = vec![Arrival { at: Duration::ZERO, site: 1 }];
-        start_pacing(&env, Moment(0), plan, vec![Arc::clone(&queue)]);
+        start_pacing(&env, Instant(0), plan, vec![Arc::clone(&queue)]);
         assert_eq!(queue.next().await, None);
     }
 }

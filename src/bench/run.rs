@@ -35,7 +35,7 @@ use super::targets::{Change, NodeAgreement, Replaces, Target};
 use crate::distributions::{ZIPF, Zipf};
 use crate::limits::{BENCH_CHECK_CONCURRENCY, BENCH_CONVERGE_MAX, BENCH_OP_MAX};
 use tetrarch_client::Client;
-use tetrarch_runtime::{Env, Moment, boxed};
+use tetrarch_runtime::{Env, Instant, boxed};
 
 /// The number of writes per second whose time to visibility is sampled.
 const WATCHED_PER_SECOND: f64 = 20.0;
@@ -260,8 +260,8 @@ async fn run_load(
     env: &Env,
     spec: &RunSpec,
     load: &Arc<WorkloadLoad>,
-    begin: Moment,
-    until: Moment,
+    begin: Instant,
+    until: Instant,
 ) {
     let sites = load.runner.target.sites();
     match spec.load {
@@ -293,14 +293,14 @@ async fn supervise(
     context: &RunContext<'_>,
     spec: &RunSpec,
     load: &WorkloadLoad,
-    from: Moment,
-    until: Moment,
+    from: Instant,
+    until: Instant,
 ) -> Supervision {
     let clock = &context.env.clock;
     sleep(from.since(clock.now())).await;
     let counters = ResourceCounters::read(&context.clients, &pids(context).await).await;
     let mut fault = spec.fault_interval().map(|(begin, end)| (from + begin, from + end));
-    let seconds = |at: Moment| at.since(from).as_secs_f64();
+    let seconds = |at: Instant| at.since(from).as_secs_f64();
     let (mut injected_at, mut fault_active_s) = (None, None);
     let mut trouble: Option<String> = None;
     loop {

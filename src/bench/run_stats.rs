@@ -17,7 +17,7 @@ use super::results::{
 };
 use super::stats::{LatencyHistogram, OperationStats, ratio};
 use crate::limits::{BENCH_EXAMPLES_MAX, BENCH_IN_TIME};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The statistics of one kind of operation.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl KindStats {
 struct SiteStats {
     kinds: BTreeMap<&'static str, KindStats>,
     seconds: Vec<SecondAtSite>,
-    last_ok: Option<Moment>,
+    last_ok: Option<Instant>,
     longest_gap: Duration,
     behind: BTreeMap<u64, u64>,
     age: LatencyHistogram,
@@ -53,9 +53,9 @@ struct SiteStats {
 #[derive(Clone, Copy, Debug)]
 pub struct OperationTimes {
     /// The intended start.
-    pub intended: Moment,
+    pub intended: Instant,
     /// The end.
-    pub ended: Moment,
+    pub ended: Instant,
     /// Whether it exceeded the concurrency limit and had to wait.
     pub late: bool,
 }
@@ -72,8 +72,8 @@ pub struct Completed {
 /// The statistics of one run.
 #[derive(Debug)]
 pub struct RunStats {
-    from: Moment,
-    until: Moment,
+    from: Instant,
+    until: Instant,
     sites: Box<[Mutex<SiteStats>]>,
     /// Whether a read that lacks an acknowledged write violates the mode's guarantee.
     strict: bool,
@@ -81,7 +81,7 @@ pub struct RunStats {
 
 impl RunStats {
     /// Creates statistics of the operations whose intended start is in this time.
-    pub fn new(sites: u64, from: Moment, until: Moment, strict: bool) -> Self {
+    pub fn new(sites: u64, from: Instant, until: Instant, strict: bool) -> Self {
         Self { from, until, sites: (0..sites).map(|_| Mutex::default()).collect(), strict }
     }
 
@@ -301,8 +301,8 @@ mod tests {
     use super::*;
     use crate::targets::OperationError;
 
-    fn at(ms: u64) -> Moment {
-        Moment(ms * 1_000_000)
+    fn at(ms: u64) -> Instant {
+        Instant(ms * 1_000_000)
     }
 
     fn operation(

@@ -19,7 +19,7 @@ use tetrarch_backup::{
     Archive, Archived, BackupError, Change, CutPolicy, Location, Recorder, Repository, Source,
 };
 use tetrarch_client::Client;
-use tetrarch_runtime::{Env, Moment, causes};
+use tetrarch_runtime::{Env, Instant, causes};
 
 #[derive(Debug, Args)]
 pub(super) struct ArchiveArgs {
@@ -44,7 +44,7 @@ struct Progress {
     /// What the last step has returned.
     last: Option<Archive>,
     /// When the next backup is due.
-    backup_due: Option<Moment>,
+    backup_due: Option<Instant>,
     /// Whether the cluster did not record the last step, which the user was told.
     has_warned: bool,
 }

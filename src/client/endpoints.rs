@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::call::Target;
 use super::endpoint::{PLAIN, TLS};
 use crate::limits;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_types::NamespaceId;
 use tetrarch_wire::ClusterView;
 
@@ -42,11 +42,11 @@ struct Known {
     /// Whether the cluster moves leaders to the zone of the nodes that receive the writes.
     follows_writers: bool,
     /// For each unreachable address, the time before which it gets no request.
-    backing_off: HashMap<String, Moment>,
+    backing_off: HashMap<String, Instant>,
     /// For each endpoint that sent `Retry-After`, the time before which it gets no request.
-    retry_after: HashMap<String, Moment>,
+    retry_after: HashMap<String, Instant>,
     turn: usize,
-    refreshed_at: Option<Moment>,
+    refreshed_at: Option<Instant>,
     outdated: bool,
     /// Whether a call for a key was made: a program that makes only one needs no table.
     had_key_call: bool,
@@ -68,7 +68,7 @@ enum Check {
     Running,
     Passed,
     /// It did not at this moment.
-    Failed(Moment),
+    Failed(Instant),
 }
 
 /// Whether an address that a node has named may be used.
@@ -90,11 +90,11 @@ impl Known {
         (slot <= *last).then_some(*group)
     }
 
-    fn is_unavailable(&self, endpoint: &str, now: Moment) -> bool {
+    fn is_unavailable(&self, endpoint: &str, now: Instant) -> bool {
         self.available_at(endpoint).is_some_and(|until| until > now)
     }
 
-    fn available_at(&self, endpoint: &str) -> Option<Moment> {
+    fn available_at(&self, endpoint: &str) -> Option<Instant> {
         self.retry_after.get(endpoint).copied().max(self.backing_off.get(endpoint).copied())
     }
 }
@@ -113,7 +113,7 @@ impl EndpointSelector {
 
     /// The leader of the key's group, if it is known and available. While leaders follow the
     /// writers it must be an endpoint: the cluster takes the zone of the asked node for the client's.
-    pub(super) fn leader_for(&self, ns: &str, key: &[u8], now: Moment) -> Option<String> {
+    pub(super) fn leader_for(&self, ns: &str, key: &[u8], now: Instant) -> Option<String> {
         let known = self.known.lock();
         let leader = known.leaders.get(&known.group(ns, key)?)?;
         let is_near = !known.follows_writers || self.endpoints.contains(leader);
@@ -125,7 +125,7 @@ impl EndpointSelector {
     /// An urgent call prefers an endpoint that has sent `Retry-After` to one that does not respond.
     pub(super) fn next_endpoint(
         &self,
-        now: Moment,
+        now: Instant,
         avoid: Option<&str>,
         is_urgent: bool,
     ) -> String {
@@ -151,17 +151,17 @@ impl EndpointSelector {
     }
 
     /// Records that an endpoint gets no request before `until`, as its `Retry-After` requires.
-    pub(super) fn set_retry_after(&self, endpoint: &str, until: Moment) {
+    pub(super) fn set_retry_after(&self, endpoint: &str, until: Instant) {
         self.known.lock().retry_after.insert(endpoint.to_owned(), until);
     }
 
     /// Whether an address is neither skipped after a failure nor waiting for its `Retry-After`.
-    pub(super) fn is_available(&self, endpoint: &str, now: Moment) -> bool {
+    pub(super) fn is_available(&self, endpoint: &str, now: Instant) -> bool {
         !self.known.lock().is_unavailable(endpoint, now)
     }
 
     /// The shortest remaining `Retry-After` of the endpoints; zero when one of them has none.
-    pub(super) fn shortest_wait(&self, now: Moment) -> Duration {
+    pub(super) fn shortest_wait(&self, now: Instant) -> Duration {
         let mut known = self.known.lock();
         known.retry_after.retain(|_, until| *until > now);
         let substitutes = self.substitutes(&known);
@@ -172,7 +172,7 @@ impl EndpointSelector {
     }
 
     /// Skips an address for a moment.
-    pub(super) fn back_off(&self, endpoint: &str, now: Moment) {
+    pub(super) fn back_off(&self, endpoint: &str, now: Instant) {
         let mut known = self.known.lock();
         let until = now + Duration::from_millis(limits::ENDPOINT_REST_MS);
         known.backing_off.insert(endpoint.to_owned(), until);
@@ -183,7 +183,7 @@ impl EndpointSelector {
 
     /// Whether an address that a node has named may be used. Returns `Unchecked` to one caller at a
     /// time, which then checks it.
-    pub(super) fn advertised(&self, address: &str, now: Moment) -> Advertised {
+    pub(super) fn advertised(&self, address: &str, now: Instant) -> Advertised {
         if self.endpoints.iter().any(|endpoint| endpoint == address) {
             return Advertised::Usable;
         }
@@ -202,7 +202,7 @@ impl EndpointSelector {
     }
 
     /// Records the result of a check: the id of the cluster that the address leads to, if any.
-    pub(super) fn checked(&self, address: &str, leads_to: Option<&str>, now: Moment) {
+    pub(super) fn checked(&self, address: &str, leads_to: Option<&str>, now: Instant) {
         let mut known = self.known.lock();
         let is_same = leads_to.is_some() && known.cluster.as_deref() == leads_to;
         let check = if is_same { Check::Passed } else { Check::Failed(now) };
@@ -238,7 +238,7 @@ impl EndpointSelector {
     /// Whether the caller should read the routes now. Returns `true` to one caller at a time, and
     /// not at the first call: any node answers that one sooner than the client could read the
     /// routes.
-    pub(super) fn needs_refresh(&self, now: Moment) -> bool {
+    pub(super) fn needs_refresh(&self, now: Instant) -> bool {
         let mut known = self.known.lock();
         if !std::mem::replace(&mut known.had_key_call, true) {
             return false;

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::http_client::{ConnectionOptions, HttpClient, SendError};
 use crate::limits;
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Instant};
 
 /// The version of HTTP with which a client sends its requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ enum Support {
     Checking,
     Present,
     /// It does not; the next check is not before this moment.
-    Absent(Moment),
+    Absent(Instant),
 }
 
 /// The HTTP/2 connections of a client.

@@ -34,7 +34,7 @@ use super::call::{Call, Idempotency, Repeat};
 use super::encoding::{duration_text, segment};
 use super::locks::HeldLock;
 use super::{Client, ClientError};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::clock::sleep_until;
 use tetrarch_wire::{LEASES_PATH, LeaseEnded, LeaseGrant, LeaseNear, LeaseView};
 
@@ -44,7 +44,7 @@ pub enum LeaseState {
     /// The lease is live, at least until this time.
     Live {
         /// The end, by this process's clock.
-        until: Moment,
+        until: Instant,
     },
     /// The lease ended, or may have ended.
     Lost {
@@ -60,7 +60,7 @@ pub struct LeaseKeeper {
     id: String,
     ttl: Duration,
     state: watch::Receiver<LeaseState>,
-    /// The time until which the lease is certainly live, in nanoseconds of a [`Moment`].
+    /// The time until which the lease is certainly live, in nanoseconds of a [`Instant`].
     until: Arc<AtomicU64>,
     /// The lock that the lease holds. A renewal counts only if this lock is still held after it.
     lock: Arc<OnceLock<HeldLock>>,
@@ -150,7 +150,7 @@ impl Client {
         Ok(self.keeper(lease.id, Duration::from_millis(lease.ttl_ms), asked))
     }
 
-    fn keeper(&self, id: String, ttl: Duration, asked: Moment) -> LeaseKeeper {
+    fn keeper(&self, id: String, ttl: Duration, asked: Instant) -> LeaseKeeper {
         let stop = CancellationToken::new();
         let (sender, state) = watch::channel(LeaseState::Live { until: asked + ttl });
         let until = Arc::new(AtomicU64::new((asked + ttl).0));
@@ -237,7 +237,7 @@ impl LeaseKeeper {
     /// The time since the lease was last certainly live; zero while it is live.
     pub fn over_for(&self) -> Duration {
         let now = self.client.inner.env.clock.now();
-        now.since(Moment(self.until.load(Ordering::SeqCst)))
+        now.since(Instant(self.until.load(Ordering::SeqCst)))
     }
 
     /// Waits until at most `remaining` of the time to live is left because renewals fail, or until

@@ -149,7 +149,7 @@ pub use txn::{Txn, ops};
 pub use watch::{Change, ChangeKind, Event, Since, Unit, WatchRequest};
 
 pub use tetrarch_runtime::Env;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 pub use tetrarch_tls::{ClientFiles, ClientTls, TlsError};
 pub use tetrarch_wire as wire;
 
@@ -242,7 +242,7 @@ struct Inner {
     /// Longest request of a batch: half of the last one that a proxy has refused as too large.
     batch_bytes_max: AtomicUsize,
     /// When [`RetryPolicy::notify`] was called last.
-    notified_at: Mutex<Option<Moment>>,
+    notified_at: Mutex<Option<Instant>>,
 }
 
 impl Client {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::retry_state::BACKOFF;
 use super::{Change, ChangeKind, Client, ClientError, Row, Since, Unit, WatchRequest};
 use crate::limits::CLIENT_MIRROR_BYTES_MAX;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 const MODE_UNSUPPORTED: &str = "mode_unsupported";
 
@@ -62,12 +62,12 @@ impl Mirror {
 struct State {
     rows: Result<Snapshot, ClientError>,
     bytes: usize,
-    confirmed_at: Moment,
+    confirmed_at: Instant,
 }
 
 impl State {
     /// Applies the changes of a unit, and returns whether there were any.
-    fn apply(&mut self, changes: Vec<Change>, now: Moment) -> bool {
+    fn apply(&mut self, changes: Vec<Change>, now: Instant) -> bool {
         self.confirmed_at = now;
         let Some(rows) = self.rows.as_mut().ok().filter(|_| !changes.is_empty()) else {
             return false;

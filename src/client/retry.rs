@@ -23,7 +23,7 @@ use super::http2::{HttpVersion, is_not_begun};
 use super::retry_state::RetryState;
 use super::{Client, ClientError, LogPosition, endpoint};
 use crate::limits;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_wire::{
     IDEMPOTENCY_KEY, KV_CLUSTER, KV_GROUP, KV_INDEX, KV_LEADER, KV_LEADER_ZONE, KV_RECEIPT,
     KV_REPLAYED, KV_SERVED_BY, KV_SESSION, KV_TRIED_ELSEWHERE, Outcome, REQUEST_TIMEOUT,
@@ -193,7 +193,7 @@ impl Client {
     }
 
     /// Reports to the policy's callback that a call takes long, and why.
-    pub(super) fn notify_slow_call(&self, began: Moment, cause: Option<&ClientError>) {
+    pub(super) fn notify_slow_call(&self, began: Instant, cause: Option<&ClientError>) {
         let is_slow = self.inner.env.clock.now().since(began) >= limits::CLIENT_NOTE_AFTER;
         if let Some(error) = cause.filter(|_| is_slow) {
             self.notify_retry(error);
@@ -214,7 +214,7 @@ impl Client {
 
     /// Whether a request may go to an address that a node has named. An unknown address is checked
     /// in the background; meanwhile calls go to the endpoints.
-    fn may_go_to(&self, address: &str, now: Moment) -> bool {
+    fn may_go_to(&self, address: &str, now: Instant) -> bool {
         match self.inner.selector.advertised(address, now) {
             Advertised::Usable => true,
             Advertised::Unusable => false,
@@ -296,7 +296,7 @@ impl Client {
         if answer.status < 400 { Ok(answer) } else { Err(ClientError::of(&answer, false)) }
     }
 
-    fn choose(&self, call: &Call<'_>, now: Moment, avoid: Option<&str>) -> String {
+    fn choose(&self, call: &Call<'_>, now: Instant, avoid: Option<&str>) -> String {
         let selector = &self.inner.selector;
         let key = call.target.key().filter(|_| !self.inner.options.pinned);
         // Programs rely on their nearby endpoints to serve weak reads in their own namespaces.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::ClientError;
 use crate::limits;
-use tetrarch_runtime::{Backoff, Moment};
+use tetrarch_runtime::{Backoff, Instant};
 
 /// The pauses between the tries of a request.
 pub(super) const BACKOFF: Backoff = Backoff::new(
@@ -18,8 +18,8 @@ pub(super) const BACKOFF: Backoff = Backoff::new(
 
 #[derive(Debug)]
 pub(super) struct RetryState {
-    pub(super) began: Moment,
-    pub(super) deadline: Moment,
+    pub(super) began: Instant,
+    pub(super) deadline: Instant,
     pub(super) backoff: Backoff,
     /// Whether a leader that a response names gets an immediate try: only the first response
     /// counts, and only before the first pause.
@@ -39,11 +39,11 @@ pub(super) struct RetryState {
     /// The endpoints that refuse connections.
     refusing: Vec<String>,
     /// The time since which all endpoints refuse connections.
-    refused_since: Option<Moment>,
+    refused_since: Option<Instant>,
 }
 
 impl RetryState {
-    pub(super) fn new(now: Moment, deadline: Moment) -> Self {
+    pub(super) fn new(now: Instant, deadline: Instant) -> Self {
         Self {
             began: now,
             deadline,
@@ -66,7 +66,7 @@ impl RetryState {
         endpoint: &str,
         error: ClientError,
         endpoints: &[String],
-        now: Moment,
+        now: Instant,
     ) {
         if !error.is_refusal() {
             self.refusing.clear();
@@ -96,7 +96,7 @@ impl RetryState {
     }
 
     /// Whether all endpoints have refused connections for at least `limit`.
-    pub(super) fn is_refused_for(&self, limit: Option<Duration>, now: Moment) -> bool {
+    pub(super) fn is_refused_for(&self, limit: Option<Duration>, now: Instant) -> bool {
         let refused = self.refused_since.map(|since| now.since(since));
         limit.is_some_and(|limit| refused.is_some_and(|refused| refused >= limit))
     }

@@ -4,13 +4,13 @@
 
 use super::call::Call;
 use super::{Client, namespaces};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_wire::CLUSTER_PATH;
 
 impl Client {
     /// Reads the routes when they are missing or known to be wrong. If that fails, the call goes to
     /// any endpoint.
-    pub(super) async fn refresh_routes(&self, call: &Call<'_>, deadline: Moment) {
+    pub(super) async fn refresh_routes(&self, call: &Call<'_>, deadline: Instant) {
         let inner = &self.inner;
         let now = inner.env.clock.now();
         let Some((ns, _)) = call.target.key().filter(|_| !inner.options.pinned) else { return };

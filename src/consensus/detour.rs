@@ -36,7 +36,7 @@ use tetrarch_model::{NodeId, codec};
 use tetrarch_peer::{
     Channel, PeerError, PeerStream, Priority, Rejected, Suspects, Suspicion, Transport,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 const WHAT: &str = "relayed message";
 const NO_MEMORY: &str = "the relay holds too many messages";
@@ -88,10 +88,10 @@ fn seal_result(
     envelope: Envelope,
     result: Result<Bytes, PeerError>,
 ) -> Result<Bytes, Rejected> {
-    let (relay, unknown) = (groups.node(), |reason: &str| codec::seal(&Some(reason), &[]));
+    let (relay, unknown) = (groups.node(), |reason: &str| codec::encode(&Some(reason), &[]));
     match result {
         Ok(_) if !envelope.is_right_process(groups) => Ok(unknown("the target has restarted")),
-        Ok(reply) => Ok(hold(groups, codec::seal(&None::<&str>, &[&reply]))
+        Ok(reply) => Ok(hold(groups, codec::encode(&None::<&str>, &[&reply]))
             .unwrap_or_else(|| unknown(NO_MEMORY))),
         Err(PeerError::Unknown { reason }) => Ok(unknown(&reason)),
         // Callers recognize an older release or a corrupt checkpoint by this text.
@@ -101,7 +101,7 @@ fn seal_result(
 }
 
 fn open_result(reply: &Bytes) -> Result<Bytes, PeerError> {
-    match codec::open(WHAT, reply) {
+    match codec::decode(WHAT, reply) {
         Ok((None, reply)) => Ok(reply),
         Ok((Some(reason), _)) => Err(PeerError::Unknown { reason }),
         Err(error) => Err(PeerError::Unknown { reason: error.to_string() }),
@@ -152,7 +152,7 @@ impl Detours {
             it.accepted_process(to).ok_or_else(|| PeerError::not_sent("the node is not verified"))
         };
         let process = self.detector.as_deref().map(verified).transpose()?;
-        Ok(codec::seal(&Envelope { to, process, channel: channel.0, priority, timeout }, &[body]))
+        Ok(codec::encode(&Envelope { to, process, channel: channel.0, priority, timeout }, &[body]))
     }
 
     /// Returns the node through which messages to another one go now.
@@ -212,7 +212,7 @@ impl Transport for Detours {
         self.direct.is_connected(self.relay_to(to).unwrap_or(to))
     }
 
-    fn connected_since(&self, to: NodeId) -> Option<Moment> {
+    fn connected_since(&self, to: NodeId) -> Option<Instant> {
         self.direct.connected_since(self.relay_to(to).unwrap_or(to))
     }
 
@@ -241,7 +241,7 @@ impl Transport for Detours {
 fn accept(groups: &Groups, message: &Bytes) -> Result<(Envelope, Bytes), Rejected> {
     let refused = |why: &str| Rejected::new(format!("node {} as a relay: {why}", groups.node()));
     let (envelope, body): (Envelope, _) =
-        codec::open(WHAT, message).map_err(|error| refused(&error.to_string()))?;
+        codec::decode(WHAT, message).map_err(|error| refused(&error.to_string()))?;
     if envelope.channel == DETOUR.0 {
         return Err(refused("a message is relayed only once"));
     } else if groups.transport().suspicion(envelope.to).is_some() {

@@ -1,22 +1,22 @@
 //! Applies the disk budget to groups: the pressure of the other voters, the entries that a follower takes, and what
 //! uses the disk.
 //!
-//! Why it exists: a leader with room would otherwise fill the reserves of the followers that its deletions need.
-//! Promises: a follower without room falls behind, and does not stop. Relies on: `tetrarch_storage::budget`.
+//! Why it exists: a leader with space would otherwise fill the reserves of the followers that its deletions need.
+//! Promises: a follower without space falls behind, and does not stop. Relies on: `tetrarch_storage::budget`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
 
-use crate::limits::{APPEND_ROOM_RETRY, DISK_REPORT_MAX, LEADER_BALANCE_TICK};
+use crate::limits::{APPEND_SPACE_RETRY, DISK_REPORT_MAX, LEADER_BALANCE_TICK};
 use crate::membership::node_report;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::types::AppendRequest;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{Rejected, Transport};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_storage::budget::{DiskPressure, DiskUsage};
 
 /// What a node knows of full disks, beside its own budget.
@@ -25,7 +25,7 @@ pub(crate) struct FullDisks {
     /// The pressure of each other node whose disk is in trouble.
     others: RwLock<BTreeMap<NodeId, DiskPressure>>,
     /// When this node last refused the entries of a leader.
-    refused_at: Mutex<Option<Moment>>,
+    refused_at: Mutex<Option<Instant>>,
 }
 
 /// Asks the nodes whose disk is in trouble for its pressure, for ever.
@@ -40,7 +40,7 @@ pub(crate) async fn follow_others(groups: &Groups) {
     }
 }
 
-/// Refuses entries for which this node has no room, after a pause: the leader sends them again at once.
+/// Refuses entries for which this node has no space, after a pause: the leader sends them again at once.
 pub(crate) async fn check_append(
     groups: &Groups,
     id: GroupId,
@@ -48,11 +48,11 @@ pub(crate) async fn check_append(
 ) -> Result<(), Rejected> {
     // A change of the catalog may drop a group or an eventual namespace.
     let is_taken = || id == GroupId::SYSTEM || groups.disk_pressure() < DiskPressure::Exhausted;
-    if bytes == 0 || (groups.log().has_room(bytes) && is_taken()) {
+    if bytes == 0 || (groups.log().has_space(bytes) && is_taken()) {
         return Ok(());
     }
     *groups.full_disks.refused_at.lock() = Some(groups.env().clock.now());
-    tokio::time::sleep(APPEND_ROOM_RETRY).await;
+    tokio::time::sleep(APPEND_SPACE_RETRY).await;
     Err(Rejected::new("the disk of this node is full"))
 }
 
@@ -99,7 +99,7 @@ impl Groups {
         sets.iter().filter_map(of_majority).max().unwrap_or_default()
     }
 
-    /// Returns whether the disks of a group that is led here have room for renewals.
+    /// Returns whether the disks of a group that is led here have space for renewals.
     pub(crate) fn takes_renewals(&self, group: &Group) -> bool {
         self.disk_pressure().max(self.quorum_pressure(group)) < DiskPressure::Exhausted
     }

@@ -17,7 +17,7 @@ pub enum ProposeError {
     /// The group's queue is full.
     #[error("too many proposals wait for the group")]
     Overloaded,
-    /// The disk of the leader has no room for the command, or those of too many followers.
+    /// The disk of the leader has no space for the command, or those of too many followers.
     #[error("a disk of the group has no room: `tetrarch cluster status` shows what uses it")]
     DiskFull,
     /// The command does not fit into an entry of the log.

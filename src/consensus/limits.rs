@@ -283,10 +283,10 @@ pub const LOG_QUIET_AFTER: Duration = Duration::from_secs(20);
 pub const LOG_QUIET_BYTES: u64 = 1024 * 1024;
 
 /// Shortest time between two purges for a disk that is only short. Each writes checkpoints of all groups.
-pub const LOG_ROOM_PURGE_EVERY: Duration = Duration::from_secs(5);
+pub const LOG_SPACE_PURGE_EVERY: Duration = Duration::from_secs(5);
 
-/// The pause before a follower refuses entries for which its disk has no room.
-pub const APPEND_ROOM_RETRY: Duration = Duration::from_millis(500);
+/// The pause before a follower refuses entries for which its disk has no space.
+pub const APPEND_SPACE_RETRY: Duration = Duration::from_millis(500);
 
 /// How long a node waits for the checkpoint that replaces a damaged one, before it asks again.
 pub const REBUILD_WAIT_MAX: Duration = Duration::from_secs(6 * 3600);

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::limits::{REFUSALS_KEPT_MAX, REFUSED_ADDRESS_CHARS_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_peer::HandshakeRejection;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// A rejection of or by another node.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub struct Refusal {
     /// The reason.
     pub rejection: HandshakeRejection,
     /// The time.
-    pub at: Moment,
+    pub at: Instant,
 }
 
 impl Refusal {
@@ -34,7 +34,7 @@ impl Refusal {
         node: NodeId,
         address: &str,
         rejection: HandshakeRejection,
-        at: Moment,
+        at: Instant,
     ) -> Self {
         Self {
             node,
@@ -85,7 +85,7 @@ mod tests {
     fn repeated_rejection_is_logged_ever_less() {
         let refusals = Refusals::default();
         let note =
-            |node, rejection| refusals.note(Refusal::new(NodeId(node), "", rejection, Moment(0)));
+            |node, rejection| refusals.note(Refusal::new(NodeId(node), "", rejection, Instant(0)));
         let logged = (0..1_000).filter(|_| note(4, HandshakeRejection::Unknown).is_some());
         assert_eq!(logged.count(), 10);
         assert_eq!(note(4, HandshakeRejection::NotReady), Some(1));

@@ -29,7 +29,7 @@ use crate::raft::write_hold::HoldRequest;
 use crate::reads::commit_reports::{ReportsReply, ReportsRequest};
 use crate::resharding::{CopyOrder, CopyStatus, ProposalResult, ReshardProgress};
 use crate::takeover;
-use tetrarch_model::codec::{CodecError, open};
+use tetrarch_model::codec::{CodecError, decode};
 use tetrarch_model::{ClusterId, GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_peer::Priority::{Control, Data};
 use tetrarch_peer::{BulkChannel, CallChannel, Channel, Encoding, StreamChannel};
@@ -183,7 +183,7 @@ const fn raft_call<const TAG: u8, Q: Wire, R: Wire>() -> RaftCall<Q, R> {
 }
 
 fn decode_wire<T: Wire>(bytes: &Bytes) -> Result<T, CodecError> {
-    Ok(T::from_form(open(RAFT_MESSAGE, bytes)?.0))
+    Ok(T::from_form(decode(RAFT_MESSAGE, bytes)?.0))
 }
 
 fn encode_append((group, request): &(GroupId, AppendRequest)) -> Bytes {

@@ -115,7 +115,7 @@ impl ConsensusRpcServer {
             let state = groups.state().clone();
             let written = tasks
                 .blocking(move || {
-                    state.check_room_for(chunk.len() as u64)?;
+                    state.check_space_for(chunk.len() as u64)?;
                     receiver.write(&chunk).map(|()| receiver)
                 })
                 .await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant as TokioInstant, sleep};
 
 use super::fitness::Fitness;
 use super::membership::bootstrap::Bootstrap;
@@ -31,7 +31,7 @@ use tetrarch_peer::{
 };
 use tetrarch_runtime::clock::TokioClock;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Moment, Tasks};
+use tetrarch_runtime::{Clock, Env, Instant, Tasks};
 use tetrarch_storage::State;
 use tetrarch_storage::disk::SimDisk;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
@@ -134,7 +134,7 @@ pub(super) async fn poll_until(
     limit: Duration,
     holds: impl Fn() -> bool,
 ) -> Duration {
-    let began = Instant::now();
+    let began = TokioInstant::now();
     while !holds() {
         assert!(began.elapsed() < limit, "the condition never holds");
         sleep(interval).await;
@@ -276,7 +276,7 @@ impl SuspendedClock {
 }
 
 impl Clock for SuspendedClock {
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.awake.now() + Duration::from_nanos(self.suspended.load(Ordering::SeqCst))
     }
 

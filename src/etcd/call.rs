@@ -29,7 +29,7 @@ use tetrarch_etcd_client::{Code, Status};
 use tetrarch_http::{ClientCertificate, OtherApi, OtherRequest};
 use tetrarch_model::etcd::Span;
 use tetrarch_placement::Right;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::memory::Reservation;
 use tetrarch_service::{Access, Context, ErrorCode, KeyRange, Service};
 
@@ -47,7 +47,7 @@ pub(crate) struct Call<'a> {
     head: Parts,
     body: Body,
     /// When the client's own timeout is over.
-    deadline: Option<Moment>,
+    deadline: Option<Instant>,
     /// The namespace, if the client demands that it has a leader.
     led: Option<EtcdNamespace>,
     /// The memory of the decoded items of a long transaction.

@@ -141,11 +141,11 @@ pub(crate) async fn watch(call: &mut Call<'_>) -> Result<Response, Failure> {
     // After any other code, gRPC libraries would take the node for unhealthy.
     let full =
         || Failure::new(Code::UNIMPLEMENTED, "this node serves no more health watches: use Check");
-    let place = call.listener.health_watches.take(&Access::Open).ok_or_else(full)?;
+    let permit = call.listener.health_watches.take(&Access::Open).ok_or_else(full)?;
     let (status, tasks) =
         (status_of(call.service(), &request.service), call.service().env().tasks.clone());
     Ok(call.stream(async_stream::stream! {
-        let _place = place;
+        let _permit = permit;
         yield Ok(vec![HealthCheckResponse { status }]);
         tasks.waits_ended().await;
         if status == SERVING {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tetrarch_http::{HttpService, OtherApi};
-use tetrarch_service::SharedPlaces;
+use tetrarch_service::SharedPermits;
 
 pub use store::EtcdStore;
 
@@ -53,13 +53,13 @@ struct Listener {
     api: OtherApi,
     store: EtcdStore,
     options: EtcdOptions,
-    health_watches: SharedPlaces,
+    health_watches: SharedPermits,
 }
 
 /// Creates the HTTP service of a listener.
 pub fn service(api: OtherApi, store: EtcdStore, options: EtcdOptions) -> HttpService {
     let rules = api.grpc_rules(call::kind_of);
-    let health_watches = SharedPlaces::new(limits::HEALTH_WATCHES_MAX, 0);
+    let health_watches = SharedPermits::new(limits::HEALTH_WATCHES_MAX, 0);
     let listener = Arc::new(Listener { api, store, options, health_watches });
     HttpService::of_handler(rules, Some(listener.api.clone()), move |request| {
         listener.api.traced(&listener.options.namespace, request, |request| {

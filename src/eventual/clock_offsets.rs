@@ -19,27 +19,27 @@ use crate::limits::{CLOCK_SAMPLE_KEPT, CLOCK_SAMPLES_MAX, MAX_DRIFT_MS};
 use crate::steady_time::SteadyTime;
 use tetrarch_model::NodeId;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Instant};
 
 /// A request for a peer's time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockReading {
     /// When this node sent the request.
-    pub(crate) asked: Moment,
+    pub(crate) asked: Instant,
     /// The peer's wall clock.
     pub(crate) theirs_ms: u64,
     /// When the answer arrived.
-    pub(crate) answered: Moment,
+    pub(crate) answered: Instant,
 }
 
 impl ClockReading {
     /// Returns the earliest time that the peer's clock can show now.
-    fn earliest_ms(&self, now: Moment) -> u64 {
+    fn earliest_ms(&self, now: Instant) -> u64 {
         self.theirs_ms.saturating_add(now.since(self.answered).as_millis().try_into().unwrap_or(0))
     }
 
     /// Returns the latest time that the peer's clock can show now.
-    fn latest_ms(&self, now: Moment) -> u64 {
+    fn latest_ms(&self, now: Instant) -> u64 {
         self.theirs_ms.saturating_add(now.since(self.asked).as_millis().try_into().unwrap_or(0))
     }
 }
@@ -132,8 +132,8 @@ mod tests {
     struct At(u64, u64);
 
     impl Clock for At {
-        fn now(&self) -> Moment {
-            Moment(0) + Duration::from_millis(self.0)
+        fn now(&self) -> Instant {
+            Instant(0) + Duration::from_millis(self.0)
         }
 
         fn wall_ms(&self) -> u64 {

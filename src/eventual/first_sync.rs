@@ -99,7 +99,7 @@ fn read(log: &impl ShardLog) -> Result<Option<JoinRecord>, ReadError> {
     let Some(entry) = entries.first() else {
         return Err(ReadError { reason: format!("{WHAT} is missing in the log") });
     };
-    Ok(Some(codec::open_whole(WHAT, &entry.bytes)?))
+    Ok(Some(codec::decode_whole(WHAT, &entry.bytes)?))
 }
 
 impl FirstSyncs {
@@ -141,7 +141,7 @@ impl FirstSyncs {
             return Ok(());
         };
         let last = self.log.state(GROUP).last_index.unwrap_or(0);
-        let bytes = codec::seal_whole(&next, next.awaited.len() * 3);
+        let bytes = codec::encode_whole(&next, next.awaited.len() * 3);
         let (done, flushed) = oneshot::channel();
         let entry = Entry { index: last + 1, bytes };
         self.log.append(GROUP, vec![entry], Box::new(move |result| drop(done.send(result))));

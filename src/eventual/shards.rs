@@ -30,7 +30,7 @@ use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::links::{connects_all, holders, readers};
 use tetrarch_placement::{Catalog, Feature, Mode, NamespaceEntry, NodeEntry, NodeState};
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
-use tetrarch_runtime::{Env, Moment, boxed};
+use tetrarch_runtime::{Env, Instant, boxed};
 use tetrarch_storage::budget::DiskPressure;
 use tetrarch_storage::log::Log;
 use tetrarch_storage::{GroupId, State};
@@ -184,7 +184,7 @@ impl Shards {
     }
 
     /// Records a node's wall clock, which has just arrived. `asked` is when this node sent the request.
-    pub fn clock_heard(&self, node: NodeId, theirs_ms: u64, asked: Moment) {
+    pub fn clock_heard(&self, node: NodeId, theirs_ms: u64, asked: Instant) {
         let answered = self.config.env.clock.now();
         self.clocks.record(node, ClockReading { asked, theirs_ms, answered });
     }
@@ -422,7 +422,7 @@ impl Shards {
             let is_due = due.contains(&group);
             let kept = self.config.env.tasks.blocking(move || {
                 if is_due {
-                    shard.checkpoint_if_room()?;
+                    shard.checkpoint_if_space()?;
                 }
                 shard.trim(bytes, each)
             });

@@ -10,18 +10,18 @@ use crate::limits::{
     SWITCH_DOWNTIME_MAX_MS,
 };
 use tetrarch_model::eventual::ClockState;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// A [`ClockState`] at a moment of this run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SteadyTime {
-    at: Moment,
+    at: Instant,
     pub(crate) state: ClockState,
 }
 
 impl SteadyTime {
     /// Starts at a time that is trusted.
-    pub(crate) const fn new(at: Moment, ms: u64) -> Self {
+    pub(crate) const fn new(at: Instant, ms: u64) -> Self {
         let state = ClockState {
             steady_ms: ms,
             with_downtime_ms: ms,
@@ -33,7 +33,7 @@ impl SteadyTime {
     }
 
     /// Continues from the state of an earlier run.
-    pub(crate) const fn resume(at: Moment, mut state: ClockState, wall_ms: u64) -> Self {
+    pub(crate) const fn resume(at: Instant, mut state: ClockState, wall_ms: u64) -> Self {
         let downtime_ms = wall_ms.saturating_sub(state.wall_ms);
         if downtime_ms <= SWITCH_DOWNTIME_MAX_MS {
             state.with_downtime_ms = state.with_downtime_ms.saturating_add(downtime_ms);
@@ -42,7 +42,7 @@ impl SteadyTime {
     }
 
     /// Returns this time at a later moment, by the monotonic clock alone.
-    pub(crate) fn advanced(mut self, now: Moment) -> Self {
+    pub(crate) fn advanced(mut self, now: Instant) -> Self {
         let elapsed_ms = u64::try_from(now.since(self.at).as_millis()).unwrap_or(0);
         let ClockState { steady_ms, with_downtime_ms, wall_ms, step_ms, step_age_ms } =
             &mut self.state;
@@ -54,7 +54,7 @@ impl SteadyTime {
     }
 
     /// Returns this time after a reading of the wall clock.
-    pub(crate) fn following(self, now: Moment, wall_ms: u64) -> Self {
+    pub(crate) fn following(self, now: Instant, wall_ms: u64) -> Self {
         let Self { at, mut state } = self.advanced(now);
         // What was taken back of a step has not lasted.
         state.step_ms =

@@ -246,7 +246,7 @@ pub const BATCH_SMALL_BYTES: usize = 3 * 1024 * 1024;
 pub const BATCH_MEMORY_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// How often a batch without room for results checks whether other batches have made some.
-pub const BATCH_ROOM_CHECK: Duration = Duration::from_millis(100);
+pub const BATCH_CAPACITY_CHECK: Duration = Duration::from_millis(100);
 
 /// How long a batch waits for other batches to make room for results, before its response begins
 /// although its body has not been read.

@@ -20,7 +20,7 @@ use tetrarch_consensus::ReadError;
 use tetrarch_model::etcd::Partition;
 use tetrarch_model::load::history_gap;
 use tetrarch_model::rows::{DATA, ETCD_PARTITION, HISTORY_GAP_KEY, kind_rows, lease_key};
-use tetrarch_model::ttl_mark::ttl_lease_of;
+use tetrarch_model::ttl_control_record::ttl_lease_of;
 use tetrarch_model::{GroupId, LeaseId, LeaseRow, NodeId, Row, split_data_key};
 use tetrarch_placement::RejectionCode;
 use tetrarch_service::access::admission::catalog_behind;
@@ -29,7 +29,7 @@ use tetrarch_service::etcd::deletions::EtcdDeletions;
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::local_groups::LocalGroups;
 use tetrarch_service::replica_read::ttl_states::{
-    TtlReader, TtlState, TtlVersion, marked_deadlines,
+    TtlReader, TtlState, TtlVersion, recorded_deadlines,
 };
 use tetrarch_service::replica_read::{read_index, scan_error};
 use tetrarch_service::request::Context;
@@ -120,9 +120,13 @@ impl Jobs {
         })?;
         self.coordinator.wait_for_min_epoch(self.coordinator.min_epoch(group)).await?;
         let (deadlines, now_ms) =
-            (marked_deadlines(&found.changes), self.service.env().clock.wall_ms());
-        let changes =
-            found.changes.into_iter().filter(|it| !it.is_mark()).map(KeyChange::from).collect();
+            (recorded_deadlines(&found.changes), self.service.env().clock.wall_ms());
+        let changes = found
+            .changes
+            .into_iter()
+            .filter(|it| !it.is_control_record())
+            .map(KeyChange::from)
+            .collect();
         let mut page = ChangePage { group: group.0, last: found.upto, changes };
         let groups = Arc::clone(&self.coordinator.groups);
         // There may be a lease for each change, and rows that are not in memory.
@@ -245,7 +249,7 @@ fn add_leases(
                 }
                 TtlState::Replaced(deadline_ms) => with_time(deadline_ms.saturating_sub(now_ms)),
                 TtlState::Expired(_) => with_time(0),
-                // Before catalog format 4 there are no marks. The next lease has the same TTL as a rule.
+                // Before catalog format 4 there are no control records. The next lease has the same TTL as a rule.
                 TtlState::Unrecorded | TtlState::NotFound(_) => {
                     let next = get(&version.key)?.as_ref().and_then(ttl_lease_of);
                     next.map(|next| get(&lease_key(next))).transpose()?.flatten()

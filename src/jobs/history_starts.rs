@@ -46,7 +46,7 @@ impl Jobs {
     async fn update_history_starts(&self, catalog: &Catalog) -> Result<(), ServiceError> {
         let except = self.fence_undated(catalog).boxed().await;
         let command = if catalog.has_undated_except(&except) {
-            // A fence of all groups has ended the transactions without marks.
+            // A fence of all groups has ended the transactions without control records.
             let all = groups_with_keys(catalog);
             let are_ended = except.is_empty() && groups_to_fence(catalog).keys().eq(&all);
             let asked = match catalog.lacks_last_unmarked() {

@@ -158,7 +158,7 @@ pub struct RollbackStep {
     /// The memory of the changes.
     pub memory: Reservation,
     /// When the comparison began, from which the TTLs of the changes count at the earliest.
-    compared_at: tetrarch_runtime::Moment,
+    compared_at: tetrarch_runtime::Instant,
     plan: Plan,
 }
 

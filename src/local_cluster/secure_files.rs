@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use tetrarch_client::{ClientFiles, ClientTls, ConnectionOptions, TlsError};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Clock, Moment, causes, random_token};
+use tetrarch_runtime::{Clock, Instant, causes, random_token};
 use tetrarch_tls::{CertificateDirectory, CreateError, NodeFiles, NodeTls};
 
 use crate::credentials::Credentials;
@@ -229,7 +229,7 @@ fn remove(path: &Path) -> Result<(), SecureFilesError> {
 /// The time at which a certificate must still be valid to be kept.
 #[derive(Debug)]
 struct RenewalClock {
-    now: Moment,
+    now: Instant,
     wall_ms: u64,
 }
 
@@ -241,7 +241,7 @@ impl RenewalClock {
 }
 
 impl Clock for RenewalClock {
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.now
     }
 

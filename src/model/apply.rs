@@ -86,9 +86,9 @@ pub trait View {
         let (mut rows, mut left) =
             (self.scan_within(from, to, limit, ETCD_PAGE_BYTES)?, ETCD_PAGE_BYTES);
         rows.retain(|(key, row)| {
-            let has_room = left > 0;
+            let has_capacity = left > 0;
             left = left.saturating_sub(key.len() + row.len());
-            has_room
+            has_capacity
         });
         let has_more = rows.len() == limit || left == 0;
         Ok((rows, has_more))
@@ -214,7 +214,7 @@ pub fn apply(
         Command::Settle(asked) => {
             let mut batch = EntryWriteBatch::new(metadata, view, index, 0);
             let reply = transaction::settle(&mut batch, asked)?;
-            finish_with_marks(batch, reply, command)
+            finish_with_control_records(batch, reply, command)
         }
         Command::Inherited(change) => inherited::apply(view, change),
         Command::HistoryGap => Ok(load::note_gap(index)),
@@ -317,11 +317,11 @@ fn apply_request(
     if request.idempotency_key.is_some() && is_result && !reply.is_over_quota() {
         records::retain(&mut batch, command, &reply)?;
     }
-    finish_with_marks(batch, reply, command)
+    finish_with_control_records(batch, reply, command)
 }
 
 /// Returns the outcome of an entry that writes keys, with its time and the deadlines of the values that it replaces.
-fn finish_with_marks(
+fn finish_with_control_records(
     mut batch: EntryWriteBatch<'_>,
     reply: Reply,
     command: &Command,
@@ -329,7 +329,7 @@ fn finish_with_marks(
     let (view, is_format_4) = (batch.view, batch.rules.has_lease_reserve);
     let ended = std::mem::take(&mut batch.changes.ended_ttls);
     let mut outcome = with_time(batch.finish(reply), command);
-    super::ttl_mark::add(view, &mut outcome.effects, &ended, is_format_4)?;
+    crate::ttl_control_record::add(view, &mut outcome.effects, &ended, is_format_4)?;
     Ok(outcome)
 }
 

@@ -33,7 +33,7 @@ pub struct BackupLineage {
     /// Whether such a release has recorded one since the cluster has had a lineage.
     pub has_unmarked_writer: bool,
     /// A backup location in which another history of this cluster was found, and when.
-    pub forked_place: Option<(String, u64)>,
+    pub forked_location: Option<(String, u64)>,
 }
 
 /// A change of the lineage. Applying it twice is harmless.
@@ -60,7 +60,8 @@ impl BackupLineage {
         cluster: ClusterId,
         now_ms: u64,
     ) -> Result<Self, CodecError> {
-        let stored = row.map(|row| codec::open_whole::<Self>("backup lineage", row)).transpose()?;
+        let stored =
+            row.map(|row| codec::decode_whole::<Self>("backup lineage", row)).transpose()?;
         let last =
             last_backup.map(LastBackup::decode).transpose()?.filter(|it| it.cluster == cluster);
         Ok(stored.filter(|it| it.cluster == cluster).unwrap_or(Self {
@@ -68,7 +69,7 @@ impl BackupLineage {
             marks: BTreeMap::new(),
             unmarked_until_ms: last.map_or(now_ms, |last| last.at_ms),
             has_unmarked_writer: false,
-            forked_place: None,
+            forked_location: None,
         }))
     }
 
@@ -82,8 +83,8 @@ impl BackupLineage {
 
     fn record(&mut self, last: &LastBackup, is_forked: Option<bool>) {
         match is_forked {
-            Some(true) => self.forked_place = Some((last.place.clone(), last.at_ms)),
-            Some(false) => drop(self.forked_place.take_if(|(place, _)| *place == last.place)),
+            Some(true) => self.forked_location = Some((last.place.clone(), last.at_ms)),
+            Some(false) => drop(self.forked_location.take_if(|(place, _)| *place == last.place)),
             None => {
                 self.unmarked_until_ms = self.unmarked_until_ms.max(last.at_ms);
                 self.has_unmarked_writer = true;
@@ -108,7 +109,7 @@ impl LineageChange {
         }
         effects.push(Effect::plain(
             Bytes::from_static(BACKUP_LINEAGE_KEY),
-            Some(codec::seal(&lineage, &[])),
+            Some(codec::encode(&lineage, &[])),
         ));
         Ok(Outcome { reply: Reply::None, effects, leases: Vec::new() })
     }
@@ -127,7 +128,7 @@ mod tests {
             (LINEAGE_MARKS_MAX, Some(&3))
         );
         let read = |id| {
-            BackupLineage::of(Some(&codec::seal(&lineage, &[])), None, ClusterId(id), 9).unwrap()
+            BackupLineage::of(Some(&codec::encode(&lineage, &[])), None, ClusterId(id), 9).unwrap()
         };
         assert_eq!(read(1), lineage);
         assert!(read(2).marks.is_empty());

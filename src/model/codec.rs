@@ -2,10 +2,10 @@
 //!
 //! A log entry must be readable by the next release, and a 1 MiB value must not be copied in order
 //! to be read. So every record consists of one version byte, a postcard-encoded header of small
-//! fields, and the large byte strings as they are. [`open`] returns the tail as a slice of the
+//! fields, and the large byte strings as they are. [`decode`] returns the tail as a slice of the
 //! input buffer, which shares its memory.
 //!
-//! Promises: [`open`] never panics on any input and never allocates more than a small multiple of
+//! Promises: [`decode`] never panics on any input and never allocates more than a small multiple of
 //! the input's length. Relies on its callers to interpret the tail, and to reject one where none
 //! belongs ([`no_tail`]).
 //!
@@ -72,15 +72,15 @@ pub enum CodecError {
 /// # Panics
 /// Never for the headers of this crate: they hold numbers, booleans, strings, byte buffers and
 /// vectors of these, all of which postcard can write.
-pub fn seal<H: Serialize>(header: &H, tails: &[&[u8]]) -> Bytes {
+pub fn encode<H: Serialize>(header: &H, tails: &[&[u8]]) -> Bytes {
     seal_with_tails(VERSION, header, tails)
 }
 
 /// Writes a header in a format of its own version.
 ///
 /// # Panics
-/// As [`seal`].
-pub fn seal_as<H: Serialize>(version: u8, header: &H) -> Bytes {
+/// As [`encode`].
+pub fn encode_as<H: Serialize>(version: u8, header: &H) -> Bytes {
     seal_with_tails(version, header, &[])
 }
 
@@ -100,15 +100,15 @@ fn seal_with_tails<H: Serialize>(version: u8, header: &H, tails: &[&[u8]]) -> By
 const HEADER_BYTES_GUESS: usize = 32;
 
 /// Decodes version and header; the tail shares the memory of `bytes`.
-pub fn open<H: DeserializeOwned>(
+pub fn decode<H: DeserializeOwned>(
     what: &'static str,
     bytes: &Bytes,
 ) -> Result<(H, Bytes), CodecError> {
-    open_as(VERSION, what, bytes)
+    decode_as(VERSION, what, bytes)
 }
 
 /// Decodes a header that was written with this version; the tail shares the memory of `bytes`.
-pub fn open_as<H: DeserializeOwned>(
+pub fn decode_as<H: DeserializeOwned>(
     version: u8,
     what: &'static str,
     bytes: &Bytes,
@@ -126,16 +126,16 @@ pub fn open_as<H: DeserializeOwned>(
 /// length.
 ///
 /// # Panics
-/// As [`seal`].
-pub fn seal_whole<T: Serialize>(record: &T, bytes: usize) -> Bytes {
+/// As [`encode`].
+pub fn encode_whole<T: Serialize>(record: &T, bytes: usize) -> Bytes {
     append_whole(Vec::with_capacity(HEADER_BYTES_GUESS + bytes), record).into()
 }
 
 /// Does the same for a record that is copied before it is stored. A short one shares its memory with others.
 ///
 /// # Panics
-/// As [`seal`].
-pub fn seal_transient<T: Serialize>(record: &T, bytes: usize) -> Bytes {
+/// As [`encode`].
+pub fn encode_transient<T: Serialize>(record: &T, bytes: usize) -> Bytes {
     transient::written(HEADER_BYTES_GUESS + bytes, |buffer| append_whole(buffer, record))
 }
 
@@ -146,7 +146,7 @@ fn append_whole<T: Serialize>(mut buffer: Vec<u8>, record: &T) -> Vec<u8> {
 
 /// Decodes a record and rejects any bytes after it. The record's byte strings are borrowed:
 /// [`IntoShared`] turns them into slices that share the memory of `bytes`.
-pub fn open_whole<'a, T: Deserialize<'a>>(
+pub fn decode_whole<'a, T: Deserialize<'a>>(
     what: &'static str,
     bytes: &'a Bytes,
 ) -> Result<T, CodecError> {
@@ -211,8 +211,8 @@ mod tests {
 
     #[test]
     fn tail_is_a_slice_of_the_input() {
-        let sealed = seal(&7u64, &[b"ab", b"cd"]);
-        let (header, tail) = open::<u64>("number", &sealed).unwrap();
+        let sealed = encode(&7u64, &[b"ab", b"cd"]);
+        let (header, tail) = decode::<u64>("number", &sealed).unwrap();
         assert_eq!((header, tail.as_ref()), (7, b"abcd".as_slice()));
         let start = sealed.as_ptr() as usize;
         assert_eq!(tail.as_ptr() as usize, start + sealed.len() - tail.len(), "shared memory");
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn an_unknown_version_is_named() {
-        let error = open::<u64>("number", &Bytes::from_static(&[9, 7])).unwrap_err();
+        let error = decode::<u64>("number", &Bytes::from_static(&[9, 7])).unwrap_err();
         assert_eq!(error, CodecError::Version { what: "number", found: 9 });
         assert!(error.to_string().contains("version 9"), "{error}");
     }
@@ -228,10 +228,10 @@ mod tests {
     #[test]
     fn empty_input_and_partial_header_are_errors() {
         assert_eq!(
-            open::<u64>("number", &Bytes::new()).unwrap_err(),
+            decode::<u64>("number", &Bytes::new()).unwrap_err(),
             CodecError::Empty { what: "number" }
         );
-        let error = open::<u64>("number", &Bytes::from_static(&[VERSION, 0x80])).unwrap_err();
+        let error = decode::<u64>("number", &Bytes::from_static(&[VERSION, 0x80])).unwrap_err();
         assert!(matches!(error, CodecError::Malformed { .. }), "{error}");
     }
 

@@ -237,7 +237,7 @@ const WHAT_OWNERSHIP: &str = "ownership";
 impl Command {
     /// Returns the bytes of the log entry.
     pub fn encode(&self) -> Bytes {
-        codec::seal_transient(self, self.bytes())
+        codec::encode_transient(self, self.bytes())
     }
 
     /// Returns the client's request, of either version.
@@ -337,7 +337,7 @@ impl Command {
     fn bytes(&self) -> usize {
         match self {
             Self::SetOwnership { .. } | Self::HistoryGap | Self::Settle(_) | Self::Lineage(_) => 0,
-            Self::LeaseClock(record) => 8 * record.unused_marks.len(),
+            Self::LeaseClock(record) => 8 * record.unused_checkpoints.len(),
             Self::IndexTtls(asked) => 20 * asked.starts.len(),
             Self::Inherited(change) => change.bytes(),
             Self::Reshard(step) => step.bytes(),
@@ -356,7 +356,7 @@ impl Command {
 
     /// Decodes a log entry. Keys, values, patches and catalog bytes are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let read: Command<&[u8]> = codec::open_whole(WHAT, bytes)?;
+        let read: Command<&[u8]> = codec::decode_whole(WHAT, bytes)?;
         Ok(match read {
             Command::SetOwnership { ranges, epoch } => Self::SetOwnership { ranges, epoch },
             Command::Catalog(catalog) => Self::Catalog(catalog.share(bytes)),
@@ -483,12 +483,12 @@ impl Ownership {
 
     /// Returns the bytes of the ownership row.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes the ownership row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole(WHAT_OWNERSHIP, bytes)
+        codec::decode_whole(WHAT_OWNERSHIP, bytes)
     }
 }
 

@@ -75,8 +75,8 @@ pub fn short_floor_above(known: u64, wall_ms: u64) -> Option<u64> {
     if now > known && now <= SHORT_REVISION_MAX {
         return Some(now);
     }
-    let room = SHORT_REVISION_MAX.checked_sub(known).unwrap_or(u64::MAX);
-    let margin = (room / 4).clamp(SHORT_MARGIN_MIN, FLOOR_MARGIN);
+    let capacity_left = SHORT_REVISION_MAX.checked_sub(known).unwrap_or(u64::MAX);
+    let margin = (capacity_left / 4).clamp(SHORT_MARGIN_MIN, FLOOR_MARGIN);
     let floor = known.checked_add(margin + wall_ms.saturating_mul(SHORT_PER_MS) % margin)?;
     is_short_floor(floor).then_some(floor)
 }
@@ -103,12 +103,12 @@ impl IndexOffset {
 
     /// Returns the row's bytes.
     pub fn encode(self) -> Bytes {
-        codec::seal(&self.0, &[])
+        codec::encode(&self.0, &[])
     }
 
     /// Decodes the row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole("index offset", bytes).map(Self)
+        codec::decode_whole("index offset", bytes).map(Self)
     }
 }
 
@@ -161,7 +161,7 @@ mod tests {
         }
 
         #[test]
-        fn a_floor_is_above_the_known_and_leaves_room(known in 0..1_u64 << 54, wall_ms: u64) {
+        fn a_floor_is_above_the_known_and_leaves_capacity(known in 0..1_u64 << 54, wall_ms: u64) {
             if let Some(floor) = floor_above(known, wall_ms) {
                 prop_assert!(floor > known && floor > FLOOR_MIN && floor + FLOOR_MIN <= 1 << 53);
             }

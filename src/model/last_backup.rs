@@ -30,12 +30,13 @@ pub struct LastBackup {
 impl LastBackup {
     /// Decodes the row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole("last backup", bytes)
+        codec::decode_whole("last backup", bytes)
     }
 
     /// Replaces the row.
     pub(crate) fn store(&self) -> Outcome {
-        let row = Effect::plain(Bytes::from_static(LAST_BACKUP_KEY), Some(codec::seal(self, &[])));
+        let row =
+            Effect::plain(Bytes::from_static(LAST_BACKUP_KEY), Some(codec::encode(self, &[])));
         Outcome { reply: Reply::None, effects: vec![row], leases: Vec::new() }
     }
 }

@@ -98,12 +98,12 @@ const WHAT: &str = "lease";
 impl LeaseRow {
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes the row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole(WHAT, bytes)
+        codec::decode_whole(WHAT, bytes)
     }
 }
 
@@ -114,7 +114,7 @@ pub struct LeaseUser(pub [u8; 16]);
 impl LeaseUser {
     /// Returns the bytes of the row that names this user as the owner of a lease.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 }
 

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{ApplyError, View};
 use super::codec::{self, CodecError};
-use super::rows::{LEASE_CLOCK_KEY, LEASE_MARK, kind_rows, split_lease_mark_key};
+use super::rows::{LEASE_CHECKPOINT, LEASE_CLOCK_KEY, kind_rows, split_lease_checkpoint_key};
 
 /// No log index is this high.
 const STATED_TIME: u64 = 1 << 55;
@@ -55,7 +55,7 @@ pub struct ClockRecord {
     /// A new checkpoint: a log index, and a time at which that entry had been applied.
     pub mark: Option<(u64, u64)>,
     /// The indexes of checkpoints from which no lease counts any more.
-    pub unused_marks: Vec<u64>,
+    pub unused_checkpoints: Vec<u64>,
 }
 
 /// The newest recorded reading of the lease clock; the default value before the first one.
@@ -79,7 +79,7 @@ impl ClockReading {
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole("lease clock", bytes)
+        codec::decode_whole("lease clock", bytes)
     }
 }
 
@@ -102,7 +102,9 @@ impl StoredClock {
         let mut clock = Self::default();
         // One scan, so that reading and checkpoints are of the same index. There are about as many checkpoints as
         // leases at most.
-        for (key, value) in view.scan(LEASE_CLOCK_KEY, &kind_rows(LEASE_MARK).1, usize::MAX)? {
+        for (key, value) in
+            view.scan(LEASE_CLOCK_KEY, &kind_rows(LEASE_CHECKPOINT).1, usize::MAX)?
+        {
             clock.add_row(&key, &value)?;
         }
         Ok(clock)
@@ -116,8 +118,8 @@ impl StoredClock {
     pub fn add_row(&mut self, key: &[u8], value: &Bytes) -> Result<(), CodecError> {
         if key == LEASE_CLOCK_KEY {
             self.reading = ClockReading::decode(value)?;
-        } else if let Some(index) = split_lease_mark_key(key) {
-            self.marks.insert(index, codec::open_whole("mark of the lease clock", value)?);
+        } else if let Some(index) = split_lease_checkpoint_key(key) {
+            self.marks.insert(index, codec::decode_whole("mark of the lease clock", value)?);
         }
         Ok(())
     }

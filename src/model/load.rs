@@ -125,5 +125,5 @@ impl Load {
 
 /// Returns the index in the row of [`Command::HistoryGap`](crate::Command::HistoryGap); 0 without the row.
 pub fn history_gap(row: Option<&Bytes>) -> Result<u64, CodecError> {
-    row.map_or(Ok(0), |row| codec::open_whole("history gap", row))
+    row.map_or(Ok(0), |row| codec::decode_whole("history gap", row))
 }

@@ -38,12 +38,12 @@ impl LockRow {
 
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes the row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole(WHAT, bytes)
+        codec::decode_whole(WHAT, bytes)
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) fn apply(
             budget.spend(old_bytes + steps.len())?;
             let steps = Json::parse(steps).map_err(|error| invalid(error.to_string()))?;
             let document = document(old)?;
-            let mut work = PatchState { document, room: limit_bytes, limit, budget };
+            let mut work = PatchState { document, capacity_left: limit_bytes, limit, budget };
             work.run(&steps)?;
             written(&work.document, limit)?
         }
@@ -138,7 +138,7 @@ fn merge(target: &mut Json, patch: Json) {
 struct PatchState<'a> {
     document: Json,
     /// Bytes that operations may still copy.
-    room: usize,
+    capacity_left: usize,
     limit: u64,
     budget: &'a mut Budget,
 }
@@ -193,8 +193,9 @@ impl PatchState<'_> {
             "copy" => {
                 let value = find(&self.document, &pointer(text("from")?)?, self.budget)?;
                 self.budget.spend_on(value)?;
-                let remaining = self.room.checked_sub(value.bytes());
-                self.room = remaining.ok_or(WriteRejection::TooLarge { limit: self.limit })?;
+                let remaining = self.capacity_left.checked_sub(value.bytes());
+                self.capacity_left =
+                    remaining.ok_or(WriteRejection::TooLarge { limit: self.limit })?;
                 let value = value.clone();
                 self.add(&path, value)
             }

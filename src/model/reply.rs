@@ -310,15 +310,15 @@ impl Reply {
             &Self::ResultDropped { index, evidence } => Wire::ResultDropped { index, evidence },
             Self::Note(bytes) => Wire::Note(bytes.clone()),
         };
-        codec::seal_transient(&wire, wire.bytes())
+        codec::encode_transient(&wire, wire.bytes())
     }
 
     /// Decodes a reply. Catalog bytes and values are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let wire: Wire<&[u8]> = codec::open_whole(WHAT, bytes)?;
+        let wire: Wire<&[u8]> = codec::decode_whole(WHAT, bytes)?;
         if let Wire::Replayed { index, reply } = wire {
             let inner = reply.share(bytes);
-            let wire = codec::open_whole(WHAT, &inner)?;
+            let wire = codec::decode_whole(WHAT, &inner)?;
             let reply = Self::of(wire, &inner)?;
             return Ok(Self::Replayed { index, reply: Box::new(reply) });
         }

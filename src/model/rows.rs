@@ -116,7 +116,7 @@ pub const PURGED_TO: u8 = 0x17;
 /// Row key of the reading of the lease clock. The marks follow it directly.
 pub const LEASE_CLOCK_KEY: &[u8] = &[0x18];
 /// Kind byte of the marks of the lease clock.
-pub const LEASE_MARK: u8 = 0x19;
+pub const LEASE_CHECKPOINT: u8 = 0x19;
 /// Kind byte of the users who own leases.
 pub const LEASE_USER: u8 = 0x1a;
 /// Kind byte of idempotency records of version 2.
@@ -252,13 +252,13 @@ pub fn lease_user_key(id: LeaseId) -> Bytes {
 }
 
 /// Returns the row key of a mark of the lease clock.
-pub fn lease_mark_key(index: u64) -> Bytes {
-    numbered(LEASE_MARK, index, &[])
+pub fn lease_checkpoint_key(index: u64) -> Bytes {
+    numbered(LEASE_CHECKPOINT, index, &[])
 }
 
 /// Returns the log index of a mark's row; `None` for a row of another kind.
-pub fn split_lease_mark_key(row_key: &[u8]) -> Option<u64> {
-    split_numbered(LEASE_MARK, row_key).map(|(index, _)| index)
+pub fn split_lease_checkpoint_key(row_key: &[u8]) -> Option<u64> {
+    split_numbered(LEASE_CHECKPOINT, row_key).map(|(index, _)| index)
 }
 
 /// Returns the row key that records the dependence of a row (data or lock) on a lease: the id, then

@@ -1,16 +1,16 @@
 //! The commands and rows of transactions across groups: two-phase locking with one replicated decision.
 //!
 //! ```text
-//!   coordinator    participants                        home (the group of the lowest slot)
+//!   coordinator    participants                        primary (the group of the lowest slot)
 //!       |-- Prepare -> lock, test, try both branches
 //!       |-- Commit ------------------------------------> test, decide, apply its part     the commit point
 //!       |-- Finish --> apply the branch, unlock
 //!       '-- Forget ------------------------------------> remove the decision
-//!   resolver: Resolve at the home returns the decision, or makes every later Commit fail
+//!   resolver: Resolve at the primary returns the decision, or makes every later Commit fail
 //! ```
 //!
 //! Promises: a participant holds its locks from before the commit point until it has applied the decision.
-//! Only the log of the home decides. Relies on: coordinators that propose one `Commit` for an id, and
+//! Only the log of the primary decides. Relies on: coordinators that propose one `Commit` for an id, and
 //! `Forget` only after every participant has confirmed its `Finish`. All other commands may come late, or twice.
 
 pub mod batch;
@@ -24,9 +24,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::codec::{self, CodecError, IntoShared};
 use crate::command::{Action, Command, Request, RequestV2, ScopedIdempotencyKey};
+use crate::control_record::Committed;
 use crate::id::{NamespaceId, NodeId, Slot};
 use crate::lease::LeaseId;
-use crate::mark::Committed;
 use crate::op::{KeyExpiry, KeyOp, LeaseOp, NamespaceSpec, Txn, TxnOp};
 use crate::rejection::WriteRejection;
 use tetrarch_runtime::planted::{self, Bug};
@@ -59,8 +59,8 @@ pub struct TxnPart<B = Bytes> {
 pub struct Prepare<B = Bytes> {
     /// The participant's part.
     pub part: TxnPart<B>,
-    /// A slot of the home.
-    pub home: Slot,
+    /// A slot of the primary.
+    pub primary: Slot,
     /// Whether the leader queues it behind locks. If not, it answers [`Reply::Locked`](crate::Reply).
     pub waits: bool,
 }
@@ -109,16 +109,16 @@ impl Trial {
     }
 }
 
-/// Decides a transaction at its home, and applies the home's part.
+/// Decides a transaction at its primary, and applies the primary's part.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Commit<B = Bytes> {
-    /// The home's part.
+    /// The primary's part.
     pub part: TxnPart<B>,
-    /// An index that the home had committed before the first `Prepare`. Each abort of the transaction has a
+    /// An index that the primary had committed before the first `Prepare`. Each abort of the transaction has a
     /// greater one.
     pub known_index: u64,
     /// The sum of the participants' votes; `None` if one of them has an idempotency record of the request,
-    /// so that the home only returns its own.
+    /// so that the primary only returns its own.
     pub vote: Option<Vote>,
     /// A slot of each participant, and the index of its intent.
     pub intents: Vec<(Slot, u64)>,
@@ -135,14 +135,14 @@ pub enum Settle {
         id: TxnId,
         /// The index of the intent that the decision names.
         intent: u64,
-        /// What the home has decided.
+        /// What the primary has decided.
         outcome: Committed,
     },
     /// At a participant: removes the intent of a transaction that will never commit.
     Release(TxnId),
-    /// At the home: returns the decision, or aborts the transaction.
+    /// At the primary: returns the decision, or aborts the transaction.
     Resolve(TxnId),
-    /// At the home: removes decisions.
+    /// At the primary: removes decisions.
     Forget(Vec<TxnId>),
 }
 
@@ -164,13 +164,13 @@ pub enum TxnStatus {
     Absent,
     /// The group has too many open transactions. Nothing was changed.
     Full,
-    /// What has become of a batch: of each member at a participant, and of each candidate at the home.
+    /// What has become of a batch: of each member at a participant, and of each candidate at the primary.
     Batch(Vec<batch::Verdict>),
     /// An earlier member of its batch must be finished first. Nothing was changed.
     OutOfTurn,
 }
 
-/// The record of a committed transaction at its home.
+/// The record of a committed transaction at its primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The transaction.
@@ -330,8 +330,8 @@ pub struct Locks {
     pub id: TxnId,
     /// The node that coordinates it.
     pub coordinator: NodeId,
-    /// A slot of its home.
-    pub home: Slot,
+    /// A slot of its primary.
+    pub primary: Slot,
     /// Its namespace.
     pub namespace: NamespaceId,
     /// The epoch of the catalog that routed it.
@@ -380,10 +380,10 @@ impl LockTable {
     }
 }
 
-/// The decisions of a home that are not forgotten, the oldest first; one row.
+/// The decisions of a primary that are not forgotten, the oldest first; one row.
 pub type Decisions = Vec<Decision>;
 
-/// The transactions that a home has aborted; one row.
+/// The transactions that a primary has aborted; one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Aborts {
     /// The newest ones with their indexes, the oldest first.
@@ -398,7 +398,7 @@ pub(crate) struct Aborts {
 ///
 /// When the row is damaged.
 pub fn decode_table<T: DeserializeOwned + Default>(row: Option<&Bytes>) -> Result<T, CodecError> {
-    row.map_or_else(|| Ok(T::default()), |row| codec::open_whole("table of transactions", row))
+    row.map_or_else(|| Ok(T::default()), |row| codec::decode_whole("table of transactions", row))
 }
 
 /// A part that a participant has prepared; one row.
@@ -417,7 +417,7 @@ impl Intent {
     ///
     /// When it is damaged.
     pub fn decode(row: &Bytes) -> Result<Self, CodecError> {
-        let (index, command) = codec::open("intent", row)?;
+        let (index, command) = codec::decode("intent", row)?;
         Ok(Self { index, command: Command::decode(&command)? })
     }
 
@@ -443,7 +443,7 @@ impl IntoShared for Box<Prepare<&[u8]>> {
     type Shared = Box<Prepare>;
 
     fn share(self, whole: &Bytes) -> Box<Prepare> {
-        Box::new(Prepare { part: self.part.share(whole), home: self.home, waits: self.waits })
+        Box::new(Prepare { part: self.part.share(whole), primary: self.primary, waits: self.waits })
     }
 }
 

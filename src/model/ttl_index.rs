@@ -85,7 +85,7 @@ impl TtlEntry {
 
     /// Returns the value of the row.
     pub fn value(&self) -> Bytes {
-        codec::seal(&self.ttl_ms, &[])
+        codec::encode(&self.ttl_ms, &[])
     }
 
     /// Decodes a row.
@@ -94,7 +94,7 @@ impl TtlEntry {
             .and_then(|(deadline_ms, id)| Some((deadline_ms, id.try_into().ok()?)));
         let (deadline_ms, id) =
             parts.ok_or(CodecError::Length { what: WHAT_ENTRY, expected: 17, found: key.len() })?;
-        let ttl_ms = codec::open_whole(WHAT_ENTRY, value)?;
+        let ttl_ms = codec::decode_whole(WHAT_ENTRY, value)?;
         Ok(Self { deadline_ms, id: LeaseId(u64::from_be_bytes(id)), ttl_ms })
     }
 }
@@ -121,12 +121,12 @@ impl TtlSummary {
 
     /// Decodes the row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole("summary of the TTL index", bytes)
+        codec::decode_whole("summary of the TTL index", bytes)
     }
 
     /// Returns the row; `None` if the index is empty.
     pub fn row(&self) -> Option<Bytes> {
-        (!self.keys.is_empty()).then(|| codec::seal(self, &[]))
+        (!self.keys.is_empty()).then(|| codec::encode(self, &[]))
     }
 
     /// Returns the number of keys in the index.

@@ -154,12 +154,12 @@ pub fn assemble(shape: &TxnShape, records: &[Option<StoredPart>]) -> Option<Asse
 
 /// Returns the first result, if the records have that of every step.
 fn whole_result(shape: &TxnShape, records: &[Option<StoredPart>]) -> Option<TxnReply> {
-    // The home has the revision of the transaction, and its rejection.
-    let home = *parts_of(&records.first()?.as_ref()?.reply).first()?;
-    let steps = shape.steps(home.succeeded);
+    // The primary has the revision of the transaction, and its rejection.
+    let primary = *parts_of(&records.first()?.as_ref()?.reply).first()?;
+    let steps = shape.steps(primary.succeeded);
     // Each child has a copy of a record of version 1, and so the other parts may repeat this one.
-    if home.failed.is_some() || home.results.len() == steps.len() {
-        return Some(home.clone());
+    if primary.failed.is_some() || primary.results.len() == steps.len() {
+        return Some(primary.clone());
     }
     let parts: Vec<&TxnReply> =
         records.iter().flatten().flat_map(|record| parts_of(&record.reply)).collect();
@@ -176,7 +176,7 @@ fn whole_result(shape: &TxnShape, records: &[Option<StoredPart>]) -> Option<TxnR
         own.sort_unstable();
         results.extend(own.iter().copied().zip(part.results.iter().cloned()));
     }
-    Some(TxnReply { results: results.into_values().collect(), failed: None, ..*home })
+    Some(TxnReply { results: results.into_values().collect(), failed: None, ..*primary })
 }
 
 fn parts_of(reply: &Reply) -> Vec<&TxnReply> {

@@ -24,12 +24,12 @@ const WHAT_TOTALS: &str = "group totals";
 impl NamespaceUsage {
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes the row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole(WHAT_USAGE, bytes)
+        codec::decode_whole(WHAT_USAGE, bytes)
     }
 }
 
@@ -51,12 +51,12 @@ pub struct GroupTotals {
 impl GroupTotals {
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes the row.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole(WHAT_TOTALS, bytes)
+        codec::decode_whole(WHAT_TOTALS, bytes)
     }
 }
 

@@ -51,11 +51,11 @@ impl Encoding<()> {
 impl<T: Serialize + DeserializeOwned> Encoding<T> {
     /// A version byte and postcard. Fields that a later release appends are ignored.
     pub const POSTCARD: Self =
-        Self::new(|message| codec::seal(message, &[]), |bytes| Ok(codec::open(WHAT, bytes)?.0));
+        Self::new(|message| codec::encode(message, &[]), |bytes| Ok(codec::decode(WHAT, bytes)?.0));
 
     /// Like [`Self::POSTCARD`], but nothing may be appended.
     pub const POSTCARD_EXACT: Self =
-        Self::new(|message| codec::seal(message, &[]), |bytes| codec::open_whole(WHAT, bytes));
+        Self::new(|message| codec::encode(message, &[]), |bytes| codec::decode_whole(WHAT, bytes));
 
     /// Like [`Self::POSTCARD_EXACT`], with a tag after the version, for one of several requests on a
     /// channel. These are the bytes of the variant number `TAG` of an enum.
@@ -63,8 +63,8 @@ impl<T: Serialize + DeserializeOwned> Encoding<T> {
         assert!(TAG < 0x80, "postcard needs two bytes for the number of a later variant");
         Self {
             prefix: const { &[codec::VERSION, TAG] },
-            encode: |message| codec::seal(&(TAG, message), &[]),
-            decode: |bytes| Ok(codec::open_whole::<(u8, T)>(WHAT, bytes)?.1),
+            encode: |message| codec::encode(&(TAG, message), &[]),
+            decode: |bytes| Ok(codec::decode_whole::<(u8, T)>(WHAT, bytes)?.1),
         }
     }
 }
@@ -314,8 +314,8 @@ mod tests {
             First,
             Second { number: u64, flag: bool },
         }
-        assert_eq!(FIRST.encode_request(&()).bytes, codec::seal(&Request::First, &[]));
-        let second = codec::seal(&Request::Second { number: 300, flag: true }, &[]);
+        assert_eq!(FIRST.encode_request(&()).bytes, codec::encode(&Request::First, &[]));
+        let second = codec::encode(&Request::Second { number: 300, flag: true }, &[]);
         assert_eq!(SECOND.encode_request(&(300, true)).bytes, second);
         assert_eq!(SECOND.decode_request(&second), Ok((300, true)));
     }

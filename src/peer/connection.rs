@@ -27,7 +27,7 @@ use super::streams::{NotOpened, Streams};
 use super::{Channel, PeerError, PeerMetrics, PeerOptions, PeerStream, Priority, streams};
 use crate::limits::PEER_FRAME_BYTES_MAX;
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Env, Moment, WhenWoken};
+use tetrarch_runtime::{Env, Instant, WhenWoken};
 
 /// Payloads of at least this length are written from where they are instead of being copied.
 const COPY_BYTES_MAX: usize = 32 * 1024;
@@ -47,7 +47,7 @@ pub(super) struct Connection {
     pub(super) queues: SendQueues,
     pub(super) streams: Streams,
     pub(super) metrics: PeerMetrics,
-    pub(super) since: Moment,
+    pub(super) since: Instant,
     /// Grows with every write.
     pub(super) writes: Arc<AtomicU64>,
     round_trips: Mutex<RoundTrips>,

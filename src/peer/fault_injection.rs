@@ -175,11 +175,11 @@ impl DelayedConnection {
     async fn forward(&self, far: DuplexStream, writer: WriteHalf) -> io::Result<()> {
         let (put, take) = mpsc::unbounded_channel();
         // The semaphore bounds the channel.
-        let room = Semaphore::new(LAB_LINE_BYTES);
-        let (queued, delivered) = tokio::join!(self.queue(far, put, &room), async {
-            let delivered = self.deliver(take, writer, &room).await;
+        let capacity_left = Semaphore::new(LAB_LINE_BYTES);
+        let (queued, delivered) = tokio::join!(self.queue(far, put, &capacity_left), async {
+            let delivered = self.deliver(take, writer, &capacity_left).await;
             // Nothing will free space any more: the waiting writer must get an error.
-            room.close();
+            capacity_left.close();
             delivered
         });
         queued.and(delivered)
@@ -189,7 +189,7 @@ impl DelayedConnection {
         &self,
         mut far: DuplexStream,
         put: mpsc::UnboundedSender<DelayedBytes>,
-        room: &Semaphore,
+        capacity_left: &Semaphore,
     ) -> io::Result<()> {
         let mut last = Instant::now();
         loop {
@@ -200,7 +200,7 @@ impl DelayedConnection {
             // Data never overtakes earlier data.
             last = last.max(self.faults.due());
             let wanted = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-            let Ok(permit) = room.acquire_many(wanted).await else { return Ok(()) };
+            let Ok(permit) = capacity_left.acquire_many(wanted).await else { return Ok(()) };
             permit.forget();
             if put.send(DelayedBytes { due: last, bytes: bytes.freeze() }).is_err() {
                 return Ok(());
@@ -212,7 +212,7 @@ impl DelayedConnection {
         &self,
         mut take: mpsc::UnboundedReceiver<DelayedBytes>,
         mut writer: WriteHalf,
-        room: &Semaphore,
+        capacity_left: &Semaphore,
     ) -> io::Result<()> {
         while let Some(piece) = take.recv().await {
             sleep_until(piece.due).await;
@@ -230,7 +230,7 @@ impl DelayedConnection {
             }
             writer.write_all(&piece.bytes).await?;
             writer.flush().await?;
-            room.add_permits(piece.bytes.len());
+            capacity_left.add_permits(piece.bytes.len());
         }
         Ok(())
     }
@@ -305,10 +305,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clock_shift_applies_and_bad_commands_fail() {
         let faults = NetworkFaults::new(Duration::ZERO, 1);
-        let (before, moment) = (faults.clock().wall_ms(), faults.clock().now());
+        let (before, instant) = (faults.clock().wall_ms(), faults.clock().now());
         assert!(faults.apply_command(&order("clock_ms = 5000")));
         assert!(faults.clock().wall_ms() >= before + 5_000);
-        assert!(faults.clock().now().since(moment) < Duration::from_secs(5), "only the wall clock");
+        assert!(
+            faults.clock().now().since(instant) < Duration::from_secs(5),
+            "only the wall clock"
+        );
         assert!(faults.apply_command(&order("clock_ms = -5000")));
         assert!(faults.clock().wall_ms() < before);
         assert!(!faults.apply_command(&order("delay_ms = -1.0")));

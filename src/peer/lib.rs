@@ -61,7 +61,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 pub use backlog::{Backlog, limit_unsent_bytes};
 pub use channels::{BulkChannel, CallChannel, Encoded, Encoding, StreamChannel, UNKNOWN_CHANNEL};
@@ -216,11 +216,11 @@ pub trait Transport: Send + Sync + Debug {
     fn is_connected(&self, to: NodeId) -> bool;
 
     /// Returns since when this node's connection to the other one is up.
-    fn connected_since(&self, to: NodeId) -> Option<Moment>;
+    fn connected_since(&self, to: NodeId) -> Option<Instant>;
 
     /// Returns when this node lost its connection to the other one; `None` while there is one, and if
     /// there never was one.
-    fn lost_since(&self, _to: NodeId) -> Option<Moment> {
+    fn lost_since(&self, _to: NodeId) -> Option<Instant> {
         None
     }
 

@@ -22,7 +22,7 @@ use crate::limits::{
 };
 use tetrarch_model::NodeId;
 use tetrarch_runtime::Backoff;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// The state of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,9 +41,9 @@ enum Phase {
 pub struct LinkStatus {
     phase: Phase,
     /// Since when the connection is up; `None` while it is down.
-    pub connected_since: Option<Moment>,
+    pub connected_since: Option<Instant>,
     /// When the last connection ended; `None` while it is up, and if there was none.
-    pub lost_since: Option<Moment>,
+    pub lost_since: Option<Instant>,
     /// Why the last attempt or connection ended.
     pub last_error: Option<String>,
     /// Whether attempts fail until an operator changes a setting.

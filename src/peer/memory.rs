@@ -25,14 +25,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::Instant as TokioInstant;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::hello::{Admission, HandshakePolicy, HandshakeRejection, Hello, PROTOCOL};
 use super::{PeerError, PeerRequestHandler};
 use crate::limits::PEER_SILENCE_MAX;
 use tetrarch_model::{Incarnation, NodeId};
-use tetrarch_runtime::{Env, Moment, Rng};
+use tetrarch_runtime::{Env, Instant, Rng};
 
 pub use transport::MemoryTransport;
 
@@ -81,7 +81,7 @@ struct MemoryNode {
 /// An established connection, from the node that makes requests to the node that replies.
 #[derive(Clone, Debug)]
 struct MemoryConnection {
-    since: Moment,
+    since: Instant,
     broken: CancellationToken,
 }
 
@@ -104,7 +104,7 @@ struct Inner {
     cut: BTreeSet<(NodeId, NodeId)>,
     closed_channels: Vec<crate::Channel>,
     /// Since when the first node cannot connect to the second.
-    blocked: BTreeMap<(NodeId, NodeId), Instant>,
+    blocked: BTreeMap<(NodeId, NodeId), TokioInstant>,
     delay: (Duration, Duration),
     slow: BTreeMap<(NodeId, NodeId), (Duration, Duration)>,
     lost_per_million: u64,
@@ -217,7 +217,7 @@ impl MemoryNetwork {
     /// The connection in the opposite direction goes on working.
     pub fn set_blocked(&self, from: NodeId, to: NodeId, is_blocked: bool) {
         if is_blocked {
-            self.inner.lock().blocked.entry((from, to)).or_insert_with(Instant::now);
+            self.inner.lock().blocked.entry((from, to)).or_insert_with(TokioInstant::now);
             self.break_all(|pair| pair == (from, to));
         } else {
             self.inner.lock().blocked.remove(&(from, to));

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::limits::{PEER_BULK_RECEIVES_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_tls::CertificateEnd;
 
 /// All connections of a node. Cheap to clone.
@@ -388,11 +388,11 @@ impl Transport for TcpPeerPool {
         self.current(to).is_some()
     }
 
-    fn connected_since(&self, to: NodeId) -> Option<Moment> {
+    fn connected_since(&self, to: NodeId) -> Option<Instant> {
         Some(self.current(to)?.since)
     }
 
-    fn lost_since(&self, to: NodeId) -> Option<Moment> {
+    fn lost_since(&self, to: NodeId) -> Option<Instant> {
         self.inner.links.read().get(&to)?.status().lost_since
     }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::limits::{PEER_LAG_IGNORED, PEER_LAG_TICKS, PEER_ROUND_TRIP_SAMPLES};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The id of a ping or a reply that is not timed.
 pub(super) const UNTIMED: u64 = 0;
@@ -17,14 +17,14 @@ const TIMED: u64 = 1;
 /// The latest round-trip times of a connection.
 #[derive(Debug, Default)]
 pub(super) struct RoundTrips {
-    sent: Option<Moment>,
+    sent: Option<Instant>,
     samples: Vec<Duration>,
     median: Option<Duration>,
 }
 
 impl RoundTrips {
     /// Returns the id for a ping that is sent now.
-    pub(super) const fn ping(&mut self, now: Moment) -> u64 {
+    pub(super) const fn ping(&mut self, now: Instant) -> u64 {
         if self.sent.is_some() {
             return UNTIMED;
         }
@@ -33,7 +33,7 @@ impl RoundTrips {
     }
 
     /// Records the reply to a ping.
-    pub(super) fn pong(&mut self, id: u64, now: Moment) {
+    pub(super) fn pong(&mut self, id: u64, now: Instant) {
         let Some(sent) = self.sent.take_if(|_| id == TIMED) else { return };
         if self.samples.len() == PEER_ROUND_TRIP_SAMPLES {
             self.samples.remove(0);
@@ -102,8 +102,8 @@ mod tests {
         let estimate = |before, times: &[u64]| {
             let mut trips = RoundTrips::default();
             for time in times {
-                let id = trips.ping(Moment(0));
-                trips.pong(id, Moment(0) + ms(*time));
+                let id = trips.ping(Instant(0));
+                trips.pong(id, Instant(0) + ms(*time));
             }
             trips.range().map(|range| SchedulingLag::default().shortest(before, range))
         };

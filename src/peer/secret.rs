@@ -27,7 +27,7 @@ use crate::limits::{
     CLUSTER_SECRET_BYTES_MAX, CLUSTER_SECRET_BYTES_MIN, PEER_CONNECT_TIMEOUT, PEER_PROOFS_MAX,
 };
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Clock, Moment, SecretFileError, read_secret};
+use tetrarch_runtime::{Clock, Instant, SecretFileError, read_secret};
 
 /// Why a file holds no usable cluster secret. No text contains a part of the secret.
 #[derive(Debug, thiserror::Error)]
@@ -161,7 +161,7 @@ const NUMBER_BYTES: usize = 16 + 8;
 pub(super) struct IssuedNumbers {
     key: Option<hmac::Key>,
     /// The numbers with which nodes have proven themselves, until they are too old anyway.
-    used: Mutex<BTreeMap<Vec<u8>, Moment>>,
+    used: Mutex<BTreeMap<Vec<u8>, Instant>>,
 }
 
 impl Default for IssuedNumbers {
@@ -191,7 +191,7 @@ impl IssuedNumbers {
             return false;
         };
         let time = plain.last_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
-        let (now, issued) = (clock.now(), Moment(time));
+        let (now, issued) = (clock.now(), Instant(time));
         let is_own = hmac::verify(key, &subject.signed(b"issued-1", plain), signature).is_ok();
         if !is_own || now.since(issued) > PEER_CONNECT_TIMEOUT {
             return false;

@@ -82,13 +82,20 @@ pub(super) struct SendQueues {
     /// Notifies the writer of new frames.
     work: Notify,
     /// Notifies tasks that wait for space in a queue.
-    room: Notify,
+    capacity_left: Notify,
 }
 
 impl SendQueues {
     pub(super) fn new(bounds: SendQueueLimits, gauges: QueueGauges) -> Self {
-        let (work, room) = (Notify::new(), Notify::new());
-        Self { inner: Mutex::default(), bounds, gauges, backlog: Backlog::default(), work, room }
+        let (work, capacity_left) = (Notify::new(), Notify::new());
+        Self {
+            inner: Mutex::default(),
+            bounds,
+            gauges,
+            backlog: Backlog::default(),
+            work,
+            capacity_left,
+        }
     }
 
     /// Writes long frames in parts from now on.
@@ -103,7 +110,7 @@ impl SendQueues {
     ) -> Result<(u64, oneshot::Receiver<CallResult>), NotQueued> {
         let (answer, answered) = oneshot::channel();
         let mut inner = self.inner.lock();
-        self.room_for(&inner, &frame)?;
+        self.capacity_for(&inner, &frame)?;
         inner.last_id += 1;
         let id = inner.last_id;
         frame.id = id;
@@ -122,7 +129,7 @@ impl SendQueues {
     /// Queues a frame if there is space.
     pub(super) fn push(&self, frame: Frame) -> Result<(), NotQueued> {
         let inner = self.inner.lock();
-        self.room_for(&inner, &frame)?;
+        self.capacity_for(&inner, &frame)?;
         self.put(inner, frame);
         Ok(())
     }
@@ -130,13 +137,13 @@ impl SendQueues {
     /// Waits for space and queues a frame; returns `false` if the connection closed.
     pub(super) async fn push_blocking(&self, frame: Frame) -> bool {
         loop {
-            let room = self.room.notified();
-            tokio::pin!(room);
+            let capacity_left = self.capacity_left.notified();
+            tokio::pin!(capacity_left);
             // Register before checking, or space freed in between would not be noticed.
-            room.as_mut().enable();
+            capacity_left.as_mut().enable();
             {
                 let inner = self.inner.lock();
-                match self.room_for(&inner, &frame) {
+                match self.capacity_for(&inner, &frame) {
                     Ok(()) => {
                         self.put(inner, frame);
                         return true;
@@ -145,7 +152,7 @@ impl SendQueues {
                     Err(NotQueued::Full) => {}
                 }
             }
-            room.await;
+            capacity_left.await;
         }
     }
 
@@ -171,10 +178,10 @@ impl SendQueues {
         } else {
             drop(inner);
         }
-        self.room.notify_waiters();
+        self.capacity_left.notify_waiters();
     }
 
-    fn room_for(&self, inner: &Inner, frame: &Frame) -> Result<(), NotQueued> {
+    fn capacity_for(&self, inner: &Inner, frame: &Frame) -> Result<(), NotQueued> {
         if let Some(reason) = &inner.closed {
             return Err(NotQueued::Closed(reason.clone()));
         }
@@ -268,7 +275,7 @@ impl SendQueues {
             self.work.notify_one();
         }
         drop(guard);
-        self.room.notify_waiters();
+        self.capacity_left.notify_waiters();
         false
     }
 
@@ -321,7 +328,7 @@ impl SendQueues {
             drop(answer.send(Err(error)));
         }
         self.work.notify_one();
-        self.room.notify_waiters();
+        self.capacity_left.notify_waiters();
     }
 
     /// Returns the reason for closing, if closed.

@@ -132,7 +132,7 @@ impl Format5 {
 }
 
 fn open<T: DeserializeOwned>(version: u8, bytes: &Bytes) -> Result<T, CodecError> {
-    let (fields, tail) = codec::open_as(version, WHAT, bytes)?;
+    let (fields, tail) = codec::decode_as(version, WHAT, bytes)?;
     codec::no_tail(WHAT, &tail)?;
     Ok(fields)
 }
@@ -141,11 +141,11 @@ impl Catalog {
     /// Returns the catalog's bytes.
     pub fn encode(&self) -> Bytes {
         match self.format() {
-            1 => codec::seal(self, &[]),
-            2 => codec::seal_as(self.finalized_format, &Format2::of(self.clone())),
-            3 => codec::seal_as(self.finalized_format, &Format3::of(self.clone())),
-            4 => codec::seal_as(self.finalized_format, &Format4::of(self.clone())),
-            _ => codec::seal_as(self.finalized_format, &Format5::of(self.clone())),
+            1 => codec::encode(self, &[]),
+            2 => codec::encode_as(self.finalized_format, &Format2::of(self.clone())),
+            3 => codec::encode_as(self.finalized_format, &Format3::of(self.clone())),
+            4 => codec::encode_as(self.finalized_format, &Format4::of(self.clone())),
+            _ => codec::encode_as(self.finalized_format, &Format5::of(self.clone())),
         }
     }
 

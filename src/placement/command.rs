@@ -407,12 +407,12 @@ const WHAT_REPLY: &str = "catalog reply";
 impl CatalogCommand {
     /// Returns the command's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes a catalog command.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (command, tail) = codec::open(WHAT_COMMAND, bytes)?;
+        let (command, tail) = codec::decode(WHAT_COMMAND, bytes)?;
         codec::no_tail(WHAT_COMMAND, &tail)?;
         match Self::new_format(&command) {
             Some(found) if found > CATALOG_FORMAT => {
@@ -446,12 +446,12 @@ impl CatalogReply {
 
     /// Returns the reply's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes a catalog reply.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (reply, tail) = codec::open(WHAT_REPLY, bytes)?;
+        let (reply, tail) = codec::decode(WHAT_REPLY, bytes)?;
         codec::no_tail(WHAT_REPLY, &tail)?;
         Ok(reply)
     }

@@ -102,8 +102,8 @@ pub enum Feature {
     EventualTtls,
     /// The times of deletions and of gaps in the change history, reads by time, and histories above a day.
     KeyHistory,
-    /// Marks in the history, which link the parts of a transaction across groups.
-    Marks,
+    /// Control records in the history, which link the parts of a transaction across groups.
+    ControlRecords,
     /// The condition of a transaction that a lock is held, and that of a release that it is not.
     LockConditions,
     /// The topology `zones` of eventual namespaces.
@@ -159,7 +159,7 @@ impl Feature {
             | Self::KeyedBatches
             | Self::EventualTtls
             | Self::KeyHistory
-            | Self::Marks
+            | Self::ControlRecords
             | Self::LockConditions
             | Self::ZoneTopology
             | Self::FirstPages

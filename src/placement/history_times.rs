@@ -69,7 +69,7 @@ pub(super) type ErasedIndexes = BTreeMap<NamespaceId, BTreeMap<GroupId, u64>>;
 
 impl HistoryTimes {
     /// Notes that the transactions so far have no marks.
-    pub(super) fn begin_marks(&mut self) {
+    pub(super) fn begin_control_records(&mut self) {
         self.unmarked = Unmarked::Pending;
     }
 
@@ -107,7 +107,7 @@ impl Catalog {
         match &self.history_times.unmarked {
             Unmarked::Pending if !is_from_format_4 => None,
             Unmarked::UpTo(indexes) if !is_from_format_4 => Some(indexes.clone()),
-            _ => self.allows(Feature::Marks).then(BTreeMap::new),
+            _ => self.allows(Feature::ControlRecords).then(BTreeMap::new),
         }
     }
 

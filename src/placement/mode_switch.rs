@@ -224,7 +224,7 @@ impl Catalog {
         Ok(Change::Made)
     }
 
-    fn check_room_for_target(&self) -> Result<(), CatalogRejection> {
+    fn check_space_for_target(&self) -> Result<(), CatalogRejection> {
         if self.namespace_ids_in_use() >= NAMESPACES_MAX {
             return refuse(
                 RejectionCode::TooManyNamespaces,
@@ -243,7 +243,7 @@ impl Catalog {
         settings: NamespaceSettings,
         to: &ModeSwitchTarget,
     ) -> Result<ModeSwitch, CatalogRejection> {
-        self.check_room_for_target()?;
+        self.check_space_for_target()?;
         let epoch = self.epoch + 1;
         let target = NamespaceEntry {
             id: self.next_namespace,
@@ -272,7 +272,7 @@ impl Catalog {
 
     /// Gives a switch a new hidden namespace with the same settings, and deletes the old one.
     fn replace_target(&mut self, switch: &mut ModeSwitch) -> Result<(), CatalogRejection> {
-        self.check_room_for_target()?;
+        self.check_space_for_target()?;
         let old = std::mem::replace(&mut switch.to.id, self.next_namespace);
         switch.to.epoch = switch.epoch;
         switch.keys += 1;

@@ -287,8 +287,8 @@ impl<'a> Planner<'a> {
             && survived(TOLERANT_VOTERS_MIN) > survived(SYSTEM_REPLICAS_MAX)
     }
 
-    /// Returns whether a node has room for a replica of a group, after those that are planned for it.
-    fn has_room(&self, node: NodeId, group: GroupId) -> bool {
+    /// Returns whether a node has space for a replica of a group, after those that are planned for it.
+    fn has_space(&self, node: NodeId, group: GroupId) -> bool {
         let free = self.facts.nodes.get(&node).map_or(0, |node| node.free_bytes);
         let coming = self.changes.iter().filter(|(_, it)| it.add == Some(node) && !it.is_cancelled);
         let planned: u64 = coming.map(|(other, _)| self.facts.replica_bytes(*other)).sum();

@@ -79,7 +79,7 @@ impl Catalog {
         let has_times = |format| format >= Feature::KeyHistory.min_format();
         if self.is_founded() && has_times(format) && !has_times(self.format()) {
             self.begin_all_histories(self.epoch + 1);
-            self.history_times.begin_marks();
+            self.history_times.begin_control_records();
         }
         // A command with an unknown format does not decode.
         self.finalized_format = u8::try_from(format).unwrap_or(u8::MAX);

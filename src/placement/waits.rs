@@ -40,7 +40,7 @@ pub enum Obstacle {
     /// A copy is needed on one of these nodes, which do not answer.
     Silent(BTreeSet<NodeId>),
     /// A copy is needed on one of these nodes, whose disks are full or in trouble.
-    NoRoom(BTreeSet<NodeId>),
+    NoSpace(BTreeSet<NodeId>),
     /// Every node that stays has a copy already.
     NoNode,
     /// The leader of the group gives this reason.
@@ -211,7 +211,7 @@ impl Forecast {
         }
         let mut silent = self.silent(&free);
         if silent.len() < free.len() {
-            return Some(Obstacle::NoRoom(&free - &silent));
+            return Some(Obstacle::NoSpace(&free - &silent));
         }
         if silent.is_empty() {
             // A copy too many stays as long as it stands in for a silent one.

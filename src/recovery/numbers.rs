@@ -19,7 +19,7 @@ pub(super) fn number_above(known: u64, wall_ms: u64) -> u64 {
     if known >= FLOOR_MIN && lead.is_some_and(|lead| lead < OWN_LEAD_MAX) {
         return known + 1;
     }
-    // The highest floor leaves room for this margin at every recovery.
+    // The highest floor leaves space for this margin at every recovery.
     floor_above(known, wall_ms).unwrap_or(known + UNSEEN_ENTRIES_MAX)
 }
 

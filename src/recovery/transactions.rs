@@ -1,6 +1,6 @@
 //! Ends the transactions across groups that were open when the cluster was lost.
 //!
-//! Promises: the new cluster has no intent and no decision. An intent is applied if its home has the decision,
+//! Promises: the new cluster has no intent and no decision. An intent is applied if its primary has the decision,
 //! and dropped otherwise. The report names each open transaction that may then be in the new cluster in part.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,31 +93,31 @@ impl OpenTransactions {
             let intents = self.intents.get(id).map_or(&[][..], Vec::as_slice);
             let parts =
                 intents.iter().filter_map(|(group, intent)| Some((*group, intent.prepared()?)));
-            let lacking: BTreeSet<GroupId> = if let Some((home, decision)) = self.decisions.get(id)
-            {
-                let all = decision
-                    .intents
-                    .iter()
-                    .filter_map(|(slot, at)| Some((catalog.group_of(*slot)?, *at)));
-                let dependent = intents.iter().filter(|(group, intent)| {
-                    !is_complete(*group) && self.follows_dropped(*id, *group, intent)
-                });
-                all.chain([(*home, 0)])
-                    .filter(|(group, at)| !has_entry(*group, *at))
-                    .map(|it| it.0)
-                    .chain(dependent.map(|it| it.0))
-                    .collect()
-            } else {
-                // The home may lack the decision, or have forgotten it after a `Finish` that is lost.
-                let is_in_doubt = |group, home| {
-                    !is_complete(group) || !catalog.group_of(home).is_some_and(is_complete)
+            let lacking: BTreeSet<GroupId> =
+                if let Some((primary, decision)) = self.decisions.get(id) {
+                    let all = decision
+                        .intents
+                        .iter()
+                        .filter_map(|(slot, at)| Some((catalog.group_of(*slot)?, *at)));
+                    let dependent = intents.iter().filter(|(group, intent)| {
+                        !is_complete(*group) && self.follows_dropped(*id, *group, intent)
+                    });
+                    all.chain([(*primary, 0)])
+                        .filter(|(group, at)| !has_entry(*group, *at))
+                        .map(|it| it.0)
+                        .chain(dependent.map(|it| it.0))
+                        .collect()
+                } else {
+                    // The primary may lack the decision, or have forgotten it after a `Finish` that is lost.
+                    let is_in_doubt = |group, primary| {
+                        !is_complete(group) || !catalog.group_of(primary).is_some_and(is_complete)
+                    };
+                    parts
+                        .clone()
+                        .filter(|(group, (_, asked))| is_in_doubt(*group, asked.primary))
+                        .map(|it| it.0)
+                        .collect()
                 };
-                parts
-                    .clone()
-                    .filter(|(group, (_, asked))| is_in_doubt(*group, asked.home))
-                    .map(|it| it.0)
-                    .collect()
-            };
             let steps = parts.clone().flat_map(|(_, (_, asked))| {
                 asked.part.txn.then.iter().chain(&asked.part.txn.or_else)
             });

@@ -1,14 +1,14 @@
 //! The time of a node, behind one trait.
 //!
 //! Why it exists: tests and simulations must control the time, which is impossible in code that
-//! reads `Instant::now`. Monotonic time is a [`Moment`] (nanoseconds since an arbitrary start), so
+//! reads `Instant::now`. Monotonic time is a [`Instant`] (nanoseconds since an arbitrary start), so
 //! that tests can create any value. Wall time is in milliseconds since the Unix epoch and is used
 //! for display only.
 //!
 //! Promises: `now` never decreases, and it continues while the machine is suspended. Leases, bounds
 //! on staleness and deadlines need that, because time continues for the clients and nodes that rely
 //! on them. Tokio's timers and instants stop during a suspension, so an expired timer proves
-//! nothing about the time. Code that waits for a [`Moment`] reads the clock again after a timer, or
+//! nothing about the time. Code that waits for a [`Instant`] reads the clock again after a timer, or
 //! uses [`sleep_until`]. Relies on: `CLOCK_BOOTTIME`.
 
 use std::fmt::Debug;
@@ -21,16 +21,16 @@ use super::limits::CLOCK_LOOK_MAX;
 
 /// A point of monotonic time: nanoseconds since the arbitrary start of its clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Moment(pub u64);
+pub struct Instant(pub u64);
 
-impl Moment {
+impl Instant {
     /// Returns the time from `earlier` to `self`; zero when `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-impl Add<Duration> for Moment {
+impl Add<Duration> for Instant {
     type Output = Self;
 
     fn add(self, time: Duration) -> Self {
@@ -41,7 +41,7 @@ impl Add<Duration> for Moment {
 /// The clock of a node.
 pub trait Clock: Send + Sync + Debug + 'static {
     /// Returns the monotonic time.
-    fn now(&self) -> Moment;
+    fn now(&self) -> Instant;
 
     /// Returns the wall time in milliseconds since the Unix epoch. For display, never for
     /// decisions.
@@ -50,7 +50,7 @@ pub trait Clock: Send + Sync + Debug + 'static {
 
 /// Waits until the clock has reached a moment. After a suspension it reads the clock within
 /// [`CLOCK_LOOK_MAX`], however long the suspension was.
-pub async fn sleep_until(clock: &dyn Clock, until: Moment) {
+pub async fn sleep_until(clock: &dyn Clock, until: Instant) {
     loop {
         let remaining = until.since(clock.now());
         if remaining.is_zero() {
@@ -67,10 +67,10 @@ const MONOTONIC: ClockId = ClockId::Boottime;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const MONOTONIC: ClockId = ClockId::Monotonic;
 
-fn monotonic() -> Moment {
+fn monotonic() -> Instant {
     let time = clock_gettime(MONOTONIC);
     let (seconds, nanos) = (u64::try_from(time.tv_sec), u64::try_from(time.tv_nsec));
-    Moment(seconds.unwrap_or(0) * 1_000_000_000 + nanos.unwrap_or(0))
+    Instant(seconds.unwrap_or(0) * 1_000_000_000 + nanos.unwrap_or(0))
 }
 
 #[allow(clippy::disallowed_methods, reason = "this is the one place that reads the wall clock")]
@@ -83,7 +83,7 @@ fn wall_ms() -> u64 {
 /// The machine's clocks.
 #[derive(Debug)]
 pub struct SystemClock {
-    start: Moment,
+    start: Instant,
 }
 
 impl Default for SystemClock {
@@ -93,8 +93,8 @@ impl Default for SystemClock {
 }
 
 impl Clock for SystemClock {
-    fn now(&self) -> Moment {
-        Moment(monotonic().0.saturating_sub(self.start.0))
+    fn now(&self) -> Instant {
+        Instant(monotonic().0.saturating_sub(self.start.0))
     }
 
     fn wall_ms(&self) -> u64 {
@@ -115,8 +115,8 @@ impl Default for TokioClock {
 }
 
 impl Clock for TokioClock {
-    fn now(&self) -> Moment {
-        Moment(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+    fn now(&self) -> Instant {
+        Instant(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
     fn wall_ms(&self) -> u64 {
@@ -139,7 +139,7 @@ impl ShiftedClock {
 }
 
 impl Clock for ShiftedClock {
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.machine.now()
     }
 
@@ -164,8 +164,8 @@ impl ManualClock {
 }
 
 impl Clock for ManualClock {
-    fn now(&self) -> Moment {
-        Moment(self.nanos.load(std::sync::atomic::Ordering::SeqCst))
+    fn now(&self) -> Instant {
+        Instant(self.nanos.load(std::sync::atomic::Ordering::SeqCst))
     }
 
     fn wall_ms(&self) -> u64 {
@@ -194,11 +194,11 @@ mod tests {
 
     #[test]
     fn the_time_of_suspension_counts() {
-        let clock = SystemClock { start: Moment(0) };
+        let clock = SystemClock { start: Instant(0) };
         let system = || {
             let time = clock_gettime(ClockId::Boottime);
             let (seconds, nanos) = (time.tv_sec.cast_unsigned(), time.tv_nsec.cast_unsigned());
-            Moment(seconds * 1_000_000_000 + nanos)
+            Instant(seconds * 1_000_000_000 + nanos)
         };
         let (before, now, after) = (system(), clock.now(), system());
         assert!(before <= now && now <= after, "now() reads CLOCK_BOOTTIME");

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
-/// The lowest kind of change that is a mark: a note in the history about its log entry, which changes no row. Its
+/// The lowest kind of change that is a control record: a note in the history about its log entry, which changes no row. Its
 /// content takes the place of the previous value.
-pub const MARK_KIND_MIN: u8 = 0x80;
+pub const CONTROL_KIND_MIN: u8 = 0x80;
 
 /// One change to a group's rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,8 +36,8 @@ impl Effect {
         Self { key, value, history: None }
     }
 
-    /// Returns whether this is a mark; see [`MARK_KIND_MIN`].
-    pub fn is_mark(&self) -> bool {
-        self.history.as_ref().is_some_and(|recorded| recorded.change_kind >= MARK_KIND_MIN)
+    /// Returns whether this is a control record; see [`CONTROL_KIND_MIN`].
+    pub fn is_control_record(&self) -> bool {
+        self.history.as_ref().is_some_and(|recorded| recorded.change_kind >= CONTROL_KIND_MIN)
     }
 }

@@ -38,9 +38,11 @@ use std::sync::Arc;
 /// function compiles it again, with all that it awaits. It costs an allocation, so GET and PUT do without.
 pub use async_recursion::async_recursion as boxed;
 pub use backoff::Backoff;
-pub use clock::{Clock, Moment};
+/// The name of [`Instant`] in released versions.
+pub use clock::Instant as Moment;
+pub use clock::{Clock, Instant};
 pub use directory_lock::DirectoryLock;
-pub use effect::{Effect, MARK_KIND_MIN, Recorded};
+pub use effect::{CONTROL_KIND_MIN, Effect, Recorded};
 pub use error_chain::causes;
 pub use progress::Progress;
 pub use rng::Rng;

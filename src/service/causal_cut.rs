@@ -36,14 +36,14 @@ mod tests;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::limits::CUT_READS_MAX;
 use crate::memory::Purpose;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::{Context, ErrorKind, Service, ServiceError};
-use limits::MARK_PAGES_MEMORY_BYTES;
+use limits::CONTROL_PAGES_MEMORY_BYTES;
 use search::Search;
-use tetrarch_model::mark::{CHANGE_TXN_MARK, TxnMark};
+use tetrarch_model::control_record::{CHANGE_TXN_CONTROL, TxnControlRecord};
 use tetrarch_model::recovery::first_index_after;
 use tetrarch_model::{CodecError, GroupId};
 use tetrarch_runtime::boxed;
@@ -53,7 +53,7 @@ use tetrarch_storage::state::Change;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CausalCut {
     /// The index of each group. They are the present groups, or those before a resharding.
-    pub at: Vector,
+    pub at: SnapshotPosition,
     /// The finishes after `at` whose decision is within it, ascending. At most `INTENTS_MAX` for each group.
     pub late: Vec<(GroupId, u64)>,
 }
@@ -65,7 +65,7 @@ impl Service {
     pub async fn causal_cut(
         &self,
         namespace: &NamespaceGroups,
-        from: Vector,
+        from: SnapshotPosition,
         context: &Context,
     ) -> Result<CausalCut, ServiceError> {
         let mut from = self.after_unmarked(namespace, from, context).await?;
@@ -83,9 +83,9 @@ impl Service {
     async fn after_unmarked(
         &self,
         namespace: &NamespaceGroups,
-        mut from: Vector,
+        mut from: SnapshotPosition,
         context: &Context,
-    ) -> Result<Vector, ServiceError> {
+    ) -> Result<SnapshotPosition, ServiceError> {
         let mut epoch = namespace.epoch;
         loop {
             let catalog = self.query_context.catalog_at(epoch, context.deadline).await;
@@ -110,7 +110,7 @@ impl Service {
     pub(crate) async fn cut_round(
         &self,
         namespace: &NamespaceGroups,
-        from: &Vector,
+        from: &SnapshotPosition,
         context: &Context,
     ) -> Result<CausalCut, ServiceError> {
         if namespace.slot.is_some() {
@@ -124,9 +124,9 @@ impl Service {
         };
         let now = self.indexes(&namespace.groups, context).await?;
         let ends = stream::iter(now).map(after_intents).buffer_unordered(CUT_READS_MAX);
-        let end: Vector = ends.try_collect().await?;
+        let end: SnapshotPosition = ends.try_collect().await?;
         let spans = lineage::spans(&catalog, from, &end)?;
-        let bytes = MARK_PAGES_MEMORY_BYTES + spans.len() * from.len() * size_of::<u64>();
+        let bytes = CONTROL_PAGES_MEMORY_BYTES + spans.len() * from.len() * size_of::<u64>();
         let wait = deadline.since(self.env().clock.now()) / 2;
         let _memory = self.memory().reserve_for(Purpose::Scan, bytes, wait).await?;
         Search::new(&*queries.reader, &catalog, id, from, deadline).run(spans).await
@@ -134,11 +134,11 @@ impl Service {
 }
 
 /// Returns whether a change is the control record of a transaction.
-pub(crate) const fn is_txn_mark(change: &Change) -> bool {
-    change.change_kind == CHANGE_TXN_MARK
+pub(crate) const fn is_txn_control_record(change: &Change) -> bool {
+    change.change_kind == CHANGE_TXN_CONTROL
 }
 
 /// Decodes the control record of a transaction from its change.
-pub(crate) fn txn_mark(change: &Change) -> Result<TxnMark, CodecError> {
-    TxnMark::decode(&change.before.clone().unwrap_or_default())
+pub(crate) fn txn_control_record(change: &Change) -> Result<TxnControlRecord, CodecError> {
+    TxnControlRecord::decode(&change.before.clone().unwrap_or_default())
 }

@@ -35,7 +35,7 @@ pub struct CursorError {
 }
 
 /// The index of each group, in the order of their ids.
-pub type Vector = BTreeMap<GroupId, u64>;
+pub type SnapshotPosition = BTreeMap<GroupId, u64>;
 
 /// The cluster and the namespace of a cursor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,8 +93,8 @@ pub(super) struct OpenUnit {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DeltaEncodedVector(Vec<(u64, u64)>);
 
-impl From<&Vector> for DeltaEncodedVector {
-    fn from(vector: &Vector) -> Self {
+impl From<&SnapshotPosition> for DeltaEncodedVector {
+    fn from(vector: &SnapshotPosition) -> Self {
         Self::of_sorted(vector.iter().map(|(group, index)| (*group, *index)))
     }
 }
@@ -112,9 +112,9 @@ impl DeltaEncodedVector {
     }
 
     /// Returns the vector; `None` when the encoding is invalid.
-    pub(super) fn vector(&self) -> Option<Vector> {
+    pub(super) fn vector(&self) -> Option<SnapshotPosition> {
         let mut last = 0u64;
-        let mut vector = Vector::new();
+        let mut vector = SnapshotPosition::new();
         for (step, index) in &self.0 {
             last = last.checked_add(*step)?;
             if vector.insert(GroupId(last), *index).is_some() {
@@ -128,23 +128,23 @@ impl DeltaEncodedVector {
 impl ScanCursor {
     /// Returns the text of the cursor.
     pub(super) fn encode(&self) -> String {
-        seal(SCAN, self)
+        encode(SCAN, self)
     }
 
     /// Returns a cursor that a client has changed.
     #[cfg(any(test, feature = "testing"))]
     pub fn forged(text: &str, edge: Bytes) -> String {
-        Self { edge, ..open(SCAN, text).unwrap() }.encode()
+        Self { edge, ..decode(SCAN, text).unwrap() }.encode()
     }
 
     /// Parses a cursor that this node has just made.
     pub(super) fn decode_own(text: &str) -> Option<Self> {
-        open(SCAN, text).ok()
+        decode(SCAN, text).ok()
     }
 
     /// Parses a cursor of this query.
     pub(super) fn decode(text: &str, scope: CursorScope, query: u64) -> Result<Self, CursorError> {
-        let cursor: Self = open(SCAN, text)?;
+        let cursor: Self = decode(SCAN, text)?;
         check_scope(cursor.scope, scope)?;
         if cursor.query != query {
             return Err(CursorError { why: "it belongs to other keys or another direction" });
@@ -156,14 +156,14 @@ impl ScanCursor {
 impl WatchCursor {
     /// Returns the text of the cursor.
     pub(super) fn encode(&self) -> String {
-        seal(WATCH, self)
+        encode(WATCH, self)
     }
 
     /// Parses a cursor of this namespace.
     pub(super) fn decode(text: &str, scope: CursorScope) -> Result<Self, CursorError> {
-        let cursor: Self = open(WATCH, text).map_err(|error| {
+        let cursor: Self = decode(WATCH, text).map_err(|error| {
             let other = CursorError { why: "it is from a watch with units=1" };
-            open::<UnitCursor>(WATCH_IN_UNITS, text).map_or(error, |_| other)
+            decode::<UnitCursor>(WATCH_IN_UNITS, text).map_or(error, |_| other)
         })?;
         check_scope(cursor.scope, scope)?;
         Ok(cursor)
@@ -173,14 +173,14 @@ impl WatchCursor {
 impl UnitCursor {
     /// Returns the text of the cursor.
     pub(super) fn encode(&self) -> String {
-        seal(WATCH_IN_UNITS, self)
+        encode(WATCH_IN_UNITS, self)
     }
 
     /// Parses a cursor of this namespace.
     pub(super) fn decode(text: &str, scope: CursorScope) -> Result<Self, CursorError> {
-        let cursor: Self = open(WATCH_IN_UNITS, text).map_err(|error| {
+        let cursor: Self = decode(WATCH_IN_UNITS, text).map_err(|error| {
             let other = CursorError { why: "it is from a watch without units=1" };
-            open::<WatchCursor>(WATCH, text).map_or(error, |_| other)
+            decode::<WatchCursor>(WATCH, text).map_or(error, |_| other)
         })?;
         let watch = &cursor.watch;
         check_scope(watch.scope, scope)?;
@@ -231,28 +231,28 @@ pub fn query_hash(parts: &[&[u8]]) -> u64 {
 }
 
 /// Returns the text of a cursor.
-pub fn seal(version: u8, cursor: &impl Serialize) -> String {
+pub fn encode(version: u8, cursor: &impl Serialize) -> String {
     let mut bytes = Vec::with_capacity(USUAL_BYTES);
     bytes.push(version);
     let bytes = postcard::to_io(cursor, bytes);
-    sealed_text::seal(
+    sealed_text::encode(
         bytes.expect("numbers and bytes are written into memory, which does not fail"),
     )
 }
 
 /// Parses the text of a cursor, and checks its version byte.
-pub fn open<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
-    open_within(version, text, CURSOR_TEXT_BYTES_MAX)
+pub fn decode<T: DeserializeOwned>(version: u8, text: &str) -> Result<T, CursorError> {
+    decode_within(version, text, CURSOR_TEXT_BYTES_MAX)
 }
 
 /// Parses a cursor of a kind that has its own limit.
-pub fn open_within<T: DeserializeOwned>(
+pub fn decode_within<T: DeserializeOwned>(
     version: u8,
     text: &str,
     text_bytes_max: usize,
 ) -> Result<T, CursorError> {
     let wrong = |why| CursorError { why };
-    let (found, content) = sealed_text::open(text, text_bytes_max).map_err(wrong)?;
+    let (found, content) = sealed_text::decode(text, text_bytes_max).map_err(wrong)?;
     if found != version {
         return Err(wrong(match (found, version) {
             (EVENTUAL_WATCH, WATCH | WATCH_IN_UNITS) | (WATCH | WATCH_IN_UNITS, EVENTUAL_WATCH) => {
@@ -278,7 +278,7 @@ mod tests {
     const SCOPE: CursorScope =
         CursorScope { cluster: 7, namespace: NamespaceId(3), recorded_since: 0 };
 
-    fn watch(vector: &Vector) -> WatchCursor {
+    fn watch(vector: &SnapshotPosition) -> WatchCursor {
         WatchCursor { scope: SCOPE, at: vector.into(), parts: vec![], initial: None }
     }
 
@@ -288,7 +288,7 @@ mod tests {
             vector in proptest::collection::btree_map(0u64.., any::<u64>(), 0..20),
             edge: Vec<u8>, query: u64, parts: Vec<(u64, u64, u32)>,
         ) {
-            let vector: Vector = vector.into_iter().map(|(g, i)| (GroupId(g), i)).collect();
+            let vector: SnapshotPosition = vector.into_iter().map(|(g, i)| (GroupId(g), i)).collect();
             let cursor = ScanCursor {
                 scope: SCOPE, query, edge: edge.clone().into(), view: Some((&vector).into()),
             };
@@ -313,7 +313,7 @@ mod tests {
         fn any_sealed_bytes_are_a_cursor_or_an_error(body: Vec<u8>) {
             let mut bytes = vec![WATCH];
             bytes.extend(body);
-            let text = sealed_text::seal(bytes);
+            let text = sealed_text::encode(bytes);
             drop(WatchCursor::decode(&text, SCOPE).map(|cursor| cursor.at.vector()));
         }
     }
@@ -322,7 +322,7 @@ mod tests {
     fn watch_cursor_of_the_other_mode_names_the_switch() {
         for linearizable in [WATCH, WATCH_IN_UNITS] {
             for (from, to) in [(linearizable, EVENTUAL_WATCH), (EVENTUAL_WATCH, linearizable)] {
-                let why = open::<u8>(to, &seal(from, &0_u8)).unwrap_err().why;
+                let why = decode::<u8>(to, &encode(from, &0_u8)).unwrap_err().why;
                 assert!(why.contains("mode switch"), "{why}");
             }
         }
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn foreign_or_altered_cursor_is_refused() {
-        let vector: Vector = [(GroupId(1), 900)].into();
+        let vector: SnapshotPosition = [(GroupId(1), 900)].into();
         let text = watch(&vector).encode();
         let refused = |text: &str, scope| WatchCursor::decode(text, scope).unwrap_err().why;
         let elsewhere = CursorScope { cluster: 8, ..SCOPE };
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn a_thousand_groups_and_the_longest_key_fit() {
-        let vector: Vector = (1..=1000).map(|g| (GroupId(g), u64::MAX >> 16)).collect();
+        let vector: SnapshotPosition = (1..=1000).map(|g| (GroupId(g), u64::MAX >> 16)).collect();
         let edge = Bytes::from(vec![7; tetrarch_runtime::limits::KEY_BYTES_MAX + 9]);
         let cursor = WatchCursor { initial: Some((u64::MAX, edge)), ..watch(&vector) };
         let text = cursor.encode();

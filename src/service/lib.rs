@@ -46,7 +46,7 @@ pub mod routing;
 mod rpc_channels;
 pub mod scan;
 mod session;
-mod shared_places;
+mod shared_permits;
 mod strict_deadline;
 pub mod transactions;
 pub mod usage;
@@ -63,8 +63,9 @@ use std::sync::Arc;
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::{Catalog, NamespaceLimits, slot_of};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
+pub use crate::shared_permits::{LimitUsage, SharedPermits, UserPermit};
 use access::confirmation::AccessConfirmation;
 pub use access::{Access, Admission, Credentials, Unauthenticated, token_hash};
 pub use catalog_change::CatalogChange;
@@ -93,10 +94,9 @@ pub use response::{
 pub use routing::forward::ceil_ms;
 pub use routing::rpc_server::ServiceRpcServer;
 pub use scan::{
-    CountResult, CursorRoom, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
+    CountResult, CursorCapacity, Item, KeyRange, RangeDeleted, ScanPage, ScanRequest, ScanStream,
 };
 pub use session::{Session, SessionError, SessionOrigin};
-pub use shared_places::{LimitUsage, Place, SharedPlaces};
 pub use usage::Usage;
 pub use watch::limits::WATCH_UNCONFIRMED_MAX;
 pub use watch::{
@@ -178,7 +178,7 @@ pub struct Coordinator {
     /// The requests of clients, by namespace.
     pub request_counts: RequestCounts,
     /// When this process started.
-    pub started: Moment,
+    pub started: Instant,
     /// The clock in which other nodes state strict deadlines.
     pub process_clock: strict_deadline::ProcessClock,
     /// The routing table of the newest catalog that it knows.
@@ -194,7 +194,7 @@ pub struct Coordinator {
     pub token_expiry: access::token_expiry::TokenExpiry,
     /// When this node last took a user's keyed write to an eventual namespace. Its first keyed write
     /// counts too, since it may have taken one before it started.
-    keyed_by_user_at: parking_lot::Mutex<Option<Moment>>,
+    keyed_by_user_at: parking_lot::Mutex<Option<Instant>>,
     read_index: ReadIndexBatcher,
     lease_approvals: LeaseApprovals,
     large_key_reads: tokio::sync::Semaphore,
@@ -202,7 +202,7 @@ pub struct Coordinator {
     pub transactions: transactions::Transactions,
     etcd_counts: Arc<parking_lot::Mutex<etcd::count_cache::Counts>>,
     /// The permits for watches.
-    pub watches: SharedPlaces,
+    pub watches: SharedPermits,
     /// Held from the check of a user's share of the namespaces until its namespace is in the catalog.
     namespace_creation: tokio::sync::Mutex<()>,
 }
@@ -265,7 +265,7 @@ impl Service {
             large_key_reads: tokio::sync::Semaphore::new(limits::LARGE_KEY_READS_MAX),
             transactions: transactions::Transactions::default(),
             etcd_counts: Arc::default(),
-            watches: query_context.hub.places.clone(),
+            watches: query_context.hub.user_permits.clone(),
             namespace_creation: tokio::sync::Mutex::default(),
         };
         Self { coordinator: Arc::new(coordinator), query_context }

@@ -262,7 +262,7 @@ pub const TXN_RESOLVING_MAX: usize = 1024;
 /// How long one attempt to end a transaction in the background takes at most.
 pub const TXN_SETTLE_MAX: Duration = Duration::from_secs(5);
 
-/// Most finished transactions of one home that a node remembers in order to remove their decisions.
+/// Most finished transactions of one primary that a node remembers in order to remove their decisions.
 pub const TXN_FORGET_MAX: usize = 1024;
 
 /// Most commands that wait for locks at a node, and most transactions that wait for the same keys at their coordinator.

@@ -23,7 +23,7 @@ use tetrarch_consensus::{
 };
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_storage::state::{CheckpointRows, Digest, HistoryTrimmed, Page, PageRows};
 
 use super::replica_read::LocalReader;
@@ -49,7 +49,7 @@ pub trait LocalGroups: LocalReader {
         &self,
         group: GroupId,
         command: CommandBytes,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(Bytes, u64), ProposeError>;
 
     /// Does that for several commands; `None` if it has proposed none, since one might hold up the others.
@@ -57,7 +57,7 @@ pub trait LocalGroups: LocalReader {
         &self,
         group: GroupId,
         commands: Vec<Bytes>,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
         let propose = |command: Bytes| self.propose(group, command.into(), deadline);
         Some(futures_util::future::join_all(commands.into_iter().map(propose)).await)
@@ -70,18 +70,18 @@ pub trait LocalGroups: LocalReader {
 
     /// Waits until a local read reflects everything that was acknowledged before the call.
     /// Cancel-safe.
-    async fn barrier(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError>;
+    async fn barrier(&self, group: GroupId, deadline: Instant) -> Result<u64, ReadError>;
 
     /// Returns the index that a linearizable read at another node's replica must reflect.
     /// Cancel-safe.
-    async fn read_index(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError>;
+    async fn read_index(&self, group: GroupId, deadline: Instant) -> Result<u64, ReadError>;
 
     /// Waits until the local replica has applied an index. Cancel-safe.
     async fn wait_applied(
         &self,
         group: GroupId,
         index: u64,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(), ReadError>;
 
     /// Returns about how long a lease still lives; `None` where its owner group has no leader or
@@ -159,10 +159,10 @@ pub trait LocalGroups: LocalReader {
 
     /// Returns the digest of the local replica; `None` when it is not complete by the deadline.
     /// Blocks.
-    fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError>;
+    fn digest(&self, group: GroupId, until: Instant) -> Result<Option<Digest>, ReadError>;
 
     /// Takes the next step in a comparison of a group's replicas.
-    async fn compare_replicas(&self, pass: &mut Pass, deadline: Moment);
+    async fn compare_replicas(&self, pass: &mut Pass, deadline: Instant);
 
     /// Returns the divergences that this node knows of its replicas.
     fn findings(&self) -> BTreeMap<GroupId, Finding>;
@@ -181,7 +181,7 @@ impl LocalGroups for Groups {
         &self,
         group: GroupId,
         command: CommandBytes,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(Bytes, u64), ProposeError> {
         let proposed = Self::propose(self, group, command, deadline).await?;
         Ok((proposed.reply, proposed.index))
@@ -191,7 +191,7 @@ impl LocalGroups for Groups {
         &self,
         group: GroupId,
         commands: Vec<Bytes>,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
         Self::propose_all(self, group, commands, deadline).await
     }
@@ -200,11 +200,11 @@ impl LocalGroups for Groups {
         Self::expect_reply(self, group)
     }
 
-    async fn barrier(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {
+    async fn barrier(&self, group: GroupId, deadline: Instant) -> Result<u64, ReadError> {
         Self::barrier(self, group, deadline).await
     }
 
-    async fn read_index(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {
+    async fn read_index(&self, group: GroupId, deadline: Instant) -> Result<u64, ReadError> {
         Self::read_index(self, group, deadline).await
     }
 
@@ -212,7 +212,7 @@ impl LocalGroups for Groups {
         &self,
         group: GroupId,
         index: u64,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(), ReadError> {
         Self::wait_applied(self, group, index, deadline).await
     }
@@ -308,11 +308,11 @@ impl LocalGroups for Groups {
         Self::pause_before_hold(self, namespace)
     }
 
-    fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {
+    fn digest(&self, group: GroupId, until: Instant) -> Result<Option<Digest>, ReadError> {
         Self::digest(self, group, until)
     }
 
-    async fn compare_replicas(&self, pass: &mut Pass, deadline: Moment) {
+    async fn compare_replicas(&self, pass: &mut Pass, deadline: Instant) {
         pass.step(self, deadline).await;
     }
 

@@ -148,7 +148,7 @@ impl Account {
     }
 
     /// Returns the most bytes of a purpose that now holds `own`.
-    fn room(&self, own: usize) -> usize {
+    fn capacity_left(&self, own: usize) -> usize {
         let kept_free = self.kept_free();
         let all: usize = self.reserved.iter().map(|reserved| kept_free.max(*reserved)).sum();
         self.limit.saturating_sub(all - kept_free.max(own)).max(kept_free)
@@ -156,7 +156,7 @@ impl Account {
 
     fn fits(&mut self, purpose: Purpose, bytes: usize) -> bool {
         let own = *self.of(purpose);
-        own.saturating_add(bytes) <= self.room(own) || own <= self.kept_free() / 8
+        own.saturating_add(bytes) <= self.capacity_left(own) || own <= self.kept_free() / 8
     }
 
     /// Returns the first waiter of a purpose, and the bytes that it needs.
@@ -247,7 +247,7 @@ impl MemoryBudget {
     pub fn usage(&self) -> LimitUsage {
         let account = self.0.account.lock();
         let most = account.reserved.into_iter().max().unwrap_or(0);
-        LimitUsage::of(most, account.room(most))
+        LimitUsage::of(most, account.capacity_left(most))
     }
 
     /// Returns whether these purposes hold half of the budget, so that their holders should not keep

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::access::changes_epoch::EpochReader;
-use super::cursor::Vector;
+use super::cursor::SnapshotPosition;
 use super::error::{ErrorKind, ServiceError};
 use super::local_groups::LocalGroups;
 use super::replica_read::ReplicaReader;
@@ -15,7 +15,7 @@ use super::replica_read::namespace_groups::NamespaceGroups;
 use super::routing::catalog_refresh::CatalogRefresher;
 use super::watch::{WatchHub, WatchMemory};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Env, Moment, boxed};
+use tetrarch_runtime::{Env, Instant, boxed};
 
 /// The replica reader and the watch hub of this node.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl QueryContext {
     pub async fn namespace_groups(
         &self,
         name: &str,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<NamespaceGroups, ServiceError> {
         let catalog = self.catalog_at(0, deadline).await?;
         match NamespaceGroups::of(&catalog, name) {
@@ -68,7 +68,7 @@ impl QueryContext {
         &self,
         namespace: &NamespaceGroups,
         epoch: u64,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<bool, ServiceError> {
         if epoch <= namespace.epoch {
             return Ok(true);
@@ -81,9 +81,9 @@ impl QueryContext {
     /// the groups have changed.
     pub(super) async fn catch_up_with(
         &self,
-        vector: &Vector,
+        vector: &SnapshotPosition,
         namespace: &NamespaceGroups,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<bool, ServiceError> {
         if vector.keys().next_back() <= namespace.groups.last() {
             return Ok(false);
@@ -95,7 +95,7 @@ impl QueryContext {
     pub(super) async fn catalog_at(
         &self,
         epoch: u64,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<Arc<Catalog>, ServiceError> {
         let mut watch = self.local_groups.catalog();
         let wanted = |catalog: &Option<Arc<Catalog>>| {

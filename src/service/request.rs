@@ -18,7 +18,7 @@ use tetrarch_model::{
 use tetrarch_placement::{
     Catalog, Feature, Layout, Mode, NamespaceEntry, NamespaceLimits, Topology,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::access::{Access, Admission};
 use super::session::Session;
@@ -51,7 +51,7 @@ impl fmt::Display for RequestId {
 #[derive(Clone, Debug)]
 pub struct Context {
     /// The moment at which the client gives up.
-    pub deadline: Moment,
+    pub deadline: Instant,
     /// The id of the request in the logs.
     pub request_id: RequestId,
     /// The idempotency key, which makes a repetition harmless; `None` when the client sent none.
@@ -82,7 +82,7 @@ pub enum Lateness {
 
 impl Context {
     /// Creates the context of a request without an idempotency key, a session and a user.
-    pub fn new(deadline: Moment, request_id: impl Into<RequestId>) -> Self {
+    pub fn new(deadline: Instant, request_id: impl Into<RequestId>) -> Self {
         Self {
             deadline,
             request_id: request_id.into(),

@@ -53,7 +53,8 @@ impl Session {
         if text.is_empty() {
             return Ok(Self::default());
         }
-        let (version, content) = sealed_text::open(text, SESSION_TEXT_BYTES_MAX).map_err(wrong)?;
+        let (version, content) =
+            sealed_text::decode(text, SESSION_TEXT_BYTES_MAX).map_err(wrong)?;
         let unread = |_error| wrong("its content cannot be read");
         let (groups, vectors): (BTreeMap<GroupId, u64>, Vec<(NamespaceId, Vector)>) = match version
         {
@@ -176,7 +177,7 @@ fn with_version(version: u8) -> Vec<u8> {
 
 /// Returns the text of an encoded session.
 fn sealed(written: postcard::Result<Vec<u8>>) -> String {
-    sealed_text::seal(written.expect("numbers are written into memory, which does not fail"))
+    sealed_text::encode(written.expect("numbers are written into memory, which does not fail"))
 }
 
 impl fmt::Display for Session {

@@ -24,7 +24,7 @@ use self::limits::{FREEZE_BACKLOG_CHECKS, FREEZE_CHECK_EVERY, FREEZE_MIN};
 use super::error::{ErrorKind, ServiceError};
 use super::request::{Context, Lateness};
 use super::{Coordinator, Service};
-use tetrarch_runtime::{Env, Moment, boxed};
+use tetrarch_runtime::{Env, Instant, boxed};
 
 /// A time of the monotonic clock of one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ pub struct ProcessTime {
 
 impl ProcessTime {
     pub(crate) fn plus(self, time: Duration) -> Self {
-        Self { nanos: (Moment(self.nanos) + time).0, ..self }
+        Self { nanos: (Instant(self.nanos) + time).0, ..self }
     }
 }
 
@@ -67,31 +67,31 @@ impl ProcessClock {
     }
 
     /// Returns the moment that another node has named; `None` if it means another process.
-    pub(crate) fn moment(&self, time: ProcessTime) -> Option<Moment> {
-        (self.process.get() == Some(&time.process)).then_some(Moment(time.nanos))
+    pub(crate) fn instant(&self, time: ProcessTime) -> Option<Instant> {
+        (self.process.get() == Some(&time.process)).then_some(Instant(time.nanos))
     }
 
     /// Returns for how long a request that is read now may have waited while the process was frozen.
-    fn frozen_for(&self, now: Moment) -> Duration {
+    fn frozen_for(&self, now: Instant) -> Duration {
         // After a freeze, a request may be read before the next check.
-        let unchecked = freeze_between(Moment(self.checked_at.load(Ordering::Acquire)), now);
+        let unchecked = freeze_between(Instant(self.checked_at.load(Ordering::Acquire)), now);
         unchecked + Duration::from_nanos(self.frozen.load(Ordering::Acquire))
     }
 
     /// Checks whether the process was frozen. `freezes` has the results of the last checks.
-    fn check(&self, now: Moment, freezes: &mut [Duration; FREEZE_BACKLOG_CHECKS]) {
+    fn check(&self, now: Instant, freezes: &mut [Duration; FREEZE_BACKLOG_CHECKS]) {
         freezes.rotate_left(1);
-        freezes[0] = freeze_between(Moment(self.checked_at.load(Ordering::Acquire)), now);
+        freezes[0] = freeze_between(Instant(self.checked_at.load(Ordering::Acquire)), now);
         if !freezes[0].is_zero() {
             self.thawed_at.store(now.0, Ordering::Release);
         }
-        self.frozen.store((Moment::default() + freezes.iter().sum()).0, Ordering::Release);
+        self.frozen.store((Instant::default() + freezes.iter().sum()).0, Ordering::Release);
         self.checked_at.store(now.0.max(1), Ordering::Release);
     }
 }
 
 /// Returns the time since a check, if the next one is so late that the process was frozen.
-fn freeze_between(checked_at: Moment, now: Moment) -> Duration {
+fn freeze_between(checked_at: Instant, now: Instant) -> Duration {
     let gap = now.since(checked_at);
     if checked_at.0 > 0 && gap >= FREEZE_MIN { gap } else { Duration::ZERO }
 }
@@ -108,7 +108,7 @@ impl Service {
     }
 
     /// Returns for how long a request that is read now may have waited while this process was frozen.
-    pub fn frozen_for(&self, now: Moment) -> Duration {
+    pub fn frozen_for(&self, now: Instant) -> Duration {
         self.coordinator.process_clock.frozen_for(now)
     }
 }
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn freeze_counts_from_its_end_until_the_backlog_is_read() {
         let (clock, mut freezes) = (ProcessClock::default(), Default::default());
-        let mut now = Moment(1);
+        let mut now = Instant(1);
         assert_eq!(clock.frozen_for(now + FREEZE_MIN), Duration::ZERO, "nothing checks yet");
         clock.check(now, &mut freezes);
         assert_eq!(clock.frozen_for(now + FREEZE_CHECK_EVERY), Duration::ZERO);
@@ -170,7 +170,7 @@ mod tests {
         let env = Env::tokio();
         let (earlier, present) = (ProcessClock::default(), ProcessClock::default());
         let (old, new) = (earlier.now(&env), present.now(&env));
-        assert_eq!(present.moment(old), None);
-        assert_eq!(present.moment(new.plus(FREEZE_MIN)), Some(Moment(new.nanos) + FREEZE_MIN));
+        assert_eq!(present.instant(old), None);
+        assert_eq!(present.instant(new.plus(FREEZE_MIN)), Some(Instant(new.nanos) + FREEZE_MIN));
     }
 }

@@ -5,7 +5,7 @@
 //!                '------------------- the reserve -----------------'
 //! ```
 //!
-//! Promises: while only this node writes to the disk, the reserve has room to write the rows in memory, to go on
+//! Promises: while only this node writes to the disk, the reserve has space to write the rows in memory, to go on
 //! with the log, and to rewrite without its garbage any group whose live rows are within a limit.
 //! Relies on: the owners of the log, the histories and
 //! the retired groups, which give space back as the [`DiskPressure`] rises.
@@ -17,7 +17,7 @@ use crate::limits::SHORT_GROUP_PART;
 /// How little space a disk has. Each level includes the measures of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DiskPressure {
-    /// The disk has room.
+    /// The disk has space.
     #[default]
     None,
     /// The log is purged, and garbage is removed early. Nothing is lost.
@@ -57,7 +57,7 @@ impl Purpose {
 /// Why the storage does not take an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The disk has no room for its purpose.
+    /// The disk has no space for its purpose.
     DiskFull,
     /// The log or the flusher is behind.
     Overloaded,
@@ -78,7 +78,7 @@ pub struct DiskBudget {
     pub(crate) largest_base: u64,
     /// The most that is reserved for it.
     pub(crate) base_max: u64,
-    /// The smallest base that is due and has no room.
+    /// The smallest base that is due and has no space.
     pub(crate) refused_base: Option<u64>,
     /// Whether a resharding runs, which ends before a history is given up for it.
     pub(crate) has_copy: bool,
@@ -116,12 +116,13 @@ impl DiskBudget {
     /// Returns the free space for a planner that lets a new replica take this part of it: so much that the replica
     /// fits, with what it adds to the reserve.
     pub fn free_for_replicas(&self, part: u64) -> u64 {
-        let (room, base) = (self.available_for_copies(), self.reserved_base());
-        let fits = u64::midpoint(room, base).max(room.saturating_sub(self.base_max - base));
-        fits.min(room).saturating_mul(part).min(self.free)
+        let (free_space, base) = (self.available_for_copies(), self.reserved_base());
+        let fits =
+            u64::midpoint(free_space, base).max(free_space.saturating_sub(self.base_max - base));
+        fits.min(free_space).saturating_mul(part).min(self.free)
     }
 
-    /// Returns the bytes that histories must give up. They stand in for the reserve of a compaction, so they make room
+    /// Returns the bytes that histories must give up. They stand in for the reserve of a compaction, so they make space
     /// for one only when it is due.
     pub(crate) fn missing(&self) -> u64 {
         let can_fit = |bytes: &u64| *bytes <= self.free.saturating_add(self.reclaimable);

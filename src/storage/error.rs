@@ -54,12 +54,12 @@ pub enum StorageError {
         /// The error text of sled.
         reason: String,
     },
-    /// The disk has no room for a copy of a group's rows. Nothing has failed.
+    /// The disk has no space for a copy of a group's rows. Nothing has failed.
     #[error(
         "a copy of the rows needs {needed} bytes, and the node's disk has {free} left: make room, \
          or ask another node"
     )]
-    NoRoom {
+    NoSpace {
         /// The bytes that the copy needs, with some to spare.
         needed: u64,
         /// The free bytes.
@@ -106,7 +106,7 @@ impl StorageError {
         }
     }
 
-    /// Returns whether the disk had no room for a write. The file is useless then, but unlike after a
+    /// Returns whether the disk had no space for a write. The file is useless then, but unlike after a
     /// failed sync nothing is in doubt.
     pub(crate) fn is_refused_write(&self) -> bool {
         matches!(self, Self::Full { is_write: true, .. })
@@ -117,7 +117,7 @@ impl From<StorageError> for io::Error {
     fn from(error: StorageError) -> Self {
         let kind = match &error {
             StorageError::Io { source, .. } => source.kind(),
-            StorageError::Full { .. } | StorageError::NoRoom { .. } => io::ErrorKind::StorageFull,
+            StorageError::Full { .. } | StorageError::NoSpace { .. } => io::ErrorKind::StorageFull,
             StorageError::NoGroup => io::ErrorKind::NotFound,
             StorageError::Corrupt { .. } | StorageError::Version { .. } => {
                 io::ErrorKind::InvalidData

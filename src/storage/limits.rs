@@ -13,10 +13,10 @@ pub const MEMTABLE_BYTES_MAX: usize = 4 * MEMTABLE_BYTES;
 /// allocations.
 pub const MEMTABLE_ROW_OVERHEAD: usize = 192;
 
-/// Rows for which a new memtable has room from the start, if the previous one had as many: about
-/// 1.5 MiB a group. Growing beyond takes milliseconds under the group's lock, but room that stays
+/// Rows for which a new memtable has space from the start, if the previous one had as many: about
+/// 1.5 MiB a group. Growing beyond takes milliseconds under the group's lock, but space that stays
 /// empty is not part of the memory budget.
-pub const MEMTABLE_ROOM_ROWS_MAX: usize = 16 * 1024;
+pub const MEMTABLE_CAPACITY_ROWS_MAX: usize = 16 * 1024;
 
 /// Most keys of a memtable with the same first byte that are sorted at once, possibly under the group's lock.
 pub const MEMTABLE_UNSORTED_ROWS_MAX: usize = 64 * 1024;
@@ -90,10 +90,10 @@ pub const INCREMENTS_LONG_MAX: usize = 4 * INCREMENTS_MAX;
 pub const MERGE_TICK: Duration = Duration::from_secs(1);
 
 /// Bytes after which a running merge checks that the disk still has twice as many free.
-pub const MERGE_ROOM_CHECK_BYTES: u64 = 4 * 1024 * 1024;
+pub const MERGE_SPACE_CHECK_BYTES: u64 = 4 * 1024 * 1024;
 
-/// How long a group's files are not merged after the disk had no room for it.
-pub const MERGE_ROOM_RETRY: Duration = Duration::from_secs(10);
+/// How long a group's files are not merged after the disk had no space for it.
+pub const MERGE_SPACE_RETRY: Duration = Duration::from_secs(10);
 
 /// Percentage of replaced and removed rows in a group's files at which they are written anew. That costs
 /// at most one byte for each byte that it frees.
@@ -203,7 +203,7 @@ pub const CHECKPOINT_DUE_EARLY_PERCENT: u64 = 10;
 pub const APPLY_DELAY_MAX: Duration = Duration::from_millis(4);
 
 /// Most bytes of the histories of all groups in a node's memory. From half of it on they are written to
-/// the disk. Until an upgrade is finalized, or if the disk has no room, the group with the longest history
+/// the disk. Until an upgrade is finalized, or if the disk has no space, the group with the longest history
 /// drops its oldest changes instead.
 pub const HISTORY_BYTES: usize = 256 * 1024 * 1024;
 
@@ -214,7 +214,7 @@ pub const HISTORY_PARTITION_BYTES: usize = 9;
 /// readers of all partitions, such as archives, can then continue.
 pub const HISTORY_EXPIRED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Bytes of a history that are not given up for room on the disk, which they would hardly make.
+/// Bytes of a history that are not given up for space on the disk, which they would hardly make.
 pub const HISTORY_KEPT_BYTES_MIN: u64 = 1024 * 1024;
 
 /// Most history files of a node, each of which takes a few hundred bytes of memory and a line of a
@@ -278,10 +278,10 @@ pub const LINK_FREE_BYTES_MIN: u64 = 512 * 1024 * 1024;
 /// Segments of the log that histories leave available. Copies leave half as many more.
 pub const HEADROOM_SEGMENTS: u64 = 2;
 
-/// Segments up to which the reserve has room for the largest group: what a log of the default size gives back.
+/// Segments up to which the reserve has space for the largest group: what a log of the default size gives back.
 pub const BASE_RESERVE_SEGMENTS: u64 = 12;
 
-/// The part of a disk up to which it has that room, if this is more and the upgrade is finalized.
+/// The part of a disk up to which it has that space, if this is more and the upgrade is finalized.
 pub const BASE_RESERVE_PART: u64 = 10;
 
 /// A disk is short while copies may take less than half the headroom and this part of the largest group.
@@ -291,7 +291,7 @@ pub const SHORT_GROUP_PART: u64 = 4;
 /// log, a checkpoint, the history and the reserve.
 pub const MEASURE_AFTER_PART: u64 = 8;
 
-/// A log or a history of less than this part of a segment is not given up for room.
+/// A log or a history of less than this part of a segment is not given up for space.
 pub const NEGLIGIBLE_SEGMENT_PART: u64 = 16;
 
 /// What is added to the time of a history when only the wall clock tells the age of its files.
@@ -362,7 +362,7 @@ pub const HISTORY_INDEX_FILES_MIN: usize = if cfg!(test) { 4 } else { 16 };
 /// Rows of removed files above which the history index is rebuilt, if they are also most of its rows.
 pub const HISTORY_INDEX_GARBAGE_ROWS_MIN: u64 = if cfg!(test) { 16 } else { 256 * 1024 };
 
-/// How long the history index is not written after a failure, or after it was removed for room.
+/// How long the history index is not written after a failure, or after it was removed for space.
 pub const HISTORY_INDEX_RETRY: Duration = Duration::from_secs(60);
 
 /// Longest wait for a step of the history index before history is given up in its place.
@@ -450,7 +450,7 @@ pub const LOG_SPARSE_PART: u64 = 64;
 pub const LOG_REWRITE_BYTES_PER_BATCH: usize = 1024 * 1024;
 
 /// How often a log checks for free space when the disk had none for its next segment.
-pub const LOG_ROOM_RETRY: Duration = Duration::from_secs(1);
+pub const LOG_SPACE_RETRY: Duration = Duration::from_secs(1);
 
 /// Time without a finished write to the log, while requests wait, after which the disk counts as
 /// stalled: far longer than a sync of a busy disk, and short beside the timeouts of clients.

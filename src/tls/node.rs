@@ -34,7 +34,7 @@ use super::owner::{CertificateOwner, common_name};
 use super::provider;
 use super::refusal::refusal_reason;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Moment, causes};
+use tetrarch_runtime::{Clock, Env, Instant, causes};
 use tetrarch_types::NodeId;
 
 /// The files of a node, in PEM format.
@@ -300,7 +300,7 @@ struct Follower {
     /// The unfit state of the files, and whether it was reported. It is reported only when it is
     /// found twice: files are exchanged one after the other.
     unfit: Option<(Option<Box<AllContents>>, bool)>,
-    warned_at: Option<Moment>,
+    warned_at: Option<Instant>,
     /// Whether the certificate had ended at the last check.
     has_ended: bool,
 }

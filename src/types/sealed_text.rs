@@ -5,7 +5,7 @@
 //! base64url without padding of: version 1 | content | xxh3 of both 8, big-endian
 //! ```
 //!
-//! Promises: [`open`] returns what [`seal`] was given; a truncated or mistyped text is an error.
+//! Promises: [`decode`] returns what [`encode`] was given; a truncated or mistyped text is an error.
 //! Does not promise secrecy, nor that a node has written the text: a client may forge one, so it
 //! must not give a right.
 
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const CHECK_BYTES: usize = 8;
 
 /// Returns the text of encoded bytes, the first of which is their version. The text reuses their buffer.
-pub fn seal(mut bytes: Vec<u8>) -> String {
+pub fn encode(mut bytes: Vec<u8>) -> String {
     let check = xxh3_64(&bytes).to_be_bytes();
     bytes.extend_from_slice(&check);
     let length = bytes.len();
@@ -33,7 +33,7 @@ pub fn seal(mut bytes: Vec<u8>) -> String {
 /// # Errors
 ///
 /// What is wrong with the text, as a clause that begins with "it".
-pub fn open(text: &str, text_bytes_max: usize) -> Result<(u8, Vec<u8>), &'static str> {
+pub fn decode(text: &str, text_bytes_max: usize) -> Result<(u8, Vec<u8>), &'static str> {
     if text.len() > text_bytes_max {
         return Err("it is too long");
     }
@@ -60,16 +60,16 @@ mod tests {
             bytes in proptest::collection::vec(any::<u8>(), 1..100),
             cut in 1usize..20,
         ) {
-            let text = seal(bytes.clone());
-            prop_assert_eq!(open(&text, text.len()), Ok((bytes[0], bytes[1..].to_vec())));
-            prop_assert_eq!(open(&text, text.len() - 1), Err("it is too long"));
+            let text = encode(bytes.clone());
+            prop_assert_eq!(decode(&text, text.len()), Ok((bytes[0], bytes[1..].to_vec())));
+            prop_assert_eq!(decode(&text, text.len() - 1), Err("it is too long"));
             let shorter = text.len().saturating_sub(cut);
-            prop_assert!(open(&text[..shorter], text.len()).is_err());
+            prop_assert!(decode(&text[..shorter], text.len()).is_err());
         }
 
         #[test]
         fn arbitrary_text_never_panics(text in ".{0,60}") {
-            let _opened = open(&text, 100);
+            let _opened = decode(&text, 100);
         }
     }
 }

@@ -76,7 +76,7 @@ impl FromStr for Dot {
 
 impl fmt::Display for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&sealed(self))
+        f.write_str(&encoded(self))
     }
 }
 
@@ -85,7 +85,7 @@ impl FromStr for Context {
 
     fn from_str(text: &str) -> Result<Self, TextError> {
         let what = "context";
-        let context: Self = unsealed(what, text)?;
+        let context: Self = decoded(what, text)?;
         if context.dots.len() > CONTEXT_DOTS_MAX {
             return Err(TextError { what, reason: "it contains more versions than the limit" });
         }
@@ -95,7 +95,7 @@ impl FromStr for Context {
 
 impl fmt::Display for Vector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&sealed(self))
+        f.write_str(&encoded(self))
     }
 }
 
@@ -103,18 +103,18 @@ impl FromStr for Vector {
     type Err = TextError;
 
     fn from_str(text: &str) -> Result<Self, TextError> {
-        unsealed("vector", text)
+        decoded("vector", text)
     }
 }
 
-fn sealed(content: &impl Serialize) -> String {
+fn encoded(content: &impl Serialize) -> String {
     let bytes = postcard::to_io(content, vec![VERSION]);
-    sealed_text::seal(bytes.expect("numbers and lists of them can be written"))
+    sealed_text::encode(bytes.expect("numbers and lists of them can be written"))
 }
 
-fn unsealed<T: DeserializeOwned>(what: &'static str, text: &str) -> Result<T, TextError> {
+fn decoded<T: DeserializeOwned>(what: &'static str, text: &str) -> Result<T, TextError> {
     let wrong = |reason| TextError { what, reason };
-    let (version, content) = sealed_text::open(text, OPAQUE_TEXT_BYTES_MAX).map_err(wrong)?;
+    let (version, content) = sealed_text::decode(text, OPAQUE_TEXT_BYTES_MAX).map_err(wrong)?;
     if version != VERSION {
         return Err(wrong("its version is unknown"));
     }

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use tetrarch::client::{Client, ClientOptions};
 use tetrarch_backup::{Archive, Archived, CutPolicy, Removal, Source, create};
-use tetrarch_runtime::{Clock, Env, Moment};
+use tetrarch_runtime::{Clock, Env, Instant};
 
 use super::support::cluster::{Cluster, Shape};
 use super::support::seed::seeded;
 use checks::{Expected, Keys};
-use place::TestPlace;
+use place::TestLocation;
 use store::{Fault, FaultyStore};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
@@ -39,23 +39,23 @@ const EVENTS: [&str; 9] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_in_a_directory_survive_random_faults() {
-    Box::pin(run(TestPlace::directory(), 20)).await;
+    Box::pin(run(TestLocation::directory(), 20)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_in_a_bucket_survive_random_faults() {
-    Box::pin(run(TestPlace::bucket(), 20)).await;
+    Box::pin(run(TestLocation::bucket(), 20)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: 300 steps in each kind of place"]
 async fn backups_survive_many_random_faults() {
-    Box::pin(run(TestPlace::directory(), 300)).await;
-    Box::pin(run(TestPlace::bucket(), 300)).await;
+    Box::pin(run(TestLocation::directory(), 300)).await;
+    Box::pin(run(TestLocation::bucket(), 300)).await;
 }
 
 /// Makes some steps, and then more until each event has happened.
-async fn run(place: TestPlace, steps: u32) {
+async fn run(place: TestLocation, steps: u32) {
     let (first, second, target) = tokio::join!(Member::start(), Member::start(), Member::start());
     let mut model = Model {
         rng: seeded(),
@@ -129,7 +129,7 @@ impl Member {
 struct WrongClock(Arc<dyn Clock>, i64);
 
 impl Clock for WrongClock {
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.0.now()
     }
 
@@ -140,7 +140,7 @@ impl Clock for WrongClock {
 
 struct Model {
     rng: fastrand::Rng,
-    place: TestPlace,
+    place: TestLocation,
     clusters: [Member; 2],
     expected: Expected,
     events: BTreeMap<&'static str, u32>,

@@ -87,7 +87,7 @@ async fn exhausted_follower_is_named_and_can_be_replaced() {
         let value = vec![7; 1 << 20].into();
         cluster.api.put_surely(&url, format!("k/{key}").as_bytes(), value).await;
     }
-    make_room(cluster).await;
+    make_capacity(cluster).await;
     wait_for(cluster, "/cluster/overview", |_, all| {
         let text = all.to_string();
         text.contains("The disk of node 2 is exhausted") && text.contains("cluster replace 2")
@@ -129,7 +129,7 @@ async fn fill(cluster: &Cluster) -> u64 {
 }
 
 /// Deletes these keys, and waits until the node takes writes again.
-async fn make_room(cluster: &Cluster) {
+async fn make_capacity(cluster: &Cluster) {
     let (api, url) = (&cluster.api, cluster.url(1));
     let request = api.request(Method::DELETE, &format!("{url}/v1/ns/default/keys?prefix=k/"));
     let answer = api.send(request.header("kv-confirm", "prefix")).await.unwrap();
@@ -144,11 +144,11 @@ async fn deletions_free_the_full_disk_of_a_single_node() {
         SmallDisk::start(1, 64, Shape { flags, groups: Some(2), ..Shape::one_node() }).await;
     let Some(SmallDisk { cluster, .. }) = &started else { return };
     fill(cluster).await;
-    make_room(cluster).await;
+    make_capacity(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_without_room_for_its_rows_restarts_and_takes_deletions() {
+async fn node_without_capacity_for_its_rows_restarts_and_takes_deletions() {
     let mut started = SmallDisk::start(1, MIB_WITHOUT_CHECKPOINT, one_group(1)).await;
     let Some(SmallDisk { cluster, .. }) = &mut started else { return };
     let keys = fill(cluster).await;
@@ -166,12 +166,12 @@ async fn node_without_room_for_its_rows_restarts_and_takes_deletions() {
         let answer = cluster.api.send(cluster.api.request(Method::GET, &url)).await.unwrap();
         assert_eq!((answer.status, answer.text().len()), (200, 100_000));
     }
-    make_room(cluster).await;
+    make_capacity(cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: fills a disk of 600 MiB"]
-async fn log_makes_room_for_the_keys_that_a_deletion_leaves() {
+async fn log_makes_capacity_for_the_keys_that_a_deletion_leaves() {
     let started = SmallDisk::start(1, 600, one_group(1)).await;
     let Some(SmallDisk { cluster, disk, .. }) = &started else { return };
     // These keys need more room than a full disk has left.
@@ -179,7 +179,7 @@ async fn log_makes_room_for_the_keys_that_a_deletion_leaves() {
         put(cluster, &format!("kept/{key}")).await.unwrap();
     }
     fill(cluster).await;
-    make_room(cluster).await;
+    make_capacity(cluster).await;
     wait_until("half of the disk is free", async || {
         // The history of the deletion may take the log's room. It is dropped early only when writes need the space.
         put(cluster, "again").await?;
@@ -192,7 +192,7 @@ async fn log_makes_room_for_the_keys_that_a_deletion_leaves() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: replicates 64 MiB"]
-async fn leader_without_room_for_its_rows_transfers_its_groups() {
+async fn leader_without_capacity_for_its_rows_transfers_its_groups() {
     let started = SmallDisk::start(1, MIB_WITHOUT_CHECKPOINT, one_group(3)).await;
     let Some(SmallDisk { cluster, disk, .. }) = &started else { return };
     let view = cluster.wait_leaders_home(2).await;
@@ -290,7 +290,7 @@ async fn full_disk_recovers_beside_ttls_locks_history_and_a_resharding() {
     put(cluster, "early").await.expect_err("the disk is still full");
     wait_for(cluster, "/cluster/resharding", |_, view| view["state"] == "waiting").await;
 
-    make_room(cluster).await;
+    make_capacity(cluster).await;
     // No history is given up for a copy.
     disk.resize(90);
     wait_for(cluster, "/cluster/resharding", |_, view| view["groups"] == 2).await;
@@ -298,7 +298,7 @@ async fn full_disk_recovers_beside_ttls_locks_history_and_a_resharding() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scheduled_backup_leaves_the_last_room_to_writes() {
+async fn scheduled_backup_leaves_the_last_capacity_to_writes() {
     let dir = TempDir::with_prefix("tetrarch-test-").unwrap();
     let Some(disk) = Tmpfs::mount(dir.path(), "small", 40) else { return };
     let place = disk.at.join("backups").display().to_string().leak();

@@ -85,7 +85,7 @@ async fn deleted_namespace_is_freed_despite_kills() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: a quota on real processes"]
-async fn quota_refuses_writes_until_there_is_room() {
+async fn quota_refuses_writes_until_there_is_capacity() {
     let cluster = Cluster::start(&Shape::steady()).await;
     cluster.wait_leaders_home(1).await;
     create(&cluster, r#"{"name":"small","quota":200000}"#).await;

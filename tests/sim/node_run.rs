@@ -20,11 +20,11 @@ use tetrarch::model::NodeId;
 use tetrarch::model::limits::{ETCD_REQUEST_BYTES_DEFAULT, ETCD_TXN_OPS_DEFAULT};
 use tetrarch::peer::MemoryTransport;
 use tetrarch::runtime::task::panic_text;
-use tetrarch::runtime::{Clock, Env, Moment, Rng, Tasks};
+use tetrarch::runtime::{Clock, Env, Instant, Rng, Tasks};
 use tetrarch::storage::disk::SimDisk;
 use tetrarch::storage::state::StateOptions;
 use tetrarch::storage::{Disk, DiskFile, OpenMode};
-use tokio::time::Instant;
+use tokio::time::Instant as TokioInstant;
 use tokio_util::sync::CancellationToken;
 
 use super::join::join;
@@ -52,13 +52,13 @@ pub struct NodeRun {
 /// Virtual time, and a wall clock that may be wrong.
 #[derive(Debug)]
 struct SimClock {
-    start: Instant,
+    start: TokioInstant,
     wall_offset_ms: Arc<AtomicI64>,
 }
 
 impl Clock for SimClock {
-    fn now(&self) -> Moment {
-        Moment(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+    fn now(&self) -> Instant {
+        Instant(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
     fn wall_ms(&self) -> u64 {

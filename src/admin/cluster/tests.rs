@@ -33,7 +33,7 @@ fn a_report_reads_back_as_written() {
 fn a_released_node_gets_a_report_without_appended_fields() {
     let changing = GroupStatus { voter_sets: joint(), ..status(2, None, Role::Follower) };
     let bytes = crate::rpc_server::PLAIN_STATUS.encode_reply(&report(vec![changing]));
-    assert!(codec::open::<NodeReport>(WHAT, &bytes).unwrap().1.is_empty());
+    assert!(codec::decode::<NodeReport>(WHAT, &bytes).unwrap().1.is_empty());
     assert_eq!(NodeReport::decode(&bytes).unwrap().groups[0].voter_sets, VoterSets::Unknown);
 }
 

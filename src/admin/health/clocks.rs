@@ -6,25 +6,25 @@ use tetrarch_model::NodeId;
 
 /// Returns the nodes whose clocks differ from those of most others, or that the clocks disagree.
 pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
-    let mut leads: Vec<(i64, NodeId)> =
-        facts.clock_leads.iter().map(|(node, lead)| (*lead, *node)).collect();
-    leads.sort_unstable();
+    let mut offsets: Vec<(i64, NodeId)> =
+        facts.clock_offsets.iter().map(|(node, offset)| (*offset, *node)).collect();
+    offsets.sort_unstable();
     let (Some((low, earliest)), Some((median, _)), Some((high, latest))) =
-        (leads.first(), leads.get(leads.len() / 2), leads.last())
+        (offsets.first(), offsets.get(offsets.len() / 2), offsets.last())
     else {
         return Vec::new();
     };
-    let wrong = leads.iter().filter(|(lead, _)| lead.abs_diff(*median) > HEALTH_CLOCK_MS);
-    if 2 * wrong.clone().count() >= leads.len() {
+    let wrong = offsets.iter().filter(|(offset, _)| offset.abs_diff(*median) > HEALTH_CLOCK_MS);
+    if 2 * wrong.clone().count() >= offsets.len() {
         let ms = high.abs_diff(*low);
         let title = format!("The clocks of nodes {earliest} and {latest} differ by {ms} ms");
         let remedy = "No majority of the clocks shows which is right. Synchronize each machine's clock with NTP, for \
                       example with chrony.";
         return vec![problem(Subject::default(), title, remedy)];
     }
-    let of_node = |(lead, node): &(i64, NodeId)| {
-        let side = if lead > median { "ahead" } else { "behind" };
-        let title = format!("The clock of node {node} is {} ms {side}", lead.abs_diff(*median));
+    let of_node = |(offset, node): &(i64, NodeId)| {
+        let side = if offset > median { "ahead" } else { "behind" };
+        let title = format!("The clock of node {node} is {} ms {side}", offset.abs_diff(*median));
         let remedy = "Synchronize the machine's clock with NTP, for example with chrony.";
         problem((*node).into(), title, remedy)
     };

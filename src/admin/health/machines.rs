@@ -152,15 +152,15 @@ fn disk_space(node: NodeId, machine: &MachineReport) -> Option<Problem> {
     })
 }
 
-/// Returns whether full disks leave voters without a majority that has room. Each item says whether a voter is full,
+/// Returns whether full disks leave voters without a majority that has space. Each item says whether a voter is full,
 /// and is `None` for a silent one.
-pub fn lack_room(voters: impl Iterator<Item = Option<bool>> + Clone) -> bool {
+pub fn lack_space(voters: impl Iterator<Item = Option<bool>> + Clone) -> bool {
     let count = |full| voters.clone().filter(|is_full| *is_full == Some(full)).count();
     count(true) > 0 && count(false) <= voters.count() / 2
 }
 
 impl MachineReport {
-    /// Returns whether the disk has no room for writes.
+    /// Returns whether the disk has no space for writes.
     pub fn is_disk_full(&self) -> bool {
         self.disk_usage.is_some_and(|usage| usage.available == 0)
     }
@@ -176,7 +176,7 @@ fn full_disks(facts: &Facts) -> Option<Problem> {
     };
     let groups = facts.view.groups.iter().filter(|group| !group.slots.is_empty());
     let is_blocked =
-        groups.flat_map(|group| &group.voter_sets).any(|it| lack_room(it.iter().map(is_full)));
+        groups.flat_map(|group| &group.voter_sets).any(|it| lack_space(it.iter().map(is_full)));
     is_blocked.then(|| Problem {
         code: "disks_full",
         severity: Severity::Critical,

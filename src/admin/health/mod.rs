@@ -8,7 +8,7 @@
 //! is reported with the time of the event that began it, or without a time. A command that is shown
 //! exists.
 
-mod backup_place;
+mod backup_location;
 mod changes;
 mod clocks;
 mod divergence;
@@ -36,10 +36,10 @@ use tetrarch_placement::{Layout, Mode};
 
 use crate::ClusterView;
 use crate::cluster::NodeInfo;
-pub use backup_place::BackupPlace;
+pub use crate::health::backup_location::BackupLocation;
 pub use forks::RefusedPeer;
 pub use machines::BACKUP_LATE;
-pub use machines::{lack_room, schedule};
+pub use machines::{lack_space, schedule};
 pub(crate) use namespaces::{eventual, listed_links};
 pub use report::{BackupReport, DescribeMachine, HealthReport, MachineReport};
 pub(crate) use shared_limits::ReportedLimits;
@@ -144,7 +144,7 @@ pub struct Facts {
     /// The reports of the nodes that answered. Nodes of an older release send none.
     pub reports: BTreeMap<NodeId, HealthReport>,
     /// By how many milliseconds each clock is at least ahead of that of the node that responds.
-    pub clock_leads: BTreeMap<NodeId, i64>,
+    pub clock_offsets: BTreeMap<NodeId, i64>,
     /// The nodes that the one that responds holds sick.
     pub sick: BTreeMap<NodeId, Sickness>,
     /// The namespaces.
@@ -222,7 +222,7 @@ pub fn problems(facts: &Facts) -> Vec<Problem> {
     found.extend(drains::problems(facts));
     found.extend(zones::problems(facts));
     found.extend(machines::problems(facts));
-    found.extend(backup_place::problem(facts));
+    found.extend(backup_location::problem(facts));
     found.extend(namespaces::problems(facts));
     found.extend(overload::problems(facts));
     found.extend(shared_limits::problems(facts));

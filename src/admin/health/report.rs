@@ -15,7 +15,7 @@ use crate::limits::{
 use tetrarch_consensus::divergence::Finding;
 use tetrarch_model::codec::{self, CodecError};
 use tetrarch_model::{GroupId, NamespaceId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::clock::ms;
 use tetrarch_service::eventual::EventualHealth;
 use tetrarch_service::overload::SustainedRefusals;
@@ -126,7 +126,7 @@ pub struct BackupReport {
     pub failure: Option<String>,
     /// What the node has found out about the place. It is sent after the expiring token.
     #[serde(skip)]
-    pub found: super::BackupPlace,
+    pub found: super::BackupLocation,
 }
 
 /// Returns what the layers above know of this node. It is called for each report.
@@ -140,32 +140,32 @@ impl HealthReport {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let lists = codec::seal(&(&self.not_handed_over, self.transactions, &self.members), &[]);
+        let lists = codec::encode(&(&self.not_handed_over, self.transactions, &self.members), &[]);
         let place = self.machine.backups.as_ref().map(|it| it.found).unwrap_or_default();
-        let warnings = codec::seal(
+        let warnings = codec::encode(
             &(&self.findings, &self.limits, &self.expiring_token, place, self.machine.disk_usage),
-            &[&codec::seal(
+            &[&codec::encode(
                 &(&self.refusals, self.machine.inodes, &self.machine.refused_peers),
                 &[],
             )],
         );
-        codec::seal(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
+        codec::encode(self, &[&[u8::from(self.has_token_file)], &lists, &warnings])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         // A later release may append fields.
-        let (mut report, later_fields): (Self, _) = codec::open(WHAT, bytes)?;
+        let (mut report, later_fields): (Self, _) = codec::decode(WHAT, bytes)?;
         let ((not_handed_over, transactions, members), rest) = match later_fields.len() {
             0 | 1 => Default::default(),
-            _ => codec::open(WHAT, &later_fields.slice(1..))?,
+            _ => codec::decode(WHAT, &later_fields.slice(1..))?,
         };
         let ((findings, limits, expiring_token, place, disk_usage), rest) =
-            if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)? };
+            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)? };
         if let Some(backups) = &mut report.machine.backups {
             backups.found = place;
         }
         let (refusals, inodes, refused_peers) =
-            if rest.is_empty() { Default::default() } else { codec::open(WHAT, &rest)?.0 };
+            if rest.is_empty() { Default::default() } else { codec::decode(WHAT, &rest)?.0 };
         Ok(Self {
             refusals,
             findings,
@@ -185,7 +185,7 @@ impl Admin {
     /// Returns the report of this node.
     pub(crate) fn health_report(&self) -> HealthReport {
         let now = self.coordinator.env.clock.now();
-        let age = |since: Moment| ms(now.since(since));
+        let age = |since: Instant| ms(now.since(since));
         let Some(routes) = self.coordinator.routing_table() else { return HealthReport::default() };
         let members = || routes.catalog.present_nodes().map(|(node, _)| node);
         let lost = members().filter(|node| {

@@ -64,7 +64,7 @@ fn group(id: u64, slots: Option<(u16, u16)>) -> GroupInfo {
 /// Three nodes and three groups without any problem.
 pub(super) fn healthy() -> Facts {
     let backups = BackupReport {
-        found: BackupPlace::default(),
+        found: BackupLocation::default(),
         every_s: 86_400,
         place: "/backups".to_owned(),
         last_success_ms: Some(NOW - DAY / 2),
@@ -97,7 +97,7 @@ pub(super) fn healthy() -> Facts {
         replicas: 3,
         leader_zone: None,
         reports: (1..=3).map(report).collect(),
-        clock_leads: (1..=3).map(|id| (NodeId(id), 0)).collect(),
+        clock_offsets: (1..=3).map(|id| (NodeId(id), 0)).collect(),
         sick: BTreeMap::new(),
         namespaces: vec![NamespaceFacts {
             history_bytes: 0,
@@ -121,7 +121,7 @@ pub(super) fn healthy() -> Facts {
 fn kill(facts: &mut Facts, id: u64, age_ms: u64) {
     let id = NodeId(id);
     facts.reports.remove(&id);
-    facts.clock_leads.remove(&id);
+    facts.clock_offsets.remove(&id);
     for report in facts.reports.values_mut() {
         report.lost_nodes.push((id, Some(age_ms)));
     }
@@ -332,11 +332,11 @@ fn releases_clocks_and_node_count_are_checked() {
 
     // The clock of the node that responds is the wrong one.
     let mut facts = healthy();
-    facts.clock_leads = [(1, 0), (2, 4_000), (3, 4_100)].map(|(id, ms)| (NodeId(id), ms)).into();
+    facts.clock_offsets = [(1, 0), (2, 4_000), (3, 4_100)].map(|(id, ms)| (NodeId(id), ms)).into();
     let problem = only(&facts);
     assert_eq!((problem.code, problem.subject.node), ("clock_differs", Some(NodeId(1))));
     assert_eq!(problem.title, "The clock of node 1 is 4000 ms behind");
-    facts.clock_leads.remove(&NodeId(3));
+    facts.clock_offsets.remove(&NodeId(3));
     let problem = only(&facts);
     assert_eq!(problem.title, "The clocks of nodes 1 and 2 differ by 4000 ms");
     assert_eq!(problem.subject.node, None, "one against one blames neither");
@@ -344,7 +344,7 @@ fn releases_clocks_and_node_count_are_checked() {
     let mut facts = healthy();
     facts.view.nodes.truncate(1);
     facts.reports.retain(|id, _| *id == NodeId(1));
-    facts.clock_leads.clear();
+    facts.clock_offsets.clear();
     facts.view.groups.iter_mut().for_each(|group| {
         (group.leader, group.voters) = (Some(NodeId(1)), vec![NodeId(1)]);
         group.voter_sets = vec![[NodeId(1)].into()];

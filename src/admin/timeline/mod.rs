@@ -32,7 +32,7 @@ use limits::{
 use records::{Load, Records};
 use tetrarch_model::NodeId;
 use tetrarch_placement::Feature;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_service::limits::REQUEST_TIMEOUT_MAX;
 use tetrarch_service::request_counts::bucket_ends;
 use tetrarch_service::{ServiceError, no_catalog};
@@ -98,7 +98,7 @@ pub struct Rates {
 #[derive(Debug, Default)]
 pub(crate) struct TimelineState {
     records: Mutex<Records>,
-    merged: tokio::sync::Mutex<BTreeMap<TimeRange, (Moment, Arc<Timeline>)>>,
+    merged: tokio::sync::Mutex<BTreeMap<TimeRange, (Instant, Arc<Timeline>)>>,
 }
 
 impl TimelineState {

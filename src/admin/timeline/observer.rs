@@ -11,7 +11,7 @@ use super::records::{Event, Load, NamespaceChange, TimedEvent};
 use crate::BackupRecords;
 use tetrarch_model::{GroupId, LastBackup, NamespaceId, NodeId};
 use tetrarch_placement::{Catalog, Feature, NamespaceEntry};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes};
 use tetrarch_service::{Coordinator, Service};
 
@@ -21,7 +21,7 @@ pub(super) type Counters = BTreeMap<Option<NamespaceId>, NamespaceRequests>;
 /// What a node saw at its last look.
 #[derive(Debug)]
 pub(super) struct Observer {
-    at: Moment,
+    at: Instant,
     counters: Counters,
     lost: BTreeSet<NodeId>,
     /// The last leader of each group with a replica here, and whether it still leads.
@@ -32,7 +32,7 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    pub(super) fn new(at: Moment) -> Self {
+    pub(super) fn new(at: Instant) -> Self {
         let (counters, lost, leaders) = (Counters::new(), BTreeSet::new(), BTreeMap::new());
         Self { at, counters, lost, leaders, catalog: None, last_backup: None }
     }

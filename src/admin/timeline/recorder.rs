@@ -1,7 +1,7 @@
 //! Records the timeline of this node, and saves it.
 //!
 //! Promises: the records are served from memory, so a slow, full or damaged disk only keeps them from surviving a
-//! restart. Nothing is written while the disk has no room for copies, or before an upgrade is finalized.
+//! restart. Nothing is written while the disk has no space for copies, or before an upgrade is finalized.
 
 use std::io;
 use std::sync::Arc;

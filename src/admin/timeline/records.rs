@@ -164,7 +164,7 @@ impl<T: Serialize + DeserializeOwned, const TAG: u8, const MAX: usize> Series<T,
     fn from_rows(rows: &SideRows) -> Self {
         let records = rows.iter().rev().filter_map(|(key, value)| {
             let number = u64::from_be_bytes(key.strip_prefix(&[TAG])?.try_into().ok()?);
-            Some((number, codec::open("timeline record", value).ok()?.0))
+            Some((number, codec::decode("timeline record", value).ok()?.0))
         });
         Self(records.take(MAX).collect())
     }
@@ -172,7 +172,7 @@ impl<T: Serialize + DeserializeOwned, const TAG: u8, const MAX: usize> Series<T,
     fn write(&self, rows: &mut SideRows) {
         for (number, record) in &self.0 {
             let key = [&[TAG][..], &number.to_be_bytes()].concat();
-            rows.insert(key.into(), codec::seal(record, &[]));
+            rows.insert(key.into(), codec::encode(record, &[]));
         }
     }
 }

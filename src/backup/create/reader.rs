@@ -24,7 +24,7 @@ use crate::uploads::Uploads;
 /// Keeps a backup within its bytes a second, and reports its progress.
 struct RateLimiter<'a> {
     source: Source<'a>,
-    began: tetrarch_runtime::Moment,
+    began: tetrarch_runtime::Instant,
     bytes: u64,
 }
 

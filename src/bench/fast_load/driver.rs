@@ -21,7 +21,7 @@ use crate::arrivals::{self, ArrivalQueue, start_before, start_pacing};
 use crate::limits::{BENCH_DRAWS_MAX, BENCH_FAILURE_PAUSE, BENCH_FILL_TRIES_MAX, BENCH_OP_MAX};
 use crate::resource_usage::cpu_us;
 use crate::targets::{OperationError, ReadView, Target};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_wire::Outcome;
 
 /// The step from one key to the next, so that neighbouring keys are not used together: the first of
@@ -90,8 +90,8 @@ struct LoadDriver {
     expected: Arc<ExpectedValues>,
     load: Load,
     /// The end of the warm-up: successful operations that began before are not counted.
-    counted_from: Moment,
-    until: Moment,
+    counted_from: Instant,
+    until: Instant,
     stride: u64,
     /// The next key: one counter for all callers, or one for each site if requests go directly to
     /// the leaders.
@@ -188,7 +188,7 @@ impl LoadDriver {
     }
 
     /// Records the result of a request for one key.
-    async fn record(&self, number: u64, intended: Moment, result: Result<bool, OperationError>) {
+    async fn record(&self, number: u64, intended: Instant, result: Result<bool, OperationError>) {
         let latency = self.env.clock.now().since(intended);
         let failed = {
             let mut shard = self.shard(number).lock();
@@ -210,7 +210,7 @@ impl LoadDriver {
         }
     }
 
-    async fn put(&self, caller: &mut CallerState, intended: Moment) {
+    async fn put(&self, caller: &mut CallerState, intended: Instant) {
         for _ in 0..BENCH_DRAWS_MAX {
             let key = self.next_key(caller);
             let Some(version) = self.expected.begin(key, &mut caller.value) else { continue };
@@ -222,7 +222,7 @@ impl LoadDriver {
         self.record(caller.number, intended, Err(busy)).await;
     }
 
-    async fn get(&self, caller: &mut CallerState, intended: Moment) {
+    async fn get(&self, caller: &mut CallerState, intended: Instant) {
         let key = self.next_key(caller);
         let baseline = self.expected.baseline(key);
         let result = caller.connection.get(&caller.name).await;
@@ -245,7 +245,7 @@ impl LoadDriver {
         &self,
         caller: &mut CallerState,
         keys: impl Iterator<Item = u64> + Send,
-        now: Moment,
+        now: Instant,
     ) {
         caller.pending_writes.clear();
         for key in keys {

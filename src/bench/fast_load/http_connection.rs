@@ -114,8 +114,8 @@ impl Connection {
         if self.filled == self.buffer.len() {
             self.buffer.resize(self.filled * 2, 0);
         }
-        let room = self.buffer.get_mut(self.filled..).unwrap_or_default();
-        let count = self.stream.read(room).await?;
+        let capacity_left = self.buffer.get_mut(self.filled..).unwrap_or_default();
+        let count = self.stream.read(capacity_left).await?;
         if count == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

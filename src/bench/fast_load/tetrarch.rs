@@ -22,7 +22,7 @@ use crate::targets::OperationError;
 use tetrarch_client::limits::ROUTES_REFRESH_MS;
 use tetrarch_client::{Client, Leaders};
 use tetrarch_local_cluster::Credentials;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_wire::{
     BatchEnd, BatchResult, CLUSTER_PATH, ClusterView, NDJSON, NamespaceView, Outcome, Problem,
 };
@@ -60,7 +60,7 @@ struct Shared {
     leaders: Mutex<Arc<Leaders>>,
     /// The number of the newest table.
     table_version: AtomicU64,
-    refreshed_at: Mutex<Moment>,
+    refreshed_at: Mutex<Instant>,
 }
 
 impl TetrarchConnections {

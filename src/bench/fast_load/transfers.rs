@@ -21,7 +21,7 @@ use crate::limits::{
 };
 use crate::stats::ratio;
 use crate::targets::OperationError;
-use tetrarch_runtime::{Env, Moment, Rng};
+use tetrarch_runtime::{Env, Instant, Rng};
 
 /// The callers of a load on hot keys.
 pub(crate) const HOT_CALLERS: u64 = 64;
@@ -142,7 +142,7 @@ struct TransferDriver {
     load: TransferLoad,
     env: Env,
     connections: Arc<dyn LoadConnections>,
-    counted_from: Moment,
+    counted_from: Instant,
     ledger: Ledger,
     result: Mutex<TransferResult>,
 }

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 
 use crate::arrivals::{Arrival, ArrivalQueue, start_before, start_pacing};
 use crate::limits::BENCH_IN_FLIGHT_MAX;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// Chooses and executes operations.
 pub trait OperationRunner: Send + Sync + 'static {
@@ -31,12 +31,12 @@ pub trait OperationRunner: Send + Sync + 'static {
         &self,
         site: u64,
         operation: Self::Operation,
-        intended: Moment,
+        intended: Instant,
         late: bool,
     ) -> impl Future<Output = ()> + Send;
 
     /// Records an operation that did not begin before the time was over.
-    fn skip(&self, site: u64, operation: Self::Operation, intended: Moment);
+    fn skip(&self, site: u64, operation: Self::Operation, intended: Instant);
 }
 
 /// Runs a planned load from `begin` on. Returns when every operation has ended; none waits for its
@@ -45,8 +45,8 @@ pub async fn open<R: OperationRunner>(
     env: &Env,
     runner: &Arc<R>,
     plan: Vec<Arrival>,
-    begin: Moment,
-    deadline: Moment,
+    begin: Instant,
+    deadline: Instant,
 ) {
     let sites = plan.iter().map(|arrival| arrival.site).max().unwrap_or(0);
     let queues: Vec<_> = (0..sites).map(|_| ArrivalQueue::new()).collect();
@@ -64,7 +64,7 @@ async fn dispatch<R: OperationRunner>(
     runner: Arc<R>,
     site: u64,
     queue: Arc<ArrivalQueue>,
-    deadline: Moment,
+    deadline: Instant,
 ) {
     let permits = Arc::new(Semaphore::new(BENCH_IN_FLIGHT_MAX));
     while let Some(intended) = queue.next().await {
@@ -102,7 +102,7 @@ pub async fn closed<R: OperationRunner>(
     runner: &Arc<R>,
     connections: u64,
     sites: u64,
-    until: Moment,
+    until: Instant,
 ) {
     let loops = (0..connections).map(|connection| {
         let site = 1 + connection % sites.max(1);
@@ -133,8 +133,8 @@ mod tests {
     #[derive(Clone, Copy, Debug)]
     struct Start {
         site: u64,
-        intended: Moment,
-        actual: Moment,
+        intended: Instant,
+        actual: Instant,
         late: bool,
     }
 
@@ -158,12 +158,12 @@ mod tests {
 
         fn choose(&self, _site: u64) {}
 
-        async fn run(&self, site: u64, (): (), intended: Moment, late: bool) {
+        async fn run(&self, site: u64, (): (), intended: Instant, late: bool) {
             self.starts.lock().push(Start { site, intended, actual: self.env.clock.now(), late });
             sleep(self.latency).await;
         }
 
-        fn skip(&self, _site: u64, (): (), _intended: Moment) {
+        fn skip(&self, _site: u64, (): (), _intended: Instant) {
             self.skipped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -192,11 +192,11 @@ mod tests {
         let store = SlowStore::new(stepping_env(), Duration::ZERO);
         let arrival = |n: u32| Arrival { at: MS * n, site: 1 + u64::from(n) % 2 };
         let plan: Vec<_> = (0..100).map(arrival).collect();
-        open(&store.env, &store, plan.clone(), Moment(0), Moment(u64::MAX)).await;
+        open(&store.env, &store, plan.clone(), Instant(0), Instant(u64::MAX)).await;
         let starts = store.starts.lock();
         assert!(starts.iter().all(|start| start.actual >= start.intended));
         let arrival =
-            |start: &Start| Arrival { at: start.intended.since(Moment(0)), site: start.site };
+            |start: &Start| Arrival { at: start.intended.since(Instant(0)), site: start.site };
         let mut arrivals: Vec<_> = starts.iter().map(arrival).collect();
         arrivals.sort_unstable();
         assert_eq!(arrivals, plan);

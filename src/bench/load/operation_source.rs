@@ -11,7 +11,7 @@ use super::workload::OperationPicker;
 use crate::run_stats::{OperationTimes, RunStats};
 use crate::suites::replay::Replay;
 use crate::targets::OperationError;
-use tetrarch_runtime::{Moment, Rng};
+use tetrarch_runtime::{Instant, Rng};
 
 /// The load of a workload.
 #[derive(Debug)]
@@ -74,13 +74,13 @@ impl OperationRunner for WorkloadLoad {
         }
     }
 
-    async fn run(&self, site: u64, operation: ChosenOperation, intended: Moment, late: bool) {
+    async fn run(&self, site: u64, operation: ChosenOperation, intended: Instant, late: bool) {
         let outcome = self.runner.perform(site, operation).await;
         let times = OperationTimes { intended, ended: self.runner.env.clock.now(), late };
         self.stats.count(site, times, &outcome);
     }
 
-    fn skip(&self, site: u64, operation: ChosenOperation, intended: Moment) {
+    fn skip(&self, site: u64, operation: ChosenOperation, intended: Instant) {
         let result = Err(OperationError::NotApplied(
             "the concurrency limit was reached until the end".to_owned(),
         ));

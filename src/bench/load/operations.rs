@@ -29,7 +29,7 @@ use crate::mode::Mode;
 use crate::oracle::WriteOracle;
 use crate::oracle::values::ReadAge;
 use crate::targets::{Change, OperationError, ReadView, Replaces, Target, WriteAck};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// The result of an operation.
 #[derive(Clone, Debug)]
@@ -166,7 +166,7 @@ impl WorkloadRunner {
     }
 
     /// Returns the staleness of a read; only for values that contain their numbers.
-    fn check_read(&self, key: u64, view: &ReadView, began: Moment) -> Option<ReadCheck> {
+    fn check_read(&self, key: u64, view: &ReadView, began: Instant) -> Option<ReadCheck> {
         let values = u64::try_from(view.values.len()).unwrap_or(u64::MAX);
         if !self.workload.is_ycsb() {
             let is_mv = self.mode == Mode::Mv;

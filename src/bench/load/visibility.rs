@@ -18,7 +18,7 @@ use crate::distributions::unit;
 use crate::limits::{BENCH_VISIBLE_MAX, BENCH_WATCHED_MAX};
 use crate::results::Visibility;
 use crate::targets::{Target, WriteAck};
-use tetrarch_runtime::{Env, Moment, Rng};
+use tetrarch_runtime::{Env, Instant, Rng};
 
 /// The maximum number of points of the distribution.
 const POINTS: usize = 200;
@@ -63,8 +63,8 @@ impl VisibilityProbe {
         site: u64,
         key: impl FnOnce() -> String,
         ack: &WriteAck,
-        began: Moment,
-        acked_at: Moment,
+        began: Instant,
+        acked_at: Instant,
     ) {
         if ack.proof.is_none() || unit(&self.rng) >= self.share {
             return;

@@ -62,14 +62,14 @@ pub fn trace(writes: &[Write], current: &[&str]) -> Option<LostWriteCount> {
 mod tests {
     use super::*;
     use crate::oracle::WriteOutcome;
-    use tetrarch_runtime::Moment;
+    use tetrarch_runtime::Instant;
 
     fn write(name: &str, replaces: &[&str], outcome: WriteOutcome) -> Write {
         Write {
             number: 1,
             site: 1,
-            began: Moment(1),
-            end: Some((Moment(2), outcome)),
+            began: Instant(1),
+            end: Some((Instant(2), outcome)),
             name: Some(name.into()),
             order: None,
             replaces: Some(replaces.iter().map(|name| Box::from(*name)).collect()),

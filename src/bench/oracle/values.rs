@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::WriteOutcome;
 use crate::limits::BENCH_STALE_MAX;
 use crate::targets::{OperationError, WriteAck};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// One write.
 #[derive(Clone, Debug)]
@@ -25,9 +25,9 @@ pub struct Write {
     /// The site at which it was sent.
     pub site: u64,
     /// When it was sent.
-    pub began: Moment,
+    pub began: Instant,
     /// When and how it ended; `None` while it is in progress.
-    pub end: Option<(Moment, WriteOutcome)>,
+    pub end: Option<(Instant, WriteOutcome)>,
     /// The id that the store gave it.
     pub name: Option<Box<str>>,
     /// Its position in the order of the key's writes.
@@ -47,7 +47,7 @@ impl Write {
         !matches!(self.end, Some((_, WriteOutcome::Acked | WriteOutcome::NotApplied)))
     }
 
-    fn acked_at(&self) -> Option<Moment> {
+    fn acked_at(&self) -> Option<Instant> {
         self.end.filter(|(_, end)| *end == WriteOutcome::Acked).map(|(at, _)| at)
     }
 }
@@ -89,10 +89,10 @@ impl CellHistory {
 
     /// Returns the staleness of a read that began at this time and returned the write with this
     /// number, or nothing.
-    pub fn read_age(&self, returned: Option<u64>, read_began: Moment) -> ReadAge {
+    pub fn read_age(&self, returned: Option<u64>, read_began: Instant) -> ReadAge {
         // Every write is newer than a missing value.
         let after = match returned.map(|number| self.find(number)) {
-            None => Moment(0),
+            None => Instant(0),
             Some(None) => return ReadAge::Wrong,
             Some(Some(write)) => match write.acked_at() {
                 Some(at) => at,
@@ -166,7 +166,7 @@ impl ValueHistory {
         oracle: &super::WriteOracle,
         cell: u64,
         site: u64,
-        began: Moment,
+        began: Instant,
         replaces: Option<Box<[Box<str>]>>,
     ) -> u64 {
         let mut cell = self.cell(cell).lock();
@@ -190,7 +190,7 @@ impl ValueHistory {
         &self,
         cell: u64,
         number: u64,
-        at: Moment,
+        at: Instant,
         result: Result<&WriteAck, &OperationError>,
     ) {
         #[cfg(test)]
@@ -231,8 +231,8 @@ mod tests {
     use super::*;
     use crate::oracle::WriteOracle;
 
-    fn at(ms: u64) -> Moment {
-        Moment(ms * 1_000_000)
+    fn at(ms: u64) -> Instant {
+        Instant(ms * 1_000_000)
     }
 
     fn write(oracle: &WriteOracle, began: u64, ended: Option<u64>) -> u64 {

@@ -34,7 +34,7 @@ use crate::stats::ratio;
 use crate::targets::NullTarget;
 use crate::test_cluster::{self, TestCluster};
 use tetrarch_local_cluster::{LocalClusterError, Protection};
-use tetrarch_runtime::{Env, Moment, boxed};
+use tetrarch_runtime::{Env, Instant, boxed};
 
 /// Why a comparison ended.
 #[derive(Debug, thiserror::Error)]
@@ -292,7 +292,7 @@ pub async fn generator(env: &Env) -> Option<Generator> {
 }
 
 /// Returns a load of one second on a target that does nothing, and its end.
-fn null_load(env: &Env) -> (Arc<WorkloadLoad>, Moment) {
+fn null_load(env: &Env) -> (Arc<WorkloadLoad>, Instant) {
     const KEYS: u64 = 1_000;
 
     let runner = WorkloadRunner {
@@ -312,7 +312,7 @@ fn null_load(env: &Env) -> (Arc<WorkloadLoad>, Moment) {
 }
 
 /// Returns the number of operations.
-async fn run_null_load(env: &Env, load: &Arc<WorkloadLoad>, until: Moment) -> u64 {
+async fn run_null_load(env: &Env, load: &Arc<WorkloadLoad>, until: Instant) -> u64 {
     const LOOPS: u64 = 8;
     dispatch::closed(env, load, LOOPS, 3, until).await;
     let completed = load.stats.completed();

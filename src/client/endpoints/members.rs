@@ -5,7 +5,7 @@
 
 use super::{Check, EndpointSelector, Known};
 use crate::limits;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_wire::MembersView;
 
 impl Known {
@@ -45,7 +45,7 @@ impl EndpointSelector {
     }
 
     /// Returns an address whose last request has not failed, or else the next one in turn.
-    pub(crate) fn working_endpoint(&self, now: Moment) -> String {
+    pub(crate) fn working_endpoint(&self, now: Instant) -> String {
         let known = self.known.lock();
         let working = self.endpoints.iter().find(|endpoint| !known.failed.contains(*endpoint));
         drop(known);
@@ -73,7 +73,7 @@ impl EndpointSelector {
     }
 
     /// Returns the members whose check is due. The caller must check them.
-    pub(crate) fn members_to_check(&self, now: Moment) -> Vec<String> {
+    pub(crate) fn members_to_check(&self, now: Instant) -> Vec<String> {
         let mut known = self.known.lock();
         let is_due = |url: &&String| match known.checks.get(*url) {
             Some(Check::Passed | Check::Running) => false,

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::{DEFAULT_NAMESPACE, EndpointSelector, Known};
 use crate::limits;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_types::{Layout, NamespaceId, slot_of};
 
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(super) struct Namespace {
     slots: Option<(NamespaceId, Layout)>,
     /// Whether it was read, and no response has contradicted it since.
     is_current: bool,
-    next_read: Option<Moment>,
+    next_read: Option<Instant>,
 }
 
 /// The fields of a namespace's description that decide its slots.
@@ -54,7 +54,7 @@ impl EndpointSelector {
     }
 
     /// Whether the caller should read a namespace now. Returns `true` to one caller at a time.
-    pub(crate) fn needs_namespace(&self, ns: &str, now: Moment) -> bool {
+    pub(crate) fn needs_namespace(&self, ns: &str, now: Instant) -> bool {
         let mut known = self.known.lock();
         let Some(namespace) = known.namespaces.get_mut(ns) else { return false };
         let is_due = !namespace.is_current && namespace.next_read.is_none_or(|at| at <= now);
@@ -64,7 +64,7 @@ impl EndpointSelector {
         is_due
     }
 
-    pub(crate) fn update_namespace(&self, ns: &str, view: &NamespaceSlots, now: Moment) {
+    pub(crate) fn update_namespace(&self, ns: &str, view: &NamespaceSlots, now: Instant) {
         if let Some(namespace) = self.known.lock().namespaces.get_mut(ns) {
             *namespace = Namespace {
                 slots: Layout::named(&view.layout).map(|layout| (NamespaceId(view.id), layout)),

@@ -17,7 +17,7 @@ use crate::raft::groups::{Groups, OpenError};
 use crate::rpc_channels::DIGEST_VERDICT;
 use tetrarch_model::GroupId;
 use tetrarch_placement::{Catalog, Feature};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Runs for ever. `every` is the time between two passes of a group; `None` for no passes.
 pub async fn run(groups: Arc<Groups>, every: Option<Duration>) {
@@ -77,7 +77,7 @@ async fn announce(groups: &Groups, catalog: &Catalog, group: GroupId) {
 
 async fn run_passes(groups: &Groups, every: Duration) {
     // When each group was last compared or first seen, and whether all its replicas took part.
-    let mut last: BTreeMap<GroupId, (Moment, bool)> = BTreeMap::new();
+    let mut last: BTreeMap<GroupId, (Instant, bool)> = BTreeMap::new();
     let (clock, retry) = (&groups.env().clock, every.min(RETRY_AFTER));
     loop {
         tokio::time::sleep(TICK.max(retry / 10)).await;

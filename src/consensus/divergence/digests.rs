@@ -17,7 +17,7 @@ use super::limits::{
 use crate::limits::APPLY_BATCH_ENTRIES;
 use crate::raft::groups::Groups;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_storage::state::{DigestRange, RunningDigest};
 
 /// Why a replica was not compared.
@@ -69,7 +69,7 @@ pub(crate) type Values = BTreeMap<u64, (u64, u64)>;
 #[derive(Debug)]
 struct OpenDigest {
     digest: RunningDigest,
-    began: Moment,
+    began: Instant,
     is_background: bool,
     requests: u32,
 }
@@ -79,19 +79,19 @@ struct OpenDigest {
 pub(crate) struct OpenDigests {
     open: Mutex<BTreeMap<u64, OpenDigest>>,
     /// The end of the pause for the work so far.
-    paused_until: Mutex<Option<Moment>>,
+    paused_until: Mutex<Option<Instant>>,
 }
 
 impl OpenDigests {
     /// Lengthens the pause for some work; returns what is left of it.
-    fn charge(&self, now: Moment, work: Duration) -> Duration {
+    fn charge(&self, now: Instant, work: Duration) -> Duration {
         let mut paused_until = self.paused_until.lock();
         let until = paused_until.unwrap_or(now).max(now) + (work * PAUSE_FACTOR).min(PAUSE_MAX);
         paused_until.insert(until).since(now)
     }
 
     /// Forgets the digests of passes that have disappeared.
-    pub(super) fn expire(&self, now: Moment) {
+    pub(super) fn expire(&self, now: Instant) {
         self.open.lock().retain(|_, open| now.since(open.began) < OPEN_DIGEST_AGE_MAX);
     }
 }
@@ -156,8 +156,8 @@ mod tests {
     #[test]
     fn passes_of_several_nodes_share_one_percent() {
         let (digests, work) = (OpenDigests::default(), Duration::from_millis(10));
-        let (mut next, mut worked) = ([Moment(0); 5], Duration::ZERO);
-        let end = Moment(0) + Duration::from_secs(1_000);
+        let (mut next, mut worked) = ([Instant(0); 5], Duration::ZERO);
+        let end = Instant(0) + Duration::from_secs(1_000);
         while let Some(due) = next.iter_mut().min().filter(|due| **due < end) {
             *due = *due + digests.charge(*due, work);
             worked += work;

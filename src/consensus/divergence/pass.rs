@@ -23,7 +23,7 @@ use crate::rpc_channels::{DIGEST_BEGIN, DIGEST_END, DIGEST_VALUES, DIGEST_VERDIC
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::CallChannel;
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Backoff, Moment, boxed};
+use tetrarch_runtime::{Backoff, Instant, boxed};
 
 /// Replicas with different rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +86,7 @@ impl Pass {
 
     /// Compares the next range; returns the pause for which the replicas ask.
     #[boxed]
-    pub async fn step(&mut self, groups: &Groups, deadline: Moment) -> Duration {
+    pub async fn step(&mut self, groups: &Groups, deadline: Instant) -> Duration {
         let Some(from) = self.next.take() else { return Duration::ZERO };
         let step = Step { groups, id: groups.env().rng.next(), deadline };
         let (group, asked) = (self.group, self.nodes.clone());
@@ -230,16 +230,16 @@ fn at_common_index(values: &BTreeMap<NodeId, Values>) -> Option<(Difference, u64
 struct Step<'a> {
     groups: &'a Groups,
     id: u64,
-    deadline: Moment,
+    deadline: Instant,
 }
 
 impl Step<'_> {
-    fn now(self) -> Moment {
+    fn now(self) -> Instant {
         self.groups.env().clock.now()
     }
 
     /// Returns the end of a wait that leaves as much time for the rest of the step.
-    fn half(self) -> Moment {
+    fn half(self) -> Instant {
         self.now() + self.deadline.since(self.now()) / 2
     }
 

@@ -14,7 +14,7 @@ use super::limits::{
 use super::report::FitnessReport;
 use tetrarch_model::NodeId;
 use tetrarch_peer::Suspicion;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// What a node concludes about the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,12 +63,12 @@ impl Assessment {
 /// What a node knows by itself.
 #[derive(Debug)]
 pub(super) struct View {
-    pub(super) now: Moment,
+    pub(super) now: Instant,
     pub(super) node: NodeId,
     pub(super) own: FitnessReport,
     /// The members, each with whether it votes.
     pub(super) members: BTreeMap<NodeId, bool>,
-    pub(super) suspected_since: BTreeMap<NodeId, (Suspicion, Moment)>,
+    pub(super) suspected_since: BTreeMap<NodeId, (Suspicion, Instant)>,
 }
 
 impl View {
@@ -85,7 +85,7 @@ impl View {
 /// The reports of the other nodes, and the history of the assessments.
 #[derive(Debug, Default)]
 pub(super) struct Assessor {
-    reports: BTreeMap<NodeId, (Moment, FitnessReport)>,
+    reports: BTreeMap<NodeId, (Instant, FitnessReport)>,
     outages: Episodes,
     slowness: Episodes,
 }
@@ -94,7 +94,7 @@ impl Assessor {
     /// Records a node's report, or that it sends none. Returns whether it names other broken links than the last.
     pub(super) fn record(
         &mut self,
-        now: Moment,
+        now: Instant,
         from: NodeId,
         report: Option<FitnessReport>,
     ) -> bool {
@@ -111,11 +111,11 @@ impl Assessor {
     }
 
     /// Returns whether a node holds itself unfit, and would give a leadership back.
-    pub(super) fn declines(&self, now: Moment, node: NodeId) -> bool {
+    pub(super) fn declines(&self, now: Instant, node: NodeId) -> bool {
         self.reports.get(&node).is_some_and(|(at, it)| it.is_unfit && is_valid(now, *at))
     }
 
-    pub(super) fn stable_from(&self, node: NodeId) -> Option<Moment> {
+    pub(super) fn stable_from(&self, node: NodeId) -> Option<Instant> {
         self.outages.stable_from(node).max(self.slowness.stable_from(node))
     }
 
@@ -152,9 +152,9 @@ impl Assessor {
     fn relays<'a>(&'a self, view: &'a View, to: NodeId) -> impl Iterator<Item = NodeId> + 'a {
         let reported_from = match view.suspected_since.get(&to) {
             Some((_, since)) if !view.hears(to) => *since + SUSPICION_SKEW_MAX,
-            _ => Moment::default(),
+            _ => Instant::default(),
         };
-        let reaches = move |(node, (at, report)): &(&NodeId, &(Moment, FitnessReport))| {
+        let reaches = move |(node, (at, report)): &(&NodeId, &(Instant, FitnessReport))| {
             *at >= reported_from
                 && is_valid(view.now, *at)
                 && view.suspicion(**node).is_none()
@@ -177,7 +177,7 @@ impl Assessor {
     }
 }
 
-fn is_valid(now: Moment, received: Moment) -> bool {
+fn is_valid(now: Instant, received: Instant) -> bool {
     now.since(received) < REPORT_AGE_MAX
 }
 
@@ -210,8 +210,8 @@ mod tests {
 
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-    fn at(ms: u64) -> Moment {
-        Moment::default() + Duration::from_millis(ms)
+    fn at(ms: u64) -> Instant {
+        Instant::default() + Duration::from_millis(ms)
     }
 
     fn without(node: Option<NodeId>) -> FitnessReport {

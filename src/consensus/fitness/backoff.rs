@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use super::limits::BackoffSteps;
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 #[derive(Debug)]
 struct Episode {
     is_over: bool,
     /// When the node was last seen to fail.
-    last: Moment,
+    last: Instant,
     /// How long after that it counts as unstable.
     delay: Duration,
 }
@@ -25,7 +25,7 @@ pub(super) struct Episodes(BTreeMap<NodeId, Episode>);
 
 impl Episodes {
     /// Records which nodes fail now.
-    pub(super) fn record(&mut self, now: Moment, failing: &BTreeSet<NodeId>, steps: BackoffSteps) {
+    pub(super) fn record(&mut self, now: Instant, failing: &BTreeSet<NodeId>, steps: BackoffSteps) {
         self.0.retain(|node, episode| {
             if !episode.is_over {
                 episode.last = now;
@@ -44,7 +44,7 @@ impl Episodes {
     }
 
     /// Returns from when on a node counts as stable; `None` if it has not failed lately.
-    pub(super) fn stable_from(&self, node: NodeId) -> Option<Moment> {
+    pub(super) fn stable_from(&self, node: NodeId) -> Option<Instant> {
         self.0.get(&node).map(|episode| episode.last + episode.delay)
     }
 }
@@ -61,7 +61,7 @@ mod tests {
         let mut episodes = Episodes::default();
         assert_eq!(episodes.stable_from(NODE), None);
         starts.map(|second| {
-            let at = |ms| Moment::default() + Duration::from_millis(second * 1000 + ms);
+            let at = |ms| Instant::default() + Duration::from_millis(second * 1000 + ms);
             episodes.record(at(0), &BTreeSet::from([NODE]), steps);
             episodes.record(at(500), &BTreeSet::from([NODE]), steps);
             episodes.record(at(1000), &BTreeSet::new(), steps);

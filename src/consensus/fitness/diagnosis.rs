@@ -14,7 +14,7 @@ use super::limits::{
 };
 use super::report::{Delay, FitnessReport, Link};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The delay of a link that is down.
 const NEVER: u32 = u32::MAX;
@@ -70,7 +70,7 @@ pub struct Diagnosis {
     /// The symptom.
     pub symptom: Symptom,
     /// Since when the node has been unfit, or else has had the symptom.
-    pub since: Moment,
+    pub since: Instant,
     /// The delay, the time of a write or the round trip at that time, in milliseconds.
     pub time_ms: u32,
 }

@@ -10,21 +10,21 @@ use parking_lot::Mutex;
 
 use crate::limits::{DISK_REPORT_MAX, DISK_WELL_AFTER};
 use tetrarch_model::NodeId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The state of this node's disk, and of the other nodes' disks.
 #[derive(Debug, Default)]
 pub(crate) struct DiskTrouble {
     /// When trouble began here, and when it was last seen; `None` while the disk is healthy.
-    own: Mutex<Option<(Moment, Moment)>>,
+    own: Mutex<Option<(Instant, Instant)>>,
     /// When each other node last reported that its disk is in trouble.
-    others: Mutex<BTreeMap<NodeId, Moment>>,
+    others: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl DiskTrouble {
     /// Records a check of this node's disk. Returns since when the disk has been in trouble, if it
     /// is. A disk has recovered once it has been without trouble for [`DISK_WELL_AFTER`].
-    pub(crate) fn record_check(&self, now: Moment, is_in_trouble: bool) -> Option<Moment> {
+    pub(crate) fn record_check(&self, now: Instant, is_in_trouble: bool) -> Option<Instant> {
         let mut own = self.own.lock();
         *own = match *own {
             Some((began, _)) if is_in_trouble => Some((began, now)),
@@ -35,24 +35,24 @@ impl DiskTrouble {
     }
 
     /// Returns whether this node's own disk is well.
-    pub(crate) fn is_own_well(&self, now: Moment) -> bool {
+    pub(crate) fn is_own_well(&self, now: Instant) -> bool {
         self.own.lock().is_none_or(|(_, last)| now.since(last) >= DISK_WELL_AFTER)
     }
 
     /// Returns since when this node's own disk has been in trouble.
-    pub(crate) fn own_trouble_since(&self, now: Moment) -> Option<Moment> {
+    pub(crate) fn own_trouble_since(&self, now: Instant) -> Option<Instant> {
         let own = *self.own.lock();
         own.filter(|(_, last)| now.since(*last) < DISK_WELL_AFTER).map(|(began, _)| began)
     }
 
     /// Returns whether another node's disk is well.
-    pub(crate) fn is_well(&self, now: Moment, node: NodeId) -> bool {
+    pub(crate) fn is_well(&self, now: Instant, node: NodeId) -> bool {
         let reported_at = self.others.lock().get(&node).copied();
         reported_at.is_none_or(|reported_at| now.since(reported_at) >= DISK_REPORT_MAX)
     }
 
     /// Returns the other nodes whose disk is in trouble.
-    pub(crate) fn troubled_nodes(&self, now: Moment) -> Vec<NodeId> {
+    pub(crate) fn troubled_nodes(&self, now: Instant) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.others.lock().keys().copied().collect();
         nodes.retain(|node| !self.is_well(now, *node));
         nodes
@@ -64,7 +64,7 @@ impl DiskTrouble {
     }
 
     /// Records the state of another node's disk from its request.
-    pub(crate) fn record_request(&self, now: Moment, from: NodeId, is_in_trouble: bool) {
+    pub(crate) fn record_request(&self, now: Instant, from: NodeId, is_in_trouble: bool) {
         let mut others = self.others.lock();
         if is_in_trouble {
             if others.insert(from, now).is_none() {
@@ -88,8 +88,8 @@ mod tests {
     const OTHER: NodeId = NodeId(2);
     const TICK: Duration = Duration::from_millis(200);
 
-    fn at(seconds: u64) -> Moment {
-        Moment::default() + Duration::from_secs(seconds)
+    fn at(seconds: u64) -> Instant {
+        Instant::default() + Duration::from_secs(seconds)
     }
 
     #[test]
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(fitness.record_check(at(6), true), Some(at(6)));
         assert_eq!(fitness.record_check(at(9), true), Some(at(6)));
         let well = at(9) + DISK_WELL_AFTER;
-        assert_eq!(fitness.record_check(Moment(well.0 - 1), false), Some(at(6)));
+        assert_eq!(fitness.record_check(Instant(well.0 - 1), false), Some(at(6)));
         assert_eq!(fitness.record_check(well, false), None);
         let again = well + TICK;
         assert_eq!(fitness.record_check(again, true), Some(again), "the trouble starts again");

@@ -17,7 +17,7 @@ use super::report::{Delay, FitnessReport, Link, ms};
 use crate::limits::CONFIRMATION_WAIT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_peer::{Suspects, Suspicion};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The appends of all groups led here to one node, since the last sample.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +34,7 @@ pub(super) struct Replication {
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     peers: BTreeMap<NodeId, Peer>,
-    suspected_since: BTreeMap<NodeId, (Suspicion, Moment)>,
+    suspected_since: BTreeMap<NodeId, (Suspicion, Instant)>,
     stalls: Window<u32>,
     /// `None` for a sample without a write.
     writes: Window<Option<u32>>,
@@ -47,7 +47,7 @@ pub(crate) struct Meter {
 #[derive(Debug, Default)]
 struct Peer {
     /// When the call began that has no answer yet.
-    called_at: Option<Moment>,
+    called_at: Option<Instant>,
     /// The time of the last call.
     latest: Duration,
     baseline: Baseline,
@@ -84,12 +84,12 @@ impl Window<u32> {
 /// The shortest time of a call in this period and in the one before.
 #[derive(Debug, Default)]
 struct Baseline {
-    began: Moment,
+    began: Instant,
     shortest: [Option<Duration>; 2],
 }
 
 impl Baseline {
-    fn record(&mut self, now: Moment, time: Duration) {
+    fn record(&mut self, now: Instant, time: Duration) {
         let [present, before] = self.shortest;
         if now.since(self.began) >= BASELINE_PERIOD {
             *self = Self { began: now, shortest: [Some(time), present] };
@@ -107,12 +107,12 @@ impl Baseline {
 
 impl Meter {
     /// Records that a request for commit reports is sent.
-    pub(crate) fn call_began(&mut self, now: Moment, node: NodeId) {
+    pub(crate) fn call_began(&mut self, now: Instant, node: NodeId) {
         self.peers.entry(node).or_default().called_at = Some(now);
     }
 
     /// Records its answer, for which the node has waited for others for some time.
-    pub(crate) fn call_answered(&mut self, now: Moment, node: NodeId, waited: Duration) {
+    pub(crate) fn call_answered(&mut self, now: Instant, node: NodeId, waited: Duration) {
         let peer = self.peers.entry(node).or_default();
         let Some(began) = peer.called_at.take() else { return };
         peer.latest = now.since(began).saturating_sub(waited);
@@ -120,7 +120,7 @@ impl Meter {
     }
 
     /// Records that the call has ended in another way. Only a timeout says that the node is slow.
-    pub(crate) fn call_ended(&mut self, now: Moment, node: NodeId, is_timeout: bool) {
+    pub(crate) fn call_ended(&mut self, now: Instant, node: NodeId, is_timeout: bool) {
         let peer = self.peers.entry(node).or_default();
         let began = peer.called_at.take().filter(|_| is_timeout);
         peer.latest = began.map_or(Duration::ZERO, |began| now.since(began));
@@ -149,7 +149,7 @@ impl Meter {
     }
 
     /// Samples all other members.
-    pub(super) fn sample_peers(&mut self, now: Moment, members: &BTreeMap<NodeId, Replication>) {
+    pub(super) fn sample_peers(&mut self, now: Instant, members: &BTreeMap<NodeId, Replication>) {
         self.peers.retain(|node, _| members.contains_key(node));
         for (node, replication) in members {
             let peer = self.peers.entry(*node).or_default();
@@ -186,7 +186,7 @@ impl Meter {
     }
 
     /// Returns the report, given the present suspicions.
-    pub(super) fn report(&mut self, now: Moment, suspects: &Suspects) -> FitnessReport {
+    pub(super) fn report(&mut self, now: Instant, suspects: &Suspects) -> FitnessReport {
         let since = |node| self.suspected_since.get(node).map_or(now, |(_, since)| *since);
         self.suspected_since = suspects.iter().map(|(id, why)| (*id, (*why, since(id)))).collect();
         let mut report = self.measured.clone();
@@ -198,7 +198,7 @@ impl Meter {
     }
 
     /// Returns the suspicions of the last report, each with its start.
-    pub(super) fn suspected_since(&self) -> BTreeMap<NodeId, (Suspicion, Moment)> {
+    pub(super) fn suspected_since(&self) -> BTreeMap<NodeId, (Suspicion, Instant)> {
         self.suspected_since.clone()
     }
 }
@@ -227,10 +227,10 @@ mod tests {
                 bytes,
                 is_catching_up: false,
             });
-            let mut now = Moment::default();
+            let mut now = Instant::default();
             for _ in 0..samples {
                 self.1 += 1;
-                now = Moment::default() + Duration::from_millis(self.1 * 250);
+                now = Instant::default() + Duration::from_millis(self.1 * 250);
                 for (node, time) in [(NEAR, 0), (OTHER, call_ms)] {
                     self.0.call_began(now, node);
                     self.0.call_answered(now + Duration::from_millis(time), node, Duration::ZERO);
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn short_silence_is_no_broken_link() {
-        let (mut meter, now) = (Meter::default(), Moment::default());
+        let (mut meter, now) = (Meter::default(), Instant::default());
         let suspects = Suspects::from([(NEAR, Suspicion::Silent), (OTHER, Suspicion::Unreachable)]);
         let mut broken = |now| meter.report(now, &suspects).broken_links().collect::<Vec<_>>();
         assert_eq!(broken(now), [(NEAR, false), (OTHER, true)]);

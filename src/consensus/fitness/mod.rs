@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant as TokioInstant, sleep_until};
 
 pub use assessment::Assessment;
 pub use diagnosis::{Diagnosis, Symptom};
@@ -46,7 +46,7 @@ use meter::{Meter, Replication};
 use tetrarch_model::NodeId;
 use tetrarch_peer::Transport;
 use tetrarch_placement::NodeState;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// What a node knows of the fitness of all nodes.
 #[derive(Debug, Default)]
@@ -71,13 +71,13 @@ impl Fitness {
     }
 
     /// Returns whether another node may be given leadership: neither it nor this node holds it unfit.
-    pub(crate) fn is_fit(&self, now: Moment, node: NodeId) -> bool {
+    pub(crate) fn is_fit(&self, now: Instant, node: NodeId) -> bool {
         let is_unfit = self.assessment().is_unfit(node);
         !is_unfit && self.disks.is_well(now, node) && !self.assessor.lock().declines(now, node)
     }
 
     /// Returns from when on a node that was silent or unfit may lead again, which may be in the future.
-    pub(crate) fn stable_from(&self, node: NodeId) -> Option<Moment> {
+    pub(crate) fn stable_from(&self, node: NodeId) -> Option<Instant> {
         self.assessor.lock().stable_from(node)
     }
 
@@ -87,7 +87,7 @@ impl Fitness {
     }
 
     /// Records the report of another node, or that it sends none.
-    pub(crate) fn record_report(&self, now: Moment, from: NodeId, report: Option<FitnessReport>) {
+    pub(crate) fn record_report(&self, now: Instant, from: NodeId, report: Option<FitnessReport>) {
         if self.assessor.lock().record(now, from, report) {
             self.has_news.notify_one();
         }
@@ -144,7 +144,9 @@ pub async fn run(groups: &Groups) {
     // A fixed interval could be in step with the pauses of a throttled process, and never meet one.
     let next = || {
         let spread = u64::from(ms(SAMPLE_PAUSE_MAX - SAMPLE_PAUSE_MIN));
-        Instant::now() + SAMPLE_PAUSE_MIN + Duration::from_millis(groups.env().rng.below(spread))
+        TokioInstant::now()
+            + SAMPLE_PAUSE_MIN
+            + Duration::from_millis(groups.env().rng.below(spread))
     };
     groups.metrics().set_sick_nodes(groups.node(), &Assessment::default());
     let mut due = next();

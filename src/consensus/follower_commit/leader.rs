@@ -37,7 +37,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerStream, Transport};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_storage::state::State;
 
 /// The flush notices of one replica; clones share them.
@@ -175,7 +175,7 @@ struct NoticeSender {
     opened: u64,
     /// The entry of the last notice.
     last: Option<LogId>,
-    check_at: Option<Moment>,
+    check_at: Option<Instant>,
     /// Whether the notices were withdrawn, and pause until `last` is committed.
     is_stalled: bool,
 }

@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 
 use crate::raft::types::LeaderId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// A notice to one follower.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct SentNotice {
     pub(super) stream: u64,
     pub(super) index: u64,
     /// An instant before it was sent.
-    pub(super) at: Moment,
+    pub(super) at: Instant,
 }
 
 /// The pending notices, the oldest first. Their number is limited by the batches in flight.
@@ -69,8 +69,8 @@ impl PendingNotices {
         &self,
         leader: LeaderId,
         committed: u64,
-        until: Moment,
-    ) -> Option<Moment> {
+        until: Instant,
+    ) -> Option<Instant> {
         let oldest = self.of(leader)?.find(|sent| sent.index > committed);
         Some(oldest.map_or(until, |sent| sent.at.min(until)))
     }
@@ -87,7 +87,7 @@ mod tests {
     fn pending() -> PendingNotices {
         let mut pending = PendingNotices::default();
         for (stream, index) in [(1, 10), (2, 10), (1, 12), (2, 12)] {
-            pending.record(OLD, SentNotice { stream, index, at: Moment(index) }, 8);
+            pending.record(OLD, SentNotice { stream, index, at: Instant(index) }, 8);
         }
         pending
     }
@@ -96,7 +96,7 @@ mod tests {
     fn notices_count_only_in_their_term() {
         let mut pending = pending();
         assert_eq!((pending.bound(OLD), pending.bound(NEW)), (Some(12), Some(0)));
-        pending.record(NEW, SentNotice { stream: 3, index: 9, at: Moment(20) }, 8);
+        pending.record(NEW, SentNotice { stream: 3, index: 9, at: Instant(20) }, 8);
         assert_eq!((pending.bound(OLD), pending.bound(NEW)), (None, Some(9)));
     }
 
@@ -111,8 +111,8 @@ mod tests {
 
     #[test]
     fn a_commit_index_is_current_until_the_next_notice() {
-        let covered = |committed, until| pending().covered_at(OLD, committed, Moment(until));
+        let covered = |committed, until| pending().covered_at(OLD, committed, Instant(until));
         let found = [covered(9, 30), covered(10, 30), covered(12, 30), covered(9, 7)];
-        assert_eq!(found, [10, 12, 30, 7].map(|at| Some(Moment(at))));
+        assert_eq!(found, [10, 12, 30, 7].map(|at| Some(Instant(at))));
     }
 }

@@ -33,7 +33,7 @@ use tetrarch_model::{
     Ownership, Reply, StoredClock,
 };
 use tetrarch_placement::{Catalog, SlotTable};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Maintains the groups of this node, for ever.
 pub async fn run(groups: Arc<Groups>, owner: Arc<dyn LeaseOwner>) {
@@ -71,13 +71,13 @@ pub async fn run(groups: Arc<Groups>, owner: Arc<dyn LeaseOwner>) {
 /// When the less frequent tasks last ran.
 #[derive(Debug, Default)]
 struct TaskSchedule {
-    trimmed: Option<Moment>,
-    checked: Option<Moment>,
-    collected: Option<Moment>,
+    trimmed: Option<Instant>,
+    checked: Option<Instant>,
+    collected: Option<Instant>,
 }
 
 impl TaskSchedule {
-    fn is_due(last: &mut Option<Moment>, every: std::time::Duration, now: Moment) -> bool {
+    fn is_due(last: &mut Option<Instant>, every: std::time::Duration, now: Instant) -> bool {
         let is_due = last.is_none_or(|last| now.since(last) >= every);
         if is_due {
             *last = Some(now);

@@ -14,17 +14,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::maintenance::limits::{SAMPLE_GAP_DIVISOR, SAMPLES_MAX};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The samples of one group.
 #[derive(Debug, Default)]
 pub struct EntryAges {
-    samples: VecDeque<(Moment, u64)>,
+    samples: VecDeque<(Instant, u64)>,
 }
 
 impl EntryAges {
     /// Records that all entries up to `applied` are applied by `now`.
-    pub fn record(&mut self, now: Moment, applied: u64) {
+    pub fn record(&mut self, now: Instant, applied: u64) {
         // If nothing new was applied, the older sample is more precise.
         if self.samples.back().is_some_and(|(_, index)| *index >= applied) {
             return;
@@ -36,7 +36,7 @@ impl EntryAges {
     }
 
     /// Drops each sample whose neighbours are close to each other, compared with their age.
-    fn thin(&mut self, now: Moment) {
+    fn thin(&mut self, now: Instant) {
         let mut all = std::mem::take(&mut self.samples).into_iter().peekable();
         while let Some(sample) = all.next() {
             let neighbours = self.samples.back().zip(all.peek());
@@ -50,16 +50,16 @@ impl EntryAges {
     }
 
     /// Returns the newest index up to which all entries are at least `age` old.
-    pub fn last_index_older_than(&self, now: Moment, age: Duration) -> Option<u64> {
-        let young = self.samples.partition_point(|(moment, _)| now.since(*moment) >= age);
+    pub fn last_index_older_than(&self, now: Instant, age: Duration) -> Option<u64> {
+        let young = self.samples.partition_point(|(instant, _)| now.since(*instant) >= age);
         let newest = young.checked_sub(1)?;
         self.samples.get(newest).map(|(_, index)| *index)
     }
 
     /// Drops samples that are no longer needed: all that are older than `age`, except the newest of
     /// them.
-    pub fn trim(&mut self, now: Moment, age: Duration) {
-        let old = self.samples.partition_point(|(moment, _)| now.since(*moment) >= age);
+    pub fn trim(&mut self, now: Instant, age: Duration) {
+        let old = self.samples.partition_point(|(instant, _)| now.since(*instant) >= age);
         self.samples.drain(..old.saturating_sub(1));
     }
 }
@@ -68,8 +68,8 @@ impl EntryAges {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Moment {
-        Moment::default() + Duration::from_secs(seconds)
+    fn at(seconds: u64) -> Instant {
+        Instant::default() + Duration::from_secs(seconds)
     }
 
     fn older(ages: &EntryAges, now: u64, age: u64) -> Option<u64> {

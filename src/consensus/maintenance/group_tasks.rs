@@ -26,7 +26,7 @@ use tetrarch_model::{
 };
 use tetrarch_placement::{Catalog, Feature};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Instant};
 
 /// The state of a replica that the decision reads.
 pub trait ReplicaFacts {
@@ -89,8 +89,8 @@ pub struct GroupMaintenance {
     own_window: ExpiryWindow<(LeaseId, u64)>,
     remote_window: ExpiryWindow<LeaseId>,
     entry_ages: EntryAges,
-    sampled: Option<Moment>,
-    idempotency_trimmed: Option<Moment>,
+    sampled: Option<Instant>,
+    idempotency_trimmed: Option<Instant>,
     history_trimmed: u64,
     /// Whether the replica lagged at the last sample.
     pub(super) was_behind: bool,
@@ -102,7 +102,7 @@ pub struct GroupMaintenance {
 impl GroupMaintenance {
     /// Creates the state of a group that was not observed yet. Other tasks read the deadlines that
     /// are written here.
-    pub fn new(now: Moment, deadlines: SharedLeaseDeadlines) -> Self {
+    pub fn new(now: Instant, deadlines: SharedLeaseDeadlines) -> Self {
         Self {
             timer: LeaseTimer::new(now),
             term: None,
@@ -167,7 +167,7 @@ impl GroupMaintenance {
         self.expired_remote.retain(|id| remote.contains(id));
     }
 
-    fn sample(&mut self, facts: &dyn ReplicaFacts, clock: &dyn Clock, now: Moment) {
+    fn sample(&mut self, facts: &dyn ReplicaFacts, clock: &dyn Clock, now: Instant) {
         if self.sampled.is_some_and(|last| now.since(last) < SAMPLE_TICK) {
             return;
         }
@@ -183,7 +183,7 @@ impl GroupMaintenance {
         &mut self,
         facts: &dyn ReplicaFacts,
         catalog: &Catalog,
-        now: Moment,
+        now: Instant,
     ) -> Option<MaintenanceStep> {
         self.purged.retain(|namespace| catalog.deleted_namespaces.contains_key(namespace));
         if self.term.is_none() || self.step == StepState::InFlight {
@@ -221,7 +221,7 @@ impl GroupMaintenance {
 
     /// Returns the index up to which idempotency records are removed; 0 when there is nothing to
     /// remove.
-    fn idempotency_trim_index(&mut self, facts: &dyn ReplicaFacts, now: Moment) -> u64 {
+    fn idempotency_trim_index(&mut self, facts: &dyn ReplicaFacts, now: Instant) -> u64 {
         if self.idempotency_trimmed.is_some_and(|last| now.since(last) < IDEMPOTENCY_TRIM_TICK) {
             return 0;
         }
@@ -364,7 +364,7 @@ impl GroupMaintenance {
 
     /// Returns the newest index whose history is older than any namespace retains, if it has
     /// changed.
-    pub fn history_trim_index(&mut self, catalog: &Catalog, now: Moment) -> Option<u64> {
+    pub fn history_trim_index(&mut self, catalog: &Catalog, now: Instant) -> Option<u64> {
         let retention = catalog.longest_history();
         let grace = Duration::from_millis(tetrarch_storage::limits::HISTORY_CURSOR_GRACE_MS);
         self.entry_ages.trim(now, (retention + grace).max(IDEMPOTENCY_KEEP));
@@ -375,7 +375,7 @@ impl GroupMaintenance {
     }
 
     /// Returns for each time in milliseconds the newest index up to which all entries are that old.
-    pub fn older_than(&self, times_ms: &BTreeSet<u64>, now: Moment) -> BTreeMap<u64, u64> {
+    pub fn older_than(&self, times_ms: &BTreeSet<u64>, now: Instant) -> BTreeMap<u64, u64> {
         let older = |ms: &u64| {
             Some((*ms, self.entry_ages.last_index_older_than(now, Duration::from_millis(*ms))?))
         };

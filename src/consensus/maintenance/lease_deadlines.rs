@@ -26,11 +26,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::lease_marks::{LeaseMarks, NANOS_PER_MS};
+use crate::maintenance::lease_checkpoints::{LeaseCheckpoints, NANOS_PER_MS};
 use tetrarch_model::lease_clock::stated_start_ms;
 use tetrarch_model::ttl_index::TtlStart;
 use tetrarch_model::{ClockRecord, LeaseEvent, LeaseId, LeaseState};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// Deadlines that other tasks may read between the updates of the driver.
@@ -42,13 +42,13 @@ pub struct LeaseDeadlines {
     granted: BTreeMap<LeaseId, LeaseDeadline>,
     /// The leases of single keys that are not in the TTL index yet.
     of_keys: BTreeMap<LeaseId, LeaseDeadline>,
-    due: BTreeSet<(Moment, LeaseId)>,
+    due: BTreeSet<(Instant, LeaseId)>,
     remote: BTreeSet<LeaseId>,
-    marks: LeaseMarks,
+    marks: LeaseCheckpoints,
     /// The number of these leases with each ttl in milliseconds.
     ttls: BTreeMap<u64, usize>,
     /// The time of the newest update; `None` before the first one.
-    time: Option<Moment>,
+    time: Option<Instant>,
     /// Whether this is the state of a follower, which has only an estimate of the time.
     is_of_follower: bool,
 }
@@ -57,12 +57,12 @@ pub struct LeaseDeadlines {
 struct LeaseDeadline {
     renewed: u64,
     ttl_ms: u64,
-    due: Moment,
+    due: Instant,
 }
 
 impl LeaseDeadlines {
     /// Returns the state of a follower.
-    pub fn of_follower(estimate: Moment) -> Self {
+    pub fn of_follower(estimate: Instant) -> Self {
         Self { time: Some(estimate), is_of_follower: true, ..Self::default() }
     }
 
@@ -73,8 +73,8 @@ impl LeaseDeadlines {
 
     /// Computes all deadlines from the stored lease checkpoints, because this node begins to count as the leader. A
     /// lease without a checkpoint gets its full ttl from now.
-    pub fn reset(&mut self, time: Moment, leases: Vec<LeaseState>, marks: BTreeMap<u64, u64>) {
-        *self = Self { marks: LeaseMarks::of(marks), ..Self::default() };
+    pub fn reset(&mut self, time: Instant, leases: Vec<LeaseState>, marks: BTreeMap<u64, u64>) {
+        *self = Self { marks: LeaseCheckpoints::of(marks), ..Self::default() };
         for mut lease in leases {
             if planted::active(Bug::LeaseEarly) {
                 lease.ttl_ms = 0;
@@ -84,7 +84,7 @@ impl LeaseDeadlines {
     }
 
     /// Replaces all leases, when it is not known which of them have changed.
-    pub fn replace(&mut self, time: Moment, leases: Vec<LeaseState>) {
+    pub fn replace(&mut self, time: Instant, leases: Vec<LeaseState>) {
         let there: BTreeSet<LeaseId> = leases.iter().map(|lease| lease.id).collect();
         let known = self.granted.keys().chain(self.of_keys.keys()).chain(&self.remote);
         let ended: Vec<LeaseId> = known.filter(|id| !there.contains(id)).copied().collect();
@@ -97,7 +97,7 @@ impl LeaseDeadlines {
     }
 
     /// Records the effect of an entry on a lease.
-    pub fn record(&mut self, time: Moment, event: LeaseEvent) {
+    pub fn record(&mut self, time: Instant, event: LeaseEvent) {
         let lease = match event {
             LeaseEvent::Ended(id) => {
                 self.forget(id);
@@ -125,7 +125,7 @@ impl LeaseDeadlines {
     }
 
     /// Sets the time of the newest update; all changes up to `time` must be recorded.
-    pub fn set_now(&mut self, time: Moment) {
+    pub fn set_now(&mut self, time: Instant) {
         self.time = Some(time);
     }
 
@@ -137,7 +137,7 @@ impl LeaseDeadlines {
         let held = self.held(lease.id).filter(|held| held.renewed == lease.renewed);
         let ttl = Duration::from_millis(lease.ttl_ms);
         let stated = stated_start_ms(lease.renewed)
-            .map(|ms| Moment::default() + Duration::from_millis(ms) + ttl);
+            .map(|ms| Instant::default() + Duration::from_millis(ms) + ttl);
         Some(stated.or(held.map(|held| held.due)).map_or(ttl, |due| due.since(time).min(ttl)))
     }
 
@@ -152,7 +152,7 @@ impl LeaseDeadlines {
     }
 
     /// Returns the lease checkpoints.
-    pub fn marks(&self) -> &LeaseMarks {
+    pub fn marks(&self) -> &LeaseCheckpoints {
         &self.marks
     }
 
@@ -200,7 +200,7 @@ impl LeaseDeadlines {
 
     /// Returns the expired leases, the longest overdue first, each with the renewal from which its
     /// deadline follows.
-    pub fn expired(&self, time: Moment) -> impl Iterator<Item = (LeaseId, u64)> {
+    pub fn expired(&self, time: Instant) -> impl Iterator<Item = (LeaseId, u64)> {
         let due = self.due.iter().take_while(move |(due, _)| *due <= time);
         due.filter_map(|(_, id)| self.held(*id).map(|held| (*id, held.renewed)))
     }
@@ -233,8 +233,8 @@ mod tests {
         LeaseEvent::Renewed(lease(id, ttl_ms, renewed))
     }
 
-    fn at(ms: u64) -> Moment {
-        Moment::default() + Duration::from_millis(ms)
+    fn at(ms: u64) -> Instant {
+        Instant::default() + Duration::from_millis(ms)
     }
 
     #[test]

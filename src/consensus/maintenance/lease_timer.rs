@@ -21,18 +21,18 @@ use std::time::Duration;
 
 use super::group_tasks::ReplicaFacts;
 use super::lease_deadlines::LeaseDeadlines;
-use super::lease_marks::NANOS_PER_MS;
 use super::pause_aware_clock::PauseAwareClock;
+use crate::maintenance::lease_checkpoints::NANOS_PER_MS;
 use crate::maintenance::limits::{LEASE_RECORD_MAX, LEASE_RECORD_MIN, LEASE_RECORDS_PER_TTL};
 use tetrarch_model::ttl_index::TtlSummary;
 use tetrarch_model::{ClockReading, ClockRecord, LeaseState, StoredClock};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The lease clock of one replica. Only at the leader is its time that of the group.
 #[derive(Debug)]
 pub struct LeaseTimer {
     clock: PauseAwareClock,
-    time: Moment,
+    time: Instant,
     /// The applied index at which `newest` was read.
     applied: Option<u64>,
     /// The newest reading that the replica has applied.
@@ -40,13 +40,13 @@ pub struct LeaseTimer {
     /// The summary of the TTL index at that applied index.
     ttl_summary: TtlSummary,
     /// When `newest` was first seen; `None` until the next update of the time.
-    newest_seen: Option<Moment>,
+    newest_seen: Option<Instant>,
     /// The log index of the reading from which this leader counts.
     base: u64,
     /// When this leader began to count.
-    started: Moment,
+    started: Instant,
     /// When the interval until the next record began; `None` if a record is due at once.
-    recorded: Option<Moment>,
+    recorded: Option<Instant>,
     /// The record in flight, if this leader still counts as it did when it made the record.
     proposed: Option<ClockRecord>,
     in_flight: bool,
@@ -54,16 +54,16 @@ pub struct LeaseTimer {
 
 impl LeaseTimer {
     /// Creates the timer of a replica that was not observed yet.
-    pub fn new(now: Moment) -> Self {
+    pub fn new(now: Instant) -> Self {
         Self {
             clock: PauseAwareClock::new(now),
-            time: Moment::default(),
+            time: Instant::default(),
             applied: None,
             newest: ClockReading::default(),
             ttl_summary: TtlSummary::default(),
             newest_seen: None,
             base: 0,
-            started: Moment::default(),
+            started: Instant::default(),
             recorded: None,
             proposed: None,
             in_flight: false,
@@ -71,12 +71,12 @@ impl LeaseTimer {
     }
 
     /// Returns the time at the newest update.
-    pub fn time(&self) -> Moment {
+    pub fn time(&self) -> Instant {
         self.time
     }
 
     /// Returns the time up to which leases may expire.
-    pub fn expiry_time(&self) -> Moment {
+    pub fn expiry_time(&self) -> Instant {
         self.clock.expiry_time()
     }
 
@@ -91,9 +91,9 @@ impl LeaseTimer {
     }
 
     /// Returns what a follower takes for the time of the group.
-    pub fn estimate(&self) -> Moment {
+    pub fn estimate(&self) -> Instant {
         let passed = self.newest_seen.map_or(Duration::ZERO, |seen| self.time.since(seen));
-        Moment::default() + Duration::from_millis(self.newest.time_ms) + passed
+        Instant::default() + Duration::from_millis(self.newest.time_ms) + passed
     }
 
     /// Returns the number of keys in the TTL index.
@@ -128,7 +128,7 @@ impl LeaseTimer {
     }
 
     /// Advances the time to `now`.
-    pub fn update(&mut self, now: Moment) {
+    pub fn update(&mut self, now: Instant) {
         self.time = self.clock.update(now);
         self.newest_seen.get_or_insert(self.time);
     }
@@ -140,7 +140,7 @@ impl LeaseTimer {
         let ttls = leases.iter().filter(|lease| !lease.remote).map(|lease| lease.ttl_ms);
         let shortest = ttls.chain(self.ttl_summary.shortest_ttl_ms()).min();
         let credit = passed.min(part_of(shortest.unwrap_or(0)));
-        let reading = Moment::default() + Duration::from_millis(stored.reading.time_ms);
+        let reading = Instant::default() + Duration::from_millis(stored.reading.time_ms);
         self.time = reading + credit;
         self.clock.set(self.time);
         (self.newest, self.newest_seen) = (stored.reading, Some(reading));
@@ -168,13 +168,13 @@ impl LeaseTimer {
             }
         }
         self.recorded = Some(self.time);
-        let unused_marks = marks.unused();
-        if shortest.is_none() && unused_marks.is_empty() {
+        let unused_checkpoints = marks.unused();
+        if shortest.is_none() && unused_checkpoints.is_empty() {
             return None;
         }
         let time_ms = self.time.0 / NANOS_PER_MS;
         let record =
-            ClockRecord { previous: self.base, time_ms, mark: marks.missing(), unused_marks };
+            ClockRecord { previous: self.base, time_ms, mark: marks.missing(), unused_checkpoints };
         (self.proposed, self.in_flight) = (Some(record.clone()), true);
         Some(record)
     }

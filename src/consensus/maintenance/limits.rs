@@ -67,7 +67,7 @@ pub const LEASE_RECORD_MIN: Duration = Duration::from_secs(1);
 pub const LEASE_RECORD_MAX: Duration = Duration::from_secs(60);
 
 /// Unused marks of the lease clock that one record removes. It adds one at most.
-pub const LEASE_MARKS_FORGET_MAX: usize = 256;
+pub const LEASE_CHECKPOINTS_FORGET_MAX: usize = 256;
 
 /// How often the owner groups of remote leases are asked whether these still exist.
 pub const LEASE_CHECK_TICK: Duration = Duration::from_secs(2);

@@ -28,7 +28,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::limits::{
     CHECKPOINT_WAIT_MAX, HELD_LOG_BUDGETS, HELD_LOG_BUDGETS_MAX, LOG_BUDGETS_MAX, LOG_KEPT_PART,
-    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, LOG_ROOM_PURGE_EVERY, PURGE_WAIT_MAX,
+    LOG_PURGED_PART, LOG_QUIET_AFTER, LOG_QUIET_BYTES, LOG_SPACE_PURGE_EVERY, PURGE_WAIT_MAX,
     UPKEEP_TICK, WHOLE_LOG_BUDGETS_MAX,
 };
 use crate::raft::group::Group;
@@ -36,7 +36,7 @@ use crate::raft::groups::Groups;
 use crate::raft::stopped::log_stopped;
 use tetrarch_model::GroupId;
 use tetrarch_placement::Feature;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::limits::EVENTUAL_GROUP_BASE;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::budget::DiskPressure;
@@ -49,7 +49,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut epoch = None;
     let mut writes = Writes { since: groups.env().clock.now(), bytes: 0, live: 0, is_quiet: false };
-    let mut next_room_purge = writes.since;
+    let mut next_space_purge = writes.since;
     loop {
         tick.tick().await;
         let (state, catalog) = (groups.state(), groups.catalog().borrow().clone());
@@ -57,7 +57,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
             .map(|feature| catalog.as_ref().is_some_and(|catalog| catalog.allows(feature)));
         let budget = present_budget(state, budget);
         if catalog.as_ref().is_some_and(|catalog| catalog.allows(Feature::VersionDetails)) {
-            state.allow_skipping_ttl_marks();
+            state.allow_skipping_ttl_records();
         }
         let now = catalog.map(|catalog| catalog.epoch);
         let system = GroupId::SYSTEM;
@@ -90,11 +90,11 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
         if writes.record(groups.env().clock.now(), live, has_purged) {
             purge_quiet_log(&groups, budget).await;
         }
-        let needs_room = groups.disk_pressure() >= DiskPressure::Short;
-        if needs_room {
-            purge_for_room(&groups, &mut next_room_purge, budget).await;
+        let needs_space = groups.disk_pressure() >= DiskPressure::Short;
+        if needs_space {
+            purge_for_space(&groups, &mut next_space_purge, budget).await;
         }
-        groups.log().set_shrinking(writes.is_quiet || needs_room);
+        groups.log().set_shrinking(writes.is_quiet || needs_space);
         if state.compact().is_err() {
             // The state has stopped the node.
             return;
@@ -108,7 +108,7 @@ pub async fn run(groups: Arc<Groups>, budget: u64, catalog_stored: impl Fn(u64))
 #[derive(Debug)]
 struct Writes {
     /// The beginning of the present period, and the bytes that were appended in it.
-    since: Moment,
+    since: Instant,
     bytes: u64,
     live: u64,
     /// Whether the last period has ended with few bytes.
@@ -117,7 +117,7 @@ struct Writes {
 
 impl Writes {
     /// Records the size of the live log; returns whether a quiet period has ended just now.
-    fn record(&mut self, now: Moment, live: u64, has_purged: bool) -> bool {
+    fn record(&mut self, now: Instant, live: u64, has_purged: bool) -> bool {
         self.bytes += live.saturating_sub(std::mem::replace(&mut self.live, live));
         let is_busy = has_purged || self.bytes > LOG_QUIET_BYTES;
         if !is_busy && now.since(self.since) < LOG_QUIET_AFTER {
@@ -190,8 +190,8 @@ async fn purge_quiet_log(groups: &Groups, budget: u64) {
     }
 }
 
-/// Purges the log of a short disk: at intervals and for whole segments, until work is refused for lack of room.
-async fn purge_for_room(groups: &Groups, next: &mut Moment, budget: u64) {
+/// Purges the log of a short disk: at intervals and for whole segments, until work is refused for lack of space.
+async fn purge_for_space(groups: &Groups, next: &mut Instant, budget: u64) {
     let is_urgent = groups.disk_pressure() > DiskPressure::Short;
     let kept = if is_urgent {
         groups.state().negligible_bytes()
@@ -204,11 +204,11 @@ async fn purge_for_room(groups: &Groups, next: &mut Moment, budget: u64) {
         && without_held(&live, 2 * kept, waits).is_some()
     {
         purge_all(groups, kept, budget).await;
-        *next = groups.env().clock.now() + LOG_ROOM_PURGE_EVERY;
+        *next = groups.env().clock.now() + LOG_SPACE_PURGE_EVERY;
     }
 }
 
-/// Checkpoints each group for which the disk has room, and purges nearly all log that checkpoints cover.
+/// Checkpoints each group for which the disk has space, and purges nearly all log that checkpoints cover.
 async fn purge_all(groups: &Groups, kept_bytes: u64, budget: u64) {
     for id in groups.all().iter().map(|group| group.id()) {
         if checkpoint(groups, id, u64::MAX).await {
@@ -304,12 +304,12 @@ async fn checkpoint(groups: &Groups, id: GroupId, covering: u64) -> bool {
     let state = groups.state().clone();
     let current = move || match state.current_checkpoint(id.0) {
         Some(current) if current.applied().index >= covering => Ok(current.applied().index),
-        _ => state.checkpoint_if_room(id.0).map(|new| new.applied().index),
+        _ => state.checkpoint_if_space(id.0).map(|new| new.applied().index),
     };
     let applied = match groups.env().tasks.blocking(current).await {
         Ok(applied) => applied,
         // The disk budget refuses writes meanwhile.
-        Err(error @ StorageError::NoRoom { .. }) => {
+        Err(error @ StorageError::NoSpace { .. }) => {
             tracing::debug!(group = %id, %error, "cannot write a checkpoint");
             let current = groups.state().current_checkpoint(id.0);
             let Some(current) = current.filter(|_| id != GroupId::SYSTEM) else { return false };
@@ -404,7 +404,7 @@ mod tests {
 
     #[test]
     fn node_is_quiet_after_a_period_with_few_writes() {
-        let at = |periods| Moment::default() + LOG_QUIET_AFTER * periods / 2;
+        let at = |periods| Instant::default() + LOG_QUIET_AFTER * periods / 2;
         let mut writes = Writes { since: at(0), bytes: 0, live: 0, is_quiet: false };
         assert!(!writes.record(at(2), 2 * LOG_QUIET_BYTES, false));
         assert!(!writes.record(at(3), 2 * LOG_QUIET_BYTES + 9, false));

@@ -13,13 +13,13 @@
 use std::time::Duration;
 
 use crate::maintenance::limits::{MAINTENANCE_LATE, MAINTENANCE_STALL_MAX, MAINTENANCE_TICK};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// A clock that advances while the maintenance driver runs.
 #[derive(Clone, Copy, Debug)]
 pub struct PauseAwareClock {
-    seen: Moment,
-    time: Moment,
+    seen: Instant,
+    time: Instant,
     /// How far the time for expiry is behind.
     delay: Duration,
     was_paused: bool,
@@ -27,22 +27,22 @@ pub struct PauseAwareClock {
 
 impl PauseAwareClock {
     /// Creates a clock that starts at `now`.
-    pub fn new(now: Moment) -> Self {
-        Self { seen: now, time: Moment::default(), delay: Duration::ZERO, was_paused: false }
+    pub fn new(now: Instant) -> Self {
+        Self { seen: now, time: Instant::default(), delay: Duration::ZERO, was_paused: false }
     }
 
     /// Sets the time that the clock had at its newest update, without a delay of expiry.
-    pub fn set(&mut self, time: Moment) {
+    pub fn set(&mut self, time: Instant) {
         (self.time, self.delay) = (time, Duration::ZERO);
     }
 
     /// Returns the time up to which leases may expire.
-    pub fn expiry_time(&self) -> Moment {
-        Moment::default() + self.time.since(Moment::default() + self.delay)
+    pub fn expiry_time(&self) -> Instant {
+        Instant::default() + self.time.since(Instant::default() + self.delay)
     }
 
     /// Updates the clock at `now`; returns the time by which leases are measured.
-    pub fn update(&mut self, now: Moment) -> Moment {
+    pub fn update(&mut self, now: Instant) -> Instant {
         let gap = now.since(self.seen);
         self.seen = self.seen.max(now);
         let is_paused = gap > MAINTENANCE_STALL_MAX;
@@ -66,7 +66,7 @@ impl PauseAwareClock {
 mod tests {
     use super::*;
 
-    const START: Moment = Moment(77);
+    const START: Instant = Instant(77);
 
     #[test]
     fn time_without_pauses_is_counted() {
@@ -76,9 +76,9 @@ mod tests {
             now = now + MAINTENANCE_TICK;
             clock.update(now);
         }
-        assert_eq!(clock.update(now), Moment::default() + MAINTENANCE_TICK * 10);
+        assert_eq!(clock.update(now), Instant::default() + MAINTENANCE_TICK * 10);
         let time = clock.update(START);
-        assert_eq!(time, Moment::default() + MAINTENANCE_TICK * 10, "never backwards");
+        assert_eq!(time, Instant::default() + MAINTENANCE_TICK * 10, "never backwards");
     }
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
                 now = now + Duration::from_millis(ms);
                 clock.update(now);
             }
-            clock.expiry_time().since(Moment::default()).as_millis()
+            clock.expiry_time().since(Instant::default()).as_millis()
         };
         assert_eq!(
             [pass(1, 2_000), pass(1, 100), pass(60, 1_000), pass(60, 100)],
@@ -119,6 +119,6 @@ mod tests {
             now = now + slow;
             clock.update(now);
         }
-        assert_eq!(clock.update(now), Moment::default() + MAINTENANCE_TICK * 10);
+        assert_eq!(clock.update(now), Instant::default() + MAINTENANCE_TICK * 10);
     }
 }

@@ -83,15 +83,15 @@ pub(crate) const ENCODING: Encoding<Vec<GroupUsage>> =
 
 fn encode_reports(reports: &[GroupUsage]) -> Bytes {
     let histories: Vec<&HistoryUsage> = reports.iter().map(|report| &report.history).collect();
-    codec::seal(&(reports, histories), &[])
+    codec::encode(&(reports, histories), &[])
 }
 
 fn decode_reports(bytes: &Bytes) -> Result<Vec<GroupUsage>, CodecError> {
     let what = "usage of namespaces";
     let Ok(((reports, histories), _)) =
-        codec::open::<(Vec<GroupUsage>, Vec<HistoryUsage>)>(what, bytes)
+        codec::decode::<(Vec<GroupUsage>, Vec<HistoryUsage>)>(what, bytes)
     else {
-        return Ok(codec::open(what, bytes)?.0);
+        return Ok(codec::decode(what, bytes)?.0);
     };
     Ok(reports
         .into_iter()
@@ -111,7 +111,7 @@ mod tests {
         let newer = vec![GroupUsage { history: vec![(NamespaceId(2), 70)], ..older.clone() }];
         let older = vec![older];
         assert_eq!(decode_reports(&encode_reports(&newer)).unwrap(), newer);
-        assert_eq!(decode_reports(&codec::seal(&older, &[])).unwrap(), older);
-        assert_eq!(codec::open::<Vec<GroupUsage>>("", &encode_reports(&newer)).unwrap().0, older);
+        assert_eq!(decode_reports(&codec::encode(&older, &[])).unwrap(), older);
+        assert_eq!(codec::decode::<Vec<GroupUsage>>("", &encode_reports(&newer)).unwrap().0, older);
     }
 }

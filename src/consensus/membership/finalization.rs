@@ -20,7 +20,7 @@ use crate::limits::FOUND_REPORTS_MAX;
 use crate::raft::groups::Groups;
 use tetrarch_model::NodeId;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, CatalogCommand, Feature, ReshardCommand};
-use tetrarch_runtime::{Moment, boxed, causes};
+use tetrarch_runtime::{Instant, boxed, causes};
 use tetrarch_storage::StorageError;
 
 /// An upgrade that is not finalized.
@@ -84,7 +84,7 @@ pub(super) struct Finalizer {
     record: BootstrapRecord,
     file: FoundingFormatFile,
     /// When this node began to found the cluster.
-    founding_since: Option<Moment>,
+    founding_since: Option<Instant>,
     /// Whether an older release is known to have taken part, or cannot be ruled out any more.
     is_upgrade: bool,
 }

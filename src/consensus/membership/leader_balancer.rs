@@ -26,7 +26,7 @@ use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::{Catalog, MisplacedLeader, NodeState, TransferLimits, transfers};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// Transfers groups to their preferred leaders, for ever.
@@ -95,7 +95,7 @@ fn leaves(catalog: &Catalog, group: GroupId, node: NodeId) -> bool {
         || catalog.change_of(group).is_some_and(|it| it.remove == Some(node) && !it.is_cancelled)
 }
 
-type LeadingSince = BTreeMap<GroupId, Moment>;
+type LeadingSince = BTreeMap<GroupId, Instant>;
 
 fn led(groups: &Groups, failed: &LeadingSince, led_since: &LeadingSince) -> Vec<MisplacedLeader> {
     let Some(catalog) = groups.catalog().borrow().clone() else { return Vec::new() };

@@ -27,7 +27,7 @@ use crate::raft::rebuild;
 use crate::resharding;
 use tetrarch_model::{self as model, Command, GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature, GroupEntry};
-use tetrarch_runtime::clock::Moment;
+use tetrarch_runtime::clock::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_runtime::{boxed, causes};
 
@@ -77,8 +77,8 @@ pub async fn run(groups: Arc<Groups>) {
 }
 
 /// Returns whether the catalog here has every change that was committed before a moment.
-fn has_catalog_since(groups: &Groups, moment: Moment) -> bool {
-    let elapsed = groups.env().clock.now().since(moment);
+fn has_catalog_since(groups: &Groups, instant: Instant) -> bool {
+    let elapsed = groups.env().clock.now().since(instant);
     groups.staleness(GroupId::SYSTEM).is_some_and(|staleness| staleness <= elapsed)
 }
 
@@ -87,7 +87,7 @@ fn has_catalog_since(groups: &Groups, moment: Moment) -> bool {
 async fn reconcile(
     groups: &Groups,
     catalog: &Catalog,
-    started: Moment,
+    started: Instant,
     may_delete: bool,
     owned: &mut BTreeSet<GroupId>,
 ) -> Result<bool, OpenError> {

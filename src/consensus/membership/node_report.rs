@@ -95,13 +95,13 @@ pub struct LaterFields {
 impl NodeReport {
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
         |report| match report.later == LaterFields::default() {
-            true => codec::seal(report, &[]),
-            false => codec::seal(report, &[&codec::seal(&report.later, &[])]),
+            true => codec::encode(report, &[]),
+            false => codec::encode(report, &[&codec::encode(&report.later, &[])]),
         },
         |bytes| {
-            let (mut report, rest): (Self, _) = codec::open("node report", bytes)?;
+            let (mut report, rest): (Self, _) = codec::decode("node report", bytes)?;
             if !rest.is_empty() {
-                report.later = codec::open("node report", &rest)?.0;
+                report.later = codec::decode("node report", &rest)?.0;
             }
             Ok(report)
         },

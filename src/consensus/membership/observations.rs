@@ -12,7 +12,7 @@ use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::PeerError;
 use tetrarch_placement::planner::WRITE_COST_US;
 use tetrarch_placement::{CATALOG_FORMAT, Catalog, ClusterFacts, GroupFacts, NodeFacts};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_storage::budget::DiskPressure;
 
 /// The weight of a new measurement in an average, as one divided by this number.
@@ -28,7 +28,7 @@ pub(super) struct Observations {
 #[derive(Debug)]
 struct ObservedNode {
     /// Since when it has answered without interruption, or has not answered.
-    since: Moment,
+    since: Instant,
     /// Its last report, if it answers.
     report: Result<NodeReport, PeerError>,
 }
@@ -37,7 +37,7 @@ struct ObservedNode {
 struct ObservedGroup {
     leader: NodeId,
     /// When the leader last reported, and what.
-    at: Moment,
+    at: Instant,
     report: LeaderReport,
     load: u64,
     /// The writes that came through each node, in 1,000 seconds.
@@ -45,7 +45,7 @@ struct ObservedGroup {
 }
 
 impl ObservedGroup {
-    fn new(at: Moment, leader: NodeId, report: &LeaderReport) -> Self {
+    fn new(at: Instant, leader: NodeId, report: &LeaderReport) -> Self {
         Self { leader, at, report: report.clone(), load: 0, writers: BTreeMap::new() }
     }
 }
@@ -59,7 +59,7 @@ impl Observations {
     /// Records the answers of all nodes of the cluster, and forgets nodes that were removed.
     pub(super) fn record_all(
         &mut self,
-        now: Moment,
+        now: Instant,
         reports: Vec<(NodeId, Result<NodeReport, PeerError>)>,
     ) {
         self.nodes.retain(|known, _| reports.iter().any(|(node, _)| node == known));
@@ -77,7 +77,7 @@ impl Observations {
     }
 
     /// Records the answer of a node to the request for its report.
-    fn record(&mut self, now: Moment, node: NodeId, report: Result<NodeReport, PeerError>) {
+    fn record(&mut self, now: Instant, node: NodeId, report: Result<NodeReport, PeerError>) {
         for replica in report.iter().flat_map(|report| &report.replicas) {
             if let Some(led) = &replica.led {
                 self.record_load(now, replica.group, node, led);
@@ -89,7 +89,7 @@ impl Observations {
         self.nodes.insert(node, ObservedNode { since, report });
     }
 
-    fn record_load(&mut self, now: Moment, group: GroupId, leader: NodeId, report: &LeaderReport) {
+    fn record_load(&mut self, now: Instant, group: GroupId, leader: NodeId, report: &LeaderReport) {
         let Some(known) = self.groups.get_mut(&group) else {
             self.groups.insert(group, ObservedGroup::new(now, leader, report));
             return;
@@ -159,8 +159,8 @@ impl Observations {
     }
 
     /// Returns the facts for the planner.
-    pub(super) fn facts(&self, now: Moment) -> ClusterFacts {
-        let ms = |since: Moment| u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
+    pub(super) fn facts(&self, now: Instant) -> ClusterFacts {
+        let ms = |since: Instant| u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
         let nodes = self.nodes.iter().map(|(node, observed)| {
             let facts = match &observed.report {
                 Ok(report) => NodeFacts {
@@ -238,8 +238,8 @@ mod tests {
     use tetrarch_peer::UNKNOWN_CHANNEL;
     use tetrarch_placement::{CatalogCommand, NodeAttributes};
 
-    fn at(seconds: u64) -> Moment {
-        Moment::default() + Duration::from_secs(seconds)
+    fn at(seconds: u64) -> Instant {
+        Instant::default() + Duration::from_secs(seconds)
     }
 
     fn report(led: Option<u64>) -> Result<NodeReport, PeerError> {

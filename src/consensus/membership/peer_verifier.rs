@@ -25,7 +25,7 @@ use tetrarch_model::{GroupId, Incarnation, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_peer::handshake::hello::FlushedBatch;
 use tetrarch_placement::{Catalog, NodeState};
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Instant};
 use tetrarch_storage::log::Log;
 
 /// The addresses of the founding members.
@@ -59,7 +59,7 @@ pub struct PeerVerifier {
     catalog: watch::Receiver<Option<Arc<Catalog>>>,
     starts: Vec<FlushedBatch>,
     clock: Arc<dyn Clock>,
-    created_at: Moment,
+    created_at: Instant,
     /// The rejections of this node that no waiting ends.
     objections: Refusals,
     /// Rejections of this node by other nodes.

@@ -37,7 +37,7 @@ use tetrarch_placement::{
     Action, CATALOG_FORMAT, Catalog, CatalogCommand, Feature, NodeAttributes, NodeState,
     PlacementCommand, ReplicaChange, plan,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Runs on every node with a replica of the system group; acts only where that replica leads.
 pub async fn drive(groups: Arc<Groups>, record: BootstrapRecord, file: FoundingFormatFile) {
@@ -90,9 +90,9 @@ enum Finished {
 /// A planned change that is being executed.
 #[derive(Debug)]
 struct RunningChange {
-    since: Moment,
+    since: Instant,
     /// When the next step may be requested.
-    next: Moment,
+    next: Instant,
     is_asking: bool,
     hint: Option<NodeId>,
     step: String,
@@ -102,12 +102,12 @@ struct RunningChange {
 struct Driver {
     groups: Arc<Groups>,
     observations: Observations,
-    asked_at: Option<Moment>,
+    asked_at: Option<Instant>,
     is_asking: bool,
     /// The epoch of the catalog from which the last plan was made; `None` if the facts have changed
     /// since.
     planned_epoch: Option<u64>,
-    preferred_at: Option<Moment>,
+    preferred_at: Option<Instant>,
     changes: BTreeMap<GroupId, RunningChange>,
     running: FuturesUnordered<BoxFuture<'static, Finished>>,
     /// The nodes that want to be readers and must vote, of which the log has warned.
@@ -133,7 +133,7 @@ impl Driver {
         }
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.groups.env().clock.now()
     }
 

@@ -34,13 +34,13 @@ impl PlacementReport {
     /// The released fields, and then the sizes of the histories if there are any.
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
         |report| match report.facts.history_bytes.is_empty() {
-            true => codec::seal(report, &[]),
-            false => codec::seal(report, &[&codec::seal(&report.facts.history_bytes, &[])]),
+            true => codec::encode(report, &[]),
+            false => codec::encode(report, &[&codec::encode(&report.facts.history_bytes, &[])]),
         },
         |bytes| {
-            let (mut report, rest): (Self, _) = codec::open("placement report", bytes)?;
+            let (mut report, rest): (Self, _) = codec::decode("placement report", bytes)?;
             if !rest.is_empty() {
-                report.facts.history_bytes = codec::open("placement report", &rest)?.0;
+                report.facts.history_bytes = codec::decode("placement report", &rest)?.0;
             }
             Ok(report)
         },

@@ -20,7 +20,7 @@ use crate::raft::groups::Groups;
 use crate::rpc_channels::QUIESCE;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerError, Rejected};
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Instant};
 
 /// Answers the quiesce heartbeat of a node for the groups that it leads.
 ///
@@ -85,7 +85,7 @@ pub async fn run(groups: Arc<Groups>) {
 /// The result of a quiesce heartbeat to one node.
 struct HeartbeatReply {
     peer: NodeId,
-    sent: Moment,
+    sent: Instant,
     quiesced: Vec<QuiescedGroup>,
     answer: Result<Vec<GroupId>, PeerError>,
 }
@@ -103,7 +103,7 @@ struct QuiesceDriver {
 
 impl QuiesceDriver {
     /// Handles replies until the next interval begins or a quiesced follower must unquiesce.
-    async fn wait(&mut self, clock: &dyn Clock, next_heartbeat: Moment) {
+    async fn wait(&mut self, clock: &dyn Clock, next_heartbeat: Instant) {
         let quiesce = Arc::clone(&self.quiesce);
         loop {
             let due = quiesce.rules.lock().next_due();

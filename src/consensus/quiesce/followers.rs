@@ -16,21 +16,21 @@ use crate::limits::{
 };
 use crate::raft::status::Role;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 #[derive(Debug)]
 struct FollowerEntry {
     leader_node: NodeId,
-    wake_at: Option<Moment>,
+    wake_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct LeaderNode {
     run: u64,
     /// When its last heartbeat came, plus the time for which this process was paused since.
-    last_heartbeat: Moment,
-    disconnected: Option<Moment>,
+    last_heartbeat: Instant,
+    disconnected: Option<Instant>,
 }
 
 /// The quiesced followers on this node.
@@ -40,7 +40,7 @@ pub(super) struct QuiescedFollowers {
     timing: QuiesceTiming,
     quiesced: ByGroup<FollowerEntry>,
     leader_nodes: BTreeMap<NodeId, LeaderNode>,
-    last_update: Option<Moment>,
+    last_update: Option<Instant>,
 }
 
 impl QuiescedFollowers {
@@ -56,7 +56,7 @@ impl QuiescedFollowers {
 
     pub(super) fn on_heartbeat(
         &mut self,
-        now: Moment,
+        now: Instant,
         from: NodeId,
         run: u64,
         quiesced: &[QuiescedGroup],
@@ -99,7 +99,7 @@ impl QuiescedFollowers {
     }
 
     /// Sets when a replica unquiesces; an earlier time that is already set stays.
-    fn wake_at(&mut self, group: GroupId, at: Moment) {
+    fn wake_at(&mut self, group: GroupId, at: Instant) {
         if let Some(quiesced) = self.quiesced.get_mut(&group) {
             quiesced.wake_at = Some(quiesced.wake_at.map_or(at, |known| known.min(at)));
         }
@@ -109,7 +109,7 @@ impl QuiescedFollowers {
     /// turn.
     fn wake_all_of(
         &mut self,
-        now: Moment,
+        now: Instant,
         node: NodeId,
         groups: &[GroupId],
         replicas: &dyn Replicas,
@@ -127,21 +127,21 @@ impl QuiescedFollowers {
         }
     }
 
-    pub(super) fn on_disconnect(&mut self, now: Moment, peer: NodeId) {
+    pub(super) fn on_disconnect(&mut self, now: Instant, peer: NodeId) {
         if let Some(leader_node) = self.leader_nodes.get_mut(&peer) {
             leader_node.disconnected.get_or_insert(now);
         }
     }
 
     /// Returns whether a leader's node counts as lost.
-    fn is_lost(&self, now: Moment, leader_node: &LeaderNode) -> bool {
+    fn is_lost(&self, now: Instant, leader_node: &LeaderNode) -> bool {
         let silent = now.since(leader_node.last_heartbeat);
         let disconnected = leader_node.disconnected.map(|since| now.since(since));
         silent >= self.timing.heartbeat * QUIESCE_LOST_BEATS
             || disconnected.is_some_and(|gone| gone >= self.timing.heartbeat)
     }
 
-    pub(super) fn update(&mut self, now: Moment, replicas: &dyn Replicas) -> Vec<QuiesceAction> {
+    pub(super) fn update(&mut self, now: Instant, replicas: &dyn Replicas) -> Vec<QuiesceAction> {
         // A process that was paused has not read the messages that it received: it reads them
         // first, and then decides whether a node is lost. A pause counts as one interval, so a
         // process that is paused again and again still decides.
@@ -172,7 +172,7 @@ impl QuiescedFollowers {
         self.wake(now, replicas)
     }
 
-    fn wake(&mut self, now: Moment, replicas: &dyn Replicas) -> Vec<QuiesceAction> {
+    fn wake(&mut self, now: Instant, replicas: &dyn Replicas) -> Vec<QuiesceAction> {
         let mut actions = Vec::new();
         let grace = self.timing.heartbeat * QUIESCE_GRACE_BEATS;
         let node = self.node;
@@ -196,7 +196,7 @@ impl QuiescedFollowers {
         actions
     }
 
-    pub(super) fn next_due(&self) -> Option<Moment> {
+    pub(super) fn next_due(&self) -> Option<Instant> {
         self.quiesced.values().filter_map(|quiesced| quiesced.wake_at).min()
     }
 

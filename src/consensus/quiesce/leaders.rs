@@ -10,7 +10,7 @@ use super::{ByGroup, QuiesceAction, QuiesceTiming, QuiesceView, Replicas};
 use crate::raft::status::Role;
 use std::collections::BTreeMap;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The state that must not change while a group is idle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,15 +33,15 @@ enum QuiesceStage {
 #[derive(Debug)]
 struct LeaderEntry {
     idle_snapshot: Option<IdleSnapshot>,
-    since: Moment,
+    since: Instant,
     stage: QuiesceStage,
     others: Vec<NodeId>,
     /// For each other replica, when the heartbeat was sent to which it last agreed.
-    agreed: BTreeMap<NodeId, Moment>,
+    agreed: BTreeMap<NodeId, Instant>,
 }
 
 impl LeaderEntry {
-    fn active(now: Moment, idle_snapshot: Option<IdleSnapshot>) -> Self {
+    fn active(now: Instant, idle_snapshot: Option<IdleSnapshot>) -> Self {
         let (others, agreed) = (Vec::new(), BTreeMap::new());
         Self { idle_snapshot, since: now, stage: QuiesceStage::Busy, others, agreed }
     }
@@ -53,7 +53,7 @@ impl LeaderEntry {
     }
 
     /// Ends the idle state; returns whether the leader must be unquiesced.
-    fn mark_active(&mut self, now: Moment, idle_snapshot: Option<IdleSnapshot>) -> bool {
+    fn mark_active(&mut self, now: Instant, idle_snapshot: Option<IdleSnapshot>) -> bool {
         let was_quiet = self.stage == QuiesceStage::Quiet;
         *self = Self::active(now, idle_snapshot);
         was_quiet
@@ -84,7 +84,7 @@ impl QuiescedLeaders {
 
     pub(super) fn update(
         &mut self,
-        now: Moment,
+        now: Instant,
         group: GroupId,
         view: &QuiesceView,
         replicas: &dyn Replicas,
@@ -134,9 +134,9 @@ impl QuiescedLeaders {
 
     pub(super) fn on_heartbeat_reply(
         &mut self,
-        now: Moment,
+        now: Instant,
         peer: NodeId,
-        sent: Moment,
+        sent: Instant,
         quiesced: &[QuiescedGroup],
         refused: &[GroupId],
     ) -> Vec<QuiesceAction> {
@@ -163,7 +163,7 @@ impl QuiescedLeaders {
         actions
     }
 
-    pub(super) fn on_heartbeat_failed(&mut self, now: Moment, peer: NodeId) -> Vec<QuiesceAction> {
+    pub(super) fn on_heartbeat_failed(&mut self, now: Instant, peer: NodeId) -> Vec<QuiesceAction> {
         let of_peer = self.led.iter_mut().filter(|(_, entry)| entry.others.contains(&peer));
         let unquiesced = of_peer.filter_map(|(group, entry)| {
             let idle_snapshot = entry.idle_snapshot;
@@ -176,7 +176,7 @@ impl QuiescedLeaders {
         self.led.get(&group).is_some_and(|entry| entry.stage == QuiesceStage::Quiet)
     }
 
-    pub(super) fn confirmed(&self, group: GroupId) -> Option<(LeaderTerm, Moment)> {
+    pub(super) fn confirmed(&self, group: GroupId) -> Option<(LeaderTerm, Instant)> {
         let entry = self.led.get(&group).filter(|entry| entry.stage == QuiesceStage::Quiet)?;
         let earliest = entry.agreed.values().copied().min()?;
         Some((entry.idle_snapshot?.leader_term, earliest))

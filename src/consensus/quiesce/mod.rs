@@ -41,7 +41,7 @@ use followers::QuiescedFollowers;
 use leaders::QuiescedLeaders;
 use messages::{EntryId, LeaderTerm, QuiescedGroup};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// When groups quiesce, and how soon they unquiesce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,7 +128,7 @@ impl QuiesceRules {
     /// returns.
     pub fn update(
         &mut self,
-        now: Moment,
+        now: Instant,
         groups: &[GroupId],
         replicas: &dyn Replicas,
     ) -> Vec<QuiesceAction> {
@@ -154,7 +154,7 @@ impl QuiesceRules {
     }
 
     /// Returns when the next quiesced follower must unquiesce, if that is known.
-    pub fn next_due(&self) -> Option<Moment> {
+    pub fn next_due(&self) -> Option<Instant> {
         self.followers.next_due()
     }
 
@@ -167,9 +167,9 @@ impl QuiesceRules {
     /// refused ones.
     pub fn on_heartbeat_reply(
         &mut self,
-        now: Moment,
+        now: Instant,
         peer: NodeId,
-        sent: Moment,
+        sent: Instant,
         quiesced: &[QuiescedGroup],
         refused: &[GroupId],
     ) -> Vec<QuiesceAction> {
@@ -178,14 +178,14 @@ impl QuiesceRules {
 
     /// Handles a heartbeat without a reply: the other node's replicas need Raft heartbeats, or the
     /// node cannot be reached.
-    pub fn on_heartbeat_failed(&mut self, now: Moment, peer: NodeId) -> Vec<QuiesceAction> {
+    pub fn on_heartbeat_failed(&mut self, now: Instant, peer: NodeId) -> Vec<QuiesceAction> {
         self.leaders.on_heartbeat_failed(now, peer)
     }
 
     /// Handles the heartbeat of another node; returns the groups on which this node does not agree.
     pub fn on_heartbeat(
         &mut self,
-        now: Moment,
+        now: Instant,
         from: NodeId,
         run: u64,
         quiesced: &[QuiescedGroup],
@@ -195,7 +195,7 @@ impl QuiesceRules {
     }
 
     /// Handles a broken connection: the other node counts as lost unless it sends a message soon.
-    pub fn on_disconnect(&mut self, now: Moment, peer: NodeId) {
+    pub fn on_disconnect(&mut self, now: Instant, peer: NodeId) {
         self.followers.on_disconnect(now, peer);
     }
 
@@ -210,7 +210,7 @@ impl QuiesceRules {
     }
 
     /// Returns when all other replicas of a quiesced group last agreed that this node leads it.
-    pub fn confirmed(&self, group: GroupId) -> Option<(LeaderTerm, Moment)> {
+    pub fn confirmed(&self, group: GroupId) -> Option<(LeaderTerm, Instant)> {
         self.leaders.confirmed(group)
     }
 

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use super::messages::LeaderTerm;
 use super::{QuiesceRules, QuiesceTiming};
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The quiesced groups of a node, shared between the task and the request handler.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl QuiesceService {
 
     /// Returns when all other replicas last agreed that this node leads a quiesced group with this
     /// vote.
-    pub fn confirmed(&self, group: GroupId, leader_term: LeaderTerm) -> Option<Moment> {
+    pub fn confirmed(&self, group: GroupId, leader_term: LeaderTerm) -> Option<Instant> {
         let confirmed = self.rules.lock().confirmed(group);
         confirmed.filter(|(of, _)| *of == leader_term).map(|(_, at)| at)
     }

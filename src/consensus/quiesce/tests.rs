@@ -80,7 +80,7 @@ impl Node {
         }
     }
 
-    fn update(&mut self, now: Moment) {
+    fn update(&mut self, now: Instant) {
         let groups: Vec<GroupId> = self.views.keys().copied().collect();
         let actions = self.rules.update(now, &groups, &self.views);
         self.perform(&actions);
@@ -88,7 +88,7 @@ impl Node {
 
     fn receive(
         &mut self,
-        now: Moment,
+        now: Instant,
         from: NodeId,
         run: u64,
         quiesced: &[QuiescedGroup],
@@ -105,17 +105,17 @@ impl Node {
 
 /// Three nodes and the network between them.
 struct World {
-    now: Moment,
+    now: Instant,
     nodes: BTreeMap<NodeId, Node>,
     cut: Vec<(NodeId, NodeId)>,
     /// When a follower last received a heartbeat that named exactly its own leader and log.
-    agreed: BTreeMap<(NodeId, GroupId), Moment>,
+    agreed: BTreeMap<(NodeId, GroupId), Instant>,
 }
 
 impl World {
     fn new(leaders: &[NodeId]) -> Self {
         let nodes = NODES.into_iter().map(|id| (id, Node::new(id, leaders))).collect();
-        Self { now: Moment(1), nodes, cut: Vec::new(), agreed: BTreeMap::new() }
+        Self { now: Instant(1), nodes, cut: Vec::new(), agreed: BTreeMap::new() }
     }
 
     fn node(&mut self, id: u64) -> &mut Node {
@@ -254,7 +254,7 @@ fn groups_of_lost_node_unquiesce_in_turn() {
     let mut world = World::new(&[NodeId(1); 4]);
     world.beats(6);
     world.nodes.remove(&NodeId(1));
-    let mut woke: BTreeMap<(u64, u64), Moment> = BTreeMap::new();
+    let mut woke: BTreeMap<(u64, u64), Instant> = BTreeMap::new();
     for _ in 0..QUIESCE_LOST_BEATS + 2 {
         world.beat();
         for id in 2..=3 {
@@ -360,8 +360,8 @@ fn single_replica_quiesces_without_agreement() {
     }
     let alone = Alone(view(Role::Leader, NodeId(1), 1, 7));
     let mut rules = QuiesceRules::new(NodeId(1), TIMES);
-    assert_eq!(rules.update(Moment(1), &[GroupId(1)], &alone), []);
-    let actions = rules.update(Moment(1) + TIMES.idle, &[GroupId(1)], &alone);
+    assert_eq!(rules.update(Instant(1), &[GroupId(1)], &alone), []);
+    let actions = rules.update(Instant(1) + TIMES.idle, &[GroupId(1)], &alone);
     assert_eq!(actions, [QuiesceAction::QuiesceLeader(GroupId(1), 0)]);
 }
 

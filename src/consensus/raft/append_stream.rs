@@ -174,14 +174,14 @@ impl<'s, S: Stream<Item = AppendRequest> + Unpin> AppendStream<'s, S> {
     /// Returns whether another request may be sent. One may always be in flight, so that the backlog of
     /// other groups stops no commit.
     fn is_open(&self) -> bool {
-        let has_room = || {
+        let has_space = || {
             let requests = self.in_flight.len();
             (requests < APPEND_WINDOW_REQUESTS
                 || (requests < APPEND_WINDOW_DISTANT_REQUESTS && self.network.is_distant()))
                 && self.bytes < APPEND_WINDOW_BYTES
                 && self.stream.backlog.bytes() < APPEND_BACKLOG_BYTES
         };
-        !self.input_ended && (self.in_flight.is_empty() || has_room())
+        !self.input_ended && (self.in_flight.is_empty() || has_space())
     }
 
     /// Returns the request if it must be sent now, and holds it back otherwise. A request that was

@@ -15,7 +15,7 @@ use crate::limits::{
     PROPOSAL_QUEUE_PAUSE_ENTRIES_MIN, PROPOSAL_QUEUE_PAUSE_MAX, PROPOSAL_QUEUE_PAUSE_PART,
     PROPOSAL_QUEUE_SHORTEST_WINDOW,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// How many batches the average duration covers, about.
 const AVERAGE_BATCHES: u32 = 8;
@@ -35,7 +35,7 @@ pub(super) struct BatchPace {
 #[derive(Clone, Copy, Debug)]
 struct Durations {
     /// When the last batch finished.
-    finished: Moment,
+    finished: Instant,
     last: Duration,
     last_entries: usize,
     /// The number of batches since the last one that several proposals shared.
@@ -45,7 +45,7 @@ struct Durations {
     shortest: Duration,
     /// The shortest duration in the window before that.
     shortest_before: Duration,
-    window_began: Moment,
+    window_began: Instant,
 }
 
 impl BatchPace {
@@ -65,7 +65,7 @@ impl BatchPace {
     }
 
     /// Records a batch that has just finished.
-    pub(super) fn record_batch(&self, now: Moment, entries: usize, took: Duration) {
+    pub(super) fn record_batch(&self, now: Instant, entries: usize, took: Duration) {
         let mut known = self.durations.lock();
         let before = known.get_or_insert(Durations {
             finished: now,
@@ -91,7 +91,7 @@ impl BatchPace {
     }
 
     /// Returns how long a batch waits that could be submitted now.
-    pub(super) fn pause(&self, now: Moment) -> Duration {
+    pub(super) fn pause(&self, now: Instant) -> Duration {
         let known = *self.durations.lock();
         let is_recent = |known: &Durations| now.since(known.finished) < PROPOSAL_QUEUE_BUSY_VALID;
         let Some(known) = known.filter(is_recent) else { return Duration::ZERO };
@@ -130,12 +130,12 @@ mod tests {
     #[test]
     fn shared_batch_causes_proportional_pause() {
         let pace = BatchPace::default();
-        assert_eq!(pace.pause(Moment(0)), Duration::ZERO, "no batch was recorded yet");
-        pace.record_batch(Moment(0), PROPOSAL_QUEUE_PAUSE_ENTRIES_MIN, MOMENT * 2);
-        assert_eq!(pace.pause(Moment(0)), MOMENT * 2 / PROPOSAL_QUEUE_PAUSE_PART);
-        pace.record_batch(Moment(0), 1, MOMENT * 2);
+        assert_eq!(pace.pause(Instant(0)), Duration::ZERO, "no batch was recorded yet");
+        pace.record_batch(Instant(0), PROPOSAL_QUEUE_PAUSE_ENTRIES_MIN, MOMENT * 2);
+        assert_eq!(pace.pause(Instant(0)), MOMENT * 2 / PROPOSAL_QUEUE_PAUSE_PART);
+        pace.record_batch(Instant(0), 1, MOMENT * 2);
         assert_eq!(
-            pace.pause(Moment(0)),
+            pace.pause(Instant(0)),
             Duration::ZERO,
             "a single proposal does not wait for others"
         );
@@ -145,46 +145,46 @@ mod tests {
     fn network_latency_causes_no_long_pause() {
         let pace = BatchPace::default();
         for _ in 0..100 {
-            pace.record_batch(Moment(0), 400, MOMENT * 80);
-            assert_eq!(pace.pause(Moment(0)), PROPOSAL_QUEUE_PAUSE_MAX);
+            pace.record_batch(Instant(0), 400, MOMENT * 80);
+            assert_eq!(pace.pause(Instant(0)), PROPOSAL_QUEUE_PAUSE_MAX);
         }
     }
 
     #[test]
     fn on_busy_nodes_the_pause_is_as_long_as_the_delay() {
         let pace = BatchPace::default();
-        pace.record_batch(Moment(0), 2, MOMENT);
+        pace.record_batch(Instant(0), 2, MOMENT);
         for _ in 0..100 {
-            pace.record_batch(Moment(0), 2, MOMENT * 5);
+            pace.record_batch(Instant(0), 2, MOMENT * 5);
         }
-        let pause = pace.pause(Moment(0));
+        let pause = pace.pause(Instant(0));
         assert!((MOMENT * 3..=MOMENT * 4).contains(&pause), "{pause:?}");
         for _ in 0..100 {
-            pace.record_batch(Moment(0), 2, MOMENT * 500);
+            pace.record_batch(Instant(0), 2, MOMENT * 500);
         }
-        assert_eq!(pace.pause(Moment(0)), PROPOSAL_QUEUE_BUSY_PAUSE_MAX);
-        let later = Moment(0) + PROPOSAL_QUEUE_BUSY_VALID;
+        assert_eq!(pace.pause(Instant(0)), PROPOSAL_QUEUE_BUSY_PAUSE_MAX);
+        let later = Instant(0) + PROPOSAL_QUEUE_BUSY_VALID;
         assert_eq!(pace.pause(later), Duration::ZERO, "the group has been idle");
         for _ in 0..100 {
-            pace.record_batch(Moment(0), 2, MOMENT);
+            pace.record_batch(Instant(0), 2, MOMENT);
         }
-        assert_eq!(pace.pause(Moment(0)), Duration::ZERO, "the nodes are idle again");
+        assert_eq!(pace.pause(Instant(0)), Duration::ZERO, "the nodes are idle again");
     }
 
     #[test]
     fn single_client_never_waits_for_others() {
         let pace = BatchPace::default();
         for batch in 0..200 {
-            pace.record_batch(Moment(0), 1, MOMENT * (1 + batch % 5));
-            assert_eq!(pace.pause(Moment(0)), Duration::ZERO, "batch {batch}");
+            pace.record_batch(Instant(0), 1, MOMENT * (1 + batch % 5));
+            assert_eq!(pace.pause(Instant(0)), Duration::ZERO, "batch {batch}");
         }
     }
 
     #[test]
     fn shortest_duration_expires_after_two_windows() {
         let pace = BatchPace::default();
-        pace.record_batch(Moment(0), 1, MOMENT);
-        let mut now = Moment(0);
+        pace.record_batch(Instant(0), 1, MOMENT);
+        let mut now = Instant(0);
         for window in 0..3 {
             now = now + PROPOSAL_QUEUE_SHORTEST_WINDOW + MOMENT;
             for _ in 0..100 {

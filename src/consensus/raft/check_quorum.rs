@@ -23,17 +23,17 @@ use crate::limits::{
     CHECK_QUORUM_TICK,
 };
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Leaders without a quorum, and when the loss was first seen.
 #[derive(Debug, Default)]
-struct QuorumLoss(BTreeMap<GroupId, Moment>);
+struct QuorumLoss(BTreeMap<GroupId, Instant>);
 
 impl QuorumLoss {
     /// Returns whether a leader may send heartbeats; `None` when nothing changes.
     fn update(
         &mut self,
-        now: Moment,
+        now: Instant,
         group: GroupId,
         lacks_quorum: bool,
         heartbeat: Duration,
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn leader_without_quorum_pauses_heartbeats() {
         let mut overdue = QuorumLoss::default();
-        let begin = Moment(1_000_000_000);
+        let begin = Instant(1_000_000_000);
         let mut look = |beats: u32, lacks| overdue.update(begin + BEAT * beats, GROUP, lacks, BEAT);
         assert_eq!(look(0, false), None, "a leader with a quorum is not changed");
         assert_eq!(look(10, true), Some(true));

@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// The limit, and when the next bytes may be sent. Clones share it.
 #[derive(Clone, Debug)]
 pub struct CopyPace {
     env: Env,
     catalog: watch::Receiver<Option<Arc<Catalog>>>,
-    next: Arc<Mutex<Moment>>,
+    next: Arc<Mutex<Instant>>,
     /// Held by the one stream of entries that waits for `next`.
     turn: Arc<tokio::sync::Mutex<()>>,
 }

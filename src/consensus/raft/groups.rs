@@ -45,7 +45,7 @@ use crate::takeover::Takeovers;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::clock::Moment;
+use tetrarch_runtime::clock::Instant;
 use tetrarch_runtime::{Env, boxed, causes};
 use tetrarch_storage::log::{DiskProblem, Log};
 use tetrarch_storage::state::{Read, State};
@@ -109,7 +109,7 @@ pub struct Groups {
     reconciled_epoch: AtomicU64,
     placement_view: PlacementView,
     pub(crate) pace: CopyPace,
-    started: Moment,
+    started: Instant,
 }
 
 impl Groups {
@@ -227,7 +227,7 @@ impl Groups {
     }
 
     /// When this node started.
-    pub(crate) const fn started(&self) -> Moment {
+    pub(crate) const fn started(&self) -> Instant {
         self.started
     }
 
@@ -318,7 +318,7 @@ impl Groups {
         &self,
         group: GroupId,
         command: impl Into<CommandBytes>,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
         let CommandBytes(command, ticket) = command.into();
         let group = self.group(group).ok_or(ProposeError::NotHere)?;
@@ -340,7 +340,7 @@ impl Groups {
         &self,
         group: GroupId,
         commands: Vec<Bytes>,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<Vec<Result<(Bytes, u64), ProposeError>>> {
         let format = format_gate::format(self.config.catalog.borrow().as_deref());
         let is_open = !self.write_holds.is_any()
@@ -375,7 +375,7 @@ impl Groups {
     /// # Errors
     ///
     /// See [`ReadError`].
-    pub async fn barrier(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {
+    pub async fn barrier(&self, group: GroupId, deadline: Instant) -> Result<u64, ReadError> {
         self.group(group).ok_or(ReadError::NotHere)?.barrier(deadline).await
     }
 
@@ -434,7 +434,7 @@ impl Groups {
     }
 
     /// Returns since when this node's disk has been in trouble.
-    pub fn disk_in_trouble_since(&self) -> Option<Moment> {
+    pub fn disk_in_trouble_since(&self) -> Option<Instant> {
         self.fitness.disks.own_trouble_since(self.config.env.clock.now())
     }
 

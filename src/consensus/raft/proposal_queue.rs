@@ -43,7 +43,7 @@ use tetrarch_model::reshard::Reshard;
 use tetrarch_model::{Command, NodeId};
 use tetrarch_placement::Feature;
 use tetrarch_runtime::Env;
-use tetrarch_runtime::clock::Moment;
+use tetrarch_runtime::clock::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::budget::{DiskPressure, Purpose, Refusal};
 use tetrarch_storage::log::Log;
@@ -66,7 +66,7 @@ const WITHDRAWN: u8 = 2;
 
 struct QueuedProposal {
     command: CommandBytes,
-    deadline: Moment,
+    deadline: Instant,
     stage: Arc<AtomicU8>,
     reply_to: ProposalReply,
 }
@@ -175,7 +175,7 @@ impl ProposalQueue {
         &self,
         env: &Env,
         command: impl Into<CommandBytes>,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
         let pending = self.enqueue(command.into(), deadline)?;
         self.result(pending, pin!(sleep(deadline.since(env.clock.now())))).await
@@ -201,7 +201,7 @@ impl ProposalQueue {
     pub(super) fn enqueue(
         &self,
         command: CommandBytes,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<PendingProposal, ProposeError> {
         self.push(command, deadline).inspect_err(|error| self.metrics.count_proposal(Some(error)))
     }
@@ -209,7 +209,7 @@ impl ProposalQueue {
     fn push(
         &self,
         command: CommandBytes,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<PendingProposal, ProposeError> {
         if self.closed.load(Ordering::Acquire) {
             return Err(ProposeError::NotHere);
@@ -278,7 +278,7 @@ impl ProposalBatcher {
         let distant_slots = Arc::new(Semaphore::new(limits::PROPOSAL_QUEUE_DISTANT_BATCHES_MAX));
         let free_slots = || slots.available_permits() + distant_slots.available_permits();
         let (all_slots, mut renewals) = (free_slots(), RenewalPace::default());
-        let mut submitted_at = Moment::default();
+        let mut submitted_at = Instant::default();
         let mut batch = Vec::with_capacity(PROPOSAL_QUEUE_BATCH_ENTRIES_MAX);
         loop {
             if is_paused.wait_for(|paused| !paused).await.is_err() {
@@ -388,10 +388,10 @@ impl ProposalBatcher {
     }
 }
 
-/// Adds the waiting proposals to a batch, as far as it has room.
+/// Adds the waiting proposals to a batch, as far as it has space.
 fn take_waiting(waiting: &mut mpsc::Receiver<QueuedProposal>, batch: &mut Vec<QueuedProposal>) {
-    let room = PROPOSAL_QUEUE_BATCH_ENTRIES_MAX - batch.len();
-    batch.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(room));
+    let free_space = PROPOSAL_QUEUE_BATCH_ENTRIES_MAX - batch.len();
+    batch.extend(std::iter::from_fn(|| waiting.try_recv().ok()).take(free_space));
 }
 
 /// Returns whether a batch gains nothing by waiting for more proposals.

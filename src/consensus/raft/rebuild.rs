@@ -101,7 +101,7 @@ pub(crate) async fn answer(
     let checkpoint = groups
         .env()
         .tasks
-        .blocking(move || state.checkpoint_if_room(id.0))
+        .blocking(move || state.checkpoint_if_space(id.0))
         .await
         .map_err(rejected)?;
     let vote = group.raft().metrics().borrow_watched().vote;

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant as TokioInstant, timeout_at};
 
 use crate::limits::{
     PROPOSAL_QUEUE_BATCH_ENTRIES_MAX, RENEWAL_ALONE_BATCHES, RENEWAL_BATCH_ENTRIES,
@@ -67,7 +67,7 @@ impl RenewalPace {
             self.waits_left = RENEWAL_ALONE_BATCHES;
             self.gap = RENEWAL_WAIT_MAX / RENEWAL_SILENCE_GAPS;
         }
-        let mut arrived = Instant::now();
+        let mut arrived = TokioInstant::now();
         let mut due = arrived + wait;
         while arrived < due && batch.len() < RENEWAL_BATCH_ENTRIES {
             let known = batch.len();
@@ -75,7 +75,7 @@ impl RenewalPace {
             let more = waiting.recv_many(batch, PROPOSAL_QUEUE_BATCH_ENTRIES_MAX - known);
             let Ok(1..) = timeout_at(due.min(arrived + silence), more).await else { break };
             let Some(wait) = shortest(batch, known) else { return };
-            let now = Instant::now();
+            let now = TokioInstant::now();
             self.gap =
                 (self.gap * (AVERAGE_GAPS - 1) + (now - arrived).min(silence)) / AVERAGE_GAPS;
             (arrived, due) = (now, due.min(now + wait));
@@ -90,7 +90,7 @@ impl RenewalPace {
 #[cfg(test)]
 mod tests {
     use tetrarch_model::{LeaseEvent, LeaseState};
-    use tetrarch_runtime::Moment;
+    use tetrarch_runtime::Instant;
 
     use super::*;
 
@@ -110,7 +110,7 @@ mod tests {
         later: &[(u64, Proposal)],
     ) -> (usize, Duration) {
         let (queue, mut waiting) = mpsc::channel(16);
-        let (mut batch, began) = (vec![RENEWAL; first], Instant::now());
+        let (mut batch, began) = (vec![RENEWAL; first], TokioInstant::now());
         let arrive = async {
             for (gap, proposal) in later {
                 tokio::time::sleep(ms(*gap)).await;
@@ -160,12 +160,12 @@ mod tests {
     fn wait_shrinks_with_the_lease_and_the_timeout() {
         let (deadlines, id) = (SharedLeaseDeadlines::default(), LeaseId(1));
         let wait = |passed, timeout| {
-            deadlines.lock().set_now(Moment(0) + ms(passed));
+            deadlines.lock().set_now(Instant(0) + ms(passed));
             wait_max(&deadlines, id, ms(timeout))
         };
         assert_eq!(wait(0, 5_000), None);
         let lease = LeaseState { id, ttl_ms: 60_000, renewed: 1, remote: false, single_key: false };
-        deadlines.lock().record(Moment(0), LeaseEvent::Renewed(lease));
+        deadlines.lock().record(Instant(0), LeaseEvent::Renewed(lease));
         let waits = [wait(0, 5_000), wait(0, 40), wait(59_000, 5_000), wait(61_000, 5_000)];
         assert_eq!(waits, [50, 2, 5, 0].map(ms).map(Some));
     }

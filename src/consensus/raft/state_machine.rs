@@ -433,16 +433,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 let (entry, responder) = item?;
                 let entry = read_ahead::with_command(self.log.as_ref(), entry)?;
                 // All replicas end a batch at these indexes, so that their digests can be compared there.
-                let has_room = !entry.log_id.index.is_multiple_of(APPLY_BATCH_ENTRIES as u64)
+                let has_space = !entry.log_id.index.is_multiple_of(APPLY_BATCH_ENTRIES as u64)
                     && !super::batch_end::ends_batch(&entry);
                 batch.push(entry);
                 responders.push(responder);
-                next = if has_room { entries.next().now_or_never().flatten() } else { None };
+                next = if has_space { entries.next().now_or_never().flatten() } else { None };
             }
             if self.state.is_overloaded() {
                 // Applying would block this thread and every other task on it.
                 let state = self.state.clone();
-                self.tasks.blocking(move || state.wait_for_room()).await?;
+                self.tasks.blocking(move || state.wait_out_write_stall()).await?;
             }
             let forwarded = self.local_replies.awaited(&batch);
             let is_forwarded = |at: usize| forwarded.binary_search(&at).is_ok();

@@ -29,7 +29,7 @@ use crate::limits::{
 use crate::rpc_channels::WRITE_HOLD;
 use tetrarch_model::{Action, CodecError, Command, LeaseOp, NamespaceId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, Transport};
-use tetrarch_runtime::{Clock, Moment, boxed};
+use tetrarch_runtime::{Clock, Instant, boxed};
 
 /// The commands that a cut holds back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,28 +87,28 @@ pub struct HoldRequest {
 
 impl HoldRequest {
     pub(crate) const ENCODING: Encoding<Self> =
-        Encoding::new(|request| codec::seal(request, &[]), Self::decode);
+        Encoding::new(|request| codec::encode(request, &[]), Self::decode);
 
     fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         const WHAT: &str = "write hold";
-        let (is_held, rest) = codec::open(WHAT, bytes)?;
+        let (is_held, rest) = codec::decode(WHAT, bytes)?;
         if rest.is_empty() {
             return Ok(Self { is_held, cut: 0, scope: HoldScope::All });
         }
-        Ok(codec::open(WHAT, bytes)?.0)
+        Ok(codec::decode(WHAT, bytes)?.0)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Hold {
     scope: HoldScope,
-    began: Moment,
-    until: Moment,
+    began: Instant,
+    until: Instant,
 }
 
 impl Hold {
     /// Returns the end of the time that writers get after this hold.
-    fn pause_end(&self) -> Moment {
+    fn pause_end(&self) -> Instant {
         self.until
             + (self.until.since(self.began) * WRITE_HOLD_PAUSE_FACTOR).min(WRITE_HOLD_PAUSE_MAX)
     }
@@ -125,7 +125,7 @@ pub(crate) struct WriteHolds {
 }
 
 impl WriteHolds {
-    fn set(&self, request: HoldRequest, now: Moment, limit: Duration) {
+    fn set(&self, request: HoldRequest, now: Instant, limit: Duration) {
         let HoldRequest { is_held, cut, scope } = request;
         let mut holds = self.holds.lock();
         holds.retain(|_, hold| hold.pause_end() > now);
@@ -144,7 +144,7 @@ impl WriteHolds {
     }
 
     /// Returns until when a command waits, unless a cut ends before. Much later cuts do not count.
-    fn held_until(&self, command: &Command, arrived: Moment, now: Moment) -> Option<Moment> {
+    fn held_until(&self, command: &Command, arrived: Instant, now: Instant) -> Option<Instant> {
         let holds = self.holds.lock();
         let mut in_force = holds.values().filter(|hold| hold.until > now).peekable();
         self.is_any.store(in_force.peek().is_some(), Ordering::Relaxed);
@@ -159,7 +159,7 @@ impl WriteHolds {
         &self,
         clock: &dyn Clock,
         command: &Bytes,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(), ProposeError> {
         let Ok(command) = Command::decode(command) else { return Ok(()) };
         let arrived = clock.now();
@@ -174,7 +174,7 @@ impl WriteHolds {
         }
     }
 
-    fn pause(&self, namespace: NamespaceId, now: Moment) -> Duration {
+    fn pause(&self, namespace: NamespaceId, now: Instant) -> Duration {
         let holds = self.holds.lock();
         let ended =
             holds.values().filter(|it| it.until <= now && it.scope.namespace() == Some(namespace));

@@ -23,7 +23,7 @@ use crate::reads::newest_commits::ConfirmedCommit;
 use crate::rpc_channels::COMMIT_REPORTS;
 use tetrarch_model::{GroupId, NodeId, codec};
 use tetrarch_peer::{Encoding, PeerError, Transport};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// A leader's commit index, and how recently a quorum confirmed the leader.
@@ -54,12 +54,12 @@ impl ReportsRequest {
     /// A released node ends its request after the version byte, or after the flag.
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
         |request| {
-            codec::seal(&(request.refuses_leadership, &request.fitness, request.is_relayed), &[])
+            codec::encode(&(request.refuses_leadership, &request.fitness, request.is_relayed), &[])
         },
         |bytes| {
             let (refuses_leadership, fitness, is_relayed) = match bytes.len() {
                 0..=2 => (bytes.get(1) == Some(&1), None, false),
-                _ => codec::open(WHAT, bytes)?.0,
+                _ => codec::decode(WHAT, bytes)?.0,
             };
             Ok(Self { refuses_leadership, fitness, is_relayed })
         },
@@ -78,12 +78,12 @@ pub(crate) struct ReportsReply {
 impl ReportsReply {
     pub(crate) const ENCODING: Encoding<Self> = Encoding::new(
         |reply| match &reply.fitness {
-            Some(fitness) => codec::seal(&reply.reports, &[&codec::seal(fitness, &[])]),
-            None => codec::seal(&reply.reports, &[]),
+            Some(fitness) => codec::encode(&reply.reports, &[&codec::encode(fitness, &[])]),
+            None => codec::encode(&reply.reports, &[]),
         },
         |bytes| {
-            let (reports, rest) = codec::open(WHAT, bytes)?;
-            let fitness = if rest.is_empty() { None } else { Some(codec::open(WHAT, &rest)?.0) };
+            let (reports, rest) = codec::decode(WHAT, bytes)?;
+            let fitness = if rest.is_empty() { None } else { Some(codec::decode(WHAT, &rest)?.0) };
             Ok(Self { reports, fitness })
         },
     );
@@ -112,7 +112,7 @@ pub async fn local_commit_reports(groups: &Groups) -> Vec<CommitReport> {
     led.iter().filter_map(|group| report(groups, group, asked)).collect()
 }
 
-fn report(groups: &Groups, group: &Group, asked: Moment) -> Option<CommitReport> {
+fn report(groups: &Groups, group: &Group, asked: Instant) -> Option<CommitReport> {
     // A new leader has no claim until it has applied its first entry: it does not know before how far
     // the previous leader had committed.
     let claim = group.claim()?;
@@ -168,12 +168,12 @@ async fn fetch(groups: &Groups, peer: NodeId) {
     fitness.meter.lock().call_ended(now, peer, is_timeout);
 }
 
-fn record(groups: &Groups, reports: &[CommitReport], requested_at: Moment) {
+fn record(groups: &Groups, reports: &[CommitReport], requested_at: Instant) {
     for report in reports {
         // A moment before this node's clock began cannot be represented.
         let age = report.age_us.checked_mul(1000);
-        let moment = age.and_then(|age| requested_at.0.checked_sub(age));
-        let Some(at) = moment.map(Moment) else { continue };
+        let instant = age.and_then(|age| requested_at.0.checked_sub(age));
+        let Some(at) = instant.map(Instant) else { continue };
         let commit = ConfirmedCommit { index: report.committed, at };
         groups.newest_commits().record(report.group, commit);
         if let Some(group) = groups.group(report.group) {

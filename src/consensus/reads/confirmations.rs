@@ -20,39 +20,39 @@ use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::types::LeaderId;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The start of the newest successful leadership check of each group. Clones share the state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Confirmations(Arc<Mutex<BTreeMap<GroupId, (LeaderId, Moment)>>>);
+pub(crate) struct Confirmations(Arc<Mutex<BTreeMap<GroupId, (LeaderId, Instant)>>>);
 
 impl Confirmations {
-    fn record(&self, group: GroupId, leader: LeaderId, began: Moment) {
+    fn record(&self, group: GroupId, leader: LeaderId, began: Instant) {
         let mut all = self.0.lock();
         let newest = all.entry(group).or_insert((leader, began));
         *newest = (leader, began).max(*newest);
     }
 
-    fn of(&self, claim: &LeadershipClaim) -> Option<Moment> {
+    fn of(&self, claim: &LeadershipClaim) -> Option<Instant> {
         let (leader, began) = *self.0.lock().get(&claim.group)?;
         (leader == claim.leader).then_some(began)
     }
 }
 
 /// Returns when a quorum last confirmed a leader.
-pub(super) fn confirmed_at(groups: &Groups, claim: &LeadershipClaim) -> Option<Moment> {
+pub(super) fn confirmed_at(groups: &Groups, claim: &LeadershipClaim) -> Option<Instant> {
     groups.confirmations.of(claim).max(agreed_at(groups, claim))
 }
 
 /// Returns when all other replicas last agreed to the leader of a quiesced group.
-fn agreed_at(groups: &Groups, claim: &LeadershipClaim) -> Option<Moment> {
+fn agreed_at(groups: &Groups, claim: &LeadershipClaim) -> Option<Instant> {
     let leader = LeaderTerm { term: claim.leader.term, node: NodeId(claim.leader.node_id) };
     groups.quiesce()?.confirmed(claim.group, leader)
 }
 
 /// Returns whether a leader has a confirmation that a report can use. A quiesced group needs no check
 /// while its quiesce heartbeats are answered.
-fn is_recent(groups: &Groups, claim: &LeadershipClaim, now: Moment) -> bool {
+fn is_recent(groups: &Groups, claim: &LeadershipClaim, now: Instant) -> bool {
     let agreed = agreed_at(groups, claim).zip(groups.timing().quiesce);
     agreed.is_some_and(|(at, timing)| now.since(at) <= timing.heartbeat + CONFIRMATION_REUSE_MAX)
         || groups.confirmations.of(claim).is_some_and(|at| now.since(at) <= CONFIRMATION_REUSE_MAX)

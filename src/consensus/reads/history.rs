@@ -12,7 +12,7 @@ use crate::error::ReadError;
 use crate::limits::APPLIED_RETRY;
 use crate::raft::groups::Groups;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::clock::Moment;
+use tetrarch_runtime::clock::Instant;
 use tetrarch_storage::StorageError;
 use tetrarch_storage::state::{
     Changes, CheckpointRows, Digest, HistoryTrimmed, KeyChanges, KeyChangesQuery, Page, PageRows,
@@ -85,7 +85,7 @@ impl Groups {
     /// # Errors
     ///
     /// See [`Groups::page`].
-    pub fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {
+    pub fn digest(&self, group: GroupId, until: Instant) -> Result<Option<Digest>, ReadError> {
         if self.group(group).is_none() {
             return Err(ReadError::NotHere);
         }
@@ -151,7 +151,7 @@ impl Groups {
         &self,
         group: GroupId,
         index: u64,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(), ReadError> {
         loop {
             if self.group(group).is_none() {
@@ -185,7 +185,7 @@ impl Groups {
     /// # Errors
     ///
     /// See [`ReadError`].
-    pub async fn read_index(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {
+    pub async fn read_index(&self, group: GroupId, deadline: Instant) -> Result<u64, ReadError> {
         let group = self.group(group).ok_or(ReadError::NotHere)?;
         let index = group.read_index(deadline).await?.index;
         group.want_commit(index);

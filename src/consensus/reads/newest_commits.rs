@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::Groups;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// What a leader and its quorum have confirmed: everything that was committed before `at` is at or
 /// below `index`.
@@ -20,7 +20,7 @@ pub struct ConfirmedCommit {
     /// The commit index of the leader.
     pub index: u64,
     /// The moment of the confirmation, by the clock of this node.
-    pub at: Moment,
+    pub at: Instant,
 }
 
 /// The newest confirmed commit of each group.
@@ -62,9 +62,9 @@ mod tests {
     #[test]
     fn report_of_a_deposed_leader_replaces_no_later_one() {
         let commits = NewestCommits::default();
-        let later = ConfirmedCommit { index: 9, at: Moment(20) };
+        let later = ConfirmedCommit { index: 9, at: Instant(20) };
         commits.record(GroupId(1), later);
-        commits.record(GroupId(1), ConfirmedCommit { index: 7, at: Moment(10) });
+        commits.record(GroupId(1), ConfirmedCommit { index: 7, at: Instant(10) });
         assert_eq!((commits.of(GroupId(1)), commits.of(GroupId(2))), (Some(later), None));
     }
 }

@@ -25,7 +25,7 @@ use crate::raft::types::Raft;
 use crate::sent_commit::SentCommit;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_runtime::Env;
-use tetrarch_runtime::clock::Moment;
+use tetrarch_runtime::clock::Instant;
 
 type BarrierReply = oneshot::Sender<Result<(), ReadError>>;
 
@@ -56,7 +56,7 @@ impl Barrier {
     /// # Errors
     ///
     /// See [`ReadError`].
-    pub async fn wait(&self, env: &Env, deadline: Moment) -> Result<(), ReadError> {
+    pub async fn wait(&self, env: &Env, deadline: Instant) -> Result<(), ReadError> {
         let (answer, answered) = oneshot::channel();
         match self.queue.try_send(answer) {
             Ok(()) => {}

@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::limits::COMMIT_REPORTS_KEPT_MAX;
-use tetrarch_runtime::clock::Moment;
+use tetrarch_runtime::clock::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The commit reports of one replica, and the staleness that follows from them.
@@ -26,40 +26,40 @@ pub struct StalenessTracker {
 
 #[derive(Debug, Default)]
 struct Inner {
-    confirmed: Option<Moment>,
-    pending: VecDeque<(u64, Moment)>,
+    confirmed: Option<Instant>,
+    pending: VecDeque<(u64, Instant)>,
 }
 
 impl StalenessTracker {
-    /// Records a commit report: everything committed before `moment` is at or below `committed`.
-    pub fn record_report(&self, committed: u64, moment: Moment) {
+    /// Records a commit report: everything committed before `instant` is at or below `committed`.
+    pub fn record_report(&self, committed: u64, instant: Instant) {
         let mut inner = self.inner.lock();
         if inner.pending.len() == COMMIT_REPORTS_KEPT_MAX {
             // A replica that cannot keep up keeps the oldest report: it will reach that index
             // first.
             inner.pending.pop_back();
         }
-        inner.pending.push_back((committed, moment));
+        inner.pending.push_back((committed, instant));
     }
 
     /// Returns when a quorum last confirmed a leader, as far as this replica knows.
-    pub fn newest(&self) -> Option<Moment> {
+    pub fn newest(&self) -> Option<Instant> {
         let inner = self.inner.lock();
-        inner.pending.iter().map(|(_, moment)| *moment).chain(inner.confirmed).max()
+        inner.pending.iter().map(|(_, instant)| *instant).chain(inner.confirmed).max()
     }
 
     /// Returns the maximum staleness of a read that reflects `applied`; `None` when it is not
     /// known.
-    pub fn age(&self, applied: Option<u64>, now: Moment) -> Option<Duration> {
+    pub fn age(&self, applied: Option<u64>, now: Instant) -> Option<Duration> {
         let mut inner = self.inner.lock();
-        while let Some((committed, moment)) = inner.pending.front().copied() {
+        while let Some((committed, instant)) = inner.pending.front().copied() {
             if applied.is_none_or(|applied| applied < committed) {
                 break;
             }
-            inner.confirmed = inner.confirmed.max(Some(moment));
+            inner.confirmed = inner.confirmed.max(Some(instant));
             inner.pending.pop_front();
         }
-        let age = inner.confirmed.map(|moment| now.since(moment));
+        let age = inner.confirmed.map(|instant| now.since(instant));
         if planted::active(Bug::AgeUnderstated) { age.map(|age| age / 16) } else { age }
     }
 }
@@ -68,8 +68,8 @@ impl StalenessTracker {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Moment {
-        Moment::default() + Duration::from_secs(seconds)
+    fn at(seconds: u64) -> Instant {
+        Instant::default() + Duration::from_secs(seconds)
     }
 
     #[test]

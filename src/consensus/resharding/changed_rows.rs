@@ -40,7 +40,7 @@ impl ChangedRows {
             return;
         }
         let noted = &mut *self.noted.lock();
-        for Effect { key, .. } in effects.iter().filter(|effect| !effect.is_mark()) {
+        for Effect { key, .. } in effects.iter().filter(|effect| !effect.is_control_record()) {
             let is_read = noted.position.as_ref().is_none_or(|position| key < position);
             if is_read && is_moved(key) && noted.keys.insert(key.clone()) {
                 noted.bytes += key.len() + KEY_OVERHEAD;

@@ -20,7 +20,7 @@ use super::limits::{
     SHRINKING_ROUNDS,
 };
 use super::messages::step;
-use crate::maintenance::lease_marks::NANOS_PER_MS;
+use crate::maintenance::lease_checkpoints::NANOS_PER_MS;
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use crate::raft::proposal_queue::command_bytes_max;
@@ -30,7 +30,7 @@ use tetrarch_model::reshard::{GroupUsage, Import, MovedRow, Reshard, ReshardRepl
 use tetrarch_model::rows::{IDEMPOTENCY, RECORD};
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, SlotRange, View};
 use tetrarch_placement::{Catalog, Feature, Layout, slot_of};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::state::Page;
 
@@ -157,7 +157,7 @@ fn first_excess_record<'a>(keys: impl Iterator<Item = &'a Bytes>) -> Option<usiz
 struct Copier {
     id: u64,
     /// When the copy has begun, if the children can add its time to the ages of leases.
-    began: Option<Moment>,
+    began: Option<Instant>,
     groups: Arc<Groups>,
     operation: u64,
     parent: Arc<Group>,

@@ -24,7 +24,7 @@ use tetrarch_placement::resharding::policy::{self, NextOperation, ReshardPlan};
 use tetrarch_placement::{
     Catalog, CatalogCommand, ClusterFacts, Feature, GroupCount, Lineage, Operation, ReshardCommand,
 };
-use tetrarch_runtime::{Backoff, Moment};
+use tetrarch_runtime::{Backoff, Instant};
 
 /// Runs on every node: ends the copiers of past operations, and drives where the system group is led.
 pub async fn run(groups: Arc<Groups>) {
@@ -79,14 +79,14 @@ async fn drive(groups: &Arc<Groups>) {
 struct Driver {
     groups: Arc<Groups>,
     /// When the copiers last answered all.
-    heard: Moment,
+    heard: Instant,
     /// Whether this driver or an earlier one may have drained or sealed parents, so that requests wait.
     may_be_sealed: bool,
     /// The pause after the next abort, and the end of the one after the last.
     backoff: Backoff,
-    paused_until: Moment,
+    paused_until: Instant,
     /// The number of groups for each node that the facts suggest, and since when.
-    suggested: Option<(u64, Moment)>,
+    suggested: Option<(u64, Instant)>,
 }
 
 impl Driver {
@@ -104,7 +104,7 @@ impl Driver {
         }
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.groups.env().clock.now()
     }
 
@@ -201,7 +201,7 @@ impl Driver {
                 let reason = status.end.as_ref()?.as_ref().err()?;
                 Some(format!("the copy of group {parent} has failed: {reason}"))
             });
-        let failure = lacks_room(operation, &facts).or(failure);
+        let failure = lacks_space(operation, &facts).or(failure);
         let result = match (statuses, failure.or_else(|| facts.divergence())) {
             (_, Some(reason)) => Err(reason),
             (Ok(all), None)
@@ -271,7 +271,7 @@ impl Driver {
     async fn seal_parents(
         &self,
         operation: &Operation,
-    ) -> Result<(Moment, Vec<(u64, CopyReport)>), String> {
+    ) -> Result<(Instant, Vec<(u64, CopyReport)>), String> {
         let limit = |least| self.groups.time_limit(least, STEP_ROUND_TRIPS);
         // This finds a child without a leader before requests wait for it, and wakes the quiesced ones.
         let deadline = self.now() + IMPORT_MAX;
@@ -299,7 +299,7 @@ impl Driver {
         &self,
         operation: &Operation,
         parent: GroupId,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(), String> {
         let drain = Reshard::Drain { operation: operation.id };
         while step(&self.groups, parent, drain.clone(), deadline).await?.1
@@ -319,7 +319,7 @@ impl Driver {
         operation: &Operation,
         parent: GroupId,
         copier: NodeId,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(u64, CopyReport), String> {
         let seal = Reshard::Seal { operation: operation.id, base: operation.base };
         let (_, ReshardReply::Sealed(index)) = step(&self.groups, parent, seal, deadline).await?
@@ -369,8 +369,8 @@ impl Driver {
     }
 }
 
-/// Names a node whose disk has no room for the children. Only a leader refuses imports itself.
-fn lacks_room(operation: &Operation, facts: &ClusterFacts) -> Option<String> {
+/// Names a node whose disk has no space for the children. Only a leader refuses imports itself.
+fn lacks_space(operation: &Operation, facts: &ClusterFacts) -> Option<String> {
     let mut nodes = operation.children.values().flat_map(|child| &child.replicas);
     let node = nodes.find(|node| facts.scarce_disks.contains(node))?;
     Some(format!("the disk of node {node} has no room for the new groups"))

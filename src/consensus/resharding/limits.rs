@@ -72,10 +72,10 @@ pub(super) const SHORT_ROUND_MAX: Duration = Duration::from_millis(500);
 pub(super) const LONG_ROUNDS_MAX: u64 = 32;
 
 /// How long a disk must stay scarce before retired parents are dropped. The log and the garbage
-/// make room meanwhile.
+/// make space meanwhile.
 pub(super) const DROP_SCARCE_FOR: Duration = Duration::from_secs(5);
 
-/// Bytes of a node's retired parents below which they are not dropped for room, which they would hardly make.
+/// Bytes of a node's retired parents below which they are not dropped for space, which they would hardly make.
 pub(super) const DROP_BYTES_MIN: u64 = 1024 * 1024;
 
 /// A parent that is dropped within this time is not purged first.

@@ -19,7 +19,7 @@ use crate::rpc_channels::{REPLICA_READY, RESHARD_COPY, RESHARD_PROGRESS, RESHARD
 use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{Command, GroupId, NodeId, Reply};
 use tetrarch_peer::{CallChannel, Transport};
-use tetrarch_runtime::{Backoff, Moment, boxed};
+use tetrarch_runtime::{Backoff, Instant, boxed};
 
 /// What the driver does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +113,7 @@ pub(super) async fn propose(
     groups: &Arc<Groups>,
     group: GroupId,
     command: &Command,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<(u64, Reply), String> {
     let (command, mut last) = (command.encode(), "it does not answer".to_owned());
     let attempts = async {
@@ -169,7 +169,7 @@ pub(super) async fn step(
     groups: &Arc<Groups>,
     group: GroupId,
     step: Reshard,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<(u64, ReshardReply), String> {
     match propose(groups, group, &Command::Reshard(step), deadline).await? {
         (_, Reply::Reshard(ReshardReply::Refused(reason))) => {

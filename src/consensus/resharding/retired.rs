@@ -1,5 +1,5 @@
 //! Limits what retired parents keep: their leaders remove the namespaces whose history has passed, and a node asks
-//! the driver to drop those that it has no room for, or cannot read.
+//! the driver to drop those that it has no space for, or cannot read.
 //!
 //! Promises: rows are removed only after all replicas of the parent know of the commit, so that no data directory
 //! has a catalog in which a parent without its rows serves.
@@ -20,16 +20,16 @@ use tetrarch_model::reshard::{Reshard, ReshardReply};
 use tetrarch_model::{GroupId, NamespaceId, NodeId, View, rows};
 use tetrarch_placement::limits::{HISTORY_KEPT_MIN_MS, SHORT_HISTORY_MS_MAX};
 use tetrarch_placement::{Catalog, ClusterFacts, Feature, Lineage};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_storage::budget::DiskPressure;
 
 /// What a node knows of the retired parents. Every node keeps it, so that it outlasts a change of a leader.
 #[derive(Debug, Default)]
 pub(super) struct Retired {
     /// When this node first saw each committed operation.
-    first_seen: BTreeMap<u64, Moment>,
+    first_seen: BTreeMap<u64, Instant>,
     /// Since when its disk has been scarce with the present groups.
-    scarce_since: Option<Moment>,
+    scarce_since: Option<Instant>,
 }
 
 /// Notes the operations of a catalog, and the pressure of the disk.
@@ -74,7 +74,7 @@ pub(crate) fn unwanted_parent(groups: &Groups) -> Option<GroupId> {
 pub(super) fn is_unwanted(catalog: &Catalog, facts: &ClusterFacts, past: &Lineage) -> bool {
     let may_stay = || {
         catalog.longest_history() > Duration::from_millis(SHORT_HISTORY_MS_MAX)
-            && !catalog.groups.values().any(|entry| quorum_needs_room(&entry.replicas, facts))
+            && !catalog.groups.values().any(|entry| quorum_needs_space(&entry.replicas, facts))
     };
     past.parents.iter().any(|(id, (entry, _))| {
         facts.unwanted_parents.contains(id) && (entry.replicas.len() == 1 || !may_stay())
@@ -82,7 +82,7 @@ pub(super) fn is_unwanted(catalog: &Catalog, facts: &ClusterFacts, past: &Lineag
 }
 
 /// Returns whether a group has a scarce disk, and no quorum without such disks.
-fn quorum_needs_room(replicas: &[NodeId], facts: &ClusterFacts) -> bool {
+fn quorum_needs_space(replicas: &[NodeId], facts: &ClusterFacts) -> bool {
     let is_scarce = |node: &NodeId| facts.scarce_disks.contains(node);
     let healthy = replicas.iter().filter(|node| !is_scarce(node) && !facts.is_gone(**node)).count();
     healthy * 2 <= replicas.len() && replicas.iter().any(is_scarce)
@@ -154,14 +154,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_needs_room_only_if_it_depends_on_a_scarce_disk() {
+    fn a_quorum_needs_space_only_if_it_depends_on_a_scarce_disk() {
         let needs = |scarce: &[u64], gone: &[u64]| {
             let scarce_disks = scarce.iter().copied().map(NodeId).collect();
             let mut facts = ClusterFacts { scarce_disks, ..ClusterFacts::default() };
             for node in gone {
                 facts.nodes.entry(NodeId(*node)).or_default().silent_ms = u64::MAX;
             }
-            quorum_needs_room(&[1, 2, 3].map(NodeId), &facts)
+            quorum_needs_space(&[1, 2, 3].map(NodeId), &facts)
         };
         assert!(needs(&[1, 2], &[]) && needs(&[1], &[2]));
         assert!(!needs(&[1], &[]) && !needs(&[4], &[1, 2]));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::limits::{TAKEOVER_PAUSE_FIRST, TAKEOVER_PAUSE_MAX};
 use crate::raft::types::LeaderId;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::{Backoff, Moment};
+use tetrarch_runtime::{Backoff, Instant};
 
 /// The doubt about the leader of one group.
 #[derive(Clone, Copy, Debug)]
@@ -20,8 +20,8 @@ pub(super) struct Doubt {
     /// cannot prompt each other without a pause.
     pub(super) is_prompted: bool,
     backoff: Backoff,
-    due: Moment,
-    until: Moment,
+    due: Instant,
+    until: Instant,
 }
 
 impl Doubt {
@@ -37,12 +37,12 @@ pub(super) struct Doubts(BTreeMap<GroupId, Doubt>);
 
 impl Doubts {
     /// Doubts the node of a vote until a moment. A new doubt is due at once.
-    pub(super) fn raise(&mut self, group: GroupId, vote: LeaderId, until: Moment) {
+    pub(super) fn raise(&mut self, group: GroupId, vote: LeaderId, until: Instant) {
         match self.0.get_mut(&group).filter(|doubt| doubt.vote == vote) {
             Some(doubt) => doubt.until = until,
             None => {
                 let backoff = Backoff::new(TAKEOVER_PAUSE_FIRST, TAKEOVER_PAUSE_MAX);
-                let due = Moment::default();
+                let due = Instant::default();
                 self.0.insert(group, Doubt { vote, is_prompted: false, backoff, due, until });
             }
         }
@@ -51,14 +51,14 @@ impl Doubts {
     /// Makes a doubt due because another node has chosen the replica here.
     pub(super) fn prompt(&mut self, group: GroupId) {
         if let Some(doubt) = self.0.get_mut(&group) {
-            (doubt.due, doubt.is_prompted) = (Moment::default(), true);
+            (doubt.due, doubt.is_prompted) = (Instant::default(), true);
         }
     }
 
     /// Makes all doubts due, because other nodes are suspected than before.
     pub(super) fn restart(&mut self) {
         for doubt in self.0.values_mut() {
-            doubt.due = Moment::default();
+            doubt.due = Instant::default();
             doubt.backoff.reset();
         }
     }
@@ -69,14 +69,14 @@ impl Doubts {
     }
 
     /// Returns the doubts whose poll is due, and ends those that have expired.
-    pub(super) fn due(&mut self, now: Moment) -> Vec<(GroupId, Doubt)> {
+    pub(super) fn due(&mut self, now: Instant) -> Vec<(GroupId, Doubt)> {
         self.0.retain(|_, doubt| now < doubt.until);
         let due = self.0.iter().filter(|(_, doubt)| doubt.due <= now);
         due.map(|(group, doubt)| (*group, *doubt)).collect()
     }
 
     /// Sets the next poll of a group to its pause after a moment, and doubles the pause.
-    pub(super) fn postpone(&mut self, group: GroupId, from: Moment) {
+    pub(super) fn postpone(&mut self, group: GroupId, from: Instant) {
         if let Some(doubt) = self.0.get_mut(&group) {
             (doubt.due, doubt.is_prompted) = (from + doubt.pause(), false);
             doubt.backoff.grow();
@@ -84,7 +84,7 @@ impl Doubts {
     }
 
     /// Returns when the next poll is due.
-    pub(super) fn next_due(&self) -> Option<Moment> {
+    pub(super) fn next_due(&self) -> Option<Instant> {
         self.0.values().map(|doubt| doubt.due).min()
     }
 }
@@ -96,8 +96,8 @@ mod tests {
     const GROUP: GroupId = GroupId(4);
     const VOTE: LeaderId = LeaderId { term: 1, node_id: 1 };
 
-    fn at(ms: u64) -> Moment {
-        Moment::default() + Duration::from_millis(ms)
+    fn at(ms: u64) -> Instant {
+        Instant::default() + Duration::from_millis(ms)
     }
 
     #[test]

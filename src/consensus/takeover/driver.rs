@@ -18,7 +18,7 @@ use super::poll::{self, LocalReplica, PollResult, Poller};
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Suspects;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// Takes over the groups of lost nodes, for ever.
@@ -57,7 +57,7 @@ struct Driver {
     /// The unfit nodes whose groups are to be taken over.
     unfit: BTreeSet<NodeId>,
     /// When the last connection to each member was made.
-    connections: BTreeMap<NodeId, Moment>,
+    connections: BTreeMap<NodeId, Instant>,
 }
 
 impl Driver {

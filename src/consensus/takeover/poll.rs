@@ -25,7 +25,7 @@ use crate::raft::types::{StoredMembership, Vote};
 use crate::rpc_channels::TAKEOVER;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{PeerError, Suspicion};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Answers the request of another node.
 pub(crate) fn answer(groups: &Groups, request: Request) -> Vec<Option<ReplicaState>> {
@@ -139,7 +139,7 @@ pub(super) struct PollResult {
 #[derive(Debug, Default)]
 pub(super) struct Poller {
     /// The nodes that do not know the channel, each with the start of the connection.
-    older: BTreeMap<NodeId, Option<Moment>>,
+    older: BTreeMap<NodeId, Option<Instant>>,
 }
 
 impl Poller {

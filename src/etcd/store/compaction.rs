@@ -47,11 +47,11 @@ impl EtcdNamespace {
         let pause = if is_physical { ETCD_TRIM_PHYSICAL_AFTER } else { ETCD_TRIM_AFTER };
         let (this, (done, trimmed)) = (self.clone(), tokio::sync::oneshot::channel::<()>());
         let coordinator = &self.service.coordinator;
-        if let Ok(place) = Arc::clone(&self.store.state.trims).try_acquire_owned() {
+        if let Ok(permit) = Arc::clone(&self.store.state.trims).try_acquire_owned() {
             coordinator.env.tasks.spawn("etcd trim", async move {
                 tokio::time::sleep(pause).await;
                 join_all(this.slots_of_groups().into_iter().map(|slot| this.trim(slot))).await;
-                drop((done, place));
+                drop((done, permit));
             });
             if is_physical && compacted.is_ok() {
                 drop(

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use super::EtcdNamespace;
-use tetrarch_admin::health::{MachineReport, lack_room};
+use tetrarch_admin::health::{MachineReport, lack_space};
 use tetrarch_admin::rpc_server::HEALTH_REPORT;
 use tetrarch_model::NodeId;
 
@@ -27,7 +27,7 @@ impl EtcdNamespace {
         join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
     }
 
-    /// Returns whether full disks leave a group of the namespace without a majority that has room.
+    /// Returns whether full disks leave a group of the namespace without a majority that has space.
     pub(super) async fn has_full_disks(&self) -> bool {
         let Some(catalog) = self.service.catalog() else { return false };
         let (home, leaders) = (catalog.group_of(self.home()), &self.service.coordinator.leaders);
@@ -44,7 +44,7 @@ impl EtcdNamespace {
         let nodes = groups.iter().copied().flatten().copied().filter(is_asked).collect();
         let machines = self.machines(nodes).await;
         let is_full = |node: &NodeId| machines.get(node).map(MachineReport::is_disk_full);
-        groups.iter().any(|replicas| lack_room(replicas.iter().map(is_full)))
+        groups.iter().any(|replicas| lack_space(replicas.iter().map(is_full)))
     }
 }
 
@@ -60,7 +60,7 @@ mod tests {
     use tetrarch_service::{ErrorCode, ErrorKind};
 
     #[tokio::test(start_paused = true)]
-    async fn namespace_is_full_while_no_majority_has_room() {
+    async fn namespace_is_full_while_no_majority_has_space() {
         for layout in [Layout::Etcd, Layout::Kubernetes] {
             let etcd = TestEtcd::new(layout).await;
             let _others = (etcd.node(2, true).await, etcd.node(3, true).await);

@@ -19,7 +19,7 @@ use super::{EtcdError, EtcdNamespace};
 use crate::store::query::Freshness;
 use tetrarch_model::etcd::{Event, EventPosition, EventsQuery, PartitionId, Refusal, Span, Wanted};
 use tetrarch_model::{GroupId, Slot};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::limits::{CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY};
 use tetrarch_service::routing::retry::wait_until;
 use tetrarch_service::watch::{Wakeup, WatchIndex};
@@ -167,7 +167,7 @@ struct FeedTask {
     /// Whether the hub wakes it for each change of that group.
     is_followed: bool,
     /// When it ends, if its reads go on failing.
-    gives_up_at: Option<Moment>,
+    gives_up_at: Option<Instant>,
 }
 
 impl FeedTask {

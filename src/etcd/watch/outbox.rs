@@ -190,10 +190,10 @@ impl Outbox {
     /// Waits until the connection has taken all responses, or is gone. Cancel-safe.
     pub(super) async fn flush(&mut self) {
         self.end_chunk();
-        while let Ok(room) = self.sender.reserve().await
+        while let Ok(capacity_left) = self.sender.reserve().await
             && !self.chunks.is_empty()
         {
-            room.send(std::mem::take(&mut self.chunks));
+            capacity_left.send(std::mem::take(&mut self.chunks));
         }
         self.chunks.clear();
     }

@@ -7,19 +7,19 @@
 use std::time::Duration;
 
 use crate::stream::limits::{LOSS_REPAIR_PAUSE_MAX, LOSS_REPAIR_PAUSE_MIN};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The repairs for one peer since its records began to differ.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LossRepair {
     is_due: bool,
     /// When the last repair began, and the pause that follows from then.
-    last: Option<(Moment, Duration)>,
+    last: Option<(Instant, Duration)>,
 }
 
 impl LossRepair {
     /// Records a comparison of digests of the same operations.
-    pub(crate) fn compared(&mut self, only_losses_differ: bool, now: Moment) {
+    pub(crate) fn compared(&mut self, only_losses_differ: bool, now: Instant) {
         if only_losses_differ {
             self.is_due |= self.last.is_none_or(|(began, pause)| now.since(began) >= pause);
         } else {
@@ -28,7 +28,7 @@ impl LossRepair {
     }
 
     /// Returns whether a repair is due. If so, it counts as begun.
-    pub(crate) fn begin(&mut self, now: Moment) -> bool {
+    pub(crate) fn begin(&mut self, now: Instant) -> bool {
         if self.is_due {
             let pause = self.last.map_or(LOSS_REPAIR_PAUSE_MIN, |(_, pause)| 2 * pause);
             self.last = Some((now, pause.min(LOSS_REPAIR_PAUSE_MAX)));
@@ -44,9 +44,9 @@ mod tests {
     #[test]
     fn pauses_grow_to_their_limit_and_end_with_the_difference() {
         let (mut repair, mut began) = (LossRepair::default(), Vec::new());
-        assert!(!repair.begin(Moment(0)));
+        assert!(!repair.begin(Instant(0)));
         let seconds = (0..4 * LOSS_REPAIR_PAUSE_MAX.as_secs()).map(Duration::from_secs);
-        for now in seconds.map(|time| Moment(0) + time) {
+        for now in seconds.map(|time| Instant(0) + time) {
             repair.compared(true, now);
             began.extend(repair.begin(now).then_some(now));
         }

@@ -152,7 +152,7 @@ impl ExportWriter {
     }
 
     fn frame(&mut self, section_bytes: &SectionBytes, tails: &[&[u8]]) -> Bytes {
-        let body = codec::seal(section_bytes, tails);
+        let body = codec::encode(section_bytes, tails);
         let mut frame = BytesMut::with_capacity(FRAME_HEAD + body.len());
         frame.put_u32(u32::try_from(body.len()).expect("pages and batches are bounded far below"));
         frame.put_u64(xxh3_64(&body));
@@ -245,7 +245,7 @@ impl ExportReader {
     }
 
     fn part(&mut self, body: &Bytes, sum: u128) -> Result<ExportSection, ExportFormatError> {
-        let (section_bytes, mut tail) = codec::open::<SectionBytes>(WHAT, body)?;
+        let (section_bytes, mut tail) = codec::decode::<SectionBytes>(WHAT, body)?;
         let part = match section_bytes {
             SectionBytes::Ops(lengths) => {
                 let mut ops = Vec::with_capacity(lengths.len());

@@ -33,5 +33,7 @@ pub(crate) use crate::compat::export_naming::MergedSources;
 pub use crate::compat::export_naming::{ImportOptions, NameConflict};
 pub use contents::{ExportCheck, ExportContents};
 pub use format::{COPY_VERSION, ExportFormatError, ExportHeader, NamespaceOrigin};
-pub use reader::{ImportError, ImportErrorKind, ImportMemory, ImportSummary, take, take_within};
+pub use reader::{
+    ImportError, ImportErrorKind, ImportMemory, ImportSummary, import, import_within,
+};
 pub use writer::NamespaceExport;

@@ -21,7 +21,7 @@ use crate::shard::types::{ShardStopped, SnapshotPage};
 use crate::stream::namespace_sync::{NamespaceSync, StateSyncGuard};
 use crate::stream::rate_limit::time_of;
 use tetrarch_model::eventual::{DataType, Renaming, Vector};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The result of an import.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,13 +104,13 @@ pub enum ImportErrorKind {
 /// # Errors
 ///
 /// See [`ImportErrorKind`]; what was applied before an error stays.
-pub async fn take(
+pub async fn import(
     sync: &NamespaceSync,
     cluster: u64,
     options: ImportOptions,
     pieces: impl Stream<Item = Result<Bytes, String>> + Unpin,
 ) -> Result<ImportSummary, ImportError> {
-    take_within(sync, cluster, options, pieces, Unlimited).await
+    import_within(sync, cluster, options, pieces, Unlimited).await
 }
 
 /// Grants the memory for the sections of an import.
@@ -128,12 +128,12 @@ impl ImportMemory for Unlimited {
     }
 }
 
-/// Imports an export file as [`take`] does, and reads a section only when it has its memory.
+/// Imports an export file as [`import`] does, and reads a section only when it has its memory.
 ///
 /// # Errors
 ///
 /// See [`ImportErrorKind`]; what was applied before an error stays.
-pub async fn take_within(
+pub async fn import_within(
     sync: &NamespaceSync,
     cluster: u64,
     options: ImportOptions,
@@ -217,7 +217,7 @@ impl Importer<'_> {
         &self,
         pieces: &mut (impl Stream<Item = Result<Bytes, String>> + Unpin),
         held: usize,
-        since: Moment,
+        since: Instant,
     ) -> Result<Option<Bytes>, ImportErrorKind> {
         let next = pieces.next();
         let piece = if self.rows.is_some() {

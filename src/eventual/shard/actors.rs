@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_rise_and_leave_room_after_thousands_of_starts() {
+    fn runs_rise_and_leave_space_after_thousands_of_starts() {
         let (env, mut vector, mut actor) = (env(1), Vector::default(), RELEASED);
         for _ in 0..2_000 {
             let next = next_actor(&vector, actor, &env);

@@ -14,24 +14,24 @@ use crate::limits::{
     EVENTUAL_LOG_AGE_STEP, EVENTUAL_LOG_DATES_AFTER, MAX_DRIFT_MS,
 };
 use tetrarch_model::eventual::{Op, Vector};
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Instant};
 
 /// The version vectors of the recent past, the oldest first. All that a vector covers was applied by
 /// its moment.
 #[derive(Debug)]
 pub(crate) struct VectorHistory {
-    vectors: VecDeque<(Moment, Arc<Vector>)>,
+    vectors: VecDeque<(Instant, Arc<Vector>)>,
     step: Duration,
     keep: Duration,
 }
 
 impl VectorHistory {
-    fn new(now: Moment, vector: &Arc<Vector>, step: Duration, keep_ms: u64) -> Self {
+    fn new(now: Instant, vector: &Arc<Vector>, step: Duration, keep_ms: u64) -> Self {
         let vectors = [(now, Arc::clone(vector))].into();
         Self { vectors, step, keep: Duration::from_millis(keep_ms) }
     }
 
-    fn record(&mut self, now: Moment, vector: &Arc<Vector>) {
+    fn record(&mut self, now: Instant, vector: &Arc<Vector>) {
         match self.vectors.back_mut() {
             Some((until, last)) if now < *until => *last = Arc::clone(vector),
             _ => self.vectors.push_back((now + self.step, Arc::clone(vector))),
@@ -42,7 +42,7 @@ impl VectorHistory {
     }
 
     /// Returns the operations that were applied more than `age_ms` ago.
-    pub(super) fn older_than(&self, age_ms: u64, now: Moment) -> Option<Arc<Vector>> {
+    pub(super) fn older_than(&self, age_ms: u64, now: Instant) -> Option<Arc<Vector>> {
         let age = Duration::from_millis(age_ms);
         let old = self.vectors.partition_point(|(at, _)| now.since(*at) > age);
         self.vectors.get(old.checked_sub(1)?).map(|(_, vector)| Arc::clone(vector))
@@ -56,7 +56,7 @@ pub(crate) struct Ages {
     pub(super) of_records: VectorHistory,
     /// The vectors of the time for which the log is kept.
     of_log: VectorHistory,
-    opened: Moment,
+    opened: Instant,
     opened_ms: u64,
     opened_with: Arc<Vector>,
 }
@@ -75,7 +75,7 @@ impl Ages {
     }
 
     /// Records the present vector.
-    pub(crate) fn record(&mut self, now: Moment, vector: &Arc<Vector>) {
+    pub(crate) fn record(&mut self, now: Instant, vector: &Arc<Vector>) {
         self.of_records.record(now, vector);
         self.of_log.record(now, vector);
     }

@@ -60,7 +60,7 @@ impl CommitBatch {
             self.push(bytes);
             return Ok(());
         }
-        // The other half is room for the envelope of a part.
+        // The other half is space for the envelope of a part.
         let pieces: Vec<Bytes> = pieces(&bytes, self.entry_bytes_max / 2).collect();
         let count = pieces.len() as u64;
         for (at, bytes) in (0..).zip(pieces) {

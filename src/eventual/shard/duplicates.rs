@@ -77,20 +77,20 @@ impl WriteBatch {
                 found.writes.dedup();
                 found.writes.truncate(DUPLICATE_WRITES_MAX);
             }
-            None => self.make_room_for_duplicate()?,
+            None => self.make_space_for_duplicate()?,
         }
         self.put_row(row, Some(found.encode()));
         Ok(())
     }
 
     /// Counts a new row, or removes the oldest one for it.
-    fn make_room_for_duplicate(&mut self) -> Result<(), ReadError> {
+    fn make_space_for_duplicate(&mut self) -> Result<(), ReadError> {
         let count: u64 = match self.get(DUPLICATE_COUNT_KEY)? {
-            Some(row) => codec::open_whole("the number of duplicates", &row)?,
+            Some(row) => codec::decode_whole("the number of duplicates", &row)?,
             None => 0,
         };
         if count < DUPLICATES_MAX {
-            let row = codec::seal_whole(&(count + 1), 8);
+            let row = codec::encode_whole(&(count + 1), 8);
             self.put_row(Bytes::from_static(DUPLICATE_COUNT_KEY), Some(row));
         } else if let Some((oldest, _)) = self.scan(&own_rows::all_duplicates(), 1)?.pop() {
             self.put_row(Bytes::copy_from_slice(&oldest), None);

@@ -67,7 +67,7 @@ impl ShardInner {
         let (now, wall_ms) = (self.env.clock.now(), self.env.clock.wall_ms());
         let last_op_ms = self.live.read().local_head.last_hlc.ms();
         if let Some(row) = self.shard_rows.get(CLOCK_KEY)? {
-            let state = codec::open_whole("a replica's time", &row)?;
+            let state = codec::decode_whole("a replica's time", &row)?;
             let steady = Some(SteadyTime::resume(now, state, wall_ms));
             *self.expiry_clock.lock() = ExpiryClock { steady, stored: steady };
         } else if last_op_ms > 0 && self.is_only_node() {

@@ -108,7 +108,7 @@ impl WriteBatch {
         Ok(found.iter().filter_map(|(row, _)| own_rows::split_idempotency_age_key(row)).collect())
     }
 
-    /// Returns the refusal of a write with a new idempotency key, if there is no room for the key.
+    /// Returns the refusal of a write with a new idempotency key, if there is no space for the key.
     fn idempotency_refusal(&self) -> Result<Option<WriteError>, ReadError> {
         if self.local_head.idempotency_records < NAMESPACE_RECORDS_MIN {
             return Ok(None);

@@ -193,7 +193,7 @@ impl ShardWorker {
         from: &[Bytes],
         batch: &mut CommitBatch,
     ) -> Result<Option<StepResult>, ReadError> {
-        // The other half is room for the dot, the time and the markers of the key.
+        // The other half is space for the dot, the time and the markers of the key.
         let bytes = self.inner.log.released_entry_bytes_max() / 2;
         let limits = PartLimits { cells: DELETION_PART_CELLS, bytes };
         let (data_type, origin) = (self.inner.shard_rows.data_type, self.origin(batch));

@@ -34,10 +34,10 @@ impl Shard {
         LogHold { shard: self.clone(), id }
     }
 
-    /// Writes a checkpoint; returns false if the disk has no room for it. Blocks.
-    pub(crate) fn checkpoint_if_room(&self) -> Result<bool, ReadError> {
-        match self.inner.shard_rows.state.checkpoint_if_room(self.inner.shard_rows.group) {
-            Err(StorageError::NoRoom { .. }) => Ok(false),
+    /// Writes a checkpoint; returns false if the disk has no space for it. Blocks.
+    pub(crate) fn checkpoint_if_space(&self) -> Result<bool, ReadError> {
+        match self.inner.shard_rows.state.checkpoint_if_space(self.inner.shard_rows.group) {
+            Err(StorageError::NoSpace { .. }) => Ok(false),
             written => Ok(written.map(|_| true)?),
         }
     }
@@ -55,7 +55,7 @@ impl Shard {
         let is_covered = |up_to: u64| {
             state.current_checkpoint(group).is_some_and(|there| there.applied().index >= up_to)
         };
-        if !is_covered(index) && !self.checkpoint_if_room()? {
+        if !is_covered(index) && !self.checkpoint_if_space()? {
             return Ok(());
         }
         assert!(is_covered(index), "a log is trimmed only behind a durable checkpoint");

@@ -24,7 +24,7 @@ impl MapSummaries {
         self.by_key.get(key).map(|(summary, _)| summary.clone())
     }
 
-    /// Keeps a summary. Those of the following keys make room for it.
+    /// Keeps a summary. Those of the following keys make space for it.
     pub(super) fn insert(&mut self, key: &[u8], summary: MapSummary) {
         self.remove(key);
         let bytes = size_of::<Bytes>() + key.len() + summary.memory_bytes();

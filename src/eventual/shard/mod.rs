@@ -60,7 +60,7 @@ use tetrarch_model::eventual::{
 };
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
-use tetrarch_runtime::{Env, Moment, Tasks};
+use tetrarch_runtime::{Env, Instant, Tasks};
 use tetrarch_storage::DiskRwLock;
 use tetrarch_storage::log::Log;
 use types::{
@@ -150,7 +150,7 @@ pub(crate) struct ShardInner {
     /// The epoch of the first settings with the present members; changed under the lock of `settings`.
     pub(super) members_since: AtomicU64,
     /// When a member was last removed, as far as this run knows.
-    pub(super) removed_at: Mutex<Moment>,
+    pub(super) removed_at: Mutex<Instant>,
     /// Locked before the storage's own locks, and held as long as they are.
     pub(super) live: DiskRwLock<VisibleState>,
     /// Locked after `live`.
@@ -384,7 +384,7 @@ impl Shard {
     }
 
     /// Waits until `nodes` nodes, this one included, have an operation; returns whether they do.
-    pub async fn wait_for_acks(&self, dot: Dot, nodes: usize, deadline: Moment) -> bool {
+    pub async fn wait_for_acks(&self, dot: Dot, nodes: usize, deadline: Instant) -> bool {
         let mut known = self.inner.peer_vectors.subscribe();
         let others = nodes.saturating_sub(1);
         let enough = known.wait_for(|all| {
@@ -396,7 +396,7 @@ impl Shard {
     }
 
     /// Waits until all that the vector covers is visible here; returns whether it is.
-    pub async fn wait_for(&self, vector: &Vector, deadline: Moment) -> bool {
+    pub async fn wait_for(&self, vector: &Vector, deadline: Instant) -> bool {
         let mut seen = self.inner.visible_vector.subscribe();
         let enough = seen.wait_for(|seen| seen.includes(vector));
         self.in_time(enough, deadline).await
@@ -407,7 +407,7 @@ impl Shard {
     async fn in_time<T, E>(
         &self,
         coming: impl Future<Output = Result<T, E>>,
-        deadline: Moment,
+        deadline: Instant,
     ) -> bool {
         let remaining = deadline.since(self.inner.env.clock.now());
         tokio::select! {

@@ -55,11 +55,11 @@ const BASE: &str = "the start of an eventual log";
 impl LogStart {
     /// Returns the id under which the log keeps its start.
     pub(crate) fn mark(&self) -> EncodedLogId {
-        EncodedLogId { index: self.index, bytes: codec::seal_whole(&self.vector, 64) }
+        EncodedLogId { index: self.index, bytes: codec::encode_whole(&self.vector, 64) }
     }
 
     pub(crate) fn of_mark(mark: &EncodedLogId) -> Result<Self, ReadError> {
-        Ok(Self { index: mark.index, vector: codec::open_whole(BASE, &mark.bytes)? })
+        Ok(Self { index: mark.index, vector: codec::decode_whole(BASE, &mark.bytes)? })
     }
 }
 

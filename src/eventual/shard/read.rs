@@ -29,7 +29,7 @@ use tetrarch_model::eventual::{
     KeyContent, KeyView, LostRecord, Ttl, Vector, ViewSize, read, rows,
 };
 use tetrarch_runtime::limits::{LEASE_TTL_MAX, LEASE_TTL_MIN};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_storage::state::Page;
 
 /// Rows, and whether their range has more.
@@ -348,7 +348,7 @@ impl Shard {
         &self,
         key: Bytes,
         dot: Dot,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<ShardWriteResult, WriteError> {
         let unread = |error: ReadError| super::types::ShardStopped { reason: error.reason };
         let (shard, of_key) = (self.clone(), key.clone());

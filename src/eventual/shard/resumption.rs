@@ -19,21 +19,21 @@ use super::worker::ShardWorker;
 use crate::limits::ACTOR_RESUME_WAIT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Dot, Vector};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// An actor that may still be continued.
 #[derive(Debug)]
 pub(crate) struct Resumption {
     /// Its last operation before the stop.
     last: Dot,
-    deadline: Moment,
+    deadline: Instant,
     has_older_peer: Arc<AtomicBool>,
     /// The nodes whose complete vectors have no later operation.
     confirmed_by: BTreeSet<NodeId>,
 }
 
 impl Resumption {
-    pub(super) fn new(last: Dot, now: Moment, has_older_peer: Arc<AtomicBool>) -> Self {
+    pub(super) fn new(last: Dot, now: Instant, has_older_peer: Arc<AtomicBool>) -> Self {
         let deadline = now + ACTOR_RESUME_WAIT_MAX;
         Self { last, deadline, has_older_peer, confirmed_by: BTreeSet::new() }
     }

@@ -97,11 +97,11 @@ macro_rules! coded {
     ($name:ident, $what:literal) => {
         impl $name {
             pub(crate) fn encode(&self) -> Bytes {
-                codec::seal_whole(self, 64)
+                codec::encode_whole(self, 64)
             }
 
             pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-                codec::open_whole($what, bytes)
+                codec::decode_whole($what, bytes)
             }
         }
     };

@@ -31,7 +31,7 @@ use tetrarch_model::eventual::{
     Cell, Field, Hlc, LostRecord, MergedCells, Record, Vector, merge_cell, rows,
 };
 use tetrarch_storage::budget::DiskPressure;
-use tetrarch_storage::limits::LOG_ROOM_RETRY;
+use tetrarch_storage::limits::LOG_SPACE_RETRY;
 use tetrarch_storage::state::CheckpointRows;
 
 /// The limits of a page. Nothing is applied while it is read.
@@ -116,11 +116,11 @@ impl Shard {
         Ok(shard_rows.state.rows_of_now(shard_rows.group)?)
     }
 
-    /// Waits while the disk has no room for what other nodes send. They keep it meanwhile.
+    /// Waits while the disk has no space for what other nodes send. They keep it meanwhile.
     pub(super) async fn wait_for_disk(&self) -> Result<(), ShardStopped> {
         let inner = &*self.inner;
         while inner.shard_rows.state.disk_pressure(&inner.log) == DiskPressure::Exhausted {
-            let pause = inner.stop.run_until_cancelled(tokio::time::sleep(LOG_ROOM_RETRY));
+            let pause = inner.stop.run_until_cancelled(tokio::time::sleep(LOG_SPACE_RETRY));
             pause.await.ok_or_else(super::stopped)?;
         }
         Ok(())

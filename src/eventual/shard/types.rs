@@ -15,7 +15,7 @@ use tetrarch_model::eventual::{
     Cell, Dot, Fate, Field, Hlc, KeyChange, KeyView, LostRecord, Member, Op, OpRejection, Record,
     StabilityAck, Vector,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// A client's write.
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub struct WriteRequest {
     /// Whether the result contains the key's content after the write.
     pub return_view: bool,
     /// When the client stops waiting for the result.
-    pub deadline: Moment,
+    pub deadline: Instant,
 }
 
 /// The result of a write that is flushed and visible on this node.
@@ -124,7 +124,7 @@ pub enum WriteError {
     /// Too many writes are waiting; this one was not made.
     #[error("too many writes are waiting on this node; retry later")]
     Overloaded,
-    /// The disk has no room for the write, which was not made.
+    /// The disk has no space for the write, which was not made.
     #[error(
         "the disk of this node is full, and takes only deletions while its reserve lasts: delete keys, enlarge the disk, or use another node"
     )]
@@ -338,7 +338,7 @@ pub struct PeerVector {
     /// The node's version vector.
     pub vector: Arc<Vector>,
     /// When this node received it.
-    pub at: Moment,
+    pub at: Instant,
 }
 
 /// The fate of a write.

@@ -31,7 +31,7 @@ use tetrarch_model::eventual::{
     Actor, CellChange, DataType, FieldEdit, HybridClock, KeyChange, Op, OpKind, Record,
     StateSyncDone, Vector, WriteFence,
 };
-use tetrarch_runtime::{Moment, causes};
+use tetrarch_runtime::{Instant, causes};
 use tetrarch_storage::StorageError;
 use tetrarch_storage::checkpoint::Applied;
 use tetrarch_storage::log::Entry;
@@ -110,7 +110,7 @@ pub(crate) struct ShardWorker {
     clock: HybridClock,
     /// The last counter that the present actor has used.
     pub(super) last_counter: u64,
-    pub(crate) last_ack_at: Option<Moment>,
+    pub(crate) last_ack_at: Option<Instant>,
     /// Where the check for final losses continues.
     pub(crate) stability_scan_from: Option<Bytes>,
     /// The version of the member list under which this node's stability acks confirm losses.
@@ -376,8 +376,8 @@ impl ShardWorker {
         let inner = &self.inner;
         if inner.shard_rows.state.is_overloaded() {
             let state = inner.shard_rows.state.clone();
-            let room = inner.env.tasks.blocking(move || state.wait_for_room()).await;
-            room.map_err(|error| self.storage_failed(&error))?;
+            let free_space = inner.env.tasks.blocking(move || state.wait_out_write_stall()).await;
+            free_space.map_err(|error| self.storage_failed(&error))?;
         }
         let SealedBatch { effects, head, local_head, delta, is_news, ops, accepted, .. } = sealed;
         let vector = Arc::new(head.vector.clone());

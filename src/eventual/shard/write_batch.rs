@@ -224,7 +224,7 @@ impl WriteBatch {
             Record::Final(losses) => self.record_losses(losses)?,
             Record::Closed => {}
             Record::Clock(state) => {
-                let row = tetrarch_model::codec::seal_whole(state, 64);
+                let row = tetrarch_model::codec::encode_whole(state, 64);
                 self.put_row(Bytes::from_static(own_rows::CLOCK_KEY), Some(row));
             }
             Record::Gate(gate) => self.local_head.fence = Some(*gate),

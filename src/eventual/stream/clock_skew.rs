@@ -9,18 +9,18 @@ use std::collections::BTreeMap;
 use crate::limits::MAX_DRIFT_MS;
 use crate::stream::limits::SKEW_KEPT;
 use tetrarch_model::eventual::{Actor, Op};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The actors of one namespace whose clocks are ahead of this node's.
 #[derive(Debug, Default)]
 pub(super) struct ClockSkew {
     /// When the last operation of each has arrived.
-    ahead: BTreeMap<Actor, Moment>,
+    ahead: BTreeMap<Actor, Instant>,
 }
 
 impl ClockSkew {
     /// Notes an operation that has arrived.
-    pub(super) fn record(&mut self, op: &Op, now: Moment, wall_ms: u64) {
+    pub(super) fn record(&mut self, op: &Op, now: Instant, wall_ms: u64) {
         let (actor, ahead_ms) = (op.dot.actor, op.hlc.ms().saturating_sub(wall_ms));
         if ahead_ms <= MAX_DRIFT_MS {
             self.ahead.remove(&actor);
@@ -34,7 +34,7 @@ impl ClockSkew {
     }
 
     /// Returns the number of actors whose clocks are ahead.
-    pub(super) fn count(&mut self, now: Moment) -> usize {
+    pub(super) fn count(&mut self, now: Instant) -> usize {
         self.ahead.retain(|_, last| now.since(*last) < SKEW_KEPT);
         self.ahead.len()
     }
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn actor_counts_until_it_is_within_bounds_or_silent() {
-        let (mut skew, now) = (ClockSkew::default(), Moment(0));
+        let (mut skew, now) = (ClockSkew::default(), Instant(0));
         skew.record(&op(6_000), now, 1_000);
         assert_eq!(skew.count(now), 1);
         skew.record(&op(1_000 + MAX_DRIFT_MS), now, 1_000);

@@ -21,7 +21,7 @@ use crate::stream::limits::{CONVERGENCE_CALL_MAX, OLDEST_LOOK_BYTES, STREAM_BATC
 use tetrarch_model::eventual::Vector;
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_peer::{CallChannel, Rejected};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// What a node reports of its replica besides the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +88,7 @@ impl Streams {
     pub async fn convergence(
         &self,
         namespace: NamespaceId,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<ConvergenceReport> {
         let sync = self.namespace_sync(namespace)?;
         let others: Vec<NodeId> = self.others().into_iter().collect();
@@ -133,7 +133,7 @@ impl Streams {
         namespace: NamespaceId,
         sync: &NamespaceSync,
         known: &[(NodeId, &ReplicaDigest)],
-        deadline: Moment,
+        deadline: Instant,
     ) -> Vec<ReplicationLag> {
         let asked = known.iter().map(|(from, has)| async move {
             let lacking: Vec<_> =
@@ -164,7 +164,7 @@ impl Streams {
         &self,
         sync: &NamespaceSync,
         node: NodeId,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<Vec<u128>> {
         if node == self.me() {
             return Some(buckets(sync));
@@ -178,7 +178,7 @@ impl Streams {
         node: NodeId,
         call: &CallChannel<Q, R>,
         request: &Q,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<R> {
         let remaining = deadline.since(self.env().clock.now()).min(CONVERGENCE_CALL_MAX);
         call.call(self.transport().as_ref(), node, request, remaining).await.ok()

@@ -61,7 +61,7 @@ impl BucketDigests {
         }
         if !cell.live.is_empty() {
             let row = (key, field, &cell.live, &cell.writes);
-            self.add(key, xxhash_rust::xxh3::xxh3_128(&codec::seal(&row, &[])));
+            self.add(key, xxhash_rust::xxh3::xxh3_128(&codec::encode(&row, &[])));
         }
     }
 

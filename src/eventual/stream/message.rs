@@ -124,7 +124,7 @@ enum SourceMessageBytes {
 impl SubscriberMessage {
     /// Encodes the message.
     pub(super) fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes a message.
@@ -143,7 +143,7 @@ impl SourceMessage {
                 let lengths = ops.iter().map(|op| u32::try_from(op.len()).unwrap_or(u32::MAX));
                 let message_bytes = SourceMessageBytes::Ops(lengths.collect());
                 let tails: Vec<&[u8]> = ops.iter().map(|op| &op[..]).collect();
-                return codec::seal(&message_bytes, &tails);
+                return codec::encode(&message_bytes, &tails);
             }
             Self::State(state) => SourceMessageBytes::State(state),
             Self::LogTrimmed => SourceMessageBytes::Short,
@@ -153,15 +153,15 @@ impl SourceMessage {
             Self::Done(vector, heads) => SourceMessageBytes::Done(vector, heads),
             Self::Passed => SourceMessageBytes::Passed,
             Self::Part { left: remaining, bytes } => {
-                return codec::seal(&SourceMessageBytes::Part(remaining), &[&bytes]);
+                return codec::encode(&SourceMessageBytes::Part(remaining), &[&bytes]);
             }
         };
-        codec::seal(&message_bytes, &[])
+        codec::encode(&message_bytes, &[])
     }
 
     /// Decodes a message.
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (message_bytes, mut tail) = codec::open::<SourceMessageBytes>(SAID, bytes)?;
+        let (message_bytes, mut tail) = codec::decode::<SourceMessageBytes>(SAID, bytes)?;
         let message = match message_bytes {
             SourceMessageBytes::Ops(lengths) => {
                 let mut ops = Vec::with_capacity(lengths.len());
@@ -193,7 +193,7 @@ impl SourceMessage {
 }
 
 fn plain<T: for<'a> Deserialize<'a>>(what: &'static str, bytes: &Bytes) -> Result<T, CodecError> {
-    let (value, tail) = codec::open(what, bytes)?;
+    let (value, tail) = codec::decode(what, bytes)?;
     codec::no_tail(what, &tail)?;
     Ok(value)
 }
@@ -252,10 +252,10 @@ mod tests {
     #[test]
     fn operations_with_wrong_lengths_are_refused() {
         for length in [3, 5] {
-            let bytes = codec::seal(&SourceMessageBytes::Ops(vec![length]), &[b"four"]);
+            let bytes = codec::encode(&SourceMessageBytes::Ops(vec![length]), &[b"four"]);
             assert!(SourceMessage::decode(&bytes).is_err());
         }
-        let many = codec::seal(&SourceMessageBytes::Ops(vec![u32::MAX; 9]), &[b"four"]);
+        let many = codec::encode(&SourceMessageBytes::Ops(vec![u32::MAX; 9]), &[b"four"]);
         assert!(SourceMessage::decode(&many).is_err());
     }
 }

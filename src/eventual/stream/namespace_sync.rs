@@ -29,7 +29,7 @@ use crate::shard::types::{Digest, ShardStopped};
 use crate::stream::limits::STATE_SYNC_WAIT_MAX;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Actor, Dot, Member, Op, Vector};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// The replication state of one namespace.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub struct NamespaceSync {
 struct PeerProgress {
     has: Vector,
     /// A moment at which it lacked operations, and what this node had then. It still lacks some of it.
-    behind: Option<(Moment, Arc<Vector>)>,
+    behind: Option<(Instant, Arc<Vector>)>,
     /// Whether its rows differ although it has the same operations.
     differs: bool,
     loss_repair: LossRepair,
@@ -260,7 +260,7 @@ impl NamespaceSync {
             if self.held() == 0 {
                 return Ok(());
             }
-            let room = self.shard.reserve().await?;
+            let free_space = self.shard.reserve().await?;
             let ready = {
                 let sync_to = self.sync_to.lock();
                 let paused = |op: &Op| covered_by_state_sync(sync_to.as_ref(), op);
@@ -269,9 +269,9 @@ impl NamespaceSync {
             if ready.is_empty() {
                 return Ok(());
             }
-            let received = room.receive(ready).await?;
+            let received = free_space.receive(ready).await?;
             self.metrics.received.inc_by(received.applied);
-            // There was room for them a moment ago; what does not fit now will be sent again.
+            // There was space for them a moment ago; what does not fit now will be sent again.
             if self.buffer(received.early).is_err() {
                 return Ok(());
             }
@@ -411,7 +411,7 @@ impl NamespaceSync {
 
     /// Returns how many operations each peer with a link lacks, and since when it has lacked the oldest of
     /// them, at least. A peer that gets each write a moment later is not behind since the first write.
-    pub(super) fn lags(&self) -> BTreeMap<NodeId, (u64, Option<Moment>)> {
+    pub(super) fn lags(&self) -> BTreeMap<NodeId, (u64, Option<Instant>)> {
         let (vector, now) = (self.shard.vector(), self.env.clock.now());
         let linked = self.linked.lock();
         let mut peers = self.peers.lock();

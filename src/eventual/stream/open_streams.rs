@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use crate::stream::limits::{PRIMARY_KEPT, RELAY_PUT_OFF_MAX};
 use tetrarch_model::NodeId;
 use tetrarch_peer::Backlog;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The streams that this node reads in one namespace.
 #[derive(Debug, Default)]
@@ -20,18 +20,18 @@ pub(super) struct OpenStreams(BTreeMap<NodeId, OpenStream>);
 struct OpenStream {
     backlog: Backlog,
     /// The progress of the backlog as last seen, and when it was seen to grow.
-    progress: (u64, Option<Moment>),
+    progress: (u64, Option<Instant>),
     /// When the stream was opened, or last brought operations.
-    received_at: Moment,
+    received_at: Instant,
 }
 
 impl OpenStreams {
-    pub(super) fn opened(&mut self, source: NodeId, backlog: Backlog, now: Moment) {
+    pub(super) fn opened(&mut self, source: NodeId, backlog: Backlog, now: Instant) {
         let progress = (backlog.progress(), None);
         self.0.insert(source, OpenStream { backlog, progress, received_at: now });
     }
 
-    pub(super) fn received(&mut self, source: NodeId, now: Moment) {
+    pub(super) fn received(&mut self, source: NodeId, now: Instant) {
         self.0.entry(source).and_modify(|stream| stream.received_at = now);
     }
 
@@ -40,7 +40,7 @@ impl OpenStreams {
     }
 
     /// Returns whether the connection of the stream from a node is delivering a backlog.
-    pub(super) fn is_delivering(&mut self, source: NodeId, now: Moment) -> bool {
+    pub(super) fn is_delivering(&mut self, source: NodeId, now: Instant) -> bool {
         let Some(stream) = self.0.get_mut(&source) else { return false };
         let progress = stream.backlog.progress();
         if progress != stream.progress.0 {

@@ -10,18 +10,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::stream::limits::PRIMARY_KEPT;
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::Actor;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The preferred source of each actor, and the actors that other sources may stop sending.
 #[derive(Debug, Default)]
 pub(super) struct PreferredSources {
-    first: BTreeMap<Actor, (NodeId, Moment)>,
+    first: BTreeMap<Actor, (NodeId, Instant)>,
     pruned: BTreeMap<NodeId, BTreeSet<Actor>>,
 }
 
 impl PreferredSources {
     /// Records that an operation of an actor has arrived from a source.
-    pub(super) fn record_arrival(&mut self, actor: Actor, from: NodeId, is_new: bool, now: Moment) {
+    pub(super) fn record_arrival(
+        &mut self,
+        actor: Actor,
+        from: NodeId,
+        is_new: bool,
+        now: Instant,
+    ) {
         let (first, at) = self.first.entry(actor).or_insert((from, now));
         if *first == from {
             *at = now;
@@ -72,11 +78,11 @@ mod tests {
     #[test]
     fn only_the_second_source_is_stopped() {
         let mut preferred_sources = PreferredSources::default();
-        preferred_sources.record_arrival(A, ONE, true, Moment(0));
-        preferred_sources.record_arrival(A, TWO, true, Moment(1));
-        preferred_sources.record_arrival(A, ONE, false, Moment(2));
+        preferred_sources.record_arrival(A, ONE, true, Instant(0));
+        preferred_sources.record_arrival(A, TWO, true, Instant(1));
+        preferred_sources.record_arrival(A, ONE, false, Instant(2));
         assert!(preferred_sources.take_pruned(ONE).is_empty(), "it is the first");
-        preferred_sources.record_arrival(A, TWO, false, Moment(3));
+        preferred_sources.record_arrival(A, TWO, false, Instant(3));
         assert_eq!(preferred_sources.take_pruned(TWO), [A]);
         assert!(preferred_sources.take_pruned(TWO).is_empty());
     }
@@ -84,8 +90,8 @@ mod tests {
     #[test]
     fn silent_or_gone_source_is_replaced() {
         let mut preferred_sources = PreferredSources::default();
-        preferred_sources.record_arrival(A, ONE, true, Moment(0));
-        let later = Moment(0) + PRIMARY_KEPT + Duration::from_nanos(1);
+        preferred_sources.record_arrival(A, ONE, true, Instant(0));
+        let later = Instant(0) + PRIMARY_KEPT + Duration::from_nanos(1);
         preferred_sources.record_arrival(A, TWO, true, later);
         preferred_sources.record_arrival(A, ONE, false, later);
         assert_eq!(preferred_sources.take_pruned(ONE), [A]);
@@ -98,8 +104,8 @@ mod tests {
     #[test]
     fn actors_own_node_comes_before_all_others() {
         let mut preferred_sources = PreferredSources::default();
-        preferred_sources.record_arrival(A, ONE, true, Moment(0));
-        preferred_sources.record_arrival(A, NodeId(9), false, Moment(1));
+        preferred_sources.record_arrival(A, ONE, true, Instant(0));
+        preferred_sources.record_arrival(A, NodeId(9), false, Instant(1));
         assert_eq!(preferred_sources.take_pruned(ONE), [A]);
         assert!(preferred_sources.take_pruned(NodeId(9)).is_empty());
     }

@@ -6,19 +6,19 @@
 
 use std::time::Duration;
 
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Limits the bytes per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RateLimiter {
-    free_at: Moment,
+    free_at: Instant,
 }
 
 impl RateLimiter {
     /// Returns how long the sender must wait before it asks again to send these bytes. Zero means
     /// that they may be sent, and only then do they count: a sender that gives up while it waits
     /// has used nothing.
-    pub(super) fn wait(&mut self, bytes: usize, bytes_per_s: u64, now: Moment) -> Duration {
+    pub(super) fn wait(&mut self, bytes: usize, bytes_per_s: u64, now: Instant) -> Duration {
         if bytes_per_s == 0 {
             return Duration::ZERO;
         }
@@ -70,12 +70,12 @@ mod tests {
     #[test]
     fn rate_limit_delays_bytes_in_order() {
         let mut pacer = RateLimiter::default();
-        let half = Moment(0) + Duration::from_millis(500);
-        assert_eq!(pacer.wait(500, 1_000, Moment(0)), Duration::ZERO);
-        assert_eq!(pacer.wait(9_999, 1_000, Moment(0)), Duration::from_millis(500));
+        let half = Instant(0) + Duration::from_millis(500);
+        assert_eq!(pacer.wait(500, 1_000, Instant(0)), Duration::ZERO);
+        assert_eq!(pacer.wait(9_999, 1_000, Instant(0)), Duration::from_millis(500));
         assert_eq!(pacer.wait(500, 1_000, half), Duration::ZERO, "what was given up cost nothing");
         assert_eq!(pacer.wait(1, 1_000, half), Duration::from_millis(500));
-        let late = Moment(9_000_000_000);
+        let late = Instant(9_000_000_000);
         assert_eq!(pacer.wait(1, 1_000, late), Duration::ZERO);
         assert_eq!(pacer.wait(1, 1_000, late), Duration::from_millis(1), "quiet time is not saved");
         assert_eq!(time_of(2_000, 1_000), Duration::from_secs(2));

@@ -39,7 +39,7 @@ impl ReorderBuffer {
     ///
     /// # Errors
     ///
-    /// When there is no room; the operation is not kept.
+    /// When there is no space; the operation is not kept.
     pub(super) fn add(&mut self, op: Op) -> Result<(), ReorderBufferFull> {
         if self.has(&op) {
             return Ok(());

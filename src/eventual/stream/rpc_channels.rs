@@ -36,15 +36,15 @@ pub(super) const LOCAL_ROWS: CallChannel<(NamespaceId, Vector), LocalRows> =
     CallChannel::new(33, Data, Encoding::tagged::<4>(), Encoding::POSTCARD);
 
 fn encode_state((digest, status): &(ReplicaDigest, ReplicaStatus)) -> Bytes {
-    codec::seal(digest, &[&codec::seal(status, &[])])
+    codec::encode(digest, &[&codec::encode(status, &[])])
 }
 
 fn decode_state(bytes: &Bytes) -> Result<(ReplicaDigest, ReplicaStatus), CodecError> {
-    let (digest, rest) = codec::open("digest of a replica", bytes)?;
+    let (digest, rest) = codec::decode("digest of a replica", bytes)?;
     let status = match rest.is_empty() {
         // Release 0.1.0 does not know incomplete replicas.
         true => ReplicaStatus { is_complete: true, epoch: Some(u64::MAX), cells: 0 },
-        false => codec::open("status of a replica", &rest)?.0,
+        false => codec::decode("status of a replica", &rest)?.0,
     };
     Ok((digest, status))
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::stream::limits::{
     STREAM_BATCH_BYTES, STREAM_DELAY_TARGET, STREAM_DRAIN_EVERY, STREAM_WINDOW_BYTES_MIN,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The window of one stream.
 #[derive(Debug)]
@@ -26,12 +26,12 @@ pub(super) struct SendWindow {
     limit_max: u64,
     /// The shortest time until a credit since the last drain.
     base_delay: Duration,
-    drains_at: Moment,
+    drains_at: Instant,
 }
 
 #[derive(Debug)]
 struct Sent {
-    at: Moment,
+    at: Instant,
     /// The bytes of the stream up to the end of this message.
     end: u64,
     /// The bytes that were in flight with it.
@@ -50,23 +50,23 @@ impl SendWindow {
         self.in_flight.is_empty()
     }
 
-    pub(super) fn has_room(&self, now: Moment) -> bool {
+    pub(super) fn has_space(&self, now: Instant) -> bool {
         self.is_empty() || self.sent - self.credited < self.limit_at(now).min(self.limit_max)
     }
 
-    fn limit_at(&self, now: Moment) -> u64 {
+    fn limit_at(&self, now: Instant) -> u64 {
         if now < self.drains_at { self.limit } else { STREAM_WINDOW_BYTES_MIN }
     }
 
     /// Returns the bytes of operations for one message. The one that measures the base delay is short.
-    pub(super) fn batch_bytes(&self, now: Moment) -> usize {
+    pub(super) fn batch_bytes(&self, now: Instant) -> usize {
         usize::try_from(self.limit_at(now) / 2).unwrap_or(usize::MAX).min(STREAM_BATCH_BYTES)
     }
 
-    pub(super) fn record_sent(&mut self, now: Moment, bytes: u64) {
+    pub(super) fn record_sent(&mut self, now: Instant, bytes: u64) {
         if now >= self.drains_at {
             let period = u64::try_from(STREAM_DRAIN_EVERY.as_nanos()).unwrap_or(u64::MAX);
-            self.drains_at = Moment((now.0 + 1).next_multiple_of(period));
+            self.drains_at = Instant((now.0 + 1).next_multiple_of(period));
             self.base_delay = Duration::MAX;
         }
         self.sent += bytes;
@@ -77,7 +77,7 @@ impl SendWindow {
         });
     }
 
-    pub(super) fn record_credit(&mut self, now: Moment, bytes: u64) {
+    pub(super) fn record_credit(&mut self, now: Instant, bytes: u64) {
         self.credited = self.credited.saturating_add(bytes).min(self.sent);
         let taken = self.in_flight.partition_point(|sent| sent.end <= self.credited);
         for sent in self.in_flight.drain(..taken) {
@@ -107,15 +107,15 @@ mod tests {
         {
             let round_trip = Duration::from_millis(round_trip_ms);
             let (mut window, mut credits) = (SendWindow::new(STREAM_WINDOW_BYTES), VecDeque::new());
-            let (mut now, mut free_at, mut longest) = (Moment(0), Moment(0), Duration::ZERO);
-            while now < Moment(0) + Duration::from_secs(100) {
-                while window.has_room(now) {
+            let (mut now, mut free_at, mut longest) = (Instant(0), Instant(0), Duration::ZERO);
+            while now < Instant(0) + Duration::from_secs(100) {
+                while window.has_space(now) {
                     let bytes = window.batch_bytes(now);
                     free_at = free_at.max(now) + time_of(bytes, bytes_per_s);
                     window.record_sent(now, bytes as u64);
                     credits.push_back((free_at + round_trip, bytes as u64));
                 }
-                if now > Moment(0) + Duration::from_secs(3) {
+                if now > Instant(0) + Duration::from_secs(3) {
                     longest = longest.max(free_at.since(now));
                 }
                 let (at, bytes) = credits.pop_front().unwrap();

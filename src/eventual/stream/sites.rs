@@ -15,7 +15,7 @@ use crate::stream::limits::{CARRIER_STALL_MAX, RELAY_PUT_OFF_MAX, STREAM_RETRY_M
 use tetrarch_model::NodeId;
 use tetrarch_model::eventual::{Actor, Vector};
 use tetrarch_peer::Backlog;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// What a stream from this node sends at once.
@@ -35,16 +35,16 @@ pub(super) enum Role {
 #[derive(Debug)]
 pub(super) struct StreamProgress {
     peer: NodeId,
-    opened_at: Moment,
+    opened_at: Instant,
     backlog: Backlog,
     /// The progress of the backlog as last seen, and when it was seen to grow.
-    delivered: Mutex<(u64, Moment)>,
+    delivered: Mutex<(u64, Instant)>,
     /// Since when the source has waited for credit without getting any.
-    pub(super) waits_since: Mutex<Option<Moment>>,
+    pub(super) waits_since: Mutex<Option<Instant>>,
 }
 
 impl StreamProgress {
-    pub(super) fn new(peer: NodeId, backlog: Backlog, now: Moment) -> Arc<Self> {
+    pub(super) fn new(peer: NodeId, backlog: Backlog, now: Instant) -> Arc<Self> {
         let delivered = Mutex::new((backlog.progress(), now));
         Arc::new(Self { peer, opened_at: now, backlog, delivered, waits_since: Mutex::default() })
     }
@@ -54,7 +54,7 @@ impl StreamProgress {
     }
 
     /// Returns whether the subscriber takes nothing, and a slow link does not explain that.
-    fn is_stalled(&self, now: Moment) -> bool {
+    fn is_stalled(&self, now: Instant) -> bool {
         let (mut delivered, progress) = (self.delivered.lock(), self.backlog.progress());
         if progress != delivered.0 {
             *delivered = (progress, now);
@@ -78,9 +78,9 @@ pub(super) struct Sites {
     /// The remote node that last sent operations of each actor.
     senders: BTreeMap<Actor, NodeId>,
     /// When a state sync into this node last made progress.
-    pub(super) rows_at: Option<Moment>,
+    pub(super) rows_at: Option<Instant>,
     /// Since when this node has waited for rows that a local node has.
-    pub(super) awaits_rows_since: Option<Moment>,
+    pub(super) awaits_rows_since: Option<Instant>,
 }
 
 impl Sites {
@@ -116,7 +116,7 @@ impl Sites {
     pub(super) fn assign(
         &mut self,
         stream: &Arc<StreamProgress>,
-        now: Moment,
+        now: Instant,
         has_all_of: impl Fn(NodeId) -> bool,
     ) -> Role {
         let Some(&site) = self.remote.get(&stream.peer) else {

@@ -30,7 +30,7 @@ use tetrarch_model::NodeId;
 use tetrarch_model::codec::CodecError;
 use tetrarch_model::eventual::{Actor, Vector};
 use tetrarch_peer::PeerStream;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Why the source ended a stream.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub(super) struct StreamSource {
     relay: Relay,
     role: Role,
     progress: Arc<StreamProgress>,
-    relays_end_at: Moment,
+    relays_end_at: Instant,
     /// Actors of which the cursor has passed an operation that the subscriber may lack.
     skipped: BTreeSet<Actor>,
     /// The log index at which the source continues.
@@ -74,10 +74,10 @@ pub(super) struct StreamSource {
     window: SendWindow,
     /// The subscriber's last request in a state sync, if it is not answered yet.
     pub(super) request: Option<SubscriberMessage>,
-    next_tick: Moment,
+    next_tick: Instant,
     reported: Vector,
     /// When a message was last sent or received.
-    lively_at: Moment,
+    lively_at: Instant,
     /// Whether the subscriber has reported its vector and waits for an answer.
     must_answer: bool,
 }
@@ -259,7 +259,7 @@ impl StreamSource {
         })
     }
 
-    /// Sends operations while there are any and the window has room.
+    /// Sends operations while there are any and the window has space.
     async fn send_ops(&mut self) -> Result<(), SourceEnd> {
         while self.has_credit() && self.cursor <= self.sync.shard.log_tail() {
             let bytes = self.window.batch_bytes(self.sync.env.clock.now());
@@ -364,7 +364,7 @@ impl StreamSource {
     }
 
     pub(super) fn has_credit(&self) -> bool {
-        self.window.has_room(self.sync.env.clock.now())
+        self.window.has_space(self.sync.env.clock.now())
     }
 
     /// Handles a message of the subscriber.
@@ -457,8 +457,8 @@ impl StreamSource {
             tokio::select! {
                 biased;
                 request = self.stream.recv.recv() => self.handle_message(request)?,
-                room = send.reserve() => {
-                    room.map_err(|_closed| SourceEnd::Gone)?.send(bytes);
+                free_space = send.reserve() => {
+                    free_space.map_err(|_closed| SourceEnd::Gone)?.send(bytes);
                     self.lively_at = self.sync.env.clock.now();
                     return Ok(());
                 }

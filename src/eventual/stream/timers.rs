@@ -8,24 +8,24 @@
 use std::time::Duration;
 
 use crate::stream::limits::{STREAM_ASK_EVERY, VECTOR_EVERY};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The timers of one stream, at its subscriber.
 #[derive(Debug)]
 pub(super) struct StreamTimers {
     silence_max: Duration,
     must_report: bool,
-    report_at: Moment,
-    ask_at: Moment,
-    waits_since: Option<Moment>,
-    ends_at: Option<Moment>,
+    report_at: Instant,
+    ask_at: Instant,
+    waits_since: Option<Instant>,
+    ends_at: Option<Instant>,
     /// The progress of the connection's backlog, as last seen.
     progress: u64,
 }
 
 impl StreamTimers {
     /// Starts the timers of an opened stream: its source must send a first message.
-    pub(super) fn new(now: Moment, silence_max: Duration) -> Self {
+    pub(super) fn new(now: Instant, silence_max: Duration) -> Self {
         Self {
             silence_max,
             // The first report adds the digests, which the request does not contain.
@@ -55,14 +55,14 @@ impl StreamTimers {
 
     /// Records the progress of the connection's backlog. While it grows, the source's message may be
     /// waiting there.
-    pub(super) fn observe_backlog(&mut self, now: Moment, progress: u64) {
+    pub(super) fn observe_backlog(&mut self, now: Instant, progress: u64) {
         if std::mem::replace(&mut self.progress, progress) != progress {
             self.waits_since = self.waits_since.map(|_| now);
         }
     }
 
     /// Records that the source has stopped reading; its earlier messages may still arrive.
-    pub(super) fn closed(&mut self, now: Moment) {
+    pub(super) fn closed(&mut self, now: Instant) {
         self.ends_at.get_or_insert(now + VECTOR_EVERY);
     }
 
@@ -72,14 +72,14 @@ impl StreamTimers {
     }
 
     /// Returns whether the stream counts as dead.
-    pub(super) fn is_over(&self, now: Moment) -> bool {
+    pub(super) fn is_over(&self, now: Instant) -> bool {
         let is_silent = self.waits_since.is_some_and(|since| now >= since + self.silence_max);
         is_silent || self.ends_at.is_some_and(|end| now >= end)
     }
 
     /// Returns whether a report or a check of the buffered operations is due. If so, it counts as
     /// done.
-    pub(super) fn is_due(&mut self, now: Moment, holds: bool) -> bool {
+    pub(super) fn is_due(&mut self, now: Instant, holds: bool) -> bool {
         let is_due = now >= self.ask_at || ((self.must_report || holds) && now >= self.report_at);
         if is_due {
             self.must_report = false;
@@ -91,7 +91,7 @@ impl StreamTimers {
     }
 
     /// Returns the time until something is due, if nothing happens before.
-    pub(super) fn time_left(&self, now: Moment, holds: bool) -> Duration {
+    pub(super) fn time_left(&self, now: Instant, holds: bool) -> Duration {
         let report_at = (self.must_report || holds).then_some(self.report_at);
         let silent_at = self.waits_since.map(|since| since + self.silence_max);
         let next = [Some(self.ask_at), report_at, silent_at, self.ends_at];
@@ -107,10 +107,10 @@ mod tests {
 
     #[test]
     fn unchanged_vector_is_reported_less_often() {
-        let mut timers = StreamTimers::new(Moment(0), SILENCE);
-        assert!(!timers.is_due(Moment(1), true));
-        assert_eq!(timers.time_left(Moment(0), false), VECTOR_EVERY);
-        let reported_at = Moment(0) + VECTOR_EVERY;
+        let mut timers = StreamTimers::new(Instant(0), SILENCE);
+        assert!(!timers.is_due(Instant(1), true));
+        assert_eq!(timers.time_left(Instant(0), false), VECTOR_EVERY);
+        let reported_at = Instant(0) + VECTOR_EVERY;
         assert!(timers.is_due(reported_at, false) && !timers.must_report());
         timers.received();
         assert_eq!(timers.time_left(reported_at, false), STREAM_ASK_EVERY);
@@ -123,17 +123,17 @@ mod tests {
 
     #[test]
     fn silent_source_times_out_but_idle_one_does_not() {
-        let mut timers = StreamTimers::new(Moment(0), SILENCE);
-        assert!(!timers.is_over(Moment(1)) && timers.is_over(Moment(0) + SILENCE));
+        let mut timers = StreamTimers::new(Instant(0), SILENCE);
+        assert!(!timers.is_over(Instant(1)) && timers.is_over(Instant(0) + SILENCE));
         timers.received();
-        assert!(!timers.is_over(Moment(u64::MAX)));
-        assert!(timers.is_due(Moment(0) + STREAM_ASK_EVERY, false));
-        assert!(timers.is_over(Moment(0) + STREAM_ASK_EVERY + SILENCE));
+        assert!(!timers.is_over(Instant(u64::MAX)));
+        assert!(timers.is_due(Instant(0) + STREAM_ASK_EVERY, false));
+        assert!(timers.is_over(Instant(0) + STREAM_ASK_EVERY + SILENCE));
     }
 
     #[test]
     fn time_in_the_backlog_of_the_connection_is_no_silence() {
-        let (mut timers, late) = (StreamTimers::new(Moment(0), SILENCE), Moment(0) + SILENCE);
+        let (mut timers, late) = (StreamTimers::new(Instant(0), SILENCE), Instant(0) + SILENCE);
         timers.observe_backlog(late, 5);
         assert!(!timers.is_over(late));
         timers.observe_backlog(late + SILENCE, 5);
@@ -142,10 +142,10 @@ mod tests {
 
     #[test]
     fn messages_of_closed_source_have_time_to_arrive() {
-        let mut timers = StreamTimers::new(Moment(0), SILENCE);
+        let mut timers = StreamTimers::new(Instant(0), SILENCE);
         timers.received();
-        timers.closed(Moment(0));
-        assert!(timers.is_closed() && !timers.is_over(Moment(1)));
-        assert!(timers.is_over(Moment(0) + VECTOR_EVERY));
+        timers.closed(Instant(0));
+        assert!(timers.is_closed() && !timers.is_over(Instant(1)));
+        assert!(timers.is_over(Instant(0) + VECTOR_EVERY));
     }
 }

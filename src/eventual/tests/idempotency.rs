@@ -174,7 +174,7 @@ async fn duplicates_are_bounded_and_come_in_pages() {
     let rows = shard.inner.shard_rows.clone();
     let mut batch = WriteBatch::new(rows, Default::default(), Default::default());
     batch.retention = shard.inner.retention();
-    let count = tetrarch_model::codec::seal_whole(&DUPLICATES_MAX, 8);
+    let count = tetrarch_model::codec::encode_whole(&DUPLICATES_MAX, 8);
     batch.put_row(Bytes::from_static(DUPLICATE_COUNT_KEY), Some(count));
     let before = batch.scan(&all_duplicates(), 9).unwrap();
     let [a, b] = writes[2].each_ref().map(|w| IdempotencyRow { body: 1, dot: w.dot, hlc: w.hlc });

@@ -38,7 +38,7 @@ use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::NamespaceLimits;
 use tetrarch_runtime::clock::ManualClock;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Moment, Rng, Tasks};
+use tetrarch_runtime::{Clock, Env, Instant, Rng, Tasks};
 use tetrarch_storage::disk::SimDisk;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
@@ -80,7 +80,7 @@ impl TestClock {
 }
 
 impl Clock for TestClock {
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.manual.now()
     }
 

@@ -134,7 +134,7 @@ async fn interrupted_drop_completes_at_next_start() {
 async fn slow_answer_of_a_peer_does_not_hide_a_clock_lead() {
     let host = TestNode::new(1, DataType::Counter, 2);
     let run = start(&host);
-    let hear = |behind_ms: u64, asked: Moment| {
+    let hear = |behind_ms: u64, asked: Instant| {
         for node in [2, 3] {
             run.shards.clock_heard(NodeId(node), host.clock.wall_ms() - behind_ms, asked);
         }

@@ -40,7 +40,7 @@ use crate::request::client_certificate::ClientIdentity;
 use crate::request::error::HttpError;
 use crate::request::{audit, trace};
 use protocol::FirstBytes;
-use tetrarch_runtime::{Clock, Moment};
+use tetrarch_runtime::{Clock, Instant};
 
 pub(crate) use protocol::{BegunStream, Http2Start};
 
@@ -86,7 +86,7 @@ pub(crate) struct ConnectionActivity {
     /// say that the client is idle.
     has_looked: AtomicBool,
     /// When the connection began.
-    began: Moment,
+    began: Instant,
     /// Whether a request has arrived.
     is_used: AtomicBool,
     /// Since when the client neither reads nor sends; 0 while it reads.
@@ -203,7 +203,7 @@ impl ConnectionActivity {
     pub(crate) fn time_left(&self, head: Duration, stall: Duration) -> Option<Duration> {
         let phase = self.phase.load(Ordering::Relaxed);
         let stalled = self.stalled.load(Ordering::Relaxed);
-        let remaining = |since: u64, max: Duration| (Moment(since) + max).since(self.clock.now());
+        let remaining = |since: u64, max: Duration| (Instant(since) + max).since(self.clock.now());
         match (Phase::of(phase), stalled) {
             (Phase::Head, _) => Some(remaining(phase >> 2, head)),
             (_, 0) => None,

@@ -33,7 +33,7 @@ use crate::request::trace::{self, TracedRequest};
 use crate::request::{cors, origin, urgent};
 use crate::{ApiState, ClientCertificate};
 use tetrarch_model::NamespaceId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::request_counts::{CountedNamespace, RequestKind};
 use tetrarch_service::{Access, Admission, ErrorCode, Outcome, RequestId, Session};
 use tetrarch_tls::CertificateOwner;
@@ -159,7 +159,7 @@ pub(crate) struct RequestInProgress<'a> {
     state: &'a ApiState,
     entry: Option<&'static RouteEntry>,
     method: &'static str,
-    began: Moment,
+    began: Instant,
     /// Where the request is counted by namespace.
     counted: Option<(CountedNamespace, RequestKind)>,
     id: HeaderValue,

@@ -29,7 +29,7 @@ use crate::{ApiState, HttpService};
 use tetrarch_model::etcd::Span;
 use tetrarch_placement::Right;
 use tetrarch_service::request_counts::RequestKind;
-use tetrarch_service::{Access, Context, ErrorCode, Outcome, Place, Service};
+use tetrarch_service::{Access, Context, ErrorCode, Outcome, Service, UserPermit};
 use tetrarch_wire as wire;
 
 /// The route under which metrics count these requests.
@@ -62,7 +62,7 @@ pub struct OtherRequest<'a> {
     handling: RequestInProgress<'a>,
     request_ctx: RequestContext,
     /// Its place, once it waits.
-    waiting: Option<Place>,
+    waiting: Option<UserPermit>,
 }
 
 impl std::fmt::Debug for OtherRequest<'_> {
@@ -213,16 +213,16 @@ impl OtherRequest<'_> {
         read.map_err(|error| self.refused(error))
     }
 
-    /// Exchanges the place of a request that waits for that of a watch.
+    /// Exchanges the permit of a request that waits for that of a watch.
     ///
     /// # Errors
     ///
     /// When the user has its share of the watches.
     pub fn begin_wait(&mut self) -> Result<(), Refused> {
         if self.waiting.is_none() {
-            let place =
+            let user_permit =
                 self.state.permits.watch(self.access()).map_err(|full| self.refused(full))?;
-            self.waiting = Some(place);
+            self.waiting = Some(user_permit);
             self.handling.begin_wait(&WAIT_ROUTE);
         }
         Ok(())

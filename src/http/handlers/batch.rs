@@ -8,7 +8,7 @@
 //! length of the body, and is reserved in the budget of the node.
 //! A client may send everything before it reads, up to a limit on waiting
 //! results. Operations on one key are executed in the order of their lines. An invalid line gets an
-//! error in its place and does not affect the others. A batch whose client stalls is ended, and
+//! error in its permit and does not affect the others. A batch whose client stalls is ended, and
 //! lines without a result were not executed.
 
 mod chunk;
@@ -60,7 +60,7 @@ use results::{Results, Unread};
 use summary::BatchSession;
 use tetrarch_runtime::Tasks;
 use tetrarch_service::memory::Purpose;
-use tetrarch_service::{ErrorCode, Place};
+use tetrarch_service::{ErrorCode, UserPermit};
 use tetrarch_wire::NDJSON;
 
 pub(crate) use result::{
@@ -118,9 +118,9 @@ pub(crate) async fn batch(
         budget,
         traces: state.traces.clone(),
     };
-    let place = state.permits.batch(&request_ctx.access)?;
+    let user_permit = state.permits.batch(&request_ctx.access)?;
     let needs_reader = run.results.needs_reader.clone();
-    let answer = answer(run, lines, &env.tasks, place);
+    let answer = answer(run, lines, &env.tasks, user_permit);
     let mut response = Response::new(Body::from_stream(answer));
     response.extensions_mut().insert(needs_reader);
     let headers = response.headers_mut();
@@ -147,8 +147,8 @@ impl BatchRun {
         let (mut held, mut body_end) = (None::<BatchChunk>, None::<BodyEnd>);
         let mut totals = Totals::default();
         loop {
-            let has_room = results.has_room();
-            if has_room && let Some(chunk) = held.take_if(|chunk| running.can_start(chunk)) {
+            let has_capacity = results.has_capacity();
+            if has_capacity && let Some(chunk) = held.take_if(|chunk| running.can_start(chunk)) {
                 running.start(self, chunk);
             }
             tokio::select! {
@@ -160,7 +160,7 @@ impl BatchRun {
                     lines.limits.adapt(done.reads, done.read_bytes);
                     totals.add(done);
                 }
-                waited = results.wait_for_room(), if held.is_some() && !has_room => {
+                waited = results.wait_for_capacity(), if held.is_some() && !has_capacity => {
                     if let Err(unread) = waited {
                         (held, body_end) = (None, Some(unread.into()));
                     }
@@ -196,7 +196,7 @@ fn answer(
     run: BatchRun,
     lines: LineReader,
     tasks: &Tasks,
-    place: Place,
+    user_permit: UserPermit,
 ) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> + use<> {
     let (remaining, results) = (CancellationToken::new(), Arc::clone(&run.results));
     let cancel_on_drop = remaining.clone().drop_guard();
@@ -211,7 +211,7 @@ fn answer(
                 yield Ok(piece);
             }
         }
-        drop((place, cancel_on_drop));
+        drop((user_permit, cancel_on_drop));
     }
 }
 

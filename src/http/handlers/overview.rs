@@ -30,7 +30,7 @@ use tetrarch_admin::overview::{Overview, health};
 use tetrarch_placement::Mode;
 use tetrarch_runtime::clock::sleep_until;
 use tetrarch_service::request_counts::{NamespaceRequests, RequestTimes, bucket_ends};
-use tetrarch_service::{Access, Place};
+use tetrarch_service::{Access, UserPermit};
 use tetrarch_wire::{
     ClusterOverview, DiskView, EventualSummary, LatencyView, NDJSON, NamespaceLoad,
     NamespaceSummary, NodeLoad, OverviewDocument, ProblemView, TransactionLoad,
@@ -134,11 +134,11 @@ fn rendered(state: &ApiState, overview: &Overview, access: &Access) -> Bytes {
 fn follow(
     state: ApiState,
     access: Access,
-    permit: Place,
+    permit: UserPermit,
 ) -> impl futures_util::Stream<Item = Result<Bytes, std::convert::Infallible>> {
     async_stream::stream! {
         let env = state.service.env().clone();
-        let mut shown: Option<(u64, tetrarch_runtime::Moment)> = None;
+        let mut shown: Option<(u64, tetrarch_runtime::Instant)> = None;
         while !env.tasks.are_waits_ended() {
             let overview = state.admin.overview(OVERVIEW_EVERY_MIN).await;
             let now = env.clock.now();

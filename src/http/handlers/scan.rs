@@ -33,11 +33,11 @@ use crate::request::parameters::query::{
 use crate::request::parameters::sets;
 use crate::request::parse::accept::Accept;
 use crate::request::parse::{Query, namespace_path, text_header};
-use crate::request::response_head::cursor_room;
+use crate::request::response_head::cursor_capacity;
 use crate::request::response_headers::{KvHeaders, reuse_headers, with_origin};
 use tetrarch_service::{
-    CursorRoom, ErrorCode, KeyRange, Place, ReadMode, RowFields, ScanRequest, ScanStream, Session,
-    SessionOrigin,
+    CursorCapacity, ErrorCode, KeyRange, ReadMode, RowFields, ScanRequest, ScanStream, Session,
+    SessionOrigin, UserPermit,
 };
 use tetrarch_wire::{
     ENTRY_TYPE, KV_CONFIRM, NDJSON, PrefixDeleted, ScanEnd, ScanPage, StreamError,
@@ -104,11 +104,11 @@ pub(crate) async fn list(
     let mut scanned =
         service.scan(&namespace, request.clone(), limit, cursor.as_deref(), context()).await?;
     if let Some(length) = scanned.next.as_ref().map(String::len) {
-        let room = room_in_link(&parts, request_ctx, &scanned.view);
+        let capacity_left = capacity_in_link(&parts, request_ctx, &scanned.view);
         // The future is large, and few cursors need it.
-        if length > room.bytes {
+        if length > capacity_left.bytes {
             service
-                .shorten_cursor(&namespace, request, &mut scanned, room, context())
+                .shorten_cursor(&namespace, request, &mut scanned, capacity_left, context())
                 .boxed()
                 .await;
         }
@@ -196,15 +196,15 @@ pub(crate) fn link(parts: &Parts, next: &str) -> Option<HeaderValue> {
 }
 
 /// Returns the room for the cursor in the link of a page that reflects `seen`.
-pub(crate) fn room_in_link(
+pub(crate) fn capacity_in_link(
     parts: &Parts,
     request_ctx: &RequestContext,
     seen: &Session,
-) -> CursorRoom {
+) -> CursorCapacity {
     let mut session = request_ctx.session.clone();
     session.merge(seen);
     let session_bytes = session.to_string().len() + SessionOrigin::TEXT_BYTES_MAX;
-    cursor_room(parts, session_bytes + link(parts, "").map_or(0, |link| link.len()))
+    cursor_capacity(parts, session_bytes + link(parts, "").map_or(0, |link| link.len()))
 }
 
 /// Returns a short value as one line of JSON.
@@ -218,7 +218,7 @@ fn lines(
     state: ApiState,
     request_ctx: RequestContext,
     mut stream: ScanStream,
-    permit: Place,
+    permit: UserPermit,
 ) -> impl futures_util::Stream<Item = Result<Bytes, std::convert::Infallible>> {
     async_stream::stream! {
         let mut count = 0u64;

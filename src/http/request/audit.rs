@@ -244,8 +244,8 @@ impl AuditLog {
     /// Returns whether the queue had room for the line.
     fn enqueue(&self, line: QueuedLine) -> bool {
         let (queued, bytes) = (self.counts.queued(line.kind), line.bytes());
-        let has_room = queued.fetch_add(bytes, Ordering::Relaxed) + bytes <= AUDIT_QUEUE_BYTES;
-        let is_queued = has_room && self.records.try_send(line).is_ok();
+        let has_capacity = queued.fetch_add(bytes, Ordering::Relaxed) + bytes <= AUDIT_QUEUE_BYTES;
+        let is_queued = has_capacity && self.records.try_send(line).is_ok();
         if !is_queued {
             queued.fetch_sub(bytes, Ordering::Relaxed);
         }

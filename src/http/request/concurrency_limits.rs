@@ -5,7 +5,7 @@
 //! of their response is sent. A request that waits for a lock holds a permit here and a request
 //! permit.
 //! Promises: a permit is held until it is dropped; getting one never waits. No user gets all
-//! places of a kind that users share ([`SharedPlaces`]).
+//! permits of a kind that users share ([`SharedPermits`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ use crate::limits::{
 use tetrarch_admin::Admin;
 use tetrarch_runtime::descriptors::Descriptors;
 use tetrarch_service::limits::WATCHES_RESERVE_DIVISOR;
-use tetrarch_service::{Access, ErrorCode, LimitUsage, Place, SharedPlaces};
+use tetrarch_service::{Access, ErrorCode, LimitUsage, SharedPermits, UserPermit};
 
 /// The limit that a route counts against before its handler runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,25 +40,26 @@ pub(crate) enum LimitClass {
 const TOO_MANY_REQUESTS: &str = "this node is at its limit of concurrent requests";
 
 /// Permission to serve one request of [`LimitClass::Request`]. Below the limit a counter is enough,
-/// which costs less than a place of a user.
+/// which costs less than a permit of a user.
 #[derive(Debug)]
 pub(crate) struct RequestPermit<'a> {
     /// The counter that includes it.
     running: &'a AtomicUsize,
-    /// The reserve in which its user needs a place, and whether a client without a user passes.
-    reserve: Option<(&'a SharedPlaces, bool)>,
-    in_reserve: Option<Place>,
+    /// The reserve in which its user needs a permit, and whether a client without a user passes.
+    reserve: Option<(&'a SharedPermits, bool)>,
+    in_reserve: Option<UserPermit>,
 }
 
 impl RequestPermit<'_> {
-    /// Refuses a request beyond the limit, unless its user gets a place in the reserve.
+    /// Refuses a request beyond the limit, unless its user gets a permit in the reserve.
     pub(crate) fn confirm(&mut self, access: &Access) -> Result<(), HttpError> {
         if let Some((reserve, is_open)) = self.reserve
             && self.in_reserve.is_none()
             && (access.user().is_some() || !is_open)
         {
-            let place = access.user().and_then(|_| reserve.take(access));
-            self.in_reserve = Some(place.ok_or_else(|| HttpError::overloaded(TOO_MANY_REQUESTS))?);
+            let user_permit = access.user().and_then(|_| reserve.take(access));
+            self.in_reserve =
+                Some(user_permit.ok_or_else(|| HttpError::overloaded(TOO_MANY_REQUESTS))?);
         }
         Ok(())
     }
@@ -76,38 +77,38 @@ pub(crate) struct ConcurrencyLimits {
     /// The number of requests being served, and its maximum without the reserve.
     requests: Arc<AtomicUsize>,
     requests_max: usize,
-    request_reserve: SharedPlaces,
+    request_reserve: SharedPermits,
     /// The number of further requests with a [`Precedence`].
     preferred: Arc<AtomicUsize>,
-    urgent_reserve: SharedPlaces,
-    watches: SharedPlaces,
-    batches: SharedPlaces,
-    scans: SharedPlaces,
+    urgent_reserve: SharedPermits,
+    watches: SharedPermits,
+    batches: SharedPermits,
+    scans: SharedPermits,
     /// Only administrators of the cluster read rows.
     rows: Arc<Semaphore>,
-    overviews: SharedPlaces,
-    lock_waits: SharedPlaces,
-    imports: SharedPlaces,
+    overviews: SharedPermits,
+    lock_waits: SharedPermits,
+    imports: SharedPermits,
     pub(crate) slow_bodies: SlowBodies,
 }
 
 impl ConcurrencyLimits {
     pub(crate) fn new(options: &HttpOptions) -> Self {
-        let with_reserve = |limit| SharedPlaces::new(limit, limit / RESERVE_DIVISOR);
+        let with_reserve = |limit| SharedPermits::new(limit, limit / RESERVE_DIVISOR);
         let connections = Descriptors::now().clients();
         Self {
             requests: Arc::default(),
             preferred: Arc::default(),
-            urgent_reserve: SharedPlaces::new(0, options.requests_max / RESERVE_DIVISOR),
+            urgent_reserve: SharedPermits::new(0, options.requests_max / RESERVE_DIVISOR),
             requests_max: options.requests_max,
-            request_reserve: SharedPlaces::new(0, options.requests_max / RESERVE_DIVISOR),
+            request_reserve: SharedPermits::new(0, options.requests_max / RESERVE_DIVISOR),
             // Watches are long: some connections must stay free for short requests.
-            watches: SharedPlaces::new(
+            watches: SharedPermits::new(
                 options.watches_max.min(connections.div_ceil(4) * 3),
                 options.watches_max.div_ceil(WATCHES_RESERVE_DIVISOR).min(connections / 8),
             ),
-            batches: SharedPlaces::new(BATCHES_MAX, BATCHES_MAX),
-            scans: SharedPlaces::new(SCAN_STREAMS_MAX, SCAN_STREAMS_MAX),
+            batches: SharedPermits::new(BATCHES_MAX, BATCHES_MAX),
+            scans: SharedPermits::new(SCAN_STREAMS_MAX, SCAN_STREAMS_MAX),
             rows: Arc::new(Semaphore::new(ROW_STREAMS_MAX)),
             overviews: with_reserve(OVERVIEWS_MAX),
             lock_waits: with_reserve(LOCK_WAITS_MAX),
@@ -121,7 +122,7 @@ impl ConcurrencyLimits {
         let (running, max) = (Arc::clone(&self.requests), self.requests_max);
         admin
             .report_limit("requests", move || LimitUsage::of(running.load(Ordering::Relaxed), max));
-        for (name, places) in [
+        for (name, user_permits) in [
             ("batches", &self.batches),
             ("imports", &self.imports),
             ("lock_waits", &self.lock_waits),
@@ -129,8 +130,8 @@ impl ConcurrencyLimits {
             ("scan_streams", &self.scans),
             ("watches", &self.watches),
         ] {
-            let places = places.clone();
-            admin.report_limit(name, move || places.usage());
+            let user_permits = user_permits.clone();
+            admin.report_limit(name, move || user_permits.usage());
         }
     }
 
@@ -169,19 +170,19 @@ impl ConcurrencyLimits {
         })
     }
 
-    /// Returns a place for a watch.
-    pub(crate) fn watch(&self, access: &Access) -> Result<Place, HttpError> {
+    /// Returns a permit for a watch.
+    pub(crate) fn watch(&self, access: &Access) -> Result<UserPermit, HttpError> {
         take(&self.watches, access, "watches")
             .map_err(|error| HttpError { code: ErrorCode::TooManyWatches, ..error })
     }
 
-    /// Returns a place for a batch.
-    pub(crate) fn batch(&self, access: &Access) -> Result<Place, HttpError> {
+    /// Returns a permit for a batch.
+    pub(crate) fn batch(&self, access: &Access) -> Result<UserPermit, HttpError> {
         take(&self.batches, access, "batches")
     }
 
-    /// Returns a place for a streamed scan.
-    pub(crate) fn scan(&self, access: &Access) -> Result<Place, HttpError> {
+    /// Returns a permit for a streamed scan.
+    pub(crate) fn scan(&self, access: &Access) -> Result<UserPermit, HttpError> {
         take(&self.scans, access, "scans")
     }
 
@@ -192,24 +193,28 @@ impl ConcurrencyLimits {
             .ok_or_else(|| HttpError::overloaded("this node is at its limit of concurrent backups"))
     }
 
-    /// Returns a place for an overview of the cluster.
-    pub(crate) fn overview(&self, access: &Access) -> Result<Place, HttpError> {
+    /// Returns a permit for an overview of the cluster.
+    pub(crate) fn overview(&self, access: &Access) -> Result<UserPermit, HttpError> {
         take(&self.overviews, access, "overviews")
     }
 
-    /// Returns a place for an import.
-    pub(crate) fn import(&self, access: &Access) -> Result<Place, HttpError> {
+    /// Returns a permit for an import.
+    pub(crate) fn import(&self, access: &Access) -> Result<UserPermit, HttpError> {
         take(&self.imports, access, "imports")
     }
 
-    /// Returns a place for a request that waits for a lock.
-    pub(crate) fn lock_wait(&self, access: &Access) -> Result<Place, HttpError> {
+    /// Returns a permit for a request that waits for a lock.
+    pub(crate) fn lock_wait(&self, access: &Access) -> Result<UserPermit, HttpError> {
         take(&self.lock_waits, access, "waits for locks")
     }
 }
 
-fn take(places: &SharedPlaces, access: &Access, what: &str) -> Result<Place, HttpError> {
-    places.take(access).ok_or_else(|| {
+fn take(
+    user_permits: &SharedPermits,
+    access: &Access,
+    what: &str,
+) -> Result<UserPermit, HttpError> {
+    user_permits.take(access).ok_or_else(|| {
         HttpError::overloaded(format!(
             "this node is at its limit of {what} for this user: try again later, or at another node"
         ))

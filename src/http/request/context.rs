@@ -10,14 +10,14 @@ use tracing::level_filters::LevelFilter;
 use crate::request::audit::AuditNotes;
 use crate::request::error::HttpError;
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::{Access, Admission, Context, IdempotencyKey, Lateness, RequestId, Session};
 
 /// What the middleware knows of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestContext {
     pub(crate) id: RequestId,
-    pub(crate) deadline: Moment,
+    pub(crate) deadline: Instant,
     /// The client's timeout, from which the deadline is computed.
     pub(crate) timeout: Duration,
     /// For how long the request may have waited unread while the process was frozen.

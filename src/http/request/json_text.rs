@@ -18,7 +18,7 @@ use hyper::body::{Frame, SizeHint};
 use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter};
 
-use super::response_headers::response_with_room;
+use super::response_headers::response_with_capacity;
 use crate::limits::{JSON_PIECE_BYTES, JSON_PLAIN_ESCAPES};
 use tetrarch_service::memory::Reservation;
 
@@ -89,7 +89,7 @@ impl JsonText {
         let pieces = self.pieces(Bytes::from);
         if pieces.saved == 0 {
             // Room for `Content-Type`, `Link` and `Vary`.
-            return response_with_room(Body::from(pieces.packed), 3);
+            return response_with_capacity(Body::from(pieces.packed), 3);
         }
         let packed = PackedBytes(pieces.bytes());
         let mut response = Response::new(Body::new(pieces));

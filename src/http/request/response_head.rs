@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Version, header};
 
 use crate::limits::{FORWARDED_PREFIX_BYTES_MAX, RESPONSE_HEAD_BYTES};
 use crate::request::parse::special_headers;
-use tetrarch_service::CursorRoom;
+use tetrarch_service::CursorCapacity;
 use tetrarch_wire::KV_VECTOR;
 
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
@@ -86,11 +86,11 @@ impl Prefix {
 
 /// Returns the room for the cursor in the head of a page, whose session and link without the cursor have
 /// `other_bytes`.
-pub(crate) fn cursor_room(parts: &Parts, other_bytes: usize) -> CursorRoom {
+pub(crate) fn cursor_capacity(parts: &Parts, other_bytes: usize) -> CursorCapacity {
     let proxy = Proxy::of_head(parts.version, &parts.headers);
     let prefix_bytes = proxy.prefix.map_or(0, |prefix| prefix.0.len());
     let taken = LIBRARY_BYTES + PAGE_HEADERS_BYTES + prefix_bytes + other_bytes;
-    CursorRoom {
+    CursorCapacity {
         bytes: RESPONSE_HEAD_BYTES.saturating_sub(taken),
         may_end_earlier: proxy.optional > 0,
     }

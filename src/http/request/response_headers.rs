@@ -38,7 +38,7 @@ const HEADERS: usize = 9;
 
 /// Creates a response with room for this number of headers and for those that all responses have: a
 /// map that has to grow is copied.
-pub(crate) fn response_with_room(body: Body, headers: usize) -> Response {
+pub(crate) fn response_with_capacity(body: Body, headers: usize) -> Response {
     let mut response = Response::new(body);
     *response.headers_mut() = SPARE.take();
     response.headers_mut().reserve(headers + HEADERS);

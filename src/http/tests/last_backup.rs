@@ -80,7 +80,7 @@ async fn backup_from_the_future_does_not_count_as_recent() {
     assert_eq!(report(&api, json!({"place": "/b"})).await.status, 200);
     let mut last = tetrarch_admin::BackupRecords(&api.service).last_backup().unwrap();
     last.at_ms += 365 * 86_400_000;
-    let row = tetrarch_model::codec::seal_whole(&last, 64);
+    let row = tetrarch_model::codec::encode_whole(&last, 64);
     let key = tetrarch_model::rows::LAST_BACKUP_KEY;
     api.world.put_row(tetrarch_model::GroupId::SYSTEM, key.into(), row);
     assert_eq!(metric(&api, LAST_SUCCESS).await, Some(0));

@@ -316,7 +316,7 @@ async fn receive(
     stream: &mut PeerStream,
 ) -> Result<(RelayMessage, Bytes), ServiceError> {
     let bytes = stream.recv.recv().await.ok_or_else(|| silent(node, "the stream has ended"))?;
-    let opened = codec::open::<RelayMessage>("message of a relay", &bytes);
+    let opened = codec::decode::<RelayMessage>("message of a relay", &bytes);
     match opened.map_err(|error| silent(node, &error.to_string()))? {
         (RelayMessage::NotHere { group }, _) => Err(not_here(node, group)),
         (RelayMessage::Gone { reason }, _) => Err(changes_gone(reason)),

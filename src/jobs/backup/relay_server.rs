@@ -63,7 +63,7 @@ impl Jobs {
             };
             let min_epoch = group.map_or(0, |group| self.coordinator.min_epoch(group));
             for part in piece.chunks(RELAY_MESSAGE_BYTES) {
-                let message = codec::seal(&RelayMessage::Piece { min_epoch }, &[part]);
+                let message = codec::encode(&RelayMessage::Piece { min_epoch }, &[part]);
                 // The queue of the stream limits these copies.
                 let memory = self.service.memory().charge_for(Purpose::Peer, message.len());
                 sender.send_timeout(memory.attach(message), RELAY_STALL_MAX).await.ok()?;
@@ -125,7 +125,7 @@ impl Jobs {
 
 /// Sends a message; `None` if the other node takes no more.
 async fn send(sender: &mpsc::Sender<Bytes>, message: &RelayMessage) -> Option<()> {
-    sender.send_timeout(codec::seal(message, &[]), RELAY_STALL_MAX).await.ok()
+    sender.send_timeout(codec::encode(message, &[]), RELAY_STALL_MAX).await.ok()
 }
 
 fn failure(error: ServiceError, group: Option<GroupId>) -> RelayMessage {

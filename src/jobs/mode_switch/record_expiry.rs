@@ -17,14 +17,14 @@ use tetrarch_model::inherited::{InheritedChange, split_row_key};
 use tetrarch_model::rows::{INHERITED, kind_rows, namespace_rows};
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::NamespaceEntry;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::replica_read::{
     PageQuery, PageResponse, ReplicaQuery, RowFields, read_page, scan_error,
 };
 use tetrarch_service::{Service, ServiceError, no_catalog};
 
 /// For each namespace with inherited records, when this node first saw that its switch had ended.
-type Ended = BTreeMap<NamespaceId, Moment>;
+type Ended = BTreeMap<NamespaceId, Instant>;
 
 /// Removes expired records while this node leads group 0, for ever.
 pub(in crate::mode_switch) async fn run(service: &Service) {

@@ -23,7 +23,7 @@ use super::limits::ROLLBACK_CURSOR_BYTES_MAX;
 use super::{Rollback, RollbackChange, RollbackKeys, RollbackOptions};
 use tetrarch_model::GroupId;
 use tetrarch_service::cursor::{
-    CursorError, CursorScope, Vector, check_scope, open_within, query_hash, seal,
+    CursorError, CursorScope, SnapshotPosition, check_scope, decode_within, encode, query_hash,
 };
 use tetrarch_service::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 use tetrarch_service::{ErrorKind, ExpiredCursor, ServiceError, VersionAt};
@@ -44,7 +44,7 @@ pub(super) enum Target {
 pub(super) struct TimedCut {
     pub(super) at_ms: u64,
     pub(super) undoes_from_ms: u64,
-    pub(super) view: Vector,
+    pub(super) view: SnapshotPosition,
     /// The entries after the view that finish transactions which are committed in it, ascending.
     pub(super) late: Vec<(GroupId, u64)>,
 }
@@ -66,7 +66,7 @@ pub(super) struct Plan {
     pub(super) recoveries: u64,
     pub(super) query: u64,
     pub(super) target: Target,
-    pub(super) now: Vector,
+    pub(super) now: SnapshotPosition,
     pub(super) undo_at_ms: u64,
     pub(super) options: RollbackOptions,
 }
@@ -105,7 +105,7 @@ impl Cursor {
     }
 
     pub(super) fn encode(&self) -> String {
-        seal(ROLLBACK, self)
+        encode(ROLLBACK, self)
     }
 }
 
@@ -129,7 +129,7 @@ impl Rollback<'_> {
 
     /// Parses a cursor, and checks that it belongs to this request and is still valid.
     pub(super) fn resume(&self, text: &str) -> Result<Cursor, ServiceError> {
-        let cursor: Cursor = open_within(ROLLBACK, text, ROLLBACK_CURSOR_BYTES_MAX)
+        let cursor: Cursor = decode_within(ROLLBACK, text, ROLLBACK_CURSOR_BYTES_MAX)
             .map_err(|error| invalid(error.why))?;
         let (plan, scope, range) = (&cursor.plan, self.namespace.scope(), self.keys.range());
         check_scope(plan.scope, scope).map_err(|error| invalid(error.why))?;
@@ -142,7 +142,7 @@ impl Rollback<'_> {
         if plan.scope != scope || plan.recoveries != self.catalog.recoveries() {
             return Err(gone("the namespace has begun a new history"));
         }
-        let is_gone = |view: &Vector| !self.namespace.covers_any(self.catalog, view);
+        let is_gone = |view: &SnapshotPosition| !self.namespace.covers_any(self.catalog, view);
         if is_gone(&plan.now) || matches!(&plan.target, Target::Cut(cut) if is_gone(&cut.view)) {
             return Err(gone("the groups of the namespace have changed"));
         }

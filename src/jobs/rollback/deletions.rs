@@ -25,7 +25,7 @@ use super::cursor::gone;
 use super::limits::{ROLLBACK_HISTORY_READS_MAX, ROLLBACK_READ_BYTES};
 use tetrarch_model::{GroupId, NamespaceId, Slot, split_data_key};
 use tetrarch_placement::Catalog;
-use tetrarch_service::cursor::Vector;
+use tetrarch_service::cursor::SnapshotPosition;
 use tetrarch_service::replica_read::namespace_groups::NamespaceGroups;
 use tetrarch_service::replica_read::{ChangesQuery, read_changes, scan_error};
 use tetrarch_service::{Context, KeyRange, Service, ServiceError, across_resharding};
@@ -38,7 +38,7 @@ pub(super) struct Deletions<'a> {
     namespace: NamespaceId,
     created: BTreeSet<Bytes>,
     /// The indexes up to which the history is searched.
-    searched: Vector,
+    searched: SnapshotPosition,
     pub(super) found: BTreeSet<Bytes>,
 }
 
@@ -136,9 +136,9 @@ impl<'a> Deletions<'a> {
 /// group that a resharding has created since.
 fn starts(
     catalog: &Catalog,
-    view: &Vector,
+    view: &SnapshotPosition,
     slots: &BTreeSet<Slot>,
-) -> Result<Vector, ServiceError> {
+) -> Result<SnapshotPosition, ServiceError> {
     if view.keys().any(|group| catalog.placed_group(*group).is_none()) {
         return Err(gone("the groups of the namespace have changed"));
     }

@@ -29,9 +29,9 @@ use super::limits::{
 };
 use super::{Rollback, RollbackChange, RollbackKeys, RollbackStatus, RollbackStep};
 use tetrarch_model::{GroupId, KeyExpiry, Row, WriteOp, data_key, split_data_key};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::causal_cut::lineage::SlotOwners;
-use tetrarch_service::cursor::Vector;
+use tetrarch_service::cursor::SnapshotPosition;
 use tetrarch_service::history::deadlines::Deadlines;
 use tetrarch_service::history::limits::DEADLINES_PER_QUERY_MAX;
 use tetrarch_service::limits::{BATCH_PORTION, TXN_BYTES_MAX};
@@ -56,7 +56,7 @@ struct Rows<'a> {
 }
 
 impl<'a> Rows<'a> {
-    fn new(rollback: Rollback<'a>, mut view: Vector, range: &KeyRange) -> Self {
+    fn new(rollback: Rollback<'a>, mut view: SnapshotPosition, range: &KeyRange) -> Self {
         // A parent refuses views from its seal on. The seal changes no key.
         for (group, index) in &mut view {
             if let Some((_, seal)) = rollback.catalog.retired(*group) {
@@ -186,7 +186,9 @@ impl Rollback<'_> {
         let range = self.keys.range();
         for (group, index) in &cut.late {
             for change in self.entry(*group, *index, &range).await? {
-                if let Some((_, key)) = split_data_key(&change.key).filter(|_| !change.is_mark()) {
+                if let Some((_, key)) =
+                    split_data_key(&change.key).filter(|_| !change.is_control_record())
+                {
                     bytes += key.len() + size_of::<(Bytes, GroupId, u64)>();
                     keys.insert(Bytes::copy_from_slice(key), (*group, *index));
                 }
@@ -222,21 +224,25 @@ impl Rollback<'_> {
     }
 
     /// Returns the instant at which half of the remaining time is over.
-    fn half_time(&self) -> Moment {
+    fn half_time(&self) -> Instant {
         let now = self.service.env().clock.now();
         now + self.context.deadline.since(now) / 2
     }
 
     /// Returns the group of a view that has a key, with its index.
-    fn owner(&self, view: &Vector, key: &[u8]) -> Result<(GroupId, u64), ServiceError> {
+    fn owner(&self, view: &SnapshotPosition, key: &[u8]) -> Result<(GroupId, u64), ServiceError> {
         let groups: Vec<GroupId> = view.keys().copied().collect();
         let group = SlotOwners::of(self.catalog, &groups).group(self.namespace.tags.slot(key));
         let owner = group.and_then(|group| Some((group, *view.get(&group)?)));
         owner.ok_or_else(|| gone("the groups of the namespace have changed"))
     }
 
-    async fn row_in(&self, view: &Vector, key: &Bytes) -> Result<Option<TaggedRow>, ServiceError> {
-        let view = Vector::from([self.owner(view, key)?]);
+    async fn row_in(
+        &self,
+        view: &SnapshotPosition,
+        key: &Bytes,
+    ) -> Result<Option<TaggedRow>, ServiceError> {
+        let view = SnapshotPosition::from([self.owner(view, key)?]);
         let mut rows = Rows::new(*self, view, &KeyRange::of_key(key));
         rows.peek().await?;
         Ok(rows.take(key))
@@ -247,7 +253,7 @@ impl Diff<'_> {
     /// Compares keys until the step is full or half of its time is over. Returns the next key, if there is one.
     async fn add_range(
         &mut self,
-        view: &Vector,
+        view: &SnapshotPosition,
         range: &KeyRange,
         limit: usize,
     ) -> Result<Option<Bytes>, ServiceError> {

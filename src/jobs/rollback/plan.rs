@@ -29,7 +29,7 @@ use tetrarch_model::GroupId;
 use tetrarch_placement::resharding::Lineage;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_service::causal_cut::CausalCut;
-use tetrarch_service::cursor::Vector;
+use tetrarch_service::cursor::SnapshotPosition;
 use tetrarch_service::limits::CUT_READS_MAX;
 use tetrarch_service::{ErrorCode, ErrorKind, ServiceError, VersionAt, ceil_ms};
 use tetrarch_storage::state::TimeIndex;
@@ -67,7 +67,7 @@ impl Rollback<'_> {
     }
 
     /// Returns a snapshot position that includes all committed writes, and only whole transactions.
-    async fn present(&self) -> Result<Vector, ServiceError> {
+    async fn present(&self) -> Result<SnapshotPosition, ServiceError> {
         let Self { service, namespace, context, .. } = *self;
         let range = self.keys.range().row_bounds(namespace.id);
         let mut now = service.snapshot(namespace, &range, context).await?;
@@ -155,7 +155,7 @@ impl Rollback<'_> {
 
     /// Returns the index of each group before its first entry that is later than the time. If the parent of a
     /// resharding has such an entry, the result has the groups from before that resharding.
-    fn before_later_entries(&self, lineage: &[Lineage], found: &TimeIndexes) -> Vector {
+    fn before_later_entries(&self, lineage: &[Lineage], found: &TimeIndexes) -> SnapshotPosition {
         let has_later =
             |group: &GroupId| found.get(group).is_some_and(|it| it.first_later.is_some());
         let undone = lineage.iter().skip_while(|past| !past.parents.keys().any(has_later)).count();

@@ -42,7 +42,7 @@ impl Node {
     }
 
     /// Returns a time between the earlier and the later writes. Pausing does not stop the wall clock.
-    fn moment(&self) -> u64 {
+    fn instant(&self) -> u64 {
         let clock = &self.service.env().clock;
         let at_ms = clock.wall_ms();
         while clock.wall_ms() <= at_ms {
@@ -81,7 +81,7 @@ impl Node {
         for number in 0..keys {
             self.put_with(&format!("p/{number}"), "old", expiry).await;
         }
-        let at_ms = self.moment();
+        let at_ms = self.instant();
         for number in 0..keys {
             self.write(&format!("p/{number}"), WriteOp::Delete).await;
         }
@@ -93,7 +93,7 @@ impl Node {
     }
 
     async fn apply(&self, step: &mut RollbackStep) -> Result<(), ServiceError> {
-        self.moment();
+        self.instant();
         self.service.apply_rollback(NAME, step, &self.context()).await
     }
 
@@ -110,7 +110,7 @@ async fn rollback_can_be_repeated_and_undone() {
     for key in ["p/deleted", "p/changed", "p/same", "q"] {
         node.put(key, "old").await;
     }
-    let at_ms = node.moment();
+    let at_ms = node.instant();
     node.write(keys[0], WriteOp::Delete).await;
     for key in &keys[1..] {
         node.put(key, "new").await;
@@ -129,7 +129,7 @@ async fn rollback_can_be_repeated_and_undone() {
 async fn conflict_stops_only_a_rollback_that_fits_a_transaction() {
     for keys in [TXN_OPS_MAX, TXN_OPS_MAX + 1] {
         let node = Node::new();
-        let at_ms = node.moment();
+        let at_ms = node.instant();
         for number in 0..keys {
             node.put(&format!("p/{number}"), "bad").await;
         }
@@ -163,7 +163,7 @@ async fn few_changes_stay_atomic_over_several_steps() {
     for key in between {
         node.write(key, long.clone()).await;
     }
-    let at_ms = node.moment();
+    let at_ms = node.instant();
     for key in between {
         node.write(key, WriteOp::Delete).await;
     }
@@ -184,7 +184,7 @@ async fn key_comes_back_with_its_lease_or_as_a_permanent_one() {
     let lease = node.service.lease_grant(Duration::from_secs(60), None, node.context()).await;
     let lease = lease.unwrap().id;
     node.put_with("p/a", "old", KeyExpiry::Lease(lease)).await;
-    let at_ms = node.moment();
+    let at_ms = node.instant();
     node.put("p/a", "old").await;
     node.run(&to(at_ms)).await;
     assert_eq!(node.row("p/a").await.unwrap().lease, Some(lease));
@@ -199,7 +199,7 @@ async fn key_comes_back_with_its_lease_or_as_a_permanent_one() {
 #[tokio::test(start_paused = true)]
 async fn old_time_and_foreign_cursor_are_refused() {
     let node = Node::new();
-    let cursor = RollbackStart::Cursor(node.plan(&to(node.moment())).await.start);
+    let cursor = RollbackStart::Cursor(node.plan(&to(node.instant())).await.start);
     let version = RollbackStart::At(VersionAt::Id(u64::MAX), RollbackOptions::default());
     for (keys, start, code) in [
         (prefix(), to(1), ErrorCode::HistoryTrimmed),
@@ -217,7 +217,7 @@ async fn old_time_and_foreign_cursor_are_refused() {
 async fn quota_refuses_a_rollback() {
     let node = Node::new();
     node.put("p/a", "old").await;
-    let at_ms = node.moment();
+    let at_ms = node.instant();
     node.write("p/a", WriteOp::Delete).await;
     node.world.edit_catalog(|catalog| {
         catalog.namespaces.get_mut(NAME).unwrap().quota = Some(1);
@@ -306,7 +306,7 @@ async fn earlier_state_includes_a_late_finish() {
     let from = namespace.groups.iter().map(|group| (*group, decided)).collect();
     let cut = node.service.causal_cut(&namespace, from, &node.context()).await.unwrap();
     assert!(!cut.late.is_empty());
-    let mut plan = node.plan(&to(node.moment())).await.plan;
+    let mut plan = node.plan(&to(node.instant())).await.plan;
     let cursor::Target::Cut(target) = &mut plan.target else { unreachable!("it is of a prefix") };
     (target.view, target.late) = (cut.at, cut.late);
     node.run(&RollbackStart::Cursor(Cursor::start(plan).encode())).await;
@@ -333,7 +333,7 @@ async fn earliest_time_of_a_refusal_is_accepted() {
         let refused = node.service.plan_rollback(NAME, &keys, &to(1), &node.context()).await;
         let kind = refused.unwrap_err().kind;
         let ErrorKind::BeforeHistory { earliest_ms } = kind else { unreachable!("{kind:?}") };
-        node.moment();
+        node.instant();
         node.service.plan_rollback(NAME, &keys, &to(earliest_ms), &node.context()).await.unwrap();
     }
 }

@@ -215,7 +215,7 @@ fn grant(
         batch.put(lease_user_key(native), Some(user.encode()));
     }
     batch.attach_unchecked(native, &name, false)?;
-    batch.put(name, Some(codec::seal(&native, &[])));
+    batch.put(name, Some(codec::encode(&native, &[])));
     Ok(Done::Granted(native))
 }
 

@@ -174,7 +174,7 @@ pub fn split_row_key(row_key: &[u8]) -> Option<(NamespaceId, &[u8])> {
 ///
 /// When the row is damaged.
 pub fn replaced(row: &Bytes) -> Result<NamespaceId, CodecError> {
-    codec::open_whole(WHAT, row)
+    codec::decode_whole(WHAT, row)
 }
 
 /// Decodes the row of a hash, if there is one.
@@ -183,7 +183,7 @@ pub fn replaced(row: &Bytes) -> Result<NamespaceId, CodecError> {
 ///
 /// When the row is damaged.
 pub fn requests(row: Option<&Bytes>) -> Result<Vec<ExecutedRequest>, CodecError> {
-    row.map_or(Ok(Vec::new()), |row| codec::open_whole(WHAT, row))
+    row.map_or(Ok(Vec::new()), |row| codec::decode_whole(WHAT, row))
 }
 
 pub(super) fn apply(view: &dyn View, change: &InheritedChange) -> Result<Outcome, ApplyError> {
@@ -201,10 +201,10 @@ pub(super) fn apply(view: &dyn View, change: &InheritedChange) -> Result<Outcome
                 let mut all = requests(row.as_ref())?;
                 if !all.contains(request) {
                     all.push(*request);
-                    *row = Some(codec::seal_whole(&all, 20 * all.len()));
+                    *row = Some(codec::encode_whole(&all, 20 * all.len()));
                 }
             }
-            rows.insert(row_key(*namespace, &[]), Some(codec::seal_whole(from, 10)));
+            rows.insert(row_key(*namespace, &[]), Some(codec::encode_whole(from, 10)));
         }
         InheritedChange::Remove { namespace, hashes } => {
             rows.extend(hashes.iter().map(|hash| (row_key(*namespace, hash), None)));

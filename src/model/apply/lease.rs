@@ -115,7 +115,7 @@ pub(super) fn end(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<u64, A
             Some((_, row_key)) => attached.slice_ref(row_key),
             None => continue,
         };
-        let ordered = codec::open_whole("attachment", &ordered)?;
+        let ordered = codec::decode_whole("attachment", &ordered)?;
         end_one(batch, id, &row_key, ordered, &mut expiry)?;
         batch.put(attached, None);
         // The name of a lease of etcd's API is no key. Replies are stored, and release 0.3.0 counts it.

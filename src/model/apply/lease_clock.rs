@@ -19,7 +19,7 @@ use super::write_batch::EntryWriteBatch;
 use crate::codec;
 use crate::lease::LeaseRow;
 use crate::lease_clock::{ClockReading, ClockRecord, renewed_at};
-use crate::rows::{LEASE_CLOCK_KEY, TTL_SUMMARY_KEY, lease_mark_key};
+use crate::rows::{LEASE_CLOCK_KEY, TTL_SUMMARY_KEY, lease_checkpoint_key};
 use crate::ttl_index::TtlStart;
 
 /// Stores a reading, changes the lease checkpoints and indexes keys, unless the record was counted from another reading
@@ -32,11 +32,11 @@ pub(super) fn record(
     if ClockReading::read(batch.view)?.index != record.previous {
         return Ok(());
     }
-    for index in &record.unused_marks {
-        batch.put(lease_mark_key(*index), None);
+    for index in &record.unused_checkpoints {
+        batch.put(lease_checkpoint_key(*index), None);
     }
     if let Some((index, time_ms)) = record.mark {
-        batch.put(lease_mark_key(index), Some(codec::seal(&time_ms, &[])));
+        batch.put(lease_checkpoint_key(index), Some(codec::encode(&time_ms, &[])));
     }
     for start in starts {
         let is_named = |row: &LeaseRow| !row.remote && row.renewed == start.renewed;
@@ -52,7 +52,7 @@ pub(super) fn record(
 /// Stores a reading. The entry adds no key to the TTL index afterwards.
 pub(super) fn set_time(batch: &mut EntryWriteBatch<'_>, time_ms: u64) -> Result<(), ApplyError> {
     let reading = ClockReading { index: batch.index, time_ms };
-    batch.put(Bytes::from_static(LEASE_CLOCK_KEY), Some(codec::seal(&reading, &[])));
+    batch.put(Bytes::from_static(LEASE_CLOCK_KEY), Some(codec::encode(&reading, &[])));
     if batch.changes_ttl_index() || batch.view.get(TTL_SUMMARY_KEY)?.is_some() {
         batch.ttl_summary()?.time_ms = time_ms;
     }

@@ -45,7 +45,7 @@ pub(super) fn admit(
     if count(batch, &tenant)? + count(batch, &[])? >= GRANTED_LEASES_RESERVE {
         return Ok(Err(WriteRejection::TooManyLeases { limit: GRANTED_LEASES_MAX }));
     }
-    batch.put(row_key(&id.0.to_be_bytes()), Some(codec::seal(&tenant, &[])));
+    batch.put(row_key(&id.0.to_be_bytes()), Some(codec::encode(&tenant, &[])));
     add(batch, tenant, 1).map(Ok)
 }
 
@@ -57,7 +57,7 @@ pub(super) fn release(batch: &mut EntryWriteBatch<'_>, id: LeaseId) -> Result<()
     let key = row_key(&id.0.to_be_bytes());
     let Some(row) = batch.get(&key)? else { return Ok(()) };
     batch.put(key, None);
-    add(batch, codec::open_whole(WHAT, &row)?, -1)
+    add(batch, codec::decode_whole(WHAT, &row)?, -1)
 }
 
 fn row_key(rest: &[u8]) -> Bytes {
@@ -65,13 +65,17 @@ fn row_key(rest: &[u8]) -> Bytes {
 }
 
 fn count(batch: &EntryWriteBatch<'_>, of: &[u8]) -> Result<u64, ApplyError> {
-    Ok(batch.get(&row_key(of))?.map(|row| codec::open_whole(WHAT, &row)).transpose()?.unwrap_or(0))
+    Ok(batch
+        .get(&row_key(of))?
+        .map(|row| codec::decode_whole(WHAT, &row))
+        .transpose()?
+        .unwrap_or(0))
 }
 
 fn add(batch: &mut EntryWriteBatch<'_>, tenant: Tenant, leases: i64) -> Result<(), ApplyError> {
     for of in [&tenant[..], &[]] {
         let sum = count(batch, of)?.saturating_add_signed(leases);
-        batch.put(row_key(of), (sum > 0).then(|| codec::seal(&sum, &[])));
+        batch.put(row_key(of), (sum > 0).then(|| codec::encode(&sum, &[])));
     }
     Ok(())
 }

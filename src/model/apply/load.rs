@@ -76,6 +76,6 @@ fn create(
 
 /// Stores that the history before this index lacks restored keys.
 pub(super) fn note_gap(index: u64) -> Outcome {
-    let row = Effect::plain(Bytes::from_static(HISTORY_GAP_KEY), Some(codec::seal(&index, &[])));
+    let row = Effect::plain(Bytes::from_static(HISTORY_GAP_KEY), Some(codec::encode(&index, &[])));
     Outcome { reply: Reply::None, effects: vec![row], leases: Vec::new() }
 }

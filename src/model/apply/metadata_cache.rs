@@ -95,7 +95,7 @@ impl<T: Table> CachedTable<T> {
 
     fn flush(&mut self) -> Option<Effect> {
         let now = self.now.as_ref().filter(|_| std::mem::take(&mut self.is_changed))?;
-        let row = (*now != T::default()).then(|| codec::seal(now, &[]));
+        let row = (*now != T::default()).then(|| codec::encode(now, &[]));
         Some(Effect::plain(Bytes::from_static(T::KEY), row))
     }
 }

@@ -298,7 +298,7 @@ fn put_record(
     // Only rows make a reply large, so a rejection is always in its record.
     if bytes.len() > RECORD_REPLY_BYTES_MAX && results.iter().any(|result| result.row().is_some()) {
         large_bytes = bytes.len() as u64;
-        removal::make_room(batch, key.space, large_bytes)?;
+        removal::make_capacity(batch, key.space, large_bytes)?;
         let reply = StoredReply::Large { changed: results.iter().any(KeyReply::is_change) };
         batch.put(id.row_key(), Some(Record { reply, ..record }.encode(&[])));
         batch.put(large_reply_key(key.space, index), Some(bytes.clone()));

@@ -28,7 +28,9 @@ use crate::reshard::{
     Summary,
 };
 use crate::row::Row;
-use crate::rows::{COPY_TIMES_KEY, OWNED_KEY, lease_mark_key, lease_user_key, split_data_key};
+use crate::rows::{
+    COPY_TIMES_KEY, OWNED_KEY, lease_checkpoint_key, lease_user_key, split_data_key,
+};
 use crate::rows::{ETCD_LEASE, ETCD_PARTITION};
 use crate::transaction::decode_table;
 
@@ -149,7 +151,7 @@ fn import(batch: &mut EntryWriteBatch<'_>, asked: &Import) -> Result<ReshardRepl
             MovedRow::CopyTime(ms) => {
                 let mut times = copy_times(batch)?;
                 times.insert(asked.parent, *ms);
-                batch.put(Bytes::from_static(COPY_TIMES_KEY), Some(codec::seal(&times, &[])));
+                batch.put(Bytes::from_static(COPY_TIMES_KEY), Some(codec::encode(&times, &[])));
             }
             MovedRow::Record(key, row) | MovedRow::RecordV3(key, row) => {
                 moved_records.push((key, row));
@@ -244,7 +246,7 @@ fn import_lease(
     } else {
         let mark = BASE_DISTANCE.saturating_sub(lease.age_ms / AGE_STEP_MS).max(1);
         set_time(batch, COPY_START_MS)?;
-        batch.put(lease_mark_key(mark), Some(codec::seal(&(mark * AGE_STEP_MS), &[])));
+        batch.put(lease_checkpoint_key(mark), Some(codec::encode(&(mark * AGE_STEP_MS), &[])));
         mark
     };
     let granted = if lease.is_renewed { 0 } else { renewed };

@@ -9,7 +9,7 @@ mod load;
 mod model;
 mod prefetch;
 mod scenarios;
-mod time_marks;
+mod time_control_records;
 pub(super) mod ttl_index;
 
 use std::cell::{Cell, RefCell};
@@ -66,7 +66,7 @@ impl View for Rows {
 
 impl Rows {
     pub(super) fn put(&mut self, effects: Vec<Effect>) {
-        let effects = effects.into_iter().filter(|effect| !effect.is_mark());
+        let effects = effects.into_iter().filter(|effect| !effect.is_control_record());
         for Effect { key, value, history: recorded } in effects {
             if let Some(recorded) = recorded {
                 assert_eq!(recorded.before, self.rows.get(&key).cloned(), "before, in the record");

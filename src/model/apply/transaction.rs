@@ -6,7 +6,7 @@
 //! its holder, or stays free.
 
 pub(super) mod batch;
-mod marks;
+mod control_records;
 
 use bytes::Bytes;
 
@@ -15,10 +15,10 @@ use super::write_batch::{Changes, EntryWriteBatch};
 use super::{ApplyError, MetadataCache, View, key, lock, records};
 use crate::codec;
 use crate::command::{Action, Command, Request, RequestV2};
+use crate::control_record::Committed;
 use crate::id::NamespaceId;
 use crate::lease::{LeaseId, LeaseRow};
 use crate::limits::{ABORTS_KEPT, DECISIONS_MAX, INTENTS_MAX, LOCKED_KEYS_MAX, RESULT_BYTES_MAX};
-use crate::mark::Committed;
 use crate::op::{NamespaceSpec, TxnOp, WriteOp};
 use crate::patch::Budget;
 use crate::rejection::WriteRejection;
@@ -110,7 +110,7 @@ pub(super) fn prepare(
         return Ok(Reply::TxnStatus(TxnStatus::Prepared { intent: stored.index, vote }));
     }
     let (vote, _) = vote(batch, space, &asked.part)?;
-    if !has_room(batch, 1)? {
+    if !has_capacity(batch, 1)? {
         return Ok(Reply::TxnStatus(TxnStatus::Full));
     }
     let Some(locks) = locks_of(batch, request)? else { return Ok(Reply::Locked) };
@@ -119,7 +119,7 @@ pub(super) fn prepare(
 }
 
 /// Returns whether the group takes so many more intents.
-fn has_room(batch: &mut EntryWriteBatch<'_>, intents: usize) -> Result<bool, ApplyError> {
+fn has_capacity(batch: &mut EntryWriteBatch<'_>, intents: usize) -> Result<bool, ApplyError> {
     let table = batch.metadata.locks.get(batch.view)?;
     let count = |keys: &Footprint| keys.writes.len() + keys.reads.len();
     let locked: usize = table.locks.iter().map(|locks| count(&locks.keys)).sum();
@@ -148,8 +148,8 @@ fn locks_of(
     if uses_ending_lease(batch, &keys)? {
         return Ok(None);
     }
-    let (home, namespace, epoch, intent) = (asked.home, space.id, request.epoch, batch.index);
-    Ok(Some(Locks { id, coordinator, home, namespace, epoch, intent, keys }))
+    let (primary, namespace, epoch, intent) = (asked.primary, space.id, request.epoch, batch.index);
+    Ok(Some(Locks { id, coordinator, primary, namespace, epoch, intent, keys }))
 }
 
 fn store_intent(
@@ -157,7 +157,7 @@ fn store_intent(
     locks: Locks,
     command: &Command,
 ) -> Result<(), ApplyError> {
-    batch.put(intent_key(locks.id), Some(codec::seal(&locks.intent, &[&command.encode()])));
+    batch.put(intent_key(locks.id), Some(codec::encode(&locks.intent, &[&command.encode()])));
     batch.metadata.locks.get_mut(batch.view)?.locks.push(locks);
     Ok(())
 }
@@ -228,7 +228,7 @@ fn run_branch(
     Ok((results, trial))
 }
 
-/// Decides a transaction at its home, and applies the home's part.
+/// Decides a transaction at its primary, and applies the primary's part.
 pub(super) fn commit(
     batch: &mut EntryWriteBatch<'_>,
     space: &NamespaceSpec,
@@ -259,15 +259,16 @@ pub(super) fn commit(
         results.clear();
     } else {
         let (id, coordinator, intents) = (part.id, part.coordinator, intents.clone());
-        marks::decided(batch, space, &intents)?;
-        let outcome = Committed { succeeded, decided_at: marks::decided_at(batch, space) };
+        control_records::decided(batch, space, &intents)?;
+        let outcome =
+            Committed { succeeded, decided_at: control_records::decided_at(batch, space) };
         let decision = Decision { id, coordinator, outcome, intents };
         batch.metadata.decisions.get_mut(batch.view)?.push(decision);
     }
     Ok(Reply::Txn(TxnReply { succeeded, results, at: batch.index, revision: batch.number, failed }))
 }
 
-/// Returns whether the home may have aborted a transaction that began after this index.
+/// Returns whether the primary may have aborted a transaction that began after this index.
 fn is_aborted(
     batch: &mut EntryWriteBatch<'_>,
     id: TxnId,
@@ -317,7 +318,7 @@ pub(super) fn settle(batch: &mut EntryWriteBatch<'_>, asked: &Settle) -> Result<
                 return Ok(Reply::TxnStatus(TxnStatus::Absent));
             };
             let reply = finish(batch, &found.command, outcome.succeeded)?;
-            marks::finished(batch, &found, outcome.decided_at)?;
+            control_records::finished(batch, &found, outcome.decided_at)?;
             records::retain_unless_taken(batch, &found.command, &reply)?;
             return Ok(reply);
         }

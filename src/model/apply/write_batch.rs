@@ -404,7 +404,7 @@ impl<'a> EntryWriteBatch<'a> {
         // The id of a single-key lease is new.
         let before = if id.is_own() { None } else { self.lease(id)? };
         self.replace_lease(id, before, Some(row))?;
-        self.put(attached_key(id, row_key), Some(codec::seal(&ordered, &[])));
+        self.put(attached_key(id, row_key), Some(codec::encode(&ordered, &[])));
         Ok(id)
     }
 
@@ -420,7 +420,7 @@ impl<'a> EntryWriteBatch<'a> {
         let remote = LeaseRow { ttl_ms: 0, granted: index, renewed: index, remote: true, keys: 0 };
         let row = self.lease(id)?.unwrap_or(remote);
         self.set_lease(id, Some(LeaseRow { keys: row.keys + 1, ..row }))?;
-        self.put(attached_key(id, row_key), Some(codec::seal(&ordered, &[])));
+        self.put(attached_key(id, row_key), Some(codec::encode(&ordered, &[])));
         Ok(())
     }
 

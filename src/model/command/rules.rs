@@ -40,13 +40,13 @@ impl TryFrom<u8> for RequestRules {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::seal;
+    use crate::codec::encode;
 
     #[test]
     fn rules_of_commands_2_are_a_boolean() {
         for is_history_full in [false, true] {
             let rules = RequestRules { is_history_full, has_lease_reserve: false };
-            assert_eq!(seal(&rules, &[]), seal(&is_history_full, &[]));
+            assert_eq!(encode(&rules, &[]), encode(&is_history_full, &[]));
         }
         assert_eq!(RequestRules::try_from(4), Err(UnknownRules(4)));
     }

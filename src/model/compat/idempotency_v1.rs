@@ -70,7 +70,7 @@ pub fn lookup(
 ///
 /// When the row is damaged.
 pub fn stored_reply(row: &Bytes, fingerprint: &[u8; 16]) -> Result<Reply, ApplyError> {
-    let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, row)?;
+    let (record, reply) = codec::decode::<IdempotencyRecord>(WHAT, row)?;
     if record.fingerprint != *fingerprint {
         return Ok(Reply::IdempotencyMismatch);
     }
@@ -79,7 +79,7 @@ pub fn stored_reply(row: &Bytes, fingerprint: &[u8; 16]) -> Result<Reply, ApplyE
 
 /// Returns the fingerprint and the reply in a record.
 pub(crate) fn contents(row: &Bytes) -> Result<([u8; 16], Reply), ApplyError> {
-    let (record, reply) = codec::open::<IdempotencyRecord>(WHAT, row)?;
+    let (record, reply) = codec::decode::<IdempotencyRecord>(WHAT, row)?;
     Ok((record.fingerprint, Reply::decode(&reply)?))
 }
 
@@ -92,9 +92,9 @@ pub(crate) fn retain(
     let index = batch.index;
     let record = IdempotencyRecord { index, fingerprint: idempotency_key.fingerprint };
     let row_key = idempotency_row_key(idempotency_key.space, &idempotency_key.key);
-    let row = codec::seal(&record, &[&reply.encode()]);
+    let row = codec::encode(&record, &[&reply.encode()]);
     let bytes = bytes_of(&row_key, &row);
-    let order = codec::seal(
+    let order = codec::encode(
         &IdempotencyOrder { space: idempotency_key.space, bytes },
         &[&idempotency_key.key],
     );
@@ -152,7 +152,7 @@ pub(crate) fn forget(
             all = false;
             break;
         }
-        let (order, key) = codec::open::<IdempotencyOrder>(WHAT_ORDER, &order)?;
+        let (order, key) = codec::decode::<IdempotencyOrder>(WHAT_ORDER, &order)?;
         // The records of a deleted namespace are removed with it.
         if batch.get(&at_key)?.is_some() {
             batch.put(idempotency_row_key(order.space, &key), None);
@@ -180,7 +180,7 @@ pub(crate) fn purge(
     row_key: Bytes,
     row: &Bytes,
 ) -> Result<(), ApplyError> {
-    let (record, _) = codec::open::<IdempotencyRecord>(WHAT, row)?;
+    let (record, _) = codec::decode::<IdempotencyRecord>(WHAT, row)?;
     let mut totals = batch.totals()?;
     totals.once_records = totals.once_records.saturating_sub(1);
     totals.idempotency_bytes = totals.idempotency_bytes.saturating_sub(bytes_of(&row_key, row));

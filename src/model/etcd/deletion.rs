@@ -29,12 +29,12 @@ pub struct Deletion {
 impl Deletion {
     /// Decodes the row.
     pub fn decode(row: &Bytes) -> Result<Self, ApplyError> {
-        Ok(codec::open_whole("deletion", row)?)
+        Ok(codec::decode_whole("deletion", row)?)
     }
 
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Returns a span that is left and has this key.

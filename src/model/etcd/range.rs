@@ -97,7 +97,7 @@ pub struct Range {
 
 impl Range {
     /// Returns the most keys that decide the result: one more than the limit, which shows whether there are more.
-    pub fn room(&self) -> usize {
+    pub fn capacity_left(&self) -> usize {
         match usize::try_from(self.limit) {
             _ if self.count_only => 0,
             Ok(0) | Err(_) => usize::MAX,
@@ -117,7 +117,7 @@ impl Range {
 
     /// Returns how many of the next keys are needed after so many were admitted. Of later ones the count is enough.
     pub fn wanted(&self, admitted: usize) -> usize {
-        match self.room().saturating_sub(admitted) {
+        match self.capacity_left().saturating_sub(admitted) {
             _ if self.count_only => 0,
             missing if self.is_in_key_order() && (missing == 0 || !self.is_filtered()) => missing,
             _ => usize::MAX,
@@ -168,7 +168,7 @@ pub struct RangeResult {
 pub struct RangeCollector<'a> {
     range: &'a Range,
     /// One more than the limit, which shows whether there are more.
-    room: usize,
+    capacity_left: usize,
     result: RangeResult,
     bytes: usize,
 }
@@ -176,7 +176,12 @@ pub struct RangeCollector<'a> {
 impl<'a> RangeCollector<'a> {
     /// Creates a collector without keys.
     pub fn new(range: &'a Range) -> Self {
-        Self { range, room: range.room(), result: RangeResult::default(), bytes: 0 }
+        Self {
+            range,
+            capacity_left: range.capacity_left(),
+            result: RangeResult::default(),
+            bytes: 0,
+        }
     }
 
     /// Returns the bytes of the keys that it holds.
@@ -195,7 +200,7 @@ impl<'a> RangeCollector<'a> {
         }
         self.bytes += found.bytes();
         self.result.keys.push(found);
-        if self.result.keys.len() / 2 >= self.room {
+        if self.result.keys.len() / 2 >= self.capacity_left {
             self.sort_and_cut();
             self.bytes = self.result.keys.iter().map(KeyValue::bytes).sum();
         }
@@ -203,13 +208,14 @@ impl<'a> RangeCollector<'a> {
 
     fn sort_and_cut(&mut self) {
         self.result.keys.sort_by(|a, b| self.range.order(a, b));
-        self.result.keys.truncate(self.room);
+        self.result.keys.truncate(self.capacity_left);
     }
 
     /// Returns the result.
     pub fn finish(mut self) -> RangeResult {
         self.sort_and_cut();
-        self.result.more = self.result.keys.len() == self.room && self.result.keys.pop().is_some();
+        self.result.more =
+            self.result.keys.len() == self.capacity_left && self.result.keys.pop().is_some();
         if self.range.keys_only {
             self.result.keys.iter_mut().for_each(|found| found.value = Bytes::new());
         }

@@ -45,7 +45,7 @@ impl Partition {
 
     /// Decodes the row, as [`Self::read`] does.
     pub fn of_row(row: Option<&Bytes>, floor: u64) -> Result<Self, ApplyError> {
-        let stored = match row.map(|row| codec::open("partition", row)).transpose()? {
+        let stored = match row.map(|row| codec::decode("partition", row)).transpose()? {
             None => Self { revision: 1, ..Self::default() },
             Some((state, tail)) if matches!(*tail, [] | [1]) => {
                 Self { is_deleting: !tail.is_empty(), ..state }
@@ -75,7 +75,7 @@ impl Partition {
 
     /// Returns the row's bytes.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, if self.is_deleting { &[&[1]] } else { &[] })
+        codec::encode(self, if self.is_deleting { &[&[1]] } else { &[] })
     }
 }
 
@@ -92,17 +92,17 @@ pub(crate) struct EventRow {
 
 impl EventRow {
     pub(crate) fn encode(&self) -> Bytes {
-        codec::seal_whole(self, self.key.len())
+        codec::encode_whole(self, self.key.len())
     }
 
     pub(crate) fn decode(row: &Bytes) -> Result<Self, ApplyError> {
-        Ok(codec::open_whole("event", row)?)
+        Ok(codec::decode_whole("event", row)?)
     }
 }
 
 /// Returns the native lease in the row of a name.
 pub fn named_lease(row: &Bytes) -> Result<LeaseId, ApplyError> {
-    Ok(codec::open_whole("name of a lease", row)?)
+    Ok(codec::decode_whole("name of a lease", row)?)
 }
 
 /// Returns the partition of a row of these kinds; `None` for a row of another kind.

@@ -195,7 +195,7 @@ impl<'a> OpBuilder<'a> {
     }
 
     /// Counts versions as seen that the client knows although they were removed unseen meanwhile.
-    fn clear_marks(&mut self, field: &Field, cell: &Cell, seen: impl Fn(Dot) -> bool) {
+    fn clear_checkpoints(&mut self, field: &Field, cell: &Cell, seen: impl Fn(Dot) -> bool) {
         let swept = cell.removed_unseen.keys().filter(|dot| !cell.live.contains_key(*dot));
         let known = swept.filter(|dot| self.origin.vector.covers(**dot) && seen(**dot));
         let removes: Vec<Removed> = known.map(|dot| Removed { dot: *dot, seen: true }).collect();
@@ -304,7 +304,7 @@ fn register<V: CellReader>(
             let has_expired = !cell.expired(ty, certain_ms).is_empty();
             let is_seen = |dot| (Some(dot) == shown && (known(dot) || has_expired)) || late(dot);
             builder.remove(&field, cell, is_seen);
-            builder.clear_marks(&field, cell, late);
+            builder.clear_checkpoints(&field, cell, late);
         } else if write.context.is_some() || value.is_none() {
             let vector = builder.origin.vector;
             if cell.live.keys().any(|dot| known(*dot) && !vector.covers(*dot)) {
@@ -317,7 +317,7 @@ fn register<V: CellReader>(
     if let Some(content) = value {
         if let (Some(cell), false) = (&cell, ty.ranks()) {
             let removes = builder.changes.get(&field).map_or(&[][..], |change| &change.removes);
-            room_beside(cell, removes, &content)?;
+            capacity_beside(cell, removes, &content)?;
         }
         builder.put(&field, cell.as_ref(), content);
     }
@@ -325,7 +325,7 @@ fn register<V: CellReader>(
 }
 
 /// Rejects a further sibling if there are too many or too long ones.
-fn room_beside(cell: &Cell, removes: &[Removed], content: &Content) -> Result<(), OpRejection> {
+fn capacity_beside(cell: &Cell, removes: &[Removed], content: &Content) -> Result<(), OpRejection> {
     let stays = |dot: &Dot| removes.iter().all(|removed| removed.dot != *dot);
     let beside: Vec<usize> = cell
         .live
@@ -465,10 +465,10 @@ mod tests {
             Version { hlc: Hlc(1), ancestor_writes: 1, content: value(SIBLINGS_BYTES_MAX) };
         let cell = Cell { live: [(dot, version)].into(), ..Cell::default() };
         let limit = SIBLINGS_BYTES_MAX;
-        let refused = room_beside(&cell, &[], &value(1)).unwrap_err();
+        let refused = capacity_beside(&cell, &[], &value(1)).unwrap_err();
         assert_eq!(refused, OpRejection::SiblingsTooLarge { limit });
         let seen = [Removed { dot, seen: true }];
-        assert_eq!(room_beside(&cell, &seen, &value(limit + 1)), Ok(()), "it takes its place");
-        assert_eq!(room_beside(&Cell::default(), &[], &value(limit + 1)), Ok(()));
+        assert_eq!(capacity_beside(&cell, &seen, &value(limit + 1)), Ok(()), "it takes its place");
+        assert_eq!(capacity_beside(&Cell::default(), &[], &value(limit + 1)), Ok(()));
     }
 }

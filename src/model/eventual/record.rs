@@ -122,7 +122,7 @@ macro_rules! coded {
         impl $name {
             /// Returns the encoded bytes.
             pub fn encode(&self) -> Bytes {
-                codec::seal_whole(self, VALUE_BYTES_GUESS)
+                codec::encode_whole(self, VALUE_BYTES_GUESS)
             }
 
             /// Decodes the bytes.
@@ -131,7 +131,7 @@ macro_rules! coded {
             ///
             /// When no known release wrote them.
             pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-                codec::open_whole($what, bytes)
+                codec::decode_whole($what, bytes)
             }
         }
     };
@@ -150,7 +150,7 @@ pub fn encode_op(op: &Op) -> Bytes {
     enum Borrowed<'a> {
         Op(&'a Op),
     }
-    codec::seal_whole(&Borrowed::Op(op), VALUE_BYTES_GUESS)
+    codec::encode_whole(&Borrowed::Op(op), VALUE_BYTES_GUESS)
 }
 
 /// Returns whether a record is a part of a longer one.

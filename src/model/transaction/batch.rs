@@ -1,18 +1,18 @@
 //! Batches: transactions of one coordinator that contend for keys, and share one round of locks and one decision.
 //!
 //! ```text
-//!   coordinator    participants                               home
+//!   coordinator    participants                               primary
 //!       |-- Batch ---> lock, try the members in order
 //!       |-- Batch with the ballots --------------------------> lock, try, decide each member
-//!       '-- Finish, Finish, ... at all groups, the home too: one entry for each member
+//!       '-- Finish, Finish, ... at all groups, the primary too: one entry for each member
 //! ```
 //!
 //! A participant does not know what other groups find. So it tries each member on top of the outcomes that its own
-//! rows suggest for the earlier ones, and the home commits only members for which these assumptions were right.
+//! rows suggest for the earlier ones, and the primary commits only members for which these assumptions were right.
 //!
 //! Promises: a member has an intent, locks and a decision like any transaction. The intents of a batch have one
 //! index, and those with common keys are finished in their order. Relies on: members with ascending ids, and
-//! coordinators that propose the batch of the home once.
+//! coordinators that propose the batch of the primary once.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -25,15 +25,15 @@ use crate::op::NamespaceSpec;
 /// Prepares the parts that the members of a batch have in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// A slot of the home.
-    pub home: Slot,
+    /// A slot of the primary.
+    pub primary: Slot,
     /// See [`Prepare::waits`].
     pub waits: bool,
     /// An index that this group had committed before the batch began.
     pub known_index: u64,
     /// The parts, in the order of the batch.
     pub members: Vec<Member>,
-    /// Set at the home.
+    /// Set at the primary.
     pub decide: Option<Decide>,
 }
 
@@ -54,18 +54,18 @@ pub struct Member {
     pub quoted_key: Option<Bytes>,
 }
 
-/// What the home needs to decide a batch.
+/// What the primary needs to decide a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decide {
     /// The node that coordinates the batch.
     pub coordinator: NodeId,
-    /// All transactions of the batch, also those without a part at the home.
+    /// All transactions of the batch, also those without a part at the primary.
     pub candidates: Vec<Candidate>,
     /// Earlier transactions that all their participants have finished.
     pub forget: Vec<TxnId>,
 }
 
-/// A transaction that the home of its batch decides.
+/// A transaction that the primary of its batch decides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     /// The transaction.
@@ -99,7 +99,7 @@ pub type Positions = u64;
 pub enum Verdict {
     /// A participant has stored its intent.
     Prepared(Box<Ballot>),
-    /// The home has committed it.
+    /// The primary has committed it.
     Committed {
         /// Whether the branch is `then`.
         succeeded: bool,
@@ -135,8 +135,8 @@ impl Batch {
     /// Returns the `Prepare` for which a member stands; `outer` is the request that carries the batch.
     pub fn prepare_of(&self, member: &Member, outer: &RequestV2, space: NamespaceSpec) -> Command {
         let Member { part, slot, idempotency_key, user, quoted_key, .. } = member.clone();
-        let Self { home, waits, known_index, .. } = *self;
-        let action = Action::Prepare(space, Box::new(Prepare { part, home, waits }));
+        let Self { primary, waits, known_index, .. } = *self;
+        let action = Action::Prepare(space, Box::new(Prepare { part, primary, waits }));
         let request = Request { idempotency_key, action, ..outer.request };
         Command::RequestV2(RequestV2 { request, user, slot, known_index, quoted_key, ..*outer })
     }

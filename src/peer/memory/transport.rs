@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant as TokioInstant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::bandwidth::Traffic;
@@ -26,7 +26,7 @@ use crate::{
     Rejected, Suspects, Transport,
 };
 use tetrarch_model::NodeId;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// The transport of one node on a [`MemoryNetwork`]. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -197,7 +197,7 @@ impl Transport for MemoryTransport {
         let serve = async move { handler.bulk(from, channel, header, received).await };
         let answer = self.exchange((to, 0), serve, &connection, &theirs);
         tokio::pin!(answer);
-        let began = Instant::now();
+        let began = TokioInstant::now();
         let send = send_body(&self.network, (from, to), body, deliver, &connection);
         tokio::select! {
             biased;
@@ -220,7 +220,7 @@ impl Transport for MemoryTransport {
     }
 
     /// Connects if that is possible, since no background task does it here.
-    fn connected_since(&self, to: NodeId) -> Option<Moment> {
+    fn connected_since(&self, to: NodeId) -> Option<Instant> {
         Some(self.connect(to).ok()?.0.since)
     }
 

@@ -249,7 +249,7 @@ impl Planner<'_> {
         let need = if away { "a copy cannot leave its node" } else { "it lacks a copy" };
         let free = || self.eligible.iter().copied().filter(|node| !entry.replicas.contains(node));
         let full: BTreeSet<NodeId> =
-            free().filter(|node| self.answers(*node) && !self.has_room(*node, group)).collect();
+            free().filter(|node| self.answers(*node) && !self.has_space(*node, group)).collect();
         let staying = self.eligible.iter().chain(&self.lost).copied();
         let absent: BTreeSet<NodeId> = staying.filter(|node| !self.answers(*node)).collect();
         let failing: BTreeSet<NodeId> = free().filter(|n| !self.targets.contains(n)).collect();

@@ -22,7 +22,7 @@ pub struct ClusterFacts {
     /// The retired parents that a node cannot keep. Only the drivers know them.
     #[serde(skip)]
     pub unwanted_parents: BTreeSet<GroupId>,
-    /// The nodes whose disk has no room for a copy. Only the drivers know them.
+    /// The nodes whose disk has no space for a copy. Only the drivers know them.
     #[serde(skip)]
     pub scarce_disks: BTreeSet<NodeId>,
     /// The bytes of the history files of the groups that have any. Messages append them to the released fields.

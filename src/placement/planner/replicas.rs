@@ -71,7 +71,7 @@ impl Planner<'_> {
         {
             // It was named, so nothing else takes its place while it starts.
             let answers = self.facts.nodes.get(&by).is_some_and(|node| node.stable_ms > 0);
-            return (answers && self.has_room(by, group)).then_some(by);
+            return (answers && self.has_space(by, group)).then_some(by);
         }
         self.target(group, &entry.replicas, Some(from))
     }
@@ -87,7 +87,7 @@ impl Planner<'_> {
         let rest: BTreeSet<NodeId> =
             replicas.iter().copied().filter(|node| Some(*node) != without).collect();
         let fit = self.targets.iter().copied().filter(|node| !replicas.contains(node));
-        fit.filter(|node| self.has_room(*node, group)).min_by_key(|node| {
+        fit.filter(|node| self.has_space(*node, group)).min_by_key(|node| {
             let mut after = rest.clone();
             after.insert(*node);
             // The weight leaves retired parents out, so all of them would go to one node.
@@ -186,7 +186,7 @@ impl Planner<'_> {
                 && self.can_proceed(entry, ReplicaChange::new(Some(to), Some(from)))
         };
         let mut fit = fit.into_iter();
-        fit.find(|(_, group, entry)| self.has_room(to, *group) && is_possible(entry))
+        fit.find(|(_, group, entry)| self.has_space(to, *group) && is_possible(entry))
             .map(|(_, group, _)| group)
     }
 

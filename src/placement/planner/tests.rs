@@ -368,7 +368,7 @@ fn hot_groups_get_different_leaders() {
 }
 
 #[test]
-fn replica_needs_room_for_its_history() {
+fn replica_needs_space_for_its_history() {
     let mut cluster = Cluster::new(2, 4, 3);
     cluster.facts.history_bytes.insert(GroupId(1), 8 * GIB);
     cluster.join(3);

@@ -79,10 +79,10 @@ impl<'a> Zones<'a> {
     /// Returns at how many levels a group with this number of voters, chosen from these nodes, can
     /// survive the loss of any domain.
     pub(super) fn levels_survived(&self, nodes: &BTreeSet<NodeId>, voters: usize) -> usize {
-        let room = |counts: &BTreeMap<&str, usize>| -> usize {
+        let free_space = |counts: &BTreeMap<&str, usize>| -> usize {
             counts.values().map(|count| losses_max(voters).min(*count)).sum()
         };
-        self.counts(nodes).filter(|counts| room(counts) >= voters).count()
+        self.counts(nodes).filter(|counts| free_space(counts) >= voters).count()
     }
 
     /// Returns the narrowest domain whose loss leaves a group without a majority.

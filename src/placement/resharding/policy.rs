@@ -140,7 +140,7 @@ pub fn next_operation(catalog: &Catalog, facts: &ClusterFacts) -> NextOperation 
         Some(GroupEntry { ranges: vec![*range], founders: Vec::new(), ..entry })
     };
     let children: Vec<GroupEntry> = children.iter().filter_map(child).collect();
-    if let Some(reason) = lacks_room(facts, &parents, &children) {
+    if let Some(reason) = lacks_space(facts, &parents, &children) {
         return NextOperation::Waits(reason);
     }
     let copier = |(_, parent): &(SlotRange, GroupId)| {
@@ -250,9 +250,9 @@ fn spread(catalog: &Catalog, order: &[NodeId], first: NodeId, count: usize) -> V
     chosen
 }
 
-/// Returns the node whose disk has no room for its replicas of the children. They need their size
+/// Returns the node whose disk has no space for its replicas of the children. They need their size
 /// once for their files, and at most once more in the log or in the reserve.
-fn lacks_room(
+fn lacks_space(
     facts: &ClusterFacts,
     parents: &[(SlotRange, GroupId)],
     children: &[GroupEntry],

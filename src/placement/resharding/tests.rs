@@ -127,7 +127,7 @@ fn size_and_load_change_the_number_only_beyond_a_margin() {
 }
 
 #[test]
-fn nothing_begins_without_room_or_beside_a_silent_node() {
+fn nothing_begins_without_space_or_beside_a_silent_node() {
     let (mut catalog, mut facts) = founded(3, 3);
     change(&mut catalog, ReshardCommand::SetGroups(Some(1)));
     facts.groups.insert(GroupId(1), GroupFacts { bytes: 100 << 20, load: 0 });

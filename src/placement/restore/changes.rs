@@ -81,7 +81,7 @@ impl Catalog {
                     );
                     return refuse(RejectionCode::UnknownName, reason);
                 }
-                self.check_room_for_ids(1)?;
+                self.check_space_for_ids(1)?;
                 self.undo_restore(name);
                 Ok(Change::Made)
             }
@@ -110,7 +110,7 @@ impl Catalog {
                 format!("a cluster has at most {max} namespaces; delete some, or restore fewer");
             return refuse(RejectionCode::TooManyNamespaces, reason);
         }
-        self.check_room_for_ids(targets.len())?;
+        self.check_space_for_ids(targets.len())?;
         let run = self.epoch + 1;
         for (name, target) in targets {
             if let Some(known) = self.restores.unfinished.get_mut(name).filter(|r| r.is_filling) {
@@ -167,7 +167,7 @@ impl Catalog {
         }
     }
 
-    fn check_room_for_ids(&self, count: usize) -> Result<(), CatalogRejection> {
+    fn check_space_for_ids(&self, count: usize) -> Result<(), CatalogRejection> {
         if self.namespace_ids_in_use() + count <= NAMESPACE_IDS_MAX {
             return Ok(());
         }
@@ -184,7 +184,9 @@ impl Catalog {
     ) -> Changed {
         self.all_names_of(run, namespaces)?;
         let closed = self.names_of(run, |restore| !restore.is_filling);
-        self.check_room_for_ids(self.names_of(run, |r| !r.is_filling && r.before.is_some()).len())?;
+        self.check_space_for_ids(
+            self.names_of(run, |r| !r.is_filling && r.before.is_some()).len(),
+        )?;
         let epoch = self.epoch + 1;
         for name in &closed {
             let Some(mut id) = self.namespaces.get(name).map(|entry| entry.id) else { continue };

@@ -102,7 +102,7 @@ fn of_move(after: &Forecast, group: GroupId) -> Option<String> {
     let is_full = |node: &NodeId| !after.can_take(*node, group);
     let obstacle = after
         .obstacle_of_change(group, change)
-        .or_else(|| Some(Obstacle::NoRoom(BTreeSet::from([change.add.filter(is_full)?]))))?;
+        .or_else(|| Some(Obstacle::NoSpace(BTreeSet::from([change.add.filter(is_full)?]))))?;
     Some(format!("the move could not end: {}", obstacle.describe(&[group])))
 }
 

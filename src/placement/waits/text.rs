@@ -53,7 +53,7 @@ impl Obstacle {
             Self::Silent(nodes) => {
                 format!("{groups} {needs} a node for a copy, but {}, or add a node", silent(nodes))
             }
-            Self::NoRoom(nodes) => format!(
+            Self::NoSpace(nodes) => format!(
                 "{groups} {needs} a node for a copy, but the disk of {} is too full or in trouble: \
                  free space there, or add a node",
                 listed("node", nodes)

@@ -108,7 +108,7 @@ pub(crate) fn prepare<'a>(
         group.put(keys::OWNED_KEY, Some(Ownership { ranges, epoch: 0 }.encode()))?;
     }
     if !doubts.is_known(keys::LEASE_CLOCK_KEY) {
-        group.remove(&of_kind(keys::LEASE_MARK))?;
+        group.remove(&of_kind(keys::LEASE_CHECKPOINT))?;
     }
     // The records of each version refer to each other. Only single ones of version 2 may be missing.
     let version_1 = of_kind(keys::IDEMPOTENCY).start..of_kind(keys::IDEMPOTENCY_ORDER).end;

@@ -74,7 +74,7 @@ impl Recount<'_> {
         }
         let Some(lease) = self.leases.get_mut(&id) else { return Ok(false) };
         lease.keys += 1;
-        self.group.put(&rows::attached_key(id, key), Some(codec::seal(&ordered, &[])))?;
+        self.group.put(&rows::attached_key(id, key), Some(codec::encode(&ordered, &[])))?;
         Ok(true)
     }
 
@@ -171,7 +171,7 @@ impl Recount<'_> {
         let starts = self.leases.values().filter_map(|lease| stated_start_ms(lease.renewed));
         if let Some(latest_ms) = starts.max().filter(|_| reading == ClockReading::default()) {
             reading.time_ms = TtlSummary::read(&group).map_err(invalid)?.time_ms.max(latest_ms);
-            group.put(rows::LEASE_CLOCK_KEY, Some(codec::seal(&reading, &[])))?;
+            group.put(rows::LEASE_CLOCK_KEY, Some(codec::encode(&reading, &[])))?;
         }
         summary.time_ms = reading.time_ms;
         group.remove(&of_kind(rows::TTL_INDEX))?;

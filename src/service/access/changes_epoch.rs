@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use tetrarch_model::{GroupId, OWNED_KEY, Ownership};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use crate::local_groups::LocalGroups;
 use crate::replica_read::{
@@ -60,7 +60,7 @@ impl ReplicaReader for EpochReader {
         &self,
         group: GroupId,
         query: ReplicaQuery,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError> {
         let response = self.reader.query(group, query, deadline).await?;
         if let ReplicaResponse::Changes(found) = &response

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::limits::{ACCESS_FIRST_CONFIRM_CUT_OFF_MAX, ACCESS_FIRST_CONFIRM_MAX};
 use crate::Service;
@@ -23,8 +23,8 @@ use crate::request::Context;
 #[derive(Debug, Default)]
 pub(crate) struct AccessConfirmation {
     is_done: AtomicBool,
-    first_tried_at: OnceLock<Moment>,
-    failed_at: Mutex<Option<Moment>>,
+    first_tried_at: OnceLock<Instant>,
+    failed_at: Mutex<Option<Instant>>,
 }
 
 impl Service {
@@ -54,13 +54,13 @@ impl Service {
         loop {
             let is_cut_off =
                 self.missing_majority(ErrorCode::Unavailable, Some(GroupId::SYSTEM)).is_some();
-            let patience = if is_cut_off {
+            let wait_max = if is_cut_off {
                 ACCESS_FIRST_CONFIRM_CUT_OFF_MAX
             } else {
                 ACCESS_FIRST_CONFIRM_MAX
             };
             let now = clock.now();
-            if self.has_confirmed_access() || now >= first_tried_at + patience {
+            if self.has_confirmed_access() || now >= first_tried_at + wait_max {
                 return Ok(());
             }
             let until = context.deadline.min(now + self.confirmation_limit());

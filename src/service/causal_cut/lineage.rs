@@ -16,7 +16,7 @@
 use tetrarch_model::{GroupId, Slot, SlotRange};
 use tetrarch_placement::{Catalog, Lineage};
 
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::{ErrorKind, ExpiredCursor, ServiceError};
 
 /// The slots of some groups, which may be retired.
@@ -52,10 +52,10 @@ pub(crate) struct Span {
 /// groups.
 pub(crate) fn spans(
     catalog: &Catalog,
-    from: &Vector,
-    end: &Vector,
+    from: &SnapshotPosition,
+    end: &SnapshotPosition,
 ) -> Result<Vec<Span>, ServiceError> {
-    let span = |at: &Vector, group: GroupId, up_to: u64| {
+    let span = |at: &SnapshotPosition, group: GroupId, up_to: u64| {
         let slots = catalog.placed_group(group)?.range()?;
         Some(Span { group, slots, after: up_to.min(*at.get(&group)?), up_to })
     };
@@ -74,7 +74,11 @@ pub(crate) fn spans(
 }
 
 /// Returns the least snapshot position that includes `from` and these entries, which may be in later groups.
-pub(crate) fn raised(catalog: &Catalog, from: &Vector, entries: &Vector) -> Vector {
+pub(crate) fn raised(
+    catalog: &Catalog,
+    from: &SnapshotPosition,
+    entries: &SnapshotPosition,
+) -> SnapshotPosition {
     let (mut at, lineage) = (from.clone(), &catalog.resharding.lineage);
     let is_needed = |past: &Lineage| past.children.keys().any(|child| entries.contains_key(child));
     for past in lineage.iter().take(lineage.iter().rposition(is_needed).map_or(0, |last| last + 1))
@@ -93,7 +97,7 @@ pub(crate) fn origin(catalog: &Catalog, group: GroupId) -> Option<&Lineage> {
 }
 
 /// Replaces the parents of a resharding by the starts of its children, if the snapshot position has the parents.
-fn enter_children(at: &mut Vector, past: &Lineage) {
+fn enter_children(at: &mut SnapshotPosition, past: &Lineage) {
     if past.parents.keys().all(|parent| at.contains_key(parent)) {
         at.retain(|group, _| !past.parents.contains_key(group));
         at.extend(past.children.iter().map(|(child, (_, start))| (*child, *start)));

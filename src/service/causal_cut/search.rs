@@ -25,31 +25,30 @@
 
 use futures_util::future::try_join_all;
 
-use tetrarch_model::mark::{MarkedPart, TxnMark, mark_rows};
-use tetrarch_model::{GroupId, NamespaceId, Slot};
-use tetrarch_placement::Catalog;
-use tetrarch_runtime::Moment;
-
-use super::limits::{MARK_PAGE_BYTES, MARK_PAGES_MAX};
+use super::limits::{CONTROL_PAGE_BYTES, CONTROL_PAGES_MAX};
 use super::lineage::{SlotOwners, Span, origin, raised};
-use super::{CausalCut, is_txn_mark, txn_mark};
+use super::{CausalCut, is_txn_control_record, txn_control_record};
 use crate::ServiceError;
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::replica_read::{
     ChangesQuery, ReplicaReadError, ReplicaReader, read_changes, scan_error,
 };
+use tetrarch_model::control_record::{DecidedPart, TxnControlRecord, control_rows};
+use tetrarch_model::{GroupId, NamespaceId, Slot};
+use tetrarch_placement::Catalog;
+use tetrarch_runtime::Instant;
 
 /// One pass over the control records after the snapshot position `from`.
 pub(super) struct Search<'a> {
     reader: &'a dyn ReplicaReader,
     catalog: &'a Catalog,
     namespace: NamespaceId,
-    from: &'a Vector,
-    deadline: Moment,
+    from: &'a SnapshotPosition,
+    deadline: Instant,
     owners: SlotOwners,
     readings: Vec<Reading>,
     /// The last entry of each group that `from` lacks and depends on.
-    needed: Vector,
+    needed: SnapshotPosition,
     late: Vec<(GroupId, u64)>,
 }
 
@@ -74,7 +73,7 @@ impl Reading {
 /// Successive control records of a group, with their indexes.
 struct Page {
     group: GroupId,
-    marks: Vec<(u64, TxnMark)>,
+    marks: Vec<(u64, TxnControlRecord)>,
     up_to: u64,
 }
 
@@ -83,12 +82,12 @@ impl<'a> Search<'a> {
         reader: &'a dyn ReplicaReader,
         catalog: &'a Catalog,
         namespace: NamespaceId,
-        from: &'a Vector,
-        deadline: Moment,
+        from: &'a SnapshotPosition,
+        deadline: Instant,
     ) -> Self {
         let groups: Vec<GroupId> = from.keys().copied().collect();
         let owners = SlotOwners::of(catalog, &groups);
-        let (readings, needed, late) = (Vec::new(), Vector::new(), Vec::new());
+        let (readings, needed, late) = (Vec::new(), SnapshotPosition::new(), Vec::new());
         Self { reader, catalog, namespace, from, deadline, owners, readings, needed, late }
     }
 
@@ -108,7 +107,7 @@ impl<'a> Search<'a> {
                 let at = raised(self.catalog, self.from, &self.needed);
                 return Ok(CausalCut { at, late: self.late });
             }
-            for some in unread.chunks(MARK_PAGES_MAX) {
+            for some in unread.chunks(CONTROL_PAGES_MAX) {
                 for page in self.pages(some).await.map_err(scan_error)? {
                     self.find_links(&page).await.map_err(scan_error)?;
                     self.note_order(&page);
@@ -140,12 +139,14 @@ impl<'a> Search<'a> {
     }
 
     async fn page(&self, group: GroupId, after: u64, up_to: u64) -> Result<Page, ReplicaReadError> {
-        let ((from, to), bytes_max) = (mark_rows(self.namespace), MARK_PAGE_BYTES);
+        let ((from, to), bytes_max) = (control_rows(self.namespace), CONTROL_PAGE_BYTES);
         let query = ChangesQuery { after, from, to, bytes_max, at_least: up_to, wait_ms: 0 };
         let found = read_changes(self.reader, group, query, self.deadline).await?;
         let mut marks = Vec::new();
-        for change in found.changes.iter().filter(|it| it.index <= up_to && is_txn_mark(it)) {
-            let mark = txn_mark(change)
+        for change in
+            found.changes.iter().filter(|it| it.index <= up_to && is_txn_control_record(it))
+        {
+            let mark = txn_control_record(change)
                 .map_err(|error| ReplicaReadError::Broken { group, reason: error.to_string() })?;
             marks.push((change.index, mark));
         }
@@ -157,10 +158,14 @@ impl<'a> Search<'a> {
         // The last needed decision spares the reads for all earlier ones.
         for (index, mark) in page.marks.iter().rev() {
             match mark {
-                TxnMark::Finished {
-                    home, intent, decided_at: Some(at), is_recorded: true, ..
+                TxnControlRecord::Finished {
+                    primary,
+                    intent,
+                    decided_at: Some(at),
+                    is_recorded: true,
+                    ..
                 } => {
-                    if self.within(*home, *at).is_none() {
+                    if self.within(*primary, *at).is_none() {
                         continue;
                     }
                     match self.from.get(&page.group) >= Some(intent) {
@@ -169,8 +174,8 @@ impl<'a> Search<'a> {
                     }
                 }
                 // The history lacks a part of this transaction, or its link.
-                TxnMark::Finished { .. } => self.need(page.group, *index),
-                TxnMark::Decided { parts, .. } => {
+                TxnControlRecord::Finished { .. } => self.need(page.group, *index),
+                TxnControlRecord::Decided { parts, .. } => {
                     for part in parts {
                         let is_needed = self.needed.get(&page.group) >= Some(index);
                         if !is_needed && self.may_have_finish(*part).await? {
@@ -196,7 +201,7 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether the snapshot position includes a finish of these intents, or the history no longer tells.
-    async fn may_have_finish(&self, part: MarkedPart) -> Result<bool, ReplicaReadError> {
+    async fn may_have_finish(&self, part: DecidedPart) -> Result<bool, ReplicaReadError> {
         let Some((group, up_to)) = self.within(part.slot, part.intent) else { return Ok(false) };
         let child = origin(self.catalog, group).and_then(|past| past.children.get(&group));
         if child.is_some_and(|(_, start)| part.intent <= *start) {
@@ -209,9 +214,9 @@ impl<'a> Search<'a> {
                 Err(ReplicaReadError::Gone { .. }) => return Ok(true),
                 page => page?,
             };
-            let ends_part = |(_, mark): &(u64, TxnMark)| {
+            let ends_part = |(_, mark): &(u64, TxnControlRecord)| {
                 mark.open_from() > part.intent
-                    || matches!(mark, TxnMark::Finished { intent, .. } if *intent == part.intent)
+                    || matches!(mark, TxnControlRecord::Finished { intent, .. } if *intent == part.intent)
             };
             if page.marks.iter().any(ends_part) {
                 return Ok(true);
@@ -226,13 +231,13 @@ impl<'a> Search<'a> {
         for (index, mark) in &page.marks {
             let later = (page.group, *index);
             match mark {
-                TxnMark::Decided { parts, .. } => {
+                TxnControlRecord::Decided { parts, .. } => {
                     parts.iter().for_each(|part| self.order_after(part.slot, part.intent, later));
                 }
-                TxnMark::Finished { home, decided_at: Some(at), .. } => {
-                    self.order_after(*home, *at, later);
+                TxnControlRecord::Finished { primary, decided_at: Some(at), .. } => {
+                    self.order_after(*primary, *at, later);
                 }
-                TxnMark::Finished { .. } => {}
+                TxnControlRecord::Finished { .. } => {}
             }
         }
         if let Some(reading) = self.readings.iter_mut().find(|it| it.span.group == page.group) {

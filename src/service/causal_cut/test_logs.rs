@@ -8,17 +8,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use tetrarch_model::mark::{CHANGE_TXN_MARK, MarkedPart, TxnMark, mark_key};
-use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange, data_key};
-use tetrarch_placement::{Catalog, Lineage};
-use tetrarch_runtime::Moment;
-use tetrarch_storage::state::Change;
-
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::replica_read::{
     ChangesResponse, ReplicaQuery, ReplicaReadError, ReplicaReader, ReplicaResponse,
 };
 use crate::testing::World;
+use tetrarch_model::control_record::{
+    CHANGE_TXN_CONTROL, DecidedPart, TxnControlRecord, control_key,
+};
+use tetrarch_model::{GroupId, NamespaceId, Slot, SlotRange, data_key};
+use tetrarch_placement::{Catalog, Lineage};
+use tetrarch_runtime::Instant;
+use tetrarch_storage::state::Change;
 
 pub(crate) const NAMESPACE: NamespaceId = NamespaceId(1);
 
@@ -32,9 +33,9 @@ pub(crate) struct TestLogs {
     pub(crate) catalog: Catalog,
     pub(crate) changes: BTreeMap<GroupId, Vec<Change>>,
     /// The last index of each present group.
-    pub(crate) end: Vector,
+    pub(crate) end: SnapshotPosition,
     /// What `end` was after each step.
-    pub(crate) moments: Vec<Vector>,
+    pub(crate) instants: Vec<SnapshotPosition>,
     /// The number of queries.
     pub(crate) reads: AtomicUsize,
     open: Vec<Open>,
@@ -43,7 +44,7 @@ pub(crate) struct TestLogs {
 #[derive(Debug)]
 struct Open {
     value: Bytes,
-    home: Key,
+    primary: Key,
     members: u8,
     unprepared: Vec<Key>,
     /// One for each finish that is still to come.
@@ -62,22 +63,22 @@ impl TestLogs {
         for (group, range) in [(1, slots(0, 1)), (2, slots(2, 2)), (3, slots(3, 3))] {
             catalog.groups.get_mut(&GroupId(group)).unwrap().ranges = vec![range];
         }
-        let end: Vector = (1..=3).map(|group| (GroupId(group), 0)).collect();
-        let (changes, moments, reads) = (BTreeMap::new(), vec![end.clone()], AtomicUsize::new(0));
-        Self { catalog, changes, end, moments, reads, open: Vec::new() }
+        let end: SnapshotPosition = (1..=3).map(|group| (GroupId(group), 0)).collect();
+        let (changes, instants, reads) = (BTreeMap::new(), vec![end.clone()], AtomicUsize::new(0));
+        Self { catalog, changes, end, instants, reads, open: Vec::new() }
     }
 
     /// Makes so many steps with several open transactions, and then finishes these.
     pub(crate) fn run(&mut self, rng: &mut fastrand::Rng, steps: usize) {
-        let until = self.moments.len() + steps;
-        while self.moments.len() < until || !self.open.is_empty() {
-            if self.moments.len() < until && self.open.len() < 4 {
+        let until = self.instants.len() + steps;
+        while self.instants.len() < until || !self.open.is_empty() {
+            if self.instants.len() < until && self.open.len() < 4 {
                 self.begin(rng);
             }
             // The oldest transaction is slow.
             let chosen = rng.usize(..self.open.len()).max(rng.usize(..self.open.len()));
             self.advance(chosen, rng);
-            self.moments.push(self.end.clone());
+            self.instants.push(self.end.clone());
         }
     }
 
@@ -98,7 +99,7 @@ impl TestLogs {
     /// Returns all changes of keys.
     pub(crate) fn writes(&self) -> impl Iterator<Item = (GroupId, &Change)> {
         let all = self.changes.iter().flat_map(|(group, all)| all.iter().map(|it| (*group, it)));
-        all.filter(|(_, change)| !change.is_mark())
+        all.filter(|(_, change)| !change.is_control_record())
     }
 
     /// Returns the changes of some entries of a group, within bounds.
@@ -121,16 +122,16 @@ impl TestLogs {
         keys.sort_unstable_by_key(|(_, slot)| *slot);
         keys.dedup_by_key(|(_, slot)| self.catalog.group_of(*slot));
         let is_in_use = self.open.iter().any(|open| {
-            (open.decided_at.is_none() && keys.contains(&open.home))
+            (open.decided_at.is_none() && keys.contains(&open.primary))
                 || open.unprepared.iter().any(|key| keys.contains(key))
                 || open.intents.iter().any(|(key, _)| keys.contains(key))
         });
         if !is_in_use {
-            let (value, home) = (self.moments.len().to_string().into(), keys.remove(0));
+            let (value, primary) = (self.instants.len().to_string().into(), keys.remove(0));
             let (members, intents) = (if rng.u8(0..4) == 0 { 2 } else { 1 }, Vec::new());
             self.open.push(Open {
                 value,
-                home,
+                primary,
                 members,
                 unprepared: keys,
                 intents,
@@ -141,35 +142,39 @@ impl TestLogs {
 
     /// Appends the next entry of a transaction.
     fn advance(&mut self, chosen: usize, rng: &mut fastrand::Rng) {
-        let Open { home, members, decided_at, .. } = self.open[chosen];
+        let Open { primary, members, decided_at, .. } = self.open[chosen];
         let value = self.open[chosen].value.clone();
         let intents = |key: Key, index: u64| vec![(key, index); usize::from(members)];
         if let Some(key) = self.open[chosen].unprepared.pop() {
             let (_, index) = self.append(key);
             self.open[chosen].intents.extend(intents(key, index));
         } else if decided_at.is_none() {
-            let entry = self.append(home);
+            let entry = self.append(primary);
             match members {
-                1 => self.write(entry, home, value),
-                _ => self.open[chosen].intents.extend(intents(home, entry.1)),
+                1 => self.write(entry, primary, value),
+                _ => self.open[chosen].intents.extend(intents(primary, entry.1)),
             }
             self.open[chosen].decided_at = Some(entry.1);
             let part =
-                |it: &(Key, u64)| MarkedPart { slot: it.0.1, intent: it.1, finishes: members };
+                |it: &(Key, u64)| DecidedPart { slot: it.0.1, intent: it.1, finishes: members };
             let mut parts: Vec<_> = self.open[chosen].intents.iter().map(part).collect();
             parts.dedup();
             if !parts.is_empty() {
-                self.mark(entry, |open_from| TxnMark::Decided { at_ms: 0, open_from, parts });
+                self.mark(entry, |open_from| TxnControlRecord::Decided {
+                    at_ms: 0,
+                    open_from,
+                    parts,
+                });
             }
         } else {
             let next = rng.usize(..self.open[chosen].intents.len());
             let (key, intent) = self.open[chosen].intents.remove(next);
-            let (entry, home) = (self.append(key), home.1);
+            let (entry, primary) = (self.append(key), primary.1);
             self.write(entry, key, value);
-            self.mark(entry, |open_from| TxnMark::Finished {
+            self.mark(entry, |open_from| TxnControlRecord::Finished {
                 at_ms: 0,
                 open_from,
-                home,
+                primary,
                 intent,
                 decided_at,
                 is_recorded: true,
@@ -193,11 +198,11 @@ impl TestLogs {
         }
     }
 
-    fn mark(&mut self, (group, index): (GroupId, u64), mark: impl FnOnce(u64) -> TxnMark) {
+    fn mark(&mut self, (group, index): (GroupId, u64), mark: impl FnOnce(u64) -> TxnControlRecord) {
         let intents = self.open.iter().flat_map(|open| &open.intents);
         let own = intents.filter(|((_, slot), _)| self.catalog.group_of(*slot) == Some(group));
         let before = Some(mark(own.map(|(_, intent)| *intent).fold(index, u64::min)).encode());
-        let (key, change_kind) = (mark_key(NAMESPACE), CHANGE_TXN_MARK);
+        let (key, change_kind) = (control_key(NAMESPACE), CHANGE_TXN_CONTROL);
         let change = Change { index, seq: 2, key, before, after: None, change_kind };
         self.changes.entry(group).or_default().push(change);
     }
@@ -210,7 +215,7 @@ impl ReplicaReader for TestLogs {
         &self,
         group: GroupId,
         query: ReplicaQuery,
-        _: Moment,
+        _: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError> {
         let ReplicaQuery::Changes(query) = query else { panic!("only changes are read") };
         self.reads.fetch_add(1, Ordering::Relaxed);

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::test_logs::{NAMESPACE, TestLogs};
 use super::*;
 
-async fn cut(logs: &TestLogs, mut from: Vector) -> CausalCut {
+async fn cut(logs: &TestLogs, mut from: SnapshotPosition) -> CausalCut {
     loop {
         let spans = lineage::spans(&logs.catalog, &from, &logs.end).unwrap();
-        let search = Search::new(logs, &logs.catalog, NAMESPACE, &from, Moment(0));
+        let search = Search::new(logs, &logs.catalog, NAMESPACE, &from, Instant(0));
         let cut = search.run(spans).await.unwrap();
         if cut.at == from {
             return cut;
@@ -21,7 +21,7 @@ async fn cut(logs: &TestLogs, mut from: Vector) -> CausalCut {
 }
 
 /// Returns whether a vector has an entry. It lacks either the parent, group 1, or its children.
-fn has(vector: &Vector, group: GroupId, index: u64) -> bool {
+fn has(vector: &SnapshotPosition, group: GroupId, index: u64) -> bool {
     vector.get(&group).map_or(group == GroupId(1), |at| index <= *at)
 }
 
@@ -36,13 +36,13 @@ async fn cut_from_any_vector_has_whole_transactions() {
         logs.run(&mut rng, 80);
         for _ in 0..20 {
             // Each group has its own moment, as with wrong clocks.
-            let moments = [(); 3].map(|()| rng.usize(..logs.moments.len()));
-            let mut from = logs.moments[moments[0]].clone();
-            for (group, moment) in [(GroupId(2), moments[1]), (GroupId(3), moments[2])] {
-                from.insert(group, logs.moments[moment][&group]);
+            let instants = [(); 3].map(|()| rng.usize(..logs.instants.len()));
+            let mut from = logs.instants[instants[0]].clone();
+            for (group, instant) in [(GroupId(2), instants[1]), (GroupId(3), instants[2])] {
+                from.insert(group, logs.instants[instant][&group]);
             }
             let CausalCut { at, late } = cut(&logs, from.clone()).await;
-            let latest = &logs.moments[moments.into_iter().max().unwrap()];
+            let latest = &logs.instants[instants.into_iter().max().unwrap()];
             assert!(from.iter().all(|(group, index)| has(&at, *group, *index)), "seed {seed}");
             assert!(at.iter().all(|(group, index)| has(latest, *group, *index)), "seed {seed}");
             let (mut by_value, mut by_key) = (BTreeMap::new(), BTreeMap::new());
@@ -63,7 +63,7 @@ async fn cost_of_a_cut_does_not_grow_with_later_transactions() {
     let mut reads = Vec::new();
     for _ in 0..2 {
         logs.run(&mut rng, 1_000);
-        let from = logs.moments[50].clone();
+        let from = logs.instants[50].clone();
         assert_eq!(cut(&logs, from.clone()).await.at, from, "a moment is a causal cut");
         reads.push(logs.reads.swap(0, Ordering::Relaxed));
     }

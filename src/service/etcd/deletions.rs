@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::limits::{DELETION_POLL_EVERY, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
 use crate::replica_read::{PageItem, PageQuery, ReplicaQuery, read_index, read_page, scan_error};
 use crate::scan::range::after;
@@ -134,9 +134,9 @@ impl EtcdDeletions<'_> {
     pub async fn between_deletions(
         &self,
         (namespace, groups): (NamespaceId, &[GroupId]),
-        choose: impl Future<Output = Result<Vector, ServiceError>>,
+        choose: impl Future<Output = Result<SnapshotPosition, ServiceError>>,
         context: &Context,
-    ) -> Result<Vector, ServiceError> {
+    ) -> Result<SnapshotPosition, ServiceError> {
         let is_etcd = self.0.with_catalog(|catalog| {
             catalog.entries().any(|it| it.id == namespace && it.layout.is_etcd())
         });

@@ -11,7 +11,7 @@ use crate::error::ServiceError;
 use crate::memory::{MemoryBudget, Purpose, Reservation};
 use tetrarch_eventual::export::{
     ImportError, ImportErrorKind, ImportMemory, ImportOptions, ImportSummary, NamespaceExport,
-    take_within,
+    import_within,
 };
 use tetrarch_eventual::limits::EXPORT_STALL_MAX;
 use tetrarch_eventual::{AccessMode, ShardStopped};
@@ -70,7 +70,7 @@ impl EventualNamespace {
         };
         self.check_importable(false)?;
         let memory = SectionMemory(self.coordinator.memory.clone(), None);
-        let summary = take_within(&exchange, self.cluster, options, pieces, memory).await?;
+        let summary = import_within(&exchange, self.cluster, options, pieces, memory).await?;
         // Operations that were imported after the namespace was closed may be missing from its
         // copy.
         self.check_importable(true).map(|()| summary)

@@ -15,7 +15,7 @@ use crate::ceil_ms;
 use tetrarch_eventual::{ConvergenceReport, NamespaceSync, Shard, Shards, Streams};
 use tetrarch_model::{NamespaceId, NodeId};
 use tetrarch_placement::LinkMode;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The shards of this node.
 #[async_trait]
@@ -53,7 +53,7 @@ pub trait LocalShards: Send + Sync {
     async fn convergence(
         &self,
         namespace: NamespaceId,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<ConvergenceReport>;
 }
 
@@ -109,7 +109,7 @@ impl LocalShards for (Arc<Shards>, Arc<Streams>) {
     async fn convergence(
         &self,
         namespace: NamespaceId,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<ConvergenceReport> {
         self.1.convergence(namespace, deadline).await
     }
@@ -162,7 +162,7 @@ impl LocalShards for NoLocalShards {
         None
     }
 
-    async fn convergence(&self, _: NamespaceId, _: Moment) -> Option<ConvergenceReport> {
+    async fn convergence(&self, _: NamespaceId, _: Instant) -> Option<ConvergenceReport> {
         None
     }
 }

@@ -21,20 +21,20 @@ use futures_util::future::try_join_all;
 
 use super::limits::{DEADLINES_PER_QUERY_MAX, ENDED_TTL_PAGE_BYTES};
 use super::sources;
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::query_context::QueryContext;
 use crate::replica_read::namespace_groups::NamespaceGroups;
-use crate::replica_read::ttl_states::{TtlState, TtlVersion, marked_deadlines};
+use crate::replica_read::ttl_states::{TtlState, TtlVersion, recorded_deadlines};
 use crate::replica_read::{
     ChangesQuery, DROPPED_FLOOR, ReplicaQuery, ReplicaReadError, ReplicaResponse, read_changes,
     scan_error, unexpected_response,
 };
 use crate::{Item, ServiceError};
-use tetrarch_model::mark::mark_key;
-use tetrarch_model::ttl_mark::ttl_lease_of;
+use tetrarch_model::control_record::control_key;
+use tetrarch_model::ttl_control_record::ttl_lease_of;
 use tetrarch_model::{CHANGE_EXPIRE, GroupId, data_key, split_data_key};
 use tetrarch_placement::Feature;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 use tetrarch_storage::state::KeyChangesQuery;
 
 /// The deadlines of versions that were read in one view, or before it.
@@ -45,9 +45,9 @@ pub struct Deadlines<'a> {
     /// The namespace of the keys.
     pub namespace: &'a NamespaceGroups,
     /// The index of each group that the reads must reflect.
-    pub view: &'a Vector,
+    pub view: &'a SnapshotPosition,
     /// The deadline of the request.
-    pub until: Moment,
+    pub until: Instant,
 }
 
 impl Deadlines<'_> {
@@ -194,7 +194,7 @@ impl Deadlines<'_> {
                 }
                 Some((end, _)) => {
                     let (from, to) =
-                        (mark_key(self.namespace.id), data_key(self.namespace.id, &[0, 0]));
+                        (control_key(self.namespace.id), data_key(self.namespace.id, &[0, 0]));
                     let query = ChangesQuery {
                         after: end.index - 1,
                         from,
@@ -205,7 +205,7 @@ impl Deadlines<'_> {
                     };
                     let found =
                         read_changes(&*self.query_context.reader, group, query, self.until).await;
-                    let marked = marked_deadlines(&found.map_err(scan_error)?.changes);
+                    let marked = recorded_deadlines(&found.map_err(scan_error)?.changes);
                     return Ok(marked
                         .get(&version.lease)
                         .map_or(TtlState::Unrecorded, |ms| TtlState::Replaced(*ms)));

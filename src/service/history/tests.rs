@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 
 use tetrarch_model::{CHANGE_PUT, NodeId};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_storage::state::Change;
 
 use super::*;
@@ -29,7 +29,7 @@ impl ReplicaReader for Replicas {
         &self,
         group: GroupId,
         query: ReplicaQuery,
-        _: Moment,
+        _: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError> {
         let ReplicaQuery::KeyChanges { query, complete_from_ms, .. } = query else {
             unreachable!("a walk requests changes of a key")

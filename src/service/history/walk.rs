@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use tetrarch_model::floor::FLOOR_MIN;
 use tetrarch_model::{GroupId, Row, data_key, split_data_key};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_storage::state::{KeyChanges, KeyChangesQuery};
 
 use super::limits::{HISTORY_PAGE_BYTES, HISTORY_PAGE_VERSIONS_MAX};
@@ -36,7 +36,7 @@ pub(super) struct Source {
 #[derive(Debug)]
 pub(super) struct KeyLog {
     pub(super) reader: Arc<dyn ReplicaReader>,
-    pub(super) deadline: Moment,
+    pub(super) deadline: Instant,
     /// The row key.
     pub(super) key: Bytes,
     /// The groups, the newest first.

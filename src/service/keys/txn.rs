@@ -60,11 +60,11 @@ impl Service {
         let call =
             TxnCall { coordinator, routes: &routes, name: namespace, entry, request, context };
         let parts = plan::parts(&routes, entry, request)?;
-        let (home, others) = match parts.split_first() {
-            Some((home, others))
+        let (primary, others) = match parts.split_first() {
+            Some((primary, others))
                 if !others.is_empty() && routes.catalog.allows(Feature::Transactions) =>
             {
-                (home, others)
+                (primary, others)
             }
             _ => return self.txn_in_one_entry(call).await,
         };
@@ -78,11 +78,11 @@ impl Service {
             else {
                 return Err(error);
             };
-            if !self.has_record(Target::Slot(home.slot), entry.id, key, context).await? {
+            if !self.has_record(Target::Slot(primary.slot), entry.id, key, context).await? {
                 return Err(error);
             }
         }
-        Box::pin(Transaction { call, home, others, key: key.as_ref() }.run()).await
+        Box::pin(Transaction { call, primary, others, key: key.as_ref() }.run()).await
     }
 
     /// Returns the routes for a transaction, unless it was executed before a mode switch.
@@ -191,8 +191,8 @@ async fn replay_after_split(call: TxnCall<'_>) -> Result<Option<TxnResult>, Serv
     let may_be_split = routes.catalog.resharding.founding_groups > 0 && !request.only_reads();
     let Some(key) = context.key_of_user().filter(|_| may_be_split) else { return Ok(None) };
     match plan::parts(routes, entry, request)?.split_first() {
-        Some((home, others)) if !others.is_empty() => {
-            Transaction { call, home, others, key: Some(&key) }.replay_at_home().await
+        Some((primary, others)) if !others.is_empty() => {
+            Transaction { call, primary, others, key: Some(&key) }.replay_at_primary().await
         }
         _ => Ok(None),
     }

@@ -38,7 +38,7 @@ use crate::{Service, across_resharding, internal};
 use tetrarch_model::rows::{lease_user_key, split_attached_key, split_lock_key};
 use tetrarch_model::{GroupId, LeaseId, LeaseUser, NamespaceId, lease_key, split_data_key};
 use tetrarch_placement::Right;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// What a client wants to do with a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,14 +63,14 @@ pub enum LeaseCheck {
 /// The users who may attach to leases of which they are not the owner, as found a moment ago. Without it each
 /// write of a batch would read all groups.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseApprovals(Mutex<BTreeMap<(LeaseId, String), (Access, Moment)>>);
+pub(crate) struct LeaseApprovals(Mutex<BTreeMap<(LeaseId, String), (Access, Instant)>>);
 
 impl LeaseApprovals {
-    fn has(&self, key: &(LeaseId, String), access: &Access, now: Moment) -> bool {
+    fn has(&self, key: &(LeaseId, String), access: &Access, now: Instant) -> bool {
         self.0.lock().get(key).is_some_and(|(known, until)| now < *until && known == access)
     }
 
-    fn add(&self, key: (LeaseId, String), access: &Access, now: Moment) {
+    fn add(&self, key: (LeaseId, String), access: &Access, now: Instant) {
         let mut approvals = self.0.lock();
         approvals.retain(|_, (_, until)| now < *until);
         if approvals.len() < LEASE_APPROVALS_MAX {

@@ -84,8 +84,8 @@ impl Service {
         let step = LIST_STEP_MAX.min(context.deadline.since(clock.now()) / 4);
         let late = clock.now() + step;
         for number in 0..LIST_READS_MAX {
-            let has_room = leases.len() < limit && (number == 0 || clock.now() < late);
-            let Some(from) = next.filter(|_| has_room) else { break };
+            let has_capacity = leases.len() < limit && (number == 0 || clock.now() < late);
+            let Some(from) = next.filter(|_| has_capacity) else { break };
             let found;
             (found, next) =
                 across_resharding!(self.coordinator, context, self.leases_at(from, context).await)?;

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::limits::{LOCK_LEAVE_MARGIN, LOCK_LEAVE_MAX};
 use tetrarch_model::{GroupId, LeaseId, LockOp, LockQueueEntry, LockReply, LockRow, Reply};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::lock::Dequeued;
 use crate::Service;
@@ -158,8 +158,8 @@ impl LockWaiter {
             EnqueueResult::Waits { token } => {
                 self.needs_cleanup = true;
                 // One check takes a moment, also for requests that do not wait.
-                let moment = clock.now() + LOCK_LEAVE_MARGIN;
-                let until = until.max(moment.min(context.deadline));
+                let instant = clock.now() + LOCK_LEAVE_MARGIN;
+                let until = until.max(instant.min(context.deadline));
                 let waited = self.wait(token, index, until, context).await;
                 match waited {
                     Ok(acquired) => Ok(LockAcquired { replayed, ..acquired }),
@@ -178,7 +178,7 @@ impl LockWaiter {
         &self,
         token: u64,
         index: u64,
-        until: Moment,
+        until: Instant,
         context: &Context,
     ) -> Result<LockAcquired, ServiceError> {
         let env = &self.service.coordinator.env;

@@ -34,7 +34,7 @@ use tokio::time::{sleep, timeout};
 use tetrarch_model::etcd::EtcdOp;
 use tetrarch_model::{Action, GroupId, NamespaceId, NodeId};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 use crate::routing::forward::describe;
 use crate::{Coordinator, ErrorKind, Service, ServiceError};
@@ -57,7 +57,7 @@ pub(crate) enum Resource {
     Leader(NodeId),
     /// The groups that seem to have no leader or no quorum.
     Leaderless,
-    /// Transactions across groups, by the leader of their home. They take several rounds of consensus.
+    /// Transactions across groups, by the leader of their primary. They take several rounds of consensus.
     Transactions(NodeId),
     /// The eventual namespaces of this node.
     Shards,
@@ -91,7 +91,7 @@ pub fn check_before_body(
     service: &Service,
     namespace: &str,
     key: &[u8],
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<(), ServiceError> {
     if let Ok(route) = service.route(namespace, key)
         && let Some((leader, id)) = route.leader.zip(service.namespace_id(namespace))
@@ -135,7 +135,7 @@ impl std::fmt::Debug for Shared {
 struct Shared {
     measure_distance: Box<dyn Fn() -> Duration + Send + Sync>,
     /// Its last result, and when the next one is due.
-    distance: Mutex<(Duration, Moment)>,
+    distance: Mutex<(Duration, Instant)>,
     env: Env,
     queues: Mutex<BTreeMap<Resource, FairQueue>>,
     result_sizes: reads::ResultSizes,
@@ -163,7 +163,7 @@ impl AdmissionControl {
         resource: Resource,
         namespace: NamespaceId,
         bytes: usize,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<Permit<'_>, ServiceError> {
         self.enter(resource, namespace, bytes, deadline)
             .await
@@ -176,7 +176,7 @@ impl AdmissionControl {
         resource: Resource,
         namespace: NamespaceId,
         bytes: usize,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<Permit<'_>> {
         let cost =
             if planted::active(Bug::AdmissionIgnoresCost) { 1 } else { bytes + REQUEST_COST };
@@ -205,7 +205,7 @@ impl AdmissionControl {
     }
 
     /// Returns whether the queue for a leader would refuse a write on arrival.
-    fn sheds(&self, leader: NodeId, namespace: NamespaceId, deadline: Moment) -> bool {
+    fn sheds(&self, leader: NodeId, namespace: NamespaceId, deadline: Instant) -> bool {
         self.with_queue(Resource::Leader(leader), |queue, now| {
             queue.sheds(now, namespace, deadline)
         })
@@ -240,7 +240,7 @@ impl AdmissionControl {
     fn with_queue<T>(
         &self,
         resource: Resource,
-        change: impl FnOnce(&mut FairQueue, Moment) -> T,
+        change: impl FnOnce(&mut FairQueue, Instant) -> T,
     ) -> T {
         let new = || match resource {
             // One worker thread is left for all other requests.

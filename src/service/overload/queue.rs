@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use tetrarch_model::NamespaceId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::limits::{
     BYPASS_COST_MAX, EXECUTION_TIME_DIVISOR, OVERLOAD_KEPT, SMALL_COST_MAX, THROUGHPUT_PERIOD,
@@ -31,8 +31,8 @@ use super::window::{Flight, Sample, Window};
 pub(super) struct Arrival {
     pub(super) namespace: NamespaceId,
     pub(super) cost: usize,
-    pub(super) at: Moment,
-    pub(super) deadline: Moment,
+    pub(super) at: Instant,
+    pub(super) deadline: Instant,
 }
 
 /// The place of a request in the queue.
@@ -41,7 +41,7 @@ pub(super) struct Ticket {
     namespace: NamespaceId,
     number: u64,
     /// When it is too late to begin.
-    pub(super) expires: Moment,
+    pub(super) expires: Instant,
     /// It is closed if the request is refused.
     pub(super) admitted: oneshot::Receiver<Flight>,
 }
@@ -57,8 +57,8 @@ struct Flow {
     start: u64,
     /// The cost of the waiters that were admitted after `since`.
     served: usize,
-    since: Moment,
-    overloaded_until: Moment,
+    since: Instant,
+    overloaded_until: Instant,
     /// The longest timeout that has proved too short meanwhile. It says nothing about much longer ones.
     missed_timeout: Duration,
 }
@@ -68,7 +68,7 @@ impl Flow {
         self.waiters.first_key_value().map(|(_, (first, _))| self.start + first.cost as u64)
     }
 
-    fn is_idle(&self, now: Moment) -> bool {
+    fn is_idle(&self, now: Instant) -> bool {
         self.waiters.is_empty() && now >= self.overloaded_until
     }
 
@@ -76,13 +76,13 @@ impl Flow {
         self.waiters.remove(&number).inspect(|(arrival, _)| self.queued -= arrival.cost)
     }
 
-    fn record_miss(&mut self, now: Moment, arrival: Arrival) {
+    fn record_miss(&mut self, now: Instant, arrival: Arrival) {
         self.overloaded_until = now + OVERLOAD_KEPT;
         self.missed_timeout = self.missed_timeout.max(arrival.deadline.since(arrival.at));
     }
 
     /// Returns whether a request that can spare this time would only lengthen a standing queue.
-    fn sheds(&mut self, now: Moment, spare: Duration, window: usize) -> bool {
+    fn sheds(&mut self, now: Instant, spare: Duration, window: usize) -> bool {
         while now.since(self.since) > THROUGHPUT_PERIOD {
             self.served /= 2;
             self.since = self.since + now.since(self.since) / 2;
@@ -112,7 +112,7 @@ pub(super) struct FairQueue {
     /// Requests of an earlier generation were found blocked, and no longer count.
     generation: u64,
     /// When a request last entered or left the window.
-    progress_at: Moment,
+    progress_at: Instant,
     flows: BTreeMap<NamespaceId, Flow>,
     turns: BTreeSet<(u64, NamespaceId)>,
     virtual_time: u64,
@@ -188,7 +188,7 @@ impl FairQueue {
     }
 
     /// Returns whether an arrival is refused at once, which keeps its flow overloaded.
-    pub(super) fn sheds(&mut self, now: Moment, id: NamespaceId, deadline: Moment) -> bool {
+    pub(super) fn sheds(&mut self, now: Instant, id: NamespaceId, deadline: Instant) -> bool {
         let remaining = deadline.since(now);
         let spare =
             remaining.saturating_sub(self.time_needed().max(remaining / EXECUTION_TIME_DIVISOR));
@@ -201,7 +201,7 @@ impl FairQueue {
     }
 
     /// Ends a wait whose time is over or whose client has left. Does nothing if it has got its answer.
-    pub(super) fn withdraw(&mut self, now: Moment, ticket: &mut Ticket, is_late: bool) {
+    pub(super) fn withdraw(&mut self, now: Instant, ticket: &mut Ticket, is_late: bool) {
         if let Ok(flight) = ticket.admitted.try_recv() {
             return self.release(now, flight, Sample::None);
         }
@@ -214,7 +214,7 @@ impl FairQueue {
     }
 
     /// Gives the room of a request that has ended to the next ones.
-    pub(super) fn release(&mut self, now: Moment, flight: Flight, sample: Sample) {
+    pub(super) fn release(&mut self, now: Instant, flight: Flight, sample: Sample) {
         if self.window.record(now, flight, sample, self.has_waiters()) {
             self.flows.retain(|_, flow| !flow.is_idle(now));
         }
@@ -228,7 +228,7 @@ impl FairQueue {
     }
 
     /// Empties the window if its requests are blocked. Returns the time until that can next be so.
-    pub(super) fn unblock(&mut self, now: Moment) -> Duration {
+    pub(super) fn unblock(&mut self, now: Instant) -> Duration {
         if now.since(self.progress_at) >= self.window.blocked_after() {
             (self.requests, self.load, self.bypassed) = (0, 0, 0);
             (self.generation, self.progress_at) = (self.generation + 1, now);
@@ -247,7 +247,7 @@ impl FairQueue {
         self.requests < self.requests_min || self.load + cost <= self.window.size()
     }
 
-    const fn begin(&mut self, began: Moment, cost: usize) -> Flight {
+    const fn begin(&mut self, began: Instant, cost: usize) -> Flight {
         (self.requests, self.load) = (self.requests + 1, self.load + cost);
         self.progress_at = began;
         Flight {
@@ -261,7 +261,7 @@ impl FairQueue {
     }
 
     /// Admits the waiters that fit, and refuses those that have become too late.
-    fn dispatch(&mut self, now: Moment) {
+    fn dispatch(&mut self, now: Instant) {
         while let Some(&(tag, namespace)) = self.turns.first() {
             let first = self.flows.get(&namespace).and_then(|flow| flow.waiters.first_key_value());
             let (&number, &(arrival @ Arrival { cost, deadline, .. }, _)) =
@@ -290,7 +290,7 @@ impl FairQueue {
     /// Changes a flow, and keeps its turn right.
     fn change_flow<T>(
         &mut self,
-        now: Moment,
+        now: Instant,
         id: NamespaceId,
         change: impl FnOnce(&mut Flow) -> T,
     ) -> T {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use tetrarch_model::NamespaceId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::limits::{
     AVERAGE_READS, COUNTED_KEY_COST, FIRST_PAGE_BYTES, LARGE_READ_BYTES, NAMESPACES_KEPT_MAX,
@@ -92,7 +92,7 @@ impl AdmissionControl {
         &self,
         kind: ReadKind,
         namespace: F,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<ReadPermit<'_, F>, ServiceError> {
         let (sizes, mut permit) = (&self.0.result_sizes, None);
         if sizes.may_be_large(kind)

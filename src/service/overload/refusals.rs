@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::{NAMESPACES_KEPT_MAX, REFUSALS_REPORTED_MAX, REFUSALS_SUSTAINED};
 use tetrarch_model::NamespaceId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::clock::ms;
 
 /// Refusals that have been going on at a node.
@@ -26,8 +26,8 @@ struct Counts {
     total: u64,
     /// The refusals since the last pause, with the times of the first and the last one.
     recent: u64,
-    first: Moment,
-    last: Moment,
+    first: Instant,
+    last: Instant,
 }
 
 /// The refusals of a node.
@@ -35,7 +35,7 @@ struct Counts {
 pub(super) struct Refusals(BTreeMap<NamespaceId, Counts>);
 
 impl Refusals {
-    pub(super) fn record(&mut self, now: Moment, namespace: NamespaceId) {
+    pub(super) fn record(&mut self, now: Instant, namespace: NamespaceId) {
         let counts = self.0.entry(namespace).or_default();
         if counts.total == 0 || now.since(counts.last) >= REFUSALS_SUSTAINED {
             (counts.recent, counts.first) = (0, now);
@@ -53,7 +53,7 @@ impl Refusals {
     }
 
     /// Returns the namespaces with the most refusals, among those whose refusals go on.
-    pub(super) fn sustained(&self, now: Moment) -> Vec<SustainedRefusals> {
+    pub(super) fn sustained(&self, now: Instant) -> Vec<SustainedRefusals> {
         let lasting = self.0.iter().filter(|(_, it)| {
             now.since(it.last) < REFUSALS_SUSTAINED && it.last.since(it.first) >= REFUSALS_SUSTAINED
         });

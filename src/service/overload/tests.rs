@@ -177,7 +177,7 @@ async fn first_burst_to_a_distant_leader_takes_one_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_that_leave_give_their_room_back() {
+async fn clients_that_leave_give_their_capacity_back() {
     let link = Link::new(ms(1));
     let load = Load { timeout: ms(5_000), leaves_after: ms(1_000), ..LOAD };
     let ends = link.offer(load, 9_000, ms(30_000)).await;
@@ -189,7 +189,7 @@ async fn clients_that_leave_give_their_room_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_large_reads_queue_and_a_blocked_one_makes_room() {
+async fn only_large_reads_queue_and_a_blocked_one_makes_capacity() {
     let Link { env, nodes: [node, _], .. } = Link::new(ms(0));
     for kind in [ReadKind::Key, ReadKind::Page] {
         let read = async |id, bytes: Option<usize>| {

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::ServiceTime;
 use super::limits::{
@@ -25,7 +25,7 @@ pub(super) struct Flight {
     pub(super) cost: usize,
     /// The cost of all requests in flight when it began, including its own.
     pub(super) load: usize,
-    pub(super) began: Moment,
+    pub(super) began: Instant,
     /// Whether it would have been admitted to any window.
     pub(super) is_forced: bool,
     /// Whether it has bypassed the window.
@@ -54,7 +54,7 @@ impl Sample {
 /// The requests that have finished since the window last changed. The sums are weighted by cost.
 #[derive(Debug, Default)]
 struct Round {
-    began: Moment,
+    began: Instant,
     cost: u64,
     load: u64,
     /// The load that would have met the target.
@@ -77,11 +77,11 @@ pub(super) struct Window {
     /// The number of consecutive rounds without load, and their shortest latency.
     unloaded: (u32, Option<Duration>),
     /// When the window was last full or congested.
-    tested_at: Moment,
+    tested_at: Instant,
     round: Round,
     pub(super) service_time: ServiceTime,
     /// When that was last recorded, and the latency then.
-    latest: (Moment, Duration),
+    latest: (Instant, Duration),
 }
 
 fn micros(time: Duration) -> u64 {
@@ -118,12 +118,12 @@ impl Window {
     }
 
     /// Starts again from the smallest size, since requests that seem blocked may also be stuck in a long queue.
-    pub(super) const fn restart(&mut self, now: Moment) {
+    pub(super) const fn restart(&mut self, now: Instant) {
         (self.size, self.tested_at) = (WINDOW_MIN, now);
     }
 
     /// Forgets a size that has not been tested for long, since the capacity may have changed.
-    pub(super) fn expire(&mut self, now: Moment, load: usize) {
+    pub(super) fn expire(&mut self, now: Instant, load: usize) {
         if now.since(self.tested_at) >= WINDOW_KEPT {
             (self.size, self.tested_at) = (self.size.min(2 * load).max(self.initial_size()), now);
         }
@@ -144,7 +144,7 @@ impl Window {
     /// Records a request that has ended now. Returns whether it ends a round.
     pub(super) fn record(
         &mut self,
-        now: Moment,
+        now: Instant,
         flight: Flight,
         sample: Sample,
         has_waiters: bool,
@@ -183,7 +183,7 @@ impl Window {
         is_over
     }
 
-    fn end_round(&mut self, now: Moment) {
+    fn end_round(&mut self, now: Instant) {
         let round = std::mem::replace(&mut self.round, Round { began: now, ..Round::default() });
         let latency = Duration::from_micros(round.latency_us / round.cost);
         // The rounds that end together after one stall count once.

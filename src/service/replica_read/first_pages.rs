@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tetrarch_model::{CodecError, GroupId, NodeId, codec, split_data_key};
 use tetrarch_peer::PeerError;
 use tetrarch_placement::Feature;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::cover::cover;
@@ -70,7 +70,7 @@ impl Coordinator {
         self: &Arc<Self>,
         (groups, mut query): (Vec<GroupAt>, PageQuery),
         is_linearizable: bool,
-        deadline: Moment,
+        deadline: Instant,
     ) -> FirstPages {
         query.shorten(groups.len());
         let timeout = deadline.since(self.env.clock.now()).min(REPLICA_READ_ATTEMPT_MAX);
@@ -168,7 +168,7 @@ impl Coordinator {
         self: &Arc<Self>,
         group: GroupId,
         query: &PageQuery,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Option<()> {
         if self.groups.leader(group) == Some(self.node) {
             self.groups.barrier(group, deadline).await.ok()?;
@@ -207,7 +207,7 @@ pub(crate) fn encode_pages(pages: &[(GroupId, PageResponse)]) -> Bytes {
     // Each item and each page also has some lengths and numbers.
     let bytes =
         |page: &PageResponse| page.items.iter().map(|it| it.bytes() + 8).sum::<usize>() + 128;
-    codec::seal_whole(&pages, pages.iter().map(|(_, page)| bytes(page)).sum())
+    codec::encode_whole(&pages, pages.iter().map(|(_, page)| bytes(page)).sum())
 }
 
 /// Decodes a reply; its keys and rows share the memory of `bytes`.
@@ -224,7 +224,7 @@ pub(crate) fn decode_pages(bytes: &Bytes) -> Result<FirstPages, CodecError> {
             PageResponse { at, epoch, items: items.into_iter().map(item).collect(), count, next },
         )
     };
-    Ok(codec::open_whole::<Vec<Page<'_>>>("first pages", bytes)?.into_iter().map(page).collect())
+    Ok(codec::decode_whole::<Vec<Page<'_>>>("first pages", bytes)?.into_iter().map(page).collect())
 }
 
 #[cfg(test)]

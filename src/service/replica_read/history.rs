@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tetrarch_model::rows::purged_from_parent_key;
 use tetrarch_model::{GroupId, split_data_key};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_storage::state::KeyChangesQuery;
 
 use super::messages::{ReplicaRejection, ReplicaResponse};
@@ -25,7 +25,7 @@ pub(super) async fn when_applied(
     groups: &Arc<dyn LocalGroups>,
     env: &Env,
     (group, at_least): (GroupId, u64),
-    deadline: Moment,
+    deadline: Instant,
     read: impl FnOnce() -> Served + Send + 'static,
 ) -> Served {
     let timeout = REPLICA_READ_LAG_WAIT_MAX.min(deadline.since(env.clock.now()));

@@ -33,7 +33,7 @@ use crate::limits::SCAN_PAGE_BYTES_MAX;
 use tetrarch_model::GroupId;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 pub use local_reader::LocalReader;
 pub use messages::{
@@ -108,7 +108,7 @@ pub trait ReplicaReader: Send + Sync + Debug {
         &self,
         group: GroupId,
         query: ReplicaQuery,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError>;
 }
 
@@ -118,7 +118,7 @@ pub async fn read_page(
     reader: &dyn ReplicaReader,
     group: GroupId,
     query: ReplicaQuery,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<PageResponse, ReplicaReadError> {
     match reader.query(group, query, deadline).await? {
         ReplicaResponse::Page(page) => Ok(page),
@@ -156,7 +156,7 @@ pub(super) struct Pages<'a> {
     reader: &'a dyn ReplicaReader,
     group: GroupId,
     next: Option<PageQuery>,
-    deadline: Moment,
+    deadline: Instant,
 }
 
 impl<'a> Pages<'a> {
@@ -165,7 +165,7 @@ impl<'a> Pages<'a> {
         reader: &'a dyn ReplicaReader,
         group: GroupId,
         first: PageQuery,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Self {
         Self { reader, group, next: Some(first), deadline }
     }
@@ -187,7 +187,7 @@ pub async fn read_changes(
     reader: &dyn ReplicaReader,
     group: GroupId,
     query: ChangesQuery,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<ChangesResponse, ReplicaReadError> {
     match reader.query(group, ReplicaQuery::Changes(query), deadline).await? {
         ReplicaResponse::Changes(changes) => Ok(changes),
@@ -200,7 +200,7 @@ pub async fn read_changes(
 pub async fn read_index(
     reader: &dyn ReplicaReader,
     group: GroupId,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<u64, ReplicaReadError> {
     match reader.query(group, ReplicaQuery::ReadIndex, deadline).await? {
         ReplicaResponse::Index(index) => Ok(index),

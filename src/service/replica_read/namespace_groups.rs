@@ -2,7 +2,7 @@
 //!
 //! Promises: the groups are those of one epoch of the catalog. Pure.
 
-use crate::cursor::{CursorScope, Vector};
+use crate::cursor::{CursorScope, SnapshotPosition};
 use crate::error::ServiceError;
 use crate::resharding::TagGroups;
 use crate::routing::route::{eventual, missing_namespace};
@@ -20,7 +20,7 @@ pub struct NamespaceGroups {
     /// The groups, in the order of their ids.
     pub groups: Vec<GroupId>,
     /// For each group, the index from which on a replica has all restored keys; empty without a restore.
-    pub restored: Vector,
+    pub restored: SnapshotPosition,
     /// Whether changes are recorded, so that views and watches are possible.
     pub recorded: bool,
     /// The epoch since which all changes are recorded, if they are.
@@ -120,13 +120,13 @@ impl NamespaceGroups {
     }
 
     /// Returns whether the vector has the present groups, or earlier ones that can still be read.
-    pub fn covers_any(&self, catalog: &Catalog, vector: &Vector) -> bool {
+    pub fn covers_any(&self, catalog: &Catalog, vector: &SnapshotPosition) -> bool {
         self.covers(vector)
             || self.earlier_groups(catalog).any(|groups| groups.iter().eq(vector.keys()))
     }
 
     /// Returns whether the vector has exactly these groups.
-    pub(crate) fn covers(&self, vector: &Vector) -> bool {
+    pub(crate) fn covers(&self, vector: &SnapshotPosition) -> bool {
         self.groups.iter().eq(vector.keys())
     }
 }

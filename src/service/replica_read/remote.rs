@@ -23,7 +23,7 @@ use crate::routing::route::likeliest_first;
 use crate::rpc_channels::REPLICA_READ;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::Transport;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// Reads through the local groups and the peer transport.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl RoutedReplicaReader {
         }
     }
 
-    fn remaining_time(&self, deadline: Moment) -> Duration {
+    fn remaining_time(&self, deadline: Instant) -> Duration {
         deadline.since(self.env.clock.now())
     }
 }
@@ -147,7 +147,7 @@ impl ReplicaReader for RoutedReplicaReader {
         &self,
         group: GroupId,
         query: ReplicaQuery,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError> {
         let waits = match &query {
             ReplicaQuery::Changes(changes) => Duration::from_millis(changes.wait_ms),
@@ -155,7 +155,7 @@ impl ReplicaReader for RoutedReplicaReader {
         };
         let (mut hint, mut limit) = (None, REPLICA_READ_ATTEMPT_MAX);
         // The oldest first retained index - 1 in a response, and when the first such response came.
-        let mut gone: Option<(u64, Moment)> = None;
+        let mut gone: Option<(u64, Instant)> = None;
         loop {
             let (mut pass, leader) = (ReplicaPass::default(), self.leaders.known(group));
             for node in self.order(group, &query, hint) {

@@ -18,7 +18,7 @@ use tetrarch_consensus::ReadError;
 use tetrarch_model::rows::{purged_from_parent_key, split_data_key, split_lock_key};
 use tetrarch_model::{GroupId, NamespaceId, OWNED_KEY, Ownership, Row};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 use super::history::{index_at, key_changes, ttl_states, when_applied};
 use super::messages::{
@@ -34,7 +34,7 @@ pub(crate) async fn serve_query(
     env: &Env,
     group: GroupId,
     query: ReplicaQuery,
-    deadline: Moment,
+    deadline: Instant,
 ) -> ReplicaResponse {
     let response = match query {
         ReplicaQuery::ReadIndex => {
@@ -79,7 +79,7 @@ async fn rows(
     env: &Env,
     group: GroupId,
     mut query: PageQuery,
-    deadline: Moment,
+    deadline: Instant,
     count: bool,
 ) -> Result<PageResponse, ReplicaRejection> {
     // The limit of another node is not trusted.
@@ -223,7 +223,7 @@ async fn changes(
     env: &Env,
     group: GroupId,
     query: &ChangesQuery,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<ChangesResponse, ReplicaRejection> {
     let remaining = deadline.since(env.clock.now());
     if query.at_least > 0 {

@@ -20,16 +20,15 @@ use std::collections::btree_map::Entry;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use tetrarch_consensus::ReadError;
-use tetrarch_model::mark::mark_key;
-use tetrarch_model::rows::{TTL_SUMMARY_KEY, lease_key};
-use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
-use tetrarch_model::ttl_mark::{CHANGE_TTL_MARK, TtlMark, ttl_lease_of};
-use tetrarch_model::{CHANGE_EXPIRE, GroupId, LeaseId, LeaseRow, Row, data_key, split_data_key};
-use tetrarch_storage::state::{Change, KeyChangesQuery, KeyVersion};
-
 use crate::ceil_ms;
 use crate::local_groups::LocalGroups;
+use tetrarch_consensus::ReadError;
+use tetrarch_model::control_record::control_key;
+use tetrarch_model::rows::{TTL_SUMMARY_KEY, lease_key};
+use tetrarch_model::ttl_control_record::{CHANGE_TTL_CONTROL, TtlControlRecord, ttl_lease_of};
+use tetrarch_model::ttl_index::{TtlEntry, TtlSummary};
+use tetrarch_model::{CHANGE_EXPIRE, GroupId, LeaseId, LeaseRow, Row, data_key, split_data_key};
+use tetrarch_storage::state::{Change, KeyChangesQuery, KeyVersion};
 
 /// A version of a key with a TTL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,10 +65,10 @@ pub enum TtlState {
 }
 
 /// Returns the deadlines in the control records among some changes.
-pub fn marked_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
-    let marks = changes.iter().filter(|change| change.change_kind == CHANGE_TTL_MARK);
+pub fn recorded_deadlines(changes: &[Change]) -> BTreeMap<LeaseId, u64> {
+    let marks = changes.iter().filter(|change| change.change_kind == CHANGE_TTL_CONTROL);
     marks
-        .filter_map(|mark| TtlMark::decode(mark.before.as_ref()?).ok())
+        .filter_map(|mark| TtlControlRecord::decode(mark.before.as_ref()?).ok())
         .flat_map(|it| it.0)
         .collect()
 }
@@ -162,9 +161,9 @@ impl<'a> TtlReader<'a> {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unread) => {
                 // A read of only the key of control records may leave out those of TTLs.
-                let (from, to) = (mark_key(namespace), data_key(namespace, &[0, 0]));
+                let (from, to) = (control_key(namespace), data_key(namespace, &[0, 0]));
                 let found = self.groups.changes(self.group, index - 1, (&from, Some(&to)), 1)?;
-                unread.insert(found.map(|it| marked_deadlines(&it.changes)).unwrap_or_default())
+                unread.insert(found.map(|it| recorded_deadlines(&it.changes)).unwrap_or_default())
             }
         };
         Ok(deadlines.get(&version.lease).copied())

@@ -42,7 +42,7 @@ pub(super) struct Attempt {
     pub(super) remaining: Duration,
     /// The factor of the attempt's time limit. It doubles after each attempt that took long, since a slow
     /// link may need more time for a long value.
-    pub(super) patience: u32,
+    pub(super) timeout_factor: u32,
     /// Whether all nodes take batches of forwarded writes.
     pub(super) may_batch: bool,
 }
@@ -73,13 +73,13 @@ impl Attempt {
         context: &Context,
         routed: &RoutedRequest,
     ) -> Result<GroupResponse, ForwardError> {
-        let Self { node, group, epoch, leader, remaining: mut timeout, patience, .. } = *self;
+        let Self { node, group, epoch, leader, remaining: mut timeout, timeout_factor, .. } = *self;
         if !routed.request.is_write() && !matches!(routed.request, GroupRequest::LockWait(_)) {
             // A leader that hangs must not use up the time in which another node could serve the
             // read.
-            timeout = timeout.min(READ_ATTEMPT_MAX * patience);
+            timeout = timeout.min(READ_ATTEMPT_MAX * timeout_factor);
         } else if routed.repeatable {
-            timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX * patience);
+            timeout = timeout.min(IDEMPOTENCY_ATTEMPT_MAX * timeout_factor);
         }
         // The local node detects its own failures; but the wait for a proposal that may be repeated is limited too.
         let deadline = match routed.repeatable {

@@ -20,7 +20,7 @@ use crate::replica_read::{ReplicaReader, read_index, scan_error};
 use tetrarch_consensus::ReadError;
 use tetrarch_model::GroupId;
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Env, Moment, boxed};
+use tetrarch_runtime::{Env, Instant, boxed};
 
 /// The requests for the newest catalog.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl CatalogRefresher {
     ///
     /// `Unavailable` when the system group does not respond in time.
     #[boxed]
-    pub async fn catalog(&self, deadline: Moment) -> Result<Arc<Catalog>, ServiceError> {
+    pub async fn catalog(&self, deadline: Instant) -> Result<Arc<Catalog>, ServiceError> {
         let started_before = self.started.load(Ordering::SeqCst);
         let remaining = deadline.since(self.env.clock.now());
         let late = || unavailable("the system group did not confirm the newest catalog in time");
@@ -71,7 +71,7 @@ impl CatalogRefresher {
         known.ok_or_else(|| unavailable("this node knows no catalog yet"))
     }
 
-    async fn refresh(&self, deadline: Moment) -> Result<(), ServiceError> {
+    async fn refresh(&self, deadline: Instant) -> Result<(), ServiceError> {
         let index = read_index(self.reader.as_ref(), GroupId::SYSTEM, deadline).await;
         let index = index.map_err(scan_error)?;
         loop {

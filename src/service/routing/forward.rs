@@ -299,11 +299,11 @@ impl Forwarded {
             request_id: self.request_id.clone(),
             request,
         };
-        codec::seal(&header, &[tail])
+        codec::encode(&header, &[tail])
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        let (header, tail) = codec::open::<RequestHeader>(WHAT_REQUEST, bytes)?;
+        let (header, tail) = codec::decode::<RequestHeader>(WHAT_REQUEST, bytes)?;
         let (expires, shortcut) = match header.request {
             GroupRequestHeader::ProposeBefore(time) => (Some(time), None),
             GroupRequestHeader::ProposeDistant(time, shortcut) => (time, Some(shortcut)),
@@ -414,14 +414,14 @@ pub(crate) fn encode_response(response: &Result<GroupResponse, ForwardError>) ->
         Ok(GroupResponse::Clock(time)) => (ResponseHeader::Clock(*time), &[]),
         Err(rejection) => (ResponseHeader::Rejected(rejection.clone()), &[]),
     };
-    codec::seal(&header, &[tail])
+    codec::encode(&header, &[tail])
 }
 
 /// Decodes a response.
 pub(crate) fn decode_response(
     bytes: &Bytes,
 ) -> Result<Result<GroupResponse, ForwardError>, CodecError> {
-    let (header, tail) = codec::open(WHAT_RESPONSE, bytes)?;
+    let (header, tail) = codec::decode(WHAT_RESPONSE, bytes)?;
     let read = |index, row, age_ms: Option<u64>, expires_in_ms| {
         Ok(GroupResponse::Read {
             index,

@@ -60,18 +60,18 @@ const ANSWER_BYTES_GUESS: usize = 24;
 
 pub(crate) const BATCH: Encoding<WriteBatch> = Encoding::new(
     |batch: &WriteBatch| {
-        codec::seal_transient(batch, batch.commands.iter().map(|it| it.len() + 2).sum())
+        codec::encode_transient(batch, batch.commands.iter().map(|it| it.len() + 2).sum())
     },
     |bytes| {
         let WriteBatch::<&[u8]> { group, remaining, load, commands } =
-            codec::open_whole(WHAT, bytes)?;
+            codec::decode_whole(WHAT, bytes)?;
         Ok(WriteBatch { group, remaining, load, commands: commands.share(bytes) })
     },
 );
 
 pub(crate) const ANSWERS: Encoding<Vec<Answer>> = Encoding::new(
-    |answers: &Vec<Answer>| codec::seal_transient(answers, answers.len() * ANSWER_BYTES_GUESS),
-    |bytes| Ok(codec::open_whole::<Vec<Answer<&[u8]>>>(WHAT, bytes)?.share(bytes)),
+    |answers: &Vec<Answer>| codec::encode_transient(answers, answers.len() * ANSWER_BYTES_GUESS),
+    |bytes| Ok(codec::decode_whole::<Vec<Answer<&[u8]>>>(WHAT, bytes)?.share(bytes)),
 );
 
 impl Coordinator {

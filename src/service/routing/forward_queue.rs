@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use tetrarch_model::{Action, Command, GroupId, LeaseOp, NodeId};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 use super::forward::{ForwardError, answer_of};
 use super::forward_batch::{Answer, WriteBatch};
@@ -43,15 +43,15 @@ pub(crate) struct ForwardQueue {
 #[derive(Debug)]
 struct Batch {
     attempt: RemoteAttempt,
-    earliest: Moment,
-    latest: Moment,
+    earliest: Instant,
+    latest: Instant,
     bytes: usize,
     load: u64,
     writes: Vec<(Bytes, oneshot::Sender<Answer>)>,
 }
 
 impl Batch {
-    fn takes(&self, attempt: &RemoteAttempt, deadline: Moment, bytes: usize) -> bool {
+    fn takes(&self, attempt: &RemoteAttempt, deadline: Instant, bytes: usize) -> bool {
         let spread = self.latest.max(deadline).since(self.earliest.min(deadline));
         call_of(&self.attempt) == call_of(attempt)
             && self.writes.len() < FORWARD_BATCH_WRITES_MAX
@@ -95,7 +95,7 @@ impl ForwardQueue {
     pub(super) fn push(
         self: &Arc<Self>,
         attempt: RemoteAttempt,
-        deadline: Moment,
+        deadline: Instant,
         command: &Bytes,
     ) -> Option<oneshot::Receiver<Answer>> {
         if self.under_way() <= FORWARD_BATCH_FROM {

@@ -20,16 +20,16 @@ use tetrarch_consensus::ProposeError;
 use tetrarch_model::etcd::{EtcdOp, Step};
 use tetrarch_model::{Action, Command, GroupId, MetadataCache, OWNED_KEY, Reply, apply};
 use tetrarch_placement::Feature;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Until when the log entries of one request wait for each group with a full disk. If each waited until its own
 /// deadline, the client would give up before it learns the reason.
 #[derive(Debug, Default)]
-pub struct FullDiskWaits(Mutex<BTreeMap<GroupId, Moment>>);
+pub struct FullDiskWaits(Mutex<BTreeMap<GroupId, Instant>>);
 
 impl FullDiskWaits {
     /// Returns how long the request may still wait for a group that has refused an entry.
-    pub(super) fn remaining(&self, group: GroupId, now: Moment, deadline: Moment) -> Duration {
+    pub(super) fn remaining(&self, group: GroupId, now: Instant, deadline: Instant) -> Duration {
         let wait = (deadline.since(now) / 2).min(FULL_DISK_WAIT_MAX);
         let until = *self.0.lock().entry(group).or_insert(now + wait);
         until.since(now)

@@ -23,7 +23,7 @@ use tetrarch_consensus::fitness::Assessment;
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_peer::{CallChannel, Encoded, PeerError, Suspicion, Transport};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 use super::forward::Forwarded;
 use super::retry::wait_until;
@@ -62,7 +62,7 @@ pub struct Leaders {
 struct Remembered {
     leader: watch::Sender<Option<NodeId>>,
     /// When the replicas were last asked who leads.
-    asked_at: Option<Moment>,
+    asked_at: Option<Instant>,
 }
 
 impl Leaders {

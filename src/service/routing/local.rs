@@ -21,10 +21,10 @@ use crate::compat::large_replies;
 use crate::limits::{LOCK_WAIT_STEP, SESSION_WAIT_MAX, TTL_LOOKUPS_MAX};
 use crate::local_groups::LocalRow;
 use tetrarch_consensus::{CommandBytes, ProposeError, ReadError, Ticket};
-use tetrarch_model::ttl_mark::ttl_lease_of;
+use tetrarch_model::ttl_control_record::ttl_lease_of;
 use tetrarch_model::{GroupId, LeaseId, LockRow, OWNED_KEY, Slot, lease_key, split_data_key};
 use tetrarch_placement::Feature;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The group, the epoch of the catalog that routed the request, and the deadline.
@@ -37,7 +37,7 @@ pub struct LocalExecution<'a> {
     /// The epoch of the catalog that has routed the request.
     pub epoch: u64,
     /// The deadline of the request.
-    pub deadline: Moment,
+    pub deadline: Instant,
     /// The ticket of the follower that has forwarded a proposal.
     pub ticket: Option<&'a Ticket>,
 }
@@ -140,7 +140,7 @@ impl LocalExecution<'_> {
         }
     }
 
-    /// Returns the row after the transaction that has locked it, which may have committed at its home. A later
+    /// Returns the row after the transaction that has locked it, which may have committed at its primary. A later
     /// intent is of a transaction that commits after this call began.
     pub(crate) async fn committed_row(
         &self,

@@ -50,7 +50,7 @@ impl<'a> PeerMemory<'a> {
     }
 
     /// Reserves the row of a read without waiting. Returns its length if there is no room for it.
-    pub(super) fn lacks_room_for(&mut self, response: &GroupResponse) -> Option<usize> {
+    pub(super) fn lacks_capacity_for(&mut self, response: &GroupResponse) -> Option<usize> {
         let bytes = match response {
             GroupResponse::Read { row: Some(row), .. } => row.len(),
             GroupResponse::Etcd(answer) => answer.first_value_bytes(),

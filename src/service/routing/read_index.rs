@@ -18,7 +18,7 @@ use crate::limits::{
 };
 use tetrarch_model::{GroupId, NodeId};
 use tetrarch_placement::{Catalog, Feature};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 use super::forward::{Forwarded, GroupRequest, GroupResponse, RowRead};
@@ -97,8 +97,8 @@ pub async fn catch_up_as_follower(
     coordinator: &Arc<Coordinator>,
     group: GroupId,
     min_index: u64,
-    deadline: Moment,
-) -> Option<Moment> {
+    deadline: Instant,
+) -> Option<Instant> {
     let (here, leaders) = (coordinator.node, &coordinator.leaders);
     coordinator
         .groups
@@ -137,7 +137,7 @@ impl Coordinator {
 async fn request_index(
     coordinator: &Arc<Coordinator>,
     group: GroupId,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Option<u64> {
     let (receiver, begin) = coordinator.read_index.wait(group)?;
     if begin {

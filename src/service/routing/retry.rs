@@ -47,8 +47,8 @@ struct RetryLoop<'a> {
     context: &'a Context,
     rotation: ReplicaRotation,
     backoff: Backoff,
-    /// See `Attempt::patience`.
-    patience: u32,
+    /// See `Attempt::timeout_factor`.
+    timeout_factor: u32,
     /// The known leader when the round began; a change ends the wait.
     leader_seen: Option<NodeId>,
     epoch_seen: u64,
@@ -106,7 +106,7 @@ impl<'a> RetryLoop<'a> {
             context,
             rotation: ReplicaRotation::default(),
             backoff: Backoff::new(RETRY_PAUSE_FIRST, RETRY_PAUSE_MAX),
-            patience: 1,
+            timeout_factor: 1,
             leader_seen: None,
             epoch_seen: 0,
             last: None,
@@ -228,9 +228,9 @@ impl<'a> RetryLoop<'a> {
         }
         let permit = self.admit(routes, routed, group, node).await?;
         let remaining = self.remaining();
-        let (epoch, patience) = (self.epoch_seen, self.patience);
+        let (epoch, timeout_factor) = (self.epoch_seen, self.timeout_factor);
         let may_batch = routes.catalog.allows(Feature::ForwardBatches);
-        let attempt = Attempt { node, group, epoch, leader, remaining, patience, may_batch };
+        let attempt = Attempt { node, group, epoch, leader, remaining, timeout_factor, may_batch };
         let result = attempt.run(self.coordinator, self.context, routed).await;
         if let Some(permit) = permit {
             permit.finish(attempt.sample(self.coordinator, &result));
@@ -251,10 +251,10 @@ impl<'a> RetryLoop<'a> {
         let took = remaining.saturating_sub(self.remaining());
         let is_unanswered = matches!(rejection, ForwardError::Unknown { .. });
         // Another attempt loses its place in the queue for a lock, so it waits longer.
-        if (is_unanswered && took >= READ_ATTEMPT_MAX * patience)
+        if (is_unanswered && took >= READ_ATTEMPT_MAX * timeout_factor)
             || rejection == ForwardError::Locked
         {
-            self.patience = patience.saturating_mul(2);
+            self.timeout_factor = timeout_factor.saturating_mul(2);
         }
         // Other replicas would reject the request too: the catalog of this node is too old.
         let newer = matches!(rejection, ForwardError::NotOwner { .. });

@@ -99,7 +99,7 @@ impl ServiceRpcServer {
                 forwarded.remaining = deadline.since(clock.now());
             }
             let response = self.execute(&forwarded, memory).await?;
-            match memory.lacks_room_for(&response) {
+            match memory.lacks_capacity_for(&response) {
                 Some(needed) => bytes = needed,
                 None => return Ok(response),
             }
@@ -127,7 +127,7 @@ impl ServiceRpcServer {
         let mut deadline = now + forwarded.remaining;
         if let Some(expires) = forwarded.expires {
             let expires =
-                coordinator.process_clock.moment(expires).filter(|expires| *expires > now);
+                coordinator.process_clock.instant(expires).filter(|expires| *expires > now);
             deadline = deadline.min(expires.ok_or(ForwardError::TimedOut)?);
         }
         let execution = LocalExecution {

@@ -11,7 +11,7 @@ use crate::replica_read::{
 };
 use crate::{Context, Session};
 use tetrarch_model::GroupId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 impl Scan<'_> {
     /// Counts items; returns the newest epoch in the responses too.
@@ -84,7 +84,7 @@ async fn count_group(
     group: GroupId,
     mut query: PageQuery,
     views: bool,
-    deadline: Moment,
+    deadline: Instant,
 ) -> Result<GroupCount, ReplicaReadError> {
     let mut count = 0;
     loop {

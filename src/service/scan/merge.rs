@@ -19,7 +19,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
 use super::range::after;
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::limits::{
     MEMORY_SCAN_BYTES_MAX, SCAN_BUFFER_BYTES, SCAN_CHUNK_BYTES_MIN, SCAN_CHUNK_ROWS_MAX,
     SCAN_PAGE_BYTES_MAX, SCAN_PARALLEL_MAX,
@@ -32,7 +32,7 @@ use tetrarch_model::GroupId;
 use tetrarch_placement::limits::VALUE_BYTES_MAX;
 use tetrarch_runtime::limits::KEY_BYTES_MAX;
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// The most bytes of an item beside its key and value.
 const ROW_OVERHEAD: usize = 1024;
@@ -118,9 +118,9 @@ pub struct MergeScan {
 #[derive(Clone, Debug)]
 pub enum ScanStart {
     /// The current state, but not older than these indexes.
-    Now(Vector),
+    Now(SnapshotPosition),
     /// The state at exactly these indexes.
-    View(Vector),
+    View(SnapshotPosition),
 }
 
 impl MergeScan {
@@ -165,7 +165,7 @@ impl MergeScan {
     }
 
     /// Returns the index of each group; known once the first items have been taken.
-    pub(crate) fn view(&self) -> Vector {
+    pub(crate) fn view(&self) -> SnapshotPosition {
         self.cursors
             .iter()
             .map(|cursor| (cursor.group, cursor.at.unwrap_or(cursor.at_least)))
@@ -184,7 +184,7 @@ impl MergeScan {
         &mut self,
         limit: usize,
         bytes: usize,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<Vec<MergedItem>, ReplicaReadError> {
         let mut taken = Vec::new();
         let mut size = 0;
@@ -217,11 +217,12 @@ impl MergeScan {
     /// bytes. With less than [`Self::bytes_max`] the merge reads shorter pages, and fewer at a time.
     pub fn fit_into(&mut self, reserved: usize, bytes: usize) {
         let row = self.plan.row_bytes();
-        let room = reserved.saturating_sub(bytes + row);
+        let capacity_left = reserved.saturating_sub(bytes + row);
         (self.chunk_bytes, self.buffer_max) = self.full_size;
-        if room < self.buffer_max {
-            let chunk_bytes = (room / 2).saturating_sub(row).max(SCAN_CHUNK_BYTES_MIN);
-            (self.chunk_bytes, self.buffer_max) = (self.chunk_bytes.min(chunk_bytes), room);
+        if capacity_left < self.buffer_max {
+            let chunk_bytes = (capacity_left / 2).saturating_sub(row).max(SCAN_CHUNK_BYTES_MIN);
+            (self.chunk_bytes, self.buffer_max) =
+                (self.chunk_bytes.min(chunk_bytes), capacity_left);
         }
     }
 
@@ -249,7 +250,7 @@ impl MergeScan {
     }
 
     /// Returns whether more items follow.
-    pub(crate) async fn has_more(&mut self, deadline: Moment) -> Result<bool, ReplicaReadError> {
+    pub(crate) async fn has_more(&mut self, deadline: Instant) -> Result<bool, ReplicaReadError> {
         if self.heads.is_empty() {
             self.fill(deadline).await?;
         }
@@ -301,13 +302,13 @@ impl MergeScan {
     }
 
     /// Requests pages until the next item is known, as many at a time as the buffer has room for.
-    async fn fill(&mut self, deadline: Moment) -> Result<(), ReplicaReadError> {
+    async fn fill(&mut self, deadline: Instant) -> Result<(), ReplicaReadError> {
         let reader = Arc::clone(&self.reader);
         let read = async |(n, group, query)| {
             (n, read_page(reader.as_ref(), group, ReplicaQuery::Page(query), deadline).await)
         };
         while !self.is_ready() {
-            if !self.has_room_for(1) {
+            if !self.has_capacity_for(1) {
                 self.drop_last_needed();
             }
             let mut wanted = self.cursors_to_refill().into_iter();
@@ -315,7 +316,7 @@ impl MergeScan {
             running.extend(wanted.next().and_then(|n| self.page_query(n)).map(&read));
             loop {
                 while running.len() < SCAN_PARALLEL_MAX
-                    && self.has_room_for(running.len() + 1)
+                    && self.has_capacity_for(running.len() + 1)
                     && let Some(n) = wanted.next()
                 {
                     running.extend(self.page_query(n).map(&read));
@@ -327,7 +328,7 @@ impl MergeScan {
         Ok(())
     }
 
-    fn has_room_for(&self, pages: usize) -> bool {
+    fn has_capacity_for(&self, pages: usize) -> bool {
         self.buffered + pages * (self.chunk_bytes + self.plan.row_bytes()) <= self.buffer_max
     }
 

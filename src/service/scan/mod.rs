@@ -28,7 +28,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 
-use super::cursor::{ScanCursor, Vector, edge_within, query_hash};
+use super::cursor::{ScanCursor, SnapshotPosition, edge_within, query_hash};
 use super::error::{ErrorKind, ServiceError};
 use super::history::deadlines::Deadlines;
 use super::memory::{Purpose, Reservation};
@@ -43,11 +43,11 @@ use crate::across_resharding;
 use crate::limits::{RETRY_PAUSE_FIRST, SCAN_LIMIT_MAX, SCAN_PAGE_BYTES_MAX};
 use merge::{MergePlan, MergeScan, MergedItem, ScanStart, edge_of};
 use tetrarch_model::{GroupId, Row, split_data_key};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 pub use delete::RangeDeleted;
 pub use range::KeyRange;
-pub use short_cursor::CursorRoom;
+pub use short_cursor::CursorCapacity;
 pub use stream::ScanStream;
 
 /// A scan: its keys, and the form of the result.
@@ -295,7 +295,7 @@ impl Scan<'_> {
         merge: &mut MergeScan,
         taken: Vec<MergedItem>,
         memory: Reservation,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<ScanPage, ServiceError> {
         let more = merge.has_more(deadline).await.map_err(scan_error)?;
         let reverse = self.request.reverse;
@@ -348,7 +348,7 @@ impl Scan<'_> {
         &self,
         text: &str,
         hint: usize,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<MergeScan, ServiceError> {
         let cursor = ScanCursor::decode(text, self.namespace.scope(), self.query())
             .map_err(|error| ErrorKind::InvalidCursor { reason: error.to_string() })?;
@@ -387,7 +387,7 @@ impl Scan<'_> {
         }
     }
 
-    fn cursor(&self, edge: Bytes, view: &Vector) -> ScanCursor {
+    fn cursor(&self, edge: Bytes, view: &SnapshotPosition) -> ScanCursor {
         ScanCursor {
             scope: self.namespace.scope(),
             query: self.query(),

@@ -19,7 +19,7 @@ use tetrarch_runtime::boxed;
 
 /// The room that a response has for its cursor.
 #[derive(Clone, Copy, Debug)]
-pub struct CursorRoom {
+pub struct CursorCapacity {
     /// The length of the text.
     pub bytes: usize,
     /// Whether the page may end at an earlier item, if only that makes the cursor fit.
@@ -34,10 +34,11 @@ impl Service {
         name: &str,
         request: ScanRequest,
         page: &mut ScanPage,
-        room: CursorRoom,
+        capacity_left: CursorCapacity,
         context: Context,
     ) {
-        let Some(cursor) = page.next.as_mut().filter(|next| next.len() > room.bytes) else {
+        let Some(cursor) = page.next.as_mut().filter(|next| next.len() > capacity_left.bytes)
+        else {
             return;
         };
         let (reverse, keys) = (request.reverse, ScanRequest { fields: RowFields::Keys, ..request });
@@ -48,7 +49,9 @@ impl Service {
             Item::Key { key: name, .. } | Item::Folded { prefix: name } => name.clone(),
         };
         let names: Vec<Bytes> = page.items.iter().chain(following).map(name_of).collect();
-        if let Some(count) = shorten(cursor, &names, (page.items.len(), reverse), room, data_key) {
+        if let Some(count) =
+            shorten(cursor, &names, (page.items.len(), reverse), capacity_left, data_key)
+        {
             page.items.truncate(count);
         }
     }
@@ -61,10 +64,11 @@ impl EventualNamespace {
         &self,
         scan: &EventualScanRequest,
         page: &mut EventualScanPage,
-        room: CursorRoom,
+        capacity_left: CursorCapacity,
         context: &Context,
     ) {
-        let Some(cursor) = page.next.as_mut().filter(|next| next.len() > room.bytes) else {
+        let Some(cursor) = page.next.as_mut().filter(|next| next.len() > capacity_left.bytes)
+        else {
             return;
         };
         // The page is right without the following item. The request for the next page reports the error.
@@ -83,7 +87,7 @@ impl EventualNamespace {
         let names: Vec<Bytes> = page.items.iter().chain(following).map(name_of).collect();
         let edge_of = |_, key: &[u8]| Bytes::copy_from_slice(key);
         let shape = (page.items.len(), scan.reverse);
-        if let Some(count) = shorten(cursor, &names, shape, room, edge_of) {
+        if let Some(count) = shorten(cursor, &names, shape, capacity_left, edge_of) {
             page.items.truncate(count);
         }
     }
@@ -95,7 +99,7 @@ fn shorten(
     text: &mut String,
     names: &[Bytes],
     (count, reverse): (usize, bool),
-    room: CursorRoom,
+    capacity_left: CursorCapacity,
     edge_of: impl Fn(NamespaceId, &[u8]) -> Bytes,
 ) -> Option<usize> {
     let cursor = ScanCursor::decode_own(text)?;
@@ -106,8 +110,9 @@ fn shorten(
         Some((count, if reverse { separator(next, last) } else { separator(last, next) }))
     };
     // The text is base64, and the length of a key takes one byte more than that of the empty key.
-    let key_bytes_max = (room.bytes.saturating_sub(at(b"").len()) / 4 * 3).saturating_sub(1);
-    let fewest = if room.may_end_earlier { 1 } else { count };
+    let key_bytes_max =
+        (capacity_left.bytes.saturating_sub(at(b"").len()) / 4 * 3).saturating_sub(1);
+    let fewest = if capacity_left.may_end_earlier { 1 } else { count };
     let mut ends = (fewest..=count).rev().filter_map(after);
     let (count, key) = ends.find(|(_, key)| key.len() <= key_bytes_max).or_else(|| after(count))?;
     *text = at(key);

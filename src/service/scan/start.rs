@@ -10,7 +10,7 @@ use tetrarch_placement::Feature;
 
 use super::Scan;
 use super::merge::{MergeScan, ScanStart};
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::error::ServiceError;
 use crate::memory::Reservation;
 use crate::replica_read::limits::{FIRST_PAGES_BYTES_MAX, READ_INDEXES_PARALLEL_MAX};
@@ -42,7 +42,7 @@ impl Service {
         let groups = query.0.len();
         let pages = self.coordinator.first_pages(query, is_linearizable, context.deadline).await;
         if is_linearizable && pages.len() < groups {
-            let answered: Vector =
+            let answered: SnapshotPosition =
                 pages.into_iter().map(|(group, page)| (group, page.at)).collect();
             memory.resize(0);
             let mut others = merge.view();
@@ -70,7 +70,10 @@ impl Scan<'_> {
     }
 
     /// Returns for each group of the namespace the index that its first page must reflect.
-    pub(super) async fn min_indexes(&self, context: &Context) -> Result<Vector, ServiceError> {
+    pub(super) async fn min_indexes(
+        &self,
+        context: &Context,
+    ) -> Result<SnapshotPosition, ServiceError> {
         let seen = self.seen(&self.namespace.groups, context);
         match self.request.read {
             ReadMode::Linearizable => self.read_indexes(seen, context).await,
@@ -79,7 +82,7 @@ impl Scan<'_> {
     }
 
     /// Returns the indexes that the session and a restore require of groups.
-    fn seen(&self, groups: &[GroupId], context: &Context) -> Vector {
+    fn seen(&self, groups: &[GroupId], context: &Context) -> SnapshotPosition {
         let restored = |group| self.namespace.restored.get(group).copied().unwrap_or(0);
         groups
             .iter()
@@ -88,7 +91,11 @@ impl Scan<'_> {
     }
 
     /// Raises indexes to those from which on their groups have all that has committed.
-    async fn read_indexes(&self, seen: Vector, context: &Context) -> Result<Vector, ServiceError> {
+    async fn read_indexes(
+        &self,
+        seen: SnapshotPosition,
+        context: &Context,
+    ) -> Result<SnapshotPosition, ServiceError> {
         let Self { query_context, namespace, .. } = *self;
         let raise = move |(group, seen): (GroupId, u64)| async move {
             let index = read_index(&*query_context.reader, group, context.deadline).await;

@@ -17,7 +17,7 @@ use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::replica_read::scan_error;
 use crate::session::Session;
 use crate::{Context, Service};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// The most bytes of a portion; the rest waits in the cursors.
 const PORTION_BYTES: usize = 256 * 1024;
@@ -137,7 +137,7 @@ impl ScanStream {
         self.merge.view().into_iter().collect()
     }
 
-    async fn continue_in_present_groups(&mut self, deadline: Moment) -> Result<(), ServiceError> {
+    async fn continue_in_present_groups(&mut self, deadline: Instant) -> Result<(), ServiceError> {
         tokio::time::sleep(RESHARDED_PAUSE).await;
         let namespace = self.query_context.namespace_groups(&self.namespace.name, deadline).await?;
         let is_same = namespace.id == self.namespace.id && !self.namespace.recorded;
@@ -154,11 +154,11 @@ impl ScanStream {
         Ok(())
     }
 
-    async fn is_current(&self, deadline: Moment) -> Result<bool, ServiceError> {
+    async fn is_current(&self, deadline: Instant) -> Result<bool, ServiceError> {
         self.query_context.is_current(&self.namespace, self.merge.epoch(), deadline).await
     }
 
-    async fn take_items(&mut self, deadline: Moment) -> Result<Portion, ServiceError> {
+    async fn take_items(&mut self, deadline: Instant) -> Result<Portion, ServiceError> {
         let bytes = self.merge.bytes_max(SCAN_LIMIT_MAX, PORTION_BYTES);
         if !self.merge.has_all_pages() && !self.memory.try_grow_to(bytes) {
             // A holder must not wait for more.

@@ -28,7 +28,7 @@ impl ReplicaReader for Groups {
         &self,
         group: GroupId,
         query: ReplicaQuery,
-        _: Moment,
+        _: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError> {
         let ReplicaQuery::Page(query) = query else { unreachable!("a merge requests pages") };
         assert!(query.at.is_none_or(|at| at == group.0 * 10), "the view is kept");
@@ -76,7 +76,7 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 
 fn merge_scan(groups: Groups, plan: MergePlan, view: bool) -> MergeScan {
     let at = |group: &GroupId| (*group, if view { group.0 * 10 } else { 1 });
-    let vector: Vector = groups.rows.keys().map(at).collect();
+    let vector: SnapshotPosition = groups.rows.keys().map(at).collect();
     let start = if view { ScanStart::View(vector) } else { ScanStart::Now(vector) };
     MergeScan::new(Arc::new(groups), plan, start)
 }
@@ -114,8 +114,8 @@ proptest! {
             let mut merge = merge_scan(Groups { rows: rows.clone(), page_max }, plan.clone(), false);
             let (mut found, mut plan) = (Vec::new(), plan);
             loop {
-                let taken = merge.take(limit, usize::MAX, Moment(0)).await.unwrap();
-                let more = merge.has_more(Moment(0)).await.unwrap();
+                let taken = merge.take(limit, usize::MAX, Instant(0)).await.unwrap();
+                let more = merge.has_more(Instant(0)).await.unwrap();
                 assert!(taken.len() <= limit && (more || taken.len() <= limit));
                 let edge = taken.last().and_then(|last| edge_of(last, reverse));
                 found.extend(taken.iter().map(|m| m.item.key[skip..].to_vec()));

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn release_0_2_accepts_an_origin_and_links_have_room_for_it() {
+    fn release_0_2_accepts_an_origin_and_links_have_capacity_for_it() {
         for recoveries in [0, 1, RECOVERIES_MAX] {
             let origin = SessionOrigin::of(&catalog(u64::MAX, recoveries));
             // This is all that release 0.2.0 asks of a position.

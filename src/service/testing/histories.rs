@@ -34,7 +34,8 @@ impl World {
     /// Returns all retained changes of a group but the marks: index, number and key.
     pub fn changes(&self, group: GroupId) -> Vec<(u64, u32, Bytes)> {
         let state = self.state.lock();
-        let of_group = state.history.iter().filter(|(id, it)| *id == group && !it.is_mark());
+        let of_group =
+            state.history.iter().filter(|(id, it)| *id == group && !it.is_control_record());
         of_group.map(|(_, change)| (change.index, change.seq, change.key.clone())).collect()
     }
 
@@ -86,7 +87,7 @@ impl LocalReader for FakeLocalGroups {
         let mut rows: BTreeMap<Bytes, Bytes> =
             of_group.map(|((_, key), row)| (key.clone(), row.clone())).collect();
         for (_, change) in state.history.iter().rev().filter(|(id, _)| *id == group) {
-            if change.index > at && !change.is_mark() {
+            if change.index > at && !change.is_control_record() {
                 match &change.before {
                     Some(row) => rows.insert(change.key.clone(), row.clone()),
                     None => rows.remove(&change.key),

@@ -20,9 +20,9 @@ pub(super) fn own_time(change: &Change) -> Option<u64> {
 
 impl FakeHistory {
     pub(crate) fn key_changes(&self, query: &KeyChangesQuery) -> KeyChanges {
-        let mark_key = data_key(split_data_key(&query.key).unwrap().0, b"");
+        let control_key = data_key(split_data_key(&query.key).unwrap().0, b"");
         let mark =
-            |index: u64| self.changes.iter().rfind(|it| it.index == index && it.key == mark_key);
+            |index: u64| self.changes.iter().rfind(|it| it.index == index && it.key == control_key);
         let is_wanted = |it: &&Change| it.key == query.key && it.index < query.below;
         let own: Vec<&Change> = self.changes.iter().rev().filter(is_wanted).collect();
         let (mut versions, mut replaced, mut next) = (Vec::new(), None, None);

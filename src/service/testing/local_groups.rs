@@ -16,7 +16,7 @@ use tetrarch_consensus::{
 };
 use tetrarch_model::{GroupId, LeaseId, NamespaceId, NodeId};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Clock, Env, Moment};
+use tetrarch_runtime::{Clock, Env, Instant};
 use tetrarch_storage::state::{CheckpointRows, Digest};
 
 use super::{World, status};
@@ -69,7 +69,7 @@ impl LocalGroups for FakeLocalGroups {
         &self,
         group: GroupId,
         CommandBytes(command, _): CommandBytes,
-        _: Moment,
+        _: Instant,
     ) -> Result<(Bytes, u64), ProposeError> {
         let disturbance = self.world.state.lock().disturbance.clone();
         if let Some(rng) = disturbance {
@@ -93,7 +93,7 @@ impl LocalGroups for FakeLocalGroups {
         &self,
         _: GroupId,
         index: u64,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(), ReadError> {
         if *self.world.is_opening.borrow() {
             return Err(ReadError::NotHere);
@@ -107,7 +107,7 @@ impl LocalGroups for FakeLocalGroups {
         }
     }
 
-    async fn barrier(&self, _: GroupId, _: Moment) -> Result<u64, ReadError> {
+    async fn barrier(&self, _: GroupId, _: Instant) -> Result<u64, ReadError> {
         if !self.hosts {
             return Err(ReadError::NotHere);
         }
@@ -115,7 +115,7 @@ impl LocalGroups for FakeLocalGroups {
         Ok(self.world.state.lock().index)
     }
 
-    async fn read_index(&self, group: GroupId, deadline: Moment) -> Result<u64, ReadError> {
+    async fn read_index(&self, group: GroupId, deadline: Instant) -> Result<u64, ReadError> {
         self.barrier(group, deadline).await
     }
 
@@ -203,7 +203,7 @@ impl LocalGroups for FakeLocalGroups {
         (0..9).filter_map(|id| self.status(GroupId(id))).collect()
     }
 
-    fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, ReadError> {
+    fn digest(&self, group: GroupId, until: Instant) -> Result<Option<Digest>, ReadError> {
         if self.clock.now() >= until {
             return Ok(None);
         }
@@ -212,7 +212,7 @@ impl LocalGroups for FakeLocalGroups {
         Ok(Some(Digest { applied: state.index, rows, digest: group.0 }))
     }
 
-    async fn compare_replicas(&self, pass: &mut Pass, _deadline: Moment) {
+    async fn compare_replicas(&self, pass: &mut Pass, _deadline: Instant) {
         // These replicas share their rows.
         pass.next = None;
     }

@@ -16,7 +16,7 @@ use tetrarch_peer::{
     CallChannel, Channel, PeerError, PeerRequestHandler, PeerStream, Priority, Suspects, Suspicion,
     Transport,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 #[derive(Debug)]
 pub(super) struct FakeTransport {
@@ -131,7 +131,7 @@ impl Transport for FakeTransport {
         self.world.state.lock().links.get(&to) != Some(&LinkState::Closed)
     }
 
-    fn connected_since(&self, _: NodeId) -> Option<Moment> {
+    fn connected_since(&self, _: NodeId) -> Option<Instant> {
         None
     }
 

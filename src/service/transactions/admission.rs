@@ -1,7 +1,7 @@
 //! Decides when a transaction may take locks, and whether by itself or in a batch.
 //!
 //! Promises: no lock is taken while one of its groups is known to have no leader. A transaction that contends with no
-//! other one of this node begins at once, without a message. One that leaves before its batch is proposed to the home
+//! other one of this node begins at once, without a message. One that leaves before its batch is proposed to the primary
 //! is not committed.
 
 use std::sync::Arc;

@@ -15,18 +15,18 @@ use crate::{Context, Coordinator};
 pub(super) struct Attempt {
     coordinator: Arc<Coordinator>,
     ids: Vec<TxnId>,
-    pub(super) home: Slot,
+    pub(super) primary: Slot,
     /// A slot of each participant that may have an intent.
     pub(super) participants: Vec<Slot>,
     pub(super) may_commit: bool,
 }
 
 impl Attempt {
-    pub(super) fn begin(coordinator: &Arc<Coordinator>, home: Slot) -> Self {
+    pub(super) fn begin(coordinator: &Arc<Coordinator>, primary: Slot) -> Self {
         Self {
             coordinator: Arc::clone(coordinator),
             ids: Vec::new(),
-            home,
+            primary,
             participants: Vec::new(),
             may_commit: false,
         }
@@ -39,11 +39,11 @@ impl Attempt {
         id
     }
 
-    /// Ends the intents: by the decision of the home, if there may be one.
+    /// Ends the intents: by the decision of the primary, if there may be one.
     pub(super) async fn end(&mut self, context: &Context) -> Result<(), ServiceError> {
-        let Self { coordinator, ids, home, participants, may_commit } = self;
+        let Self { coordinator, ids, primary, participants, may_commit } = self;
         let ended = match may_commit {
-            true => coordinator.resolve(ids, *home, participants, context).await.map(drop),
+            true => coordinator.resolve(ids, *primary, participants, context).await.map(drop),
             false => coordinator.release(ids, participants, context).await,
         };
         // The leaders of the participants end what is left.
@@ -64,13 +64,13 @@ impl Drop for Attempt {
         if self.participants.is_empty() || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
-        let (coordinator, ids, home) =
-            (Arc::clone(&self.coordinator), std::mem::take(&mut self.ids), self.home);
+        let (coordinator, ids, primary) =
+            (Arc::clone(&self.coordinator), std::mem::take(&mut self.ids), self.primary);
         let (participants, may_commit) = (std::mem::take(&mut self.participants), self.may_commit);
         let context = Context::new(coordinator.env.clock.now() + TXN_SETTLE_MAX, "transaction");
         self.coordinator.env.tasks.spawn("end of a transaction", async move {
             if let Err(error) =
-                (Self { coordinator, ids, home, participants, may_commit }).end(&context).await
+                (Self { coordinator, ids, primary, participants, may_commit }).end(&context).await
             {
                 tracing::debug!(%error, "cannot end a transaction: its participants will");
             }

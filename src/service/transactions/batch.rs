@@ -110,7 +110,7 @@ struct Run<'a> {
     node: &'a Coordinator,
     namespace: (String, NamespaceId),
     seats: Vec<Seat>,
-    home: Group,
+    primary: Group,
     attempt: Attempt,
     marking: Marking,
     contended: &'a Contended,
@@ -144,19 +144,19 @@ pub(super) async fn run(
     let mut groups: Vec<Group> = slots.into_iter().map(group).collect();
     groups.sort_unstable_by_key(|group| group.slot);
     let latest = ready.iter().map(|(txn, _)| txn).max_by_key(|txn| txn.context.deadline);
-    let Some(((&home, others), latest)) = groups.split_first().zip(latest) else { return };
+    let Some(((&primary, others), latest)) = groups.split_first().zip(latest) else { return };
     let namespace = latest.namespace.clone();
     let context = Context::new(latest.context.deadline, latest.context.request_id.clone());
-    let mut attempt = Attempt::begin(node, home.slot);
+    let mut attempt = Attempt::begin(node, primary.slot);
     let seat = |(txn, send)| {
         let candidate = Candidate { id: attempt.add(), may_commit: false, ballots: Vec::new() };
         Seat { txn, send, candidate, verdict: None }
     };
     let seats = ready.into_iter().map(seat).collect();
     let marking = Marking::default();
-    let mut run = Run { node, namespace, seats, home, attempt, marking, contended };
+    let mut run = Run { node, namespace, seats, primary, attempt, marking, contended };
     let decided = match run.prepare_all(others, &context).await {
-        Ok(()) => run.decide(&context).await.map_err(|failure| (home.id, failure)),
+        Ok(()) => run.decide(&context).await.map_err(|failure| (primary.id, failure)),
         Err(stopped) => Err(stopped),
     };
     match decided {
@@ -218,8 +218,8 @@ impl Run<'_> {
                 (*stage, candidate.may_commit) = (Stage::Deciding, true);
             }
         }
-        let forget = self.node.transactions.take_finished(self.home.id);
-        let decided = self.propose(self.home, true, Some(&forget), context).await;
+        let forget = self.node.transactions.take_finished(self.primary.id);
+        let decided = self.propose(self.primary, true, Some(&forget), context).await;
         self.attempt.may_commit = matches!(decided, Ok(_) | Err(Failure::Uncertain(_)));
         if matches!(decided, Err(Failure::Uncertain(_))) {
             self.node.metrics.fast_paths.txn_batch_lost.inc();
@@ -265,7 +265,7 @@ impl Run<'_> {
                 forget: forget.to_vec(),
             });
             let members = self.members_in(routes, group.id)?;
-            let batch = Batch { home: self.home.slot, waits, known_index, members, decide };
+            let batch = Batch { primary: self.primary.slot, waits, known_index, members, decide };
             let space = self.marking.route(routes, node.namespace_spec(routes, entry), writes);
             let action = Action::Batch(space, Box::new(batch));
             node.proposal(routes, Target::Slot(slot), entry.id, action, None)
@@ -310,23 +310,24 @@ impl Run<'_> {
     }
 
     /// Applies the decisions in all groups, and answers the members.
-    async fn finish(mut self, groups: &[Group], home_intent: u64) {
+    async fn finish(mut self, groups: &[Group], primary_intent: u64) {
         let (node, mut context) = (self.node, self.node.settling());
         context.deadline =
             self.seats.iter().fold(context.deadline, |at, it| at.max(it.txn.context.deadline));
         let intent_of = |seat: &Seat, group: &Group| {
             let ballot = seat.candidate.ballots.iter().find(|(slot, _)| *slot == group.slot);
             // A replay over lost rows may commit other members, so the primary releases the declined ones too.
-            let is_at_home =
-                group.id == self.home.id && home_intent > 0 && seat.part_in(group.id).is_some();
-            ballot.map(|(_, ballot)| ballot.intent).or(is_at_home.then_some(home_intent))
+            let is_at_primary = group.id == self.primary.id
+                && primary_intent > 0
+                && seat.part_in(group.id).is_some();
+            ballot.map(|(_, ballot)| ballot.intent).or(is_at_primary.then_some(primary_intent))
         };
         let finish_in = |group: &Group| {
             let command = |seat: &Seat| {
                 let (id, intent) = (seat.candidate.id, intent_of(seat, group)?);
                 let command = match seat.verdict {
                     Some(Verdict::Committed { succeeded }) => {
-                        let outcome = self.marking.outcome(succeeded, home_intent);
+                        let outcome = self.marking.outcome(succeeded, primary_intent);
                         Settle::Finish { id, intent, outcome }
                     }
                     _ => Settle::Release(id),
@@ -345,8 +346,8 @@ impl Run<'_> {
                     results.extend(ended);
                 }
             };
-            let patience = node.with_round_trips(TXN_BATCH_STRAGGLER_WAIT);
-            tokio::time::timeout(patience, all).await.unwrap_or_default();
+            let wait_max = node.with_round_trips(TXN_BATCH_STRAGGLER_WAIT);
+            tokio::time::timeout(wait_max, all).await.unwrap_or_default();
             for seat in std::mem::take(&mut self.seats) {
                 let own = groups.iter().filter(|group| intent_of(&seat, group).is_some());
                 let parts: Vec<_> = own.map(|group| (seat.candidate.id, group.id)).collect();
@@ -371,8 +372,8 @@ impl Run<'_> {
             Some(Verdict::Committed { succeeded }) => {
                 self.node.metrics.transactions.batched.inc();
                 if results.iter().all(Result::is_ok) {
-                    let home = (self.home.id, self.home.slot);
-                    self.node.transactions.forget_later(home, [candidate.id]);
+                    let primary = (self.primary.id, self.primary.slot);
+                    self.node.transactions.forget_later(primary, [candidate.id]);
                 }
                 Call::Ended(finished(succeeded, results))
             }

@@ -2,15 +2,9 @@
 //!
 //! Promises: each attempt has a new id, and proposes its `Commit` once. Another attempt follows only if this one
 //! surely had no effect, or if a second effect is impossible: the request has an idempotency key, or only reads.
-//! Once the home has decided, the outcome of every error follows from that decision.
+//! Once the primary has decided, the outcome of every error follows from that decision.
 
 use futures_util::future::join_all;
-
-use tetrarch_model::mark::Committed;
-use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus, Vote};
-use tetrarch_model::{Action, NamespaceSpec, Reply, Slot, TxnReply};
-use tetrarch_runtime::Backoff;
-use tetrarch_runtime::planted::{self, Bug};
 
 use super::admission::{Admitted, Ticket};
 use super::attempt::Attempt;
@@ -27,12 +21,17 @@ use crate::response::TxnResult;
 use crate::routing::retry::{RoutedRequest, execute_with_retry};
 use crate::routing::route::{RoutingTable, Target};
 use crate::{Coordinator, Session, internal};
+use tetrarch_model::control_record::Committed;
+use tetrarch_model::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus, Vote};
+use tetrarch_model::{Action, NamespaceSpec, Reply, Slot, TxnReply};
+use tetrarch_runtime::Backoff;
+use tetrarch_runtime::planted::{self, Bug};
 
 /// A transaction whose keys belong to several groups.
 #[derive(Debug)]
 pub(crate) struct Transaction<'a> {
     pub(crate) call: TxnCall<'a>,
-    pub(crate) home: &'a Part,
+    pub(crate) primary: &'a Part,
     /// The participants, in the order of their slots.
     pub(crate) others: &'a [Part],
     pub(crate) key: Option<&'a IdempotencyKey>,
@@ -43,7 +42,7 @@ enum Prepared {
     Intent(u64, Vote),
     /// It has finished an earlier execution of the request.
     Replayed(Record),
-    /// It has a record of another request with this idempotency key. The home may still have one of this request.
+    /// It has a record of another request with this idempotency key. The primary may still have one of this request.
     Mismatch(ServiceError),
 }
 
@@ -69,7 +68,7 @@ struct Earlier {
 impl Earlier {
     /// Returns the error of the request, whose last attempt has ended with this one.
     fn conclude(self, error: ServiceError) -> ServiceError {
-        // Only the home's record, or a decision that it stores, tells what an earlier attempt has done.
+        // Only the primary's record, or a decision that it stores, tells what an earlier attempt has done.
         let is_stored = error.replayed || (error.op.is_some() && error.code() != "quota_exceeded");
         let kind = match (self.decided, self.uncertain) {
             _ if is_stored || error.outcome() == Outcome::Applied => return error,
@@ -92,7 +91,7 @@ impl Transaction<'_> {
         let mut earlier = Earlier::default();
         let mut ticket = Ticket::new(self);
         let error = loop {
-            let known_index = coordinator.known_index(self.home.group);
+            let known_index = coordinator.known_index(self.primary.group);
             let attempted = match ticket.admit(record_index.is_some()).await {
                 Ok(Admitted::Alone(_turn)) => self.alone(known_index, record_index).await,
                 Ok(Admitted::Finished(parts)) => self.result(parts),
@@ -140,9 +139,9 @@ impl Transaction<'_> {
     }
 
     /// Returns the answer to a repetition of the transaction if it was executed in one group, whose record the
-    /// home has inherited. Executes nothing.
-    pub(crate) async fn replay_at_home(&self) -> Result<Option<TxnResult>, ServiceError> {
-        let mut attempt = Attempt::begin(self.call.coordinator, self.home.slot);
+    /// primary has inherited. Executes nothing.
+    pub(crate) async fn replay_at_primary(&self) -> Result<Option<TxnResult>, ServiceError> {
+        let mut attempt = Attempt::begin(self.call.coordinator, self.primary.slot);
         let commit = |space, part| {
             let (intents, forget) = (Vec::new(), Vec::new());
             Action::Commit(
@@ -150,7 +149,7 @@ impl Transaction<'_> {
                 Box::new(Commit { part, known_index: 0, vote: None, intents, forget }),
             )
         };
-        match self.propose(self.home, attempt.add(), &commit, None, &Marking::default()).await {
+        match self.propose(self.primary, attempt.add(), &commit, None, &Marking::default()).await {
             Ok(Answer::Stored(record)) => self.call.replay(vec![Some(record)]).await.map(Some),
             Ok(Answer::New(_) | Answer::NoRecord) | Err(Failure::Conflict) => Ok(None),
             Err(Failure::Final(error)) => Err(error),
@@ -168,10 +167,10 @@ impl Transaction<'_> {
         record_index: Option<u64>,
     ) -> Result<TxnResult, Failure> {
         let TxnCall { coordinator, entry, request, context, .. } = self.call;
-        let home = coordinator.leaders.known(self.home.group).unwrap_or(coordinator.node);
+        let primary = coordinator.leaders.known(self.primary.group).unwrap_or(coordinator.node);
         let (control, (_, bytes)) = (&coordinator.admission_control, request.size());
         let permit =
-            control.enter(Resource::Transactions(home), entry.id, bytes, context.deadline).await;
+            control.enter(Resource::Transactions(primary), entry.id, bytes, context.deadline).await;
         let permit = permit
             .ok_or_else(|| coordinator.not_admitted(entry.id, self.parts().map(|it| it.group)))?;
         let result = match self.attempt(self.others.len() == 1, known_index, record_index).await {
@@ -187,7 +186,7 @@ impl Transaction<'_> {
 
     /// Returns all parts, in the order of their slots.
     pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
-        std::iter::once(self.home).chain(self.others)
+        std::iter::once(self.primary).chain(self.others)
     }
 
     async fn attempt(
@@ -196,7 +195,7 @@ impl Transaction<'_> {
         known_index: u64,
         record_index: Option<u64>,
     ) -> Result<TxnResult, Failure> {
-        let mut attempt = Attempt::begin(self.call.coordinator, self.home.slot);
+        let mut attempt = Attempt::begin(self.call.coordinator, self.primary.slot);
         let id = attempt.add();
         let prepared = match self.prepare_all(&mut attempt, id, waits).await {
             Err(Failure::Conflict) => {
@@ -216,16 +215,16 @@ impl Transaction<'_> {
                 _ => vote = None,
             }
         }
-        let forget = self.call.coordinator.transactions.take_finished(self.home.group);
+        let forget = self.call.coordinator.transactions.take_finished(self.primary.group);
         let commit = |space, part| {
             let (vote, intents, forget) = (vote.clone(), intents.clone(), forget.clone());
             Action::Commit(space, Box::new(Commit { part, known_index, vote, intents, forget }))
         };
-        // Without a vote the home only returns its record.
+        // Without a vote the primary only returns its record.
         attempt.may_commit = vote.is_some();
         let commits = vote.is_some().then_some(record_index);
         let marking = Marking::default();
-        let answer = match self.propose(self.home, id, &commit, commits, &marking).await {
+        let answer = match self.propose(self.primary, id, &commit, commits, &marking).await {
             Err(Failure::Uncertain(reason)) if commits.is_none() => {
                 Err(Failure::Refused(ErrorKind::Unavailable { reason }))
             }
@@ -243,12 +242,12 @@ impl Transaction<'_> {
             Ok((_, reply)) => reply.failed.is_none(),
             Err(failure) => matches!(failure, Failure::Uncertain(_) | Failure::Unfinished(..)),
         };
-        let (home, reply) = decided?;
-        self.call.check_steps(&reply).map_err(|error| error.with_group(home.group, None))?;
-        let outcome = marking.outcome(reply.succeeded, home.index);
+        let (primary, reply) = decided?;
+        self.call.check_steps(&reply).map_err(|error| error.with_group(primary.group, None))?;
+        let outcome = marking.outcome(reply.succeeded, primary.index);
         let others = self.finish(&mut attempt, id, &intents, outcome).await?;
-        let home = ProposalResult { reply: Reply::Txn(reply), ..home };
-        self.result(std::iter::once(home).chain(others).collect())
+        let primary = ProposalResult { reply: Reply::Txn(reply), ..primary };
+        self.result(std::iter::once(primary).chain(others).collect())
     }
 
     /// Prepares all participants: at once, or one after the other if they wait for locks.
@@ -280,8 +279,9 @@ impl Transaction<'_> {
     }
 
     async fn prepare(&self, part: &Part, id: TxnId, waits: bool) -> Result<Prepared, Failure> {
-        let home = self.home.slot;
-        let prepare = |space, part| Action::Prepare(space, Box::new(Prepare { part, home, waits }));
+        let primary = self.primary.slot;
+        let prepare =
+            |space, part| Action::Prepare(space, Box::new(Prepare { part, primary, waits }));
         let result = match self.propose(part, id, &prepare, None, &Marking::default()).await {
             // Without a commit, an intent has no effect.
             Err(Failure::Uncertain(reason)) => {
@@ -348,7 +348,7 @@ impl Transaction<'_> {
         }
     }
 
-    /// Returns the home's reply to a `Commit` that it has decided.
+    /// Returns the primary's reply to a `Commit` that it has decided.
     fn decision(&self, mut result: ProposalResult) -> Result<(ProposalResult, TxnReply), Failure> {
         match std::mem::replace(&mut result.reply, Reply::None) {
             Reply::Txn(reply) => Ok((result, reply)),
@@ -357,9 +357,10 @@ impl Transaction<'_> {
             }
             Reply::TxnStatus(TxnStatus::Aborted) => Err(aborted()),
             Reply::TxnStatus(TxnStatus::Full) => Err(full()),
-            other => {
-                Err(Failure::Uncertain(format!("group {} has answered {other:?}", self.home.group)))
-            }
+            other => Err(Failure::Uncertain(format!(
+                "group {} has answered {other:?}",
+                self.primary.group
+            ))),
         }
     }
 
@@ -373,7 +374,7 @@ impl Transaction<'_> {
     ) -> Result<Vec<ProposalResult>, Failure> {
         let TxnCall { coordinator, context, .. } = self.call;
         if planted::active(Bug::ForgetTooEarly) {
-            coordinator.settle_at(attempt.home, Settle::Forget(vec![id]), context).await?;
+            coordinator.settle_at(attempt.primary, Settle::Forget(vec![id]), context).await?;
         }
         let finish = |&(slot, intent): &(Slot, u64)| {
             coordinator.settle_at(slot, Settle::Finish { id, intent, outcome }, context)
@@ -381,24 +382,24 @@ impl Transaction<'_> {
         let results = join_all(intents.iter().map(finish)).await;
         if results.iter().all(Result::is_ok) {
             attempt.participants.clear();
-            coordinator.transactions.forget_later((self.home.group, self.home.slot), [id]);
+            coordinator.transactions.forget_later((self.primary.group, self.primary.slot), [id]);
         }
         finished(outcome.succeeded, results)
     }
 
-    /// Returns the answer to a repetition, from the records of the home and the participants.
+    /// Returns the answer to a repetition, from the records of the primary and the participants.
     async fn replayed(
         &self,
-        home: Answer,
+        primary: Answer,
         prepared: Vec<Prepared>,
     ) -> Result<TxnResult, ServiceError> {
         let mismatch = prepared.iter().find_map(|prepared| match prepared {
             Prepared::Mismatch(error) => Some(error.clone()),
             _ => None,
         });
-        let home = if let Answer::Stored(record) = home { Some(record) } else { None };
+        let primary = if let Answer::Stored(record) = primary { Some(record) } else { None };
         let records: Vec<_> =
-            [home].into_iter().chain(prepared.into_iter().map(Prepared::into_record)).collect();
+            [primary].into_iter().chain(prepared.into_iter().map(Prepared::into_record)).collect();
         match mismatch {
             Some(error) if records.iter().all(Option::is_none) => Err(error),
             _ => self.call.replay(records).await,
@@ -411,10 +412,10 @@ impl Transaction<'_> {
         let Some(ProposalResult { reply: Reply::Txn(mut reply), group, by, index, replayed }) =
             others.next()
         else {
-            return Err(internal(self.home.group, "the first part has no result").into());
+            return Err(internal(self.primary.group, "the first part has no result").into());
         };
         let (mut seen, mut results) = (Session::default(), Vec::with_capacity(others.len() + 1));
-        results.push((self.home, std::mem::take(&mut reply.results)));
+        results.push((self.primary, std::mem::take(&mut reply.results)));
         for (part, other) in self.others.iter().zip(others) {
             seen.note(other.group, other.index);
             match other.reply {

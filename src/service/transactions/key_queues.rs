@@ -54,8 +54,8 @@ struct Waiter {
     left: Notify,
 }
 
-/// A place in the queue of a group. Dropping it leaves the queue.
-struct Place<'a> {
+/// A permit in the queue of a group. Dropping it leaves the queue.
+struct UserPermit<'a> {
     queues: &'a KeyQueues,
     group: GroupId,
     number: u64,
@@ -97,8 +97,13 @@ impl KeyQueues {
         waiters.any(|waiter| keys.conflicts_with(&waiter.keys))
     }
 
-    /// Queues a command at the end, or at the place that it had before; `None` if too many wait.
-    fn join(&self, group: GroupId, keys: Footprint, earlier: Option<u64>) -> Option<Place<'_>> {
+    /// Queues a command at the end, or at the permit that it had before; `None` if too many wait.
+    fn join(
+        &self,
+        group: GroupId,
+        keys: Footprint,
+        earlier: Option<u64>,
+    ) -> Option<UserPermit<'_>> {
         let mut state = self.state.lock();
         if self.count.load(Ordering::Relaxed) >= TXN_WAITERS_MAX {
             return None;
@@ -108,11 +113,11 @@ impl KeyQueues {
         let waiter = Arc::new(Waiter { keys, left: Notify::new() });
         state.groups.entry(group).or_default().insert(number, Arc::clone(&waiter));
         self.count.fetch_add(1, Ordering::Relaxed);
-        Some(Place { queues: self, group, number, waiter })
+        Some(UserPermit { queues: self, group, number, waiter })
     }
 }
 
-impl Place<'_> {
+impl UserPermit<'_> {
     /// Waits until no earlier command for the same keys is queued.
     async fn turn(&self) {
         loop {
@@ -132,7 +137,7 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for UserPermit<'_> {
     fn drop(&mut self) {
         let mut state = self.queues.state.lock();
         let queue = state.groups.entry(self.group).or_default();
@@ -225,15 +230,15 @@ impl LocalExecution<'_> {
         }
         let mut number = None;
         loop {
-            let place = coordinator.transactions.queues.join(group, keys.clone(), number);
-            let place = place.ok_or(ForwardError::Overloaded)?;
-            number = Some(place.number);
+            let user_permit = coordinator.transactions.queues.join(group, keys.clone(), number);
+            let user_permit = user_permit.ok_or(ForwardError::Overloaded)?;
+            number = Some(user_permit.number);
             // The holder of the lock may need the memory of this command's reply.
             let reserved = memory.as_mut().map_or(0, |memory| memory.shrink_to(encoded.len()));
             let free = async {
                 if prepare.is_none() || !is_prepared(&self.locks()?.0) {
                     let remaining = waiting.deadline.since(coordinator.env.clock.now());
-                    let turn = tokio::time::timeout(remaining, place.turn()).await;
+                    let turn = tokio::time::timeout(remaining, user_permit.turn()).await;
                     turn.map_err(|_elapsed| ForwardError::Locked)?;
                 }
                 let blocks = |it: &LockTable| it.blocks_command(&command, &keys);
@@ -254,7 +259,7 @@ impl LocalExecution<'_> {
             let mut proposal = self.submit(encoded);
             // The next command follows this one in the log. It must see the locks of a `Prepare`.
             let first = futures_util::poll!(&mut proposal);
-            let place = prepare.map(|_| place);
+            let user_permit = prepare.map(|_| user_permit);
             let proposed = match first {
                 std::task::Poll::Ready(proposed) => proposed,
                 std::task::Poll::Pending => proposal.await,
@@ -267,7 +272,7 @@ impl LocalExecution<'_> {
             if !Reply::is_locked(&applied.0) {
                 return Ok(applied);
             }
-            drop(place);
+            drop(user_permit);
             if !self.locks()?.0.blocks_command(&command, &keys) {
                 // A lease of one of the keys has expired, and is about to end.
                 tokio::time::sleep(TXN_LOCK_RETRY).await;

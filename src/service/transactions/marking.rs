@@ -5,14 +5,13 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::routing::route::RoutingTable;
 use tetrarch_model::NamespaceSpec;
-use tetrarch_model::mark::Committed;
+use tetrarch_model::control_record::Committed;
 use tetrarch_placement::Feature;
 
-use crate::routing::route::RoutingTable;
-
 // The state machine recognizes the format by the rule `has_lease_reserve`.
-const _: () = assert!(Feature::Marks.min_format() == Feature::LeaseReserve.min_format());
+const _: () = assert!(Feature::ControlRecords.min_format() == Feature::LeaseReserve.min_format());
 
 /// Whether the last routed command leaves a mark.
 #[derive(Debug, Default)]
@@ -27,11 +26,11 @@ impl Marking {
         writes: bool,
     ) -> NamespaceSpec {
         let recorded = space.recorded && writes;
-        self.0.store(recorded && routes.catalog.allows(Feature::Marks), Ordering::Relaxed);
+        self.0.store(recorded && routes.catalog.allows(Feature::ControlRecords), Ordering::Relaxed);
         NamespaceSpec { recorded, ..space }
     }
 
-    /// Returns the outcome that the home has stored when it applied the last routed command at `index`.
+    /// Returns the outcome that the primary has stored when it applied the last routed command at `index`.
     pub(super) fn outcome(&self, succeeded: bool, index: u64) -> Committed {
         Committed { succeeded, decided_at: self.0.load(Ordering::Relaxed).then_some(index) }
     }

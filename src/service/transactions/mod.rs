@@ -36,7 +36,7 @@ use serde::de::DeserializeOwned;
 use tetrarch_consensus::ReadError;
 use tetrarch_model::transaction::{TxnId, decode_table};
 use tetrarch_model::{GroupId, Slot};
-use tetrarch_runtime::{Moment, Rng};
+use tetrarch_runtime::{Instant, Rng};
 
 use self::key_queues::KeyQueues;
 use crate::Coordinator;
@@ -49,12 +49,12 @@ pub struct Transactions {
     running: Mutex<BTreeSet<TxnId>>,
     /// The id of the last one.
     last_id: Mutex<Option<u128>>,
-    /// The finished transactions whose homes still have their decisions, with a slot of each home.
+    /// The finished transactions whose primaries still have their decisions, with a slot of each primary.
     finished: Mutex<BTreeMap<GroupId, (Slot, Vec<TxnId>)>>,
     pub(crate) queues: KeyQueues,
     turns: turns::TurnQueues,
     /// Since when the oldest intent in the groups led here is known.
-    pub oldest: Mutex<Option<Moment>>,
+    pub oldest: Mutex<Option<Instant>>,
     snapshots: snapshot::SharedCut,
 }
 
@@ -75,15 +75,15 @@ impl Transactions {
         self.running.lock().contains(&id)
     }
 
-    /// Notes decisions that a later command removes. The leader of the home finds those that do not fit.
-    fn forget_later(&self, home: (GroupId, Slot), ids: impl IntoIterator<Item = TxnId>) {
+    /// Notes decisions that a later command removes. The leader of the primary finds those that do not fit.
+    fn forget_later(&self, primary: (GroupId, Slot), ids: impl IntoIterator<Item = TxnId>) {
         let mut finished = self.finished.lock();
-        let (_, known) = finished.entry(home.0).or_insert((home.1, Vec::new()));
+        let (_, known) = finished.entry(primary.0).or_insert((primary.1, Vec::new()));
         known.extend(ids.into_iter().take(TXN_FORGET_MAX.saturating_sub(known.len())));
     }
 
-    fn take_finished(&self, home: GroupId) -> Vec<TxnId> {
-        self.finished.lock().remove(&home).map_or_else(Vec::new, |(_, ids)| ids)
+    fn take_finished(&self, primary: GroupId) -> Vec<TxnId> {
+        self.finished.lock().remove(&primary).map_or_else(Vec::new, |(_, ids)| ids)
     }
 }
 

@@ -59,7 +59,7 @@ impl Part {
     }
 }
 
-/// Returns the parts of a transaction in the order of their slots. The first one is the home. Transactions wait
+/// Returns the parts of a transaction in the order of their slots. The first one is the primary. Transactions wait
 /// for groups in the reverse order, so they cannot wait for each other in a cycle.
 pub(crate) fn parts(
     routes: &RoutingTable,

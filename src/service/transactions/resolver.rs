@@ -1,9 +1,9 @@
 //! Ends the transactions that their coordinators have left, and removes the decisions of finished ones.
 //!
 //! The leader of a group asks the coordinator of each old intent or decision whether it still works on it. If
-//! not, or without an answer, it asks the home for the decision and carries it out.
+//! not, or without an answer, it asks the primary for the decision and carries it out.
 //!
-//! Promises: a wrong suspicion costs the transaction another attempt, and nothing else. While the home has no
+//! Promises: a wrong suspicion costs the transaction another attempt, and nothing else. While the primary has no
 //! majority, the keys stay locked.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,14 +23,14 @@ use tetrarch_model::rows::{DECISIONS_KEY, LOCKS_KEY};
 use tetrarch_model::transaction::{Decision, Decisions, LockTable, Locks, Settle, TxnId};
 use tetrarch_model::{GroupId, NodeId, Slot};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// An intent, the intents of a batch, or a decision in a replica of this node.
 #[derive(Clone, Debug)]
 struct Open {
     ids: Vec<TxnId>,
     coordinator: NodeId,
-    home: Slot,
+    primary: Slot,
     /// A slot of the group, if it has an intent.
     participant: Option<Slot>,
 }
@@ -38,8 +38,8 @@ struct Open {
 /// Since when something is open, and when its coordinator was last asked.
 #[derive(Clone, Copy, Debug)]
 struct Age {
-    since: Moment,
-    asked: Moment,
+    since: Instant,
+    asked: Instant,
 }
 
 /// Looks after the transactions of the groups that this node leads, for ever.
@@ -77,7 +77,7 @@ pub async fn run(service: Service) {
             }
         }
         let intents = open.iter().filter(|(_, found)| found.participant.is_some());
-        let since: Vec<Moment> = intents
+        let since: Vec<Instant> = intents
             .filter_map(|(key, found)| {
                 Some(std::iter::repeat_n(ages.get(key)?.since, found.ids.len()))
             })
@@ -85,11 +85,12 @@ pub async fn run(service: Service) {
             .collect();
         node.publish_open(&since, now);
         if running.len() < TXN_RESOLVING_MAX {
-            for (home, ids) in std::mem::take(&mut *node.transactions.finished.lock()).into_values()
+            for (primary, ids) in
+                std::mem::take(&mut *node.transactions.finished.lock()).into_values()
             {
                 running.push(Box::pin(async move {
-                    // The leader of the home finds the decisions if this fails.
-                    drop(node.settle_at(home, Settle::Forget(ids), &node.settling()).await);
+                    // The leader of the primary finds the decisions if this fails.
+                    drop(node.settle_at(primary, Settle::Forget(ids), &node.settling()).await);
                     None
                 }));
             }
@@ -105,7 +106,7 @@ impl Coordinator {
         Context::new(self.env.clock.now() + TXN_SETTLE_MAX, "transaction")
     }
 
-    fn publish_open(&self, since: &[Moment], now: Moment) {
+    fn publish_open(&self, since: &[Instant], now: Instant) {
         let (oldest, metrics) = (since.iter().min().copied(), &self.metrics.transactions);
         *self.transactions.oldest.lock() = oldest;
         metrics.intents.set(i64::try_from(since.len()).unwrap_or(i64::MAX));
@@ -128,17 +129,20 @@ impl Coordinator {
             for Decision { id, coordinator, .. } in decisions {
                 open.insert(
                     (group, id),
-                    Open { ids: vec![id], coordinator, home: slot, participant: None },
+                    Open { ids: vec![id], coordinator, primary: slot, participant: None },
                 );
             }
             for batch in locks.locks.chunk_by(|one, next| one.intent == next.intent) {
-                let Some(&Locks { id, coordinator, home, .. }) = batch.first() else { continue };
+                let Some(&Locks { id, coordinator, primary, .. }) = batch.first() else { continue };
                 let ids: Vec<TxnId> = batch.iter().map(|locks| locks.id).collect();
-                // The home of a batch has decisions as well.
+                // The primary of a batch has decisions as well.
                 for id in &ids {
                     open.remove(&(group, *id));
                 }
-                open.insert((group, id), Open { ids, coordinator, home, participant: Some(slot) });
+                open.insert(
+                    (group, id),
+                    Open { ids, coordinator, primary, participant: Some(slot) },
+                );
             }
         }
         open
@@ -154,7 +158,7 @@ impl Coordinator {
         let (participant, context) = (open.participant.as_slice(), self.settling());
         let resolved = match planted::active(Bug::ParticipantAborts) && !participant.is_empty() {
             true => self.release(&open.ids, participant, &context).await.map(|()| false),
-            false => self.resolve(&open.ids, open.home, participant, &context).await,
+            false => self.resolve(&open.ids, open.primary, participant, &context).await,
         };
         match resolved {
             Ok(is_committed) if !participant.is_empty() => {

@@ -100,19 +100,19 @@ impl Coordinator {
         answers.into_iter().map(|answer| answer.map(decode).transpose()).collect()
     }
 
-    /// Asks the home for the decision of a transaction or of each member of a batch, or aborts it there, and carries
+    /// Asks the primary for the decision of a transaction or of each member of a batch, or aborts it there, and carries
     /// that out. An abort is carried out at the given participants. Returns whether any is committed.
     pub(super) async fn resolve(
         &self,
         ids: &[TxnId],
-        home: Slot,
+        primary: Slot,
         participants: &[Slot],
         context: &Context,
     ) -> Result<bool, ServiceError> {
         let questions = ids.iter().copied().map(Settle::Resolve).collect();
         let (mut aborted, mut committed) = (Vec::new(), Vec::new());
         let mut finishes: BTreeMap<Slot, Vec<Settle>> = BTreeMap::new();
-        for (&id, answer) in ids.iter().zip(self.settle_all_at(home, questions, context).await) {
+        for (&id, answer) in ids.iter().zip(self.settle_all_at(primary, questions, context).await) {
             let answer = answer?;
             match answer.reply {
                 Reply::TxnStatus(TxnStatus::Committed(Decision { outcome, intents, .. })) => {
@@ -132,7 +132,7 @@ impl Coordinator {
         self.release(&aborted, participants, context).await?;
         self.settle_everywhere(finishes, context).await?;
         for (group, id) in &committed {
-            self.transactions.forget_later((*group, home), [*id]);
+            self.transactions.forget_later((*group, primary), [*id]);
         }
         Ok(!committed.is_empty())
     }

@@ -16,7 +16,7 @@ use futures_util::future::join;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::cut::WriteHold;
 use crate::error::ServiceError;
 use crate::etcd::deletions::EtcdDeletions;
@@ -32,14 +32,14 @@ use tetrarch_consensus::raft::write_hold::HoldScope;
 use tetrarch_model::transaction::Locks;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// The last cut that this node has made of each namespace, for as long as one of its scans may need it.
 #[derive(Debug, Default)]
 pub(super) struct SharedCut(Mutex<BTreeMap<NamespaceId, Weak<LastCut>>>);
 
 /// When a cut began, and its indexes. The scan that makes the next one has the lock.
-type LastCut = tokio::sync::Mutex<Option<(Moment, Vector)>>;
+type LastCut = tokio::sync::Mutex<Option<(Instant, SnapshotPosition)>>;
 
 impl SharedCut {
     fn of(&self, namespace: NamespaceId) -> Arc<LastCut> {
@@ -59,7 +59,7 @@ impl Service {
         namespace: &NamespaceGroups,
         range: &(Bytes, Bytes),
         context: &Context,
-    ) -> Result<Vector, ServiceError> {
+    ) -> Result<SnapshotPosition, ServiceError> {
         if !namespace.recorded {
             let reason = "snapshot=1 needs a namespace with a history".to_owned();
             return Err(ErrorKind::Rejected { code: crate::ErrorCode::WatchOff, reason }.into());
@@ -79,7 +79,7 @@ impl Service {
         namespace: &NamespaceGroups,
         range: &(Bytes, Bytes),
         context: &Context,
-    ) -> Result<Vector, ServiceError> {
+    ) -> Result<SnapshotPosition, ServiceError> {
         let arrived = self.env().clock.now();
         let last = self.coordinator.transactions.snapshots.of(namespace.id);
         let mut indexes = self.indexes(&namespace.groups, context).await?;
@@ -105,7 +105,7 @@ impl Service {
         &self,
         namespace: &NamespaceGroups,
         range: &(Bytes, Bytes),
-        first: &mut Vector,
+        first: &mut SnapshotPosition,
         context: &Context,
     ) -> Result<bool, ServiceError> {
         // This has the intents and the decision of each transaction that committed before the first reading ended.
@@ -129,8 +129,8 @@ impl Service {
     async fn are_unchanged(
         &self,
         range: &(Bytes, Bytes),
-        from: &Vector,
-        to: Vector,
+        from: &SnapshotPosition,
+        to: SnapshotPosition,
         context: &Context,
     ) -> Result<bool, ServiceError> {
         let spans = from.clone().into_iter().zip(to.into_values());
@@ -153,7 +153,11 @@ impl Service {
             let found =
                 read_changes(&*self.query_context.reader, group, query, context.deadline).await;
             let found = found.map_err(scan_error)?;
-            if found.changes.iter().any(|change| change.index <= until && !change.is_mark()) {
+            if found
+                .changes
+                .iter()
+                .any(|change| change.index <= until && !change.is_control_record())
+            {
                 return Ok(false);
             }
             after = found.upto;
@@ -166,9 +170,9 @@ impl Service {
         &self,
         namespace: &NamespaceGroups,
         last: &LastCut,
-        arrived: Moment,
+        arrived: Instant,
         context: &Context,
-    ) -> Result<Vector, ServiceError> {
+    ) -> Result<SnapshotPosition, ServiceError> {
         let pause = || self.coordinator.groups.pause_before_hold(namespace.id);
         let (clock, mut last) = (&self.env().clock, last.lock().await);
         if let Some((_, indexes)) = last.as_ref().filter(|(began, _)| *began > arrived) {
@@ -197,7 +201,7 @@ impl Service {
         &self,
         namespace: &NamespaceGroups,
         context: &Context,
-    ) -> Result<Vector, ServiceError> {
+    ) -> Result<SnapshotPosition, ServiceError> {
         let range = KeyRange::default().row_bounds(namespace.id);
         let hold = WriteHold::begin(self, HoldScope::Namespace(namespace.id)).await?;
         let readings = async {

@@ -33,7 +33,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use tetrarch_model::limits::TXN_BATCH_MEMBERS_MAX;
 use tetrarch_model::transaction::{Footprint, KeyHash};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::batch::{self, Contended, Contender};
 use super::failure::Failure;
@@ -106,7 +106,7 @@ pub(super) struct Claim {
 /// A transaction in a queue.
 pub(super) struct Waiter {
     pub(super) claim: Arc<Claim>,
-    pub(super) deadline: Moment,
+    pub(super) deadline: Instant,
     /// Set if it may join a batch.
     pub(super) contender: Option<Contender>,
     pub(super) send: oneshot::Sender<Call>,
@@ -238,8 +238,8 @@ impl Server {
             let began = self.node.env.clock.now();
             // A turn that hangs may wait for a group or a key that the others do not need.
             let limit = if is_batch { TXN_BATCH_TURN_MAX } else { TXN_TURN_MAX };
-            let patience = self.node.with_round_trips(limit).max(2 * self.service_time.usual());
-            if tokio::time::timeout(patience, turn.closed()).await.is_ok() {
+            let wait_max = self.node.with_round_trips(limit).max(2 * self.service_time.usual());
+            if tokio::time::timeout(wait_max, turn.closed()).await.is_ok() {
                 let took = self.node.env.clock.now().since(began);
                 self.service_time.record(took);
                 if is_batch {

@@ -5,17 +5,17 @@
 //! below the position. Relies on the commit reports of the leaders. Pure.
 
 use tetrarch_consensus::ConfirmedCommit;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::limits::WATCH_LAG_MAX;
 
 /// The commits that the position of a group has reached, and the one that it must reach next.
 #[derive(Debug, Default)]
 pub(super) struct Confirmation {
-    at: Option<Moment>,
+    at: Option<Instant>,
     /// A commit beyond the position, and when that was first seen. It stays until it is reached:
     /// the position of a busy group may always be behind the newest commit.
-    pending: Option<(ConfirmedCommit, Moment)>,
+    pending: Option<(ConfirmedCommit, Instant)>,
 }
 
 impl Confirmation {
@@ -24,7 +24,7 @@ impl Confirmation {
         &mut self,
         position: Option<u64>,
         newest: Option<ConfirmedCommit>,
-        now: Moment,
+        now: Instant,
     ) {
         let is_reached = |commit: &ConfirmedCommit| position >= Some(commit.index);
         if let Some((commit, _)) = self.pending.take_if(|(commit, _)| is_reached(commit)) {
@@ -38,7 +38,7 @@ impl Confirmation {
     }
 
     /// Returns the moment of the newest commit that the position has reached.
-    pub(super) const fn at(&self) -> Option<Moment> {
+    pub(super) const fn at(&self) -> Option<Instant> {
         self.at
     }
 
@@ -48,7 +48,7 @@ impl Confirmation {
     }
 
     /// Returns whether the position has been behind a commit for longer than replication takes.
-    pub(super) fn is_lagging(&self, now: Moment) -> bool {
+    pub(super) fn is_lagging(&self, now: Instant) -> bool {
         self.pending.is_some_and(|(_, since)| now.since(since) >= WATCH_LAG_MAX)
     }
 }
@@ -61,11 +61,11 @@ mod tests {
     fn position_behind_every_newest_commit_is_still_confirmed() {
         let mut confirmation = Confirmation::default();
         for step in 1..5 {
-            let newest = ConfirmedCommit { index: step + 1, at: Moment(step) };
-            confirmation.update(Some(step), Some(newest), Moment(step));
-            assert_eq!(confirmation.at(), (step > 1).then_some(Moment(step - 1)));
+            let newest = ConfirmedCommit { index: step + 1, at: Instant(step) };
+            confirmation.update(Some(step), Some(newest), Instant(step));
+            assert_eq!(confirmation.at(), (step > 1).then_some(Instant(step - 1)));
         }
-        assert!(!confirmation.is_lagging(Moment(5)));
-        assert!(confirmation.is_lagging(Moment(4) + WATCH_LAG_MAX));
+        assert!(!confirmation.is_lagging(Instant(5)));
+        assert!(confirmation.is_lagging(Instant(4) + WATCH_LAG_MAX));
     }
 }

@@ -19,7 +19,7 @@ use crate::limits::{
 use crate::replica_read::{ChangesQuery, ChangesResponse, ReplicaReadError, read_changes};
 use crate::scan::KeyRange;
 use tetrarch_model::NamespaceId;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::state::Change;
 
@@ -28,7 +28,7 @@ use super::hub::{FollowedGroup, WatchHub};
 
 /// Follows a group until no watch needs it.
 pub(super) async fn follow(hub: Arc<WatchHub>, followed: Arc<FollowedGroup>) {
-    let mut idle_since: Option<Moment> = None;
+    let mut idle_since: Option<Instant> = None;
     loop {
         step(&hub, &followed).await;
         let now = hub.env.clock.now();

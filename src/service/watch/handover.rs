@@ -11,16 +11,16 @@ use super::change_notifier::EntryRange;
 use super::event::EndReason;
 use super::position::Position;
 use super::watcher::Watch;
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::limits::WATCH_SEEK_MAX;
 
 /// The next replacement of a watch's groups.
 #[derive(Debug)]
 pub(super) struct Handover {
     /// The parents with the indexes of their seals.
-    seals: Vector,
+    seals: SnapshotPosition,
     /// The children with the indexes after which their changes begin.
-    starts: Vector,
+    starts: SnapshotPosition,
 }
 
 impl Watch {
@@ -31,7 +31,7 @@ impl Watch {
         let past = catalog.resharding.lineage.iter().find(|past| past.parents.keys().any(is_own));
         let Some(past) = past.filter(|_| self.handover.is_none()) else { return };
         let parents = past.parents.iter().filter(|(group, _)| is_own(group));
-        let seals: Vector = parents.map(|(group, (_, seal))| (*group, *seal)).collect();
+        let seals: SnapshotPosition = parents.map(|(group, (_, seal))| (*group, *seal)).collect();
         let children = past.children.iter().filter(|(_, (range, _))| namespace.has_keys_in(*range));
         let starts = children.map(|(group, (_, start))| (*group, *start)).collect();
         for (group, seal) in &seals {
@@ -61,7 +61,7 @@ impl Watch {
     pub(super) async fn hand_over(&mut self) -> Option<EndReason> {
         let Handover { seals, starts } = *self.handover.take()?;
         let staying = self.namespace.groups.iter().filter(|group| !seals.contains_key(group));
-        let mut vector: Vector =
+        let mut vector: SnapshotPosition =
             staying.map(|group| (*group, self.position.of_group(*group))).collect();
         vector.extend(starts);
         self.namespace.groups = vector.keys().copied().collect();
@@ -83,7 +83,7 @@ impl Watch {
 
 impl Position {
     /// Returns this position with other groups. Entries that are delivered in part stay so.
-    fn moved_to(&self, vector: &Vector) -> Self {
+    fn moved_to(&self, vector: &SnapshotPosition) -> Self {
         let mut moved = Self::at(vector.clone());
         for (group, (index, seq)) in self.parts().filter(|(group, _)| vector.contains_key(group)) {
             moved.reach_part(group, index, seq);

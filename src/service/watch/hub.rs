@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::changes_epoch::EpochReader;
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::eventual::Feeds;
 use crate::limits::{
     CHANGE_BUFFER_BYTES_MAX, REPLICA_READ_RETRY, WATCH_BOOKMARK_EVERY, WATCH_TICK_PHASES,
@@ -32,11 +32,11 @@ use crate::replica_read::ChangesResponse;
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use crate::resharding::sealed_at;
 use crate::routing::retry::wait_until;
-use crate::{Access, ErrorKind, Place, ServiceError, SharedPlaces};
+use crate::{Access, ErrorKind, ServiceError, SharedPermits, UserPermit};
 use tetrarch_consensus::ConfirmedCommit;
 use tetrarch_model::{GroupId, NamespaceId};
 use tetrarch_placement::Catalog;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_storage::state::{Changes, HistoryTrimmed};
 
 use super::change_buffer::ChangeBuffer;
@@ -57,7 +57,7 @@ pub struct WatchHub {
     pub(super) index: RwLock<WatchIndex>,
     /// The followed groups.
     groups: Mutex<BTreeMap<GroupId, Arc<FollowedGroup>>>,
-    pub(crate) places: SharedPlaces,
+    pub(crate) user_permits: SharedPermits,
     next_id: AtomicU64,
     pub(crate) closing: CancellationToken,
     pub(crate) feeds: Feeds,
@@ -93,10 +93,10 @@ pub(super) struct FollowedGroup {
 /// The bookmark that all idle watches share.
 #[derive(Debug)]
 pub(super) struct IdleBookmark {
-    pub(super) vector: Arc<Vector>,
+    pub(super) vector: Arc<SnapshotPosition>,
     pub(super) catalog: Option<Arc<Catalog>>,
     /// The moment until which all followed groups count as confirmed.
-    pub(super) confirmed_until: Option<Moment>,
+    pub(super) confirmed_until: Option<Instant>,
     texts: Mutex<BTreeMap<TextKey, Arc<str>>>,
 }
 
@@ -160,7 +160,7 @@ impl WatchHub {
             memory,
             index: RwLock::default(),
             groups: Mutex::default(),
-            places: SharedPlaces::new(WATCHES_MAX, WATCHES_MAX / WATCHES_RESERVE_DIVISOR),
+            user_permits: SharedPermits::new(WATCHES_MAX, WATCHES_MAX / WATCHES_RESERVE_DIVISOR),
             next_id: AtomicU64::new(0),
             closing: CancellationToken::new(),
             feeds: Feeds::default(),
@@ -179,15 +179,23 @@ impl WatchHub {
 
     /// Registers a watch, unless its user has its share of them.
     pub fn register(self: &Arc<Self>, access: &Access) -> Result<WatchRegistration, ServiceError> {
-        let too_many = || ErrorKind::TooManyWatches { limit: self.places.limit() };
-        Ok(self.register_at(Some(self.places.take(access).ok_or_else(too_many)?)))
+        let too_many = || ErrorKind::TooManyWatches { limit: self.user_permits.limit() };
+        Ok(self.register_at(Some(self.user_permits.take(access).ok_or_else(too_many)?)))
     }
 
-    /// Registers a reader. One that only serves other watches needs no place.
-    pub(super) fn register_at(self: &Arc<Self>, place: Option<Place>) -> WatchRegistration {
+    /// Registers a reader. One that only serves other watches needs no permit.
+    pub(super) fn register_at(
+        self: &Arc<Self>,
+        user_permit: Option<UserPermit>,
+    ) -> WatchRegistration {
         self.start_ticking();
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        WatchRegistration { hub: Arc::clone(self), id, groups: Vec::new(), _place: place }
+        WatchRegistration {
+            hub: Arc::clone(self),
+            id,
+            groups: Vec::new(),
+            _user_permit: user_permit,
+        }
     }
 
     /// Returns the receiver of bookmarks for a watch.
@@ -286,7 +294,7 @@ impl WatchHub {
 
     /// Returns the moment before which all commits of a group are covered by its position, and
     /// tells its follower whether it lags.
-    pub(super) fn confirmed_at(&self, followed: &FollowedGroup) -> Option<Moment> {
+    pub(super) fn confirmed_at(&self, followed: &FollowedGroup) -> Option<Instant> {
         let (now, newest) = (self.env.clock.now(), self.newest_commit(followed.group));
         let mut confirmation = followed.confirmation.lock();
         confirmation.update(followed.reached(), newest, now);
@@ -314,7 +322,7 @@ impl WatchHub {
         WATCH_UNCONFIRMED_MAX.max(self.local_groups.heartbeat() * WATCH_UNCONFIRMED_BEATS)
     }
 
-    fn is_recent(&self, confirmed_at: Moment) -> bool {
+    fn is_recent(&self, confirmed_at: Instant) -> bool {
         self.env.clock.now().since(confirmed_at) <= self.unconfirmed_max()
     }
 
@@ -358,7 +366,7 @@ pub struct WatchRegistration {
     /// Its id in the hub.
     pub id: u64,
     pub(super) groups: Vec<Arc<FollowedGroup>>,
-    _place: Option<Place>,
+    _user_permit: Option<UserPermit>,
 }
 
 impl WatchRegistration {
@@ -367,8 +375,8 @@ impl WatchRegistration {
     pub(super) async fn follow(
         &mut self,
         groups: &[GroupId],
-        deadline: Moment,
-    ) -> Result<Vector, GroupId> {
+        deadline: Instant,
+    ) -> Result<SnapshotPosition, GroupId> {
         let before = std::mem::take(&mut self.groups);
         for group in groups {
             let followed = self.followed_group(*group);
@@ -378,7 +386,7 @@ impl WatchRegistration {
         for followed in before {
             followed.users.fetch_sub(1, Ordering::SeqCst);
         }
-        let mut vector = Vector::new();
+        let mut vector = SnapshotPosition::new();
         for followed in &self.groups {
             let position = self.confirmed_position(followed, deadline).await;
             vector.insert(followed.group, position.ok_or(followed.group)?);
@@ -388,7 +396,7 @@ impl WatchRegistration {
 
     /// Waits until a group is confirmed, and returns its position. Gives up at once if its leader
     /// has been silent for too long, so that the client can ask another node.
-    async fn confirmed_position(&self, followed: &FollowedGroup, deadline: Moment) -> Option<u64> {
+    async fn confirmed_position(&self, followed: &FollowedGroup, deadline: Instant) -> Option<u64> {
         let hub = &self.hub;
         let mut position = followed.position.subscribe();
         while !hub.is_confirmed(followed) {

@@ -14,7 +14,7 @@ use tetrarch_model::{GroupId, NamespaceId, split_data_key};
 use tetrarch_storage::state::Change;
 
 use super::change_notifier::{ChangeNotifier, EntryRange};
-use crate::causal_cut::is_txn_mark;
+use crate::causal_cut::is_txn_control_record;
 
 /// The watches by namespace and prefix.
 #[derive(Debug)]
@@ -113,32 +113,36 @@ impl<T> WatchIndex<T> {
 }
 
 /// Returns the id under which the index has the readers of a namespace's marks. Real ids count up from 1.
-const fn marks_of(namespace: NamespaceId) -> NamespaceId {
+const fn control_records_of(namespace: NamespaceId) -> NamespaceId {
     NamespaceId(!namespace.0)
 }
 
 impl WatchIndex {
-    /// Has a watch notified of the marks of a namespace's transactions too.
+    /// Has a watch notified of the control records of a namespace's transactions too.
     pub(super) fn add_for_marks(
         &mut self,
         namespace: NamespaceId,
         id: u64,
         notifier: Arc<ChangeNotifier>,
     ) {
-        self.add(marks_of(namespace), &Bytes::new(), id, notifier);
+        self.add(control_records_of(namespace), &Bytes::new(), id, notifier);
     }
 
     /// Ends that.
     pub(super) fn remove_for_marks(&mut self, namespace: NamespaceId, id: u64) {
-        self.remove(marks_of(namespace), &Bytes::new(), id);
+        self.remove(control_records_of(namespace), &Bytes::new(), id);
     }
 
     /// Notifies the watches that these changes of a group may concern, each once.
     pub(super) fn notify(&self, group: GroupId, changes: &[Change]) {
         let changes = changes.iter().filter_map(|change| {
             let (namespace, key) = split_data_key(&change.key)?;
-            match change.is_mark() {
-                true => is_txn_mark(change).then_some((marks_of(namespace), key, change.index)),
+            match change.is_control_record() {
+                true => is_txn_control_record(change).then_some((
+                    control_records_of(namespace),
+                    key,
+                    change.index,
+                )),
                 false => Some((namespace, key, change.index)),
             }
         });

@@ -187,12 +187,12 @@ impl Service {
     /// Sets the most watches that this node serves for one user, over all APIs.
     pub fn set_watches_max(&self, limit: usize) {
         let reserve = limit.div_ceil(crate::limits::WATCHES_RESERVE_DIVISOR);
-        self.query_context.hub.places.resize(limit, reserve);
+        self.query_context.hub.user_permits.resize(limit, reserve);
     }
 
     /// Returns that limit.
     pub fn watches_max(&self) -> usize {
-        self.query_context.hub.places.limit()
+        self.query_context.hub.user_permits.limit()
     }
 
     /// Returns the shares of the memory budget that the watches of this node use.
@@ -240,7 +240,7 @@ impl Service {
 
     /// Returns the number of open watches of this node, as it counts for their limit.
     pub fn open_watches(&self) -> u64 {
-        self.query_context.hub.places.usage().used
+        self.query_context.hub.user_permits.usage().used
     }
 
     /// Ends all watches of this node, each with its cursor, so that their clients continue at other

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::cursor::{DeltaEncodedVector, Vector, WatchCursor};
+use crate::cursor::{DeltaEncodedVector, SnapshotPosition, WatchCursor};
 use crate::replica_read::namespace_groups::NamespaceGroups;
 use tetrarch_model::GroupId;
 
@@ -17,11 +17,11 @@ use tetrarch_model::GroupId;
 #[derive(Clone, Debug)]
 pub(super) struct Position {
     /// The entries up to which all changes for the watch are delivered, in every group.
-    base: Arc<Vector>,
+    base: Arc<SnapshotPosition>,
     /// Whether `base` is a shared vector: later shared vectors are not behind it.
     shared: bool,
     /// The groups in which the watch is further than `base`.
-    own: Vector,
+    own: SnapshotPosition,
     /// The entries that are delivered in part.
     parts: BTreeMap<GroupId, (u64, u32)>,
     /// The hash of the query and the next row key, while the initial state is not complete.
@@ -29,11 +29,11 @@ pub(super) struct Position {
 }
 
 impl Position {
-    pub(super) fn at(vector: Vector) -> Self {
+    pub(super) fn at(vector: SnapshotPosition) -> Self {
         Self {
             base: Arc::new(vector),
             shared: false,
-            own: Vector::new(),
+            own: SnapshotPosition::new(),
             parts: BTreeMap::new(),
             initial: None,
         }
@@ -54,7 +54,7 @@ impl Position {
     }
 
     /// Returns the position of a vector, or of a cursor in those of its groups in which the cursor is further.
-    pub(super) fn at_or_after(vector: Vector, cursor: &WatchCursor) -> Self {
+    pub(super) fn at_or_after(vector: SnapshotPosition, cursor: &WatchCursor) -> Self {
         let mut position = Self::at(vector);
         for (group, index) in cursor.at.vector().unwrap_or_default() {
             if position.base.contains_key(&group) {
@@ -71,7 +71,7 @@ impl Position {
 
     /// Returns the last entry of a group that is delivered completely.
     pub(super) fn of_group(&self, group: GroupId) -> u64 {
-        let of = |vector: &Vector| vector.get(&group).copied().unwrap_or(0);
+        let of = |vector: &SnapshotPosition| vector.get(&group).copied().unwrap_or(0);
         of(&self.base).max(of(&self.own))
     }
 
@@ -104,7 +104,7 @@ impl Position {
 
     /// Replaces the position by the shared vector, if that is not behind in any group: all changes
     /// up to it are delivered. Returns whether it did.
-    pub(super) fn adopt(&mut self, shared: &Arc<Vector>) -> bool {
+    pub(super) fn adopt(&mut self, shared: &Arc<SnapshotPosition>) -> bool {
         let of = |group: &GroupId| shared.get(group).copied().unwrap_or(0);
         let behind = |(group, index): (&GroupId, &u64)| of(group) < *index;
         if self.initial.is_some()

@@ -11,7 +11,7 @@ use super::hub::WatchRegistration;
 use super::memory::{WatchReservation, WatchShare};
 use super::position::Position;
 use super::{Since, WatchRequest, continue_scan, scan_of};
-use crate::cursor::{Vector, WatchCursor};
+use crate::cursor::{SnapshotPosition, WatchCursor};
 use crate::error::{ErrorKind, ExpiredCursor, ServiceError};
 use crate::limits::{SCAN_BUFFER_BYTES, SCAN_PARALLEL_MAX};
 use crate::replica_read::namespace_groups::NamespaceGroups;
@@ -33,7 +33,7 @@ pub(super) struct WatchStart<'a> {
 }
 
 impl WatchStart<'_> {
-    pub(super) async fn position(&self, now: Vector) -> Result<Started, ServiceError> {
+    pub(super) async fn position(&self, now: SnapshotPosition) -> Result<Started, ServiceError> {
         let cursor = match &self.request.since {
             Since::Cursor(text) => Some(self.cursor(text, &now).await?),
             Since::Now | Since::Start => None,
@@ -65,7 +65,7 @@ impl WatchStart<'_> {
     async fn cursor(
         &self,
         text: &str,
-        now: &Vector,
+        now: &SnapshotPosition,
     ) -> Result<(WatchCursor, Position), ServiceError> {
         let invalid = |reason: String| ErrorKind::InvalidCursor { reason };
         let cursor = WatchCursor::decode(text, self.namespace.scope())
@@ -148,7 +148,7 @@ impl WatchStart<'_> {
         let lineage = &catalog.resharding.lineage;
         let is_child =
             |group: &&GroupId| lineage.iter().any(|past| past.children.contains_key(group));
-        let children: Vector =
+        let children: SnapshotPosition =
             all.iter().flatten().filter(is_child).map(|it| (*it, u64::MAX)).collect();
         let floors = self.floors(&children).await?;
         let complete = lineage.iter().rev().take_while(|past| {
@@ -158,7 +158,10 @@ impl WatchStart<'_> {
     }
 
     /// Returns for each group the oldest position after which all changes are retained.
-    pub(super) async fn floors(&self, now: &Vector) -> Result<Vector, ServiceError> {
+    pub(super) async fn floors(
+        &self,
+        now: &SnapshotPosition,
+    ) -> Result<SnapshotPosition, ServiceError> {
         let (reader, deadline) =
             (self.service.query_context.reader.as_ref(), self.context.deadline);
         let floor = async |(group, now): (GroupId, u64)| match read_changes(

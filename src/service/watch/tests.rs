@@ -12,10 +12,10 @@ use super::*;
 use crate::testing::World;
 use crate::{Condition, ExpiredCursor, KeyRequest, KeyStep, Step, TxnRequest};
 use tetrarch_model::{ReturnRow, WriteOp, split_data_key};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 fn context() -> Context {
-    Context::new(Moment(u64::MAX / 2), "test")
+    Context::new(Instant(u64::MAX / 2), "test")
 }
 
 fn write(op: WriteOp) -> KeyRequest {
@@ -89,7 +89,7 @@ async fn follow(
 ) {
     let mut watch =
         service.watch("default", request("a/", cursor.clone()), context()).await.unwrap();
-    let end = Instant::now() + timeout;
+    let end = tokio::time::Instant::now() + timeout;
     while let Ok(event) = tokio::time::timeout_at(end, watch.next()).await {
         match event.expect("nothing ends the watch") {
             WatchEvent::Change(change) => {
@@ -135,7 +135,7 @@ async fn resumed_watch_sees_each_change_once_in_order() {
     world.release(2);
     let groups = services[0]
         .query_context
-        .namespace_groups("default", Moment(u64::MAX / 2))
+        .namespace_groups("default", Instant(u64::MAX / 2))
         .await
         .unwrap()
         .groups;

@@ -15,21 +15,19 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use tetrarch_model::GroupId;
-use tetrarch_model::mark::mark_rows;
-use tetrarch_placement::Catalog;
-
 use super::change_notifier::ChangeNotifier;
 use super::event::{EndReason, WatchEvent, Watched};
 use super::limits::{UNIT_READ_BYTES_MIN, UNIT_WINDOWS_BYTES, WATCH_SEEK_BYTES};
 use super::memory::WatchShare;
 use super::position::Position;
 use super::watcher::{Queued, QueuedKind, Watch};
-use crate::cursor::{OpenUnit, UnitCursor, Vector, WatchCursor};
+use crate::cursor::{OpenUnit, SnapshotPosition, UnitCursor, WatchCursor};
 use crate::limits::{REPLICA_READ_RETRY, WATCH_READ_BYTES};
 use crate::replica_read::ChangesQuery;
-
 use sequencer::{Sequencer, Step};
+use tetrarch_model::GroupId;
+use tetrarch_model::control_record::control_rows;
+use tetrarch_placement::Catalog;
 use windows::{Read, Stream, Windows};
 
 /// What a watch in units has beside its position.
@@ -60,7 +58,12 @@ impl Units {
     }
 
     /// Moves the idle groups to the vector of a bookmark. The hub has sent all notifications up to it before.
-    pub(super) fn skip_idle(&mut self, notifier: &ChangeNotifier, at: &mut Position, to: &Vector) {
+    pub(super) fn skip_idle(
+        &mut self,
+        notifier: &ChangeNotifier,
+        at: &mut Position,
+        to: &SnapshotPosition,
+    ) {
         self.take_notifications(notifier);
         self.sequencer.skip_idle(at, to);
     }
@@ -131,7 +134,7 @@ impl Watch {
     async fn read_window(&mut self, read: Read) -> Option<EndReason> {
         let (Read { group, stream, after }, hub) = (read, Arc::clone(&self.registration.hub));
         let (from, to) = match stream {
-            Stream::Marks => mark_rows(self.namespace.id),
+            Stream::Marks => control_rows(self.namespace.id),
             Stream::Keys => self.bounds.clone(),
         };
         // Each group needs up to two windows of each stream, which are larger than their rows.

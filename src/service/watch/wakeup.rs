@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::change_notifier::ChangeNotifier;
 use super::hub::{WatchHub, WatchRegistration};
@@ -31,7 +31,7 @@ impl Wakeup {
 
     /// Follows this group and no other. Returns whether its leader has confirmed in time that this node has its
     /// changes.
-    pub async fn follow(&mut self, group: GroupId, deadline: Moment) -> bool {
+    pub async fn follow(&mut self, group: GroupId, deadline: Instant) -> bool {
         self.registration.follow(&[group], deadline).await.is_ok()
     }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::Instant as TokioInstant;
 
 use super::change_notifier::{ChangeNotifier, EntryRange};
 use super::event::{EndReason, Kind, Kinds, WatchEvent, Watched};
@@ -38,7 +38,7 @@ use crate::scan::merge::{MergeScan, edge_of};
 use crate::scan::{Item, KeyRange, Scan, item};
 use tetrarch_model::floor::FLOOR_MIN;
 use tetrarch_model::{GroupId, NamespaceId};
-use tetrarch_runtime::{Moment, boxed};
+use tetrarch_runtime::{Instant, boxed};
 
 /// The filter of a watch.
 #[derive(Clone, Debug)]
@@ -72,10 +72,10 @@ pub struct Watch {
     /// The memory of the rows that only this watch holds.
     pub(super) reserved: Option<WatchReservation>,
     /// When the watch began to hold the rows that it has read.
-    pub(super) read_at: Instant,
+    pub(super) read_at: TokioInstant,
     pub(super) last_group: GroupId,
     /// The moment since which the next change is searched at other nodes.
-    pub(super) seeking_since: Option<Moment>,
+    pub(super) seeking_since: Option<Instant>,
     /// The children in which the watch goes on, once a resharding has replaced some of its groups.
     pub(super) handover: Option<Box<Handover>>,
     /// Set if the watch delivers whole transactions.
@@ -248,7 +248,7 @@ impl Watch {
             let memory = &self.registration.hub.memory;
             self.reserved =
                 memory.reserve(WatchShare::Reads, bytes, WATCH_BOOKMARK_EVERY).await.ok();
-            self.read_at = Instant::now();
+            self.read_at = TokioInstant::now();
         }
         self.reserved.is_some()
     }

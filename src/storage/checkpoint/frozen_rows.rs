@@ -13,7 +13,7 @@ use crate::changed_row::Layered;
 use crate::window::Window;
 use crate::{GroupId, StorageError};
 
-/// The rows of a checkpoint, and the later changes for which the disk had no room.
+/// The rows of a checkpoint, and the later changes for which the disk had no space.
 #[derive(Debug)]
 pub struct CheckpointRows {
     pub(crate) group: GroupId,

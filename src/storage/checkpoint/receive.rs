@@ -80,8 +80,8 @@ impl CheckpointReceiver {
     fn write_files(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
         while !bytes.is_empty() {
             let mut open = self.open.take().map_or_else(|| self.create(), Ok)?;
-            let room = usize::try_from(open.len - open.offset).unwrap_or(usize::MAX);
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let free_space = usize::try_from(open.len - open.offset).unwrap_or(usize::MAX);
+            let (now, later) = bytes.split_at(free_space.min(bytes.len()));
             let written = open.file.write_at(open.offset, now);
             written.map_err(|e| {
                 StorageError::write("write received checkpoint", open.stored.path(), e)

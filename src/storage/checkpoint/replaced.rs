@@ -1,6 +1,6 @@
 //! Knows the checkpoints that were replaced but are still in use, such as one that is being sent to a follower.
 //!
-//! Why it exists: their files stay on the disk, so to give up their history would make no room.
+//! Why it exists: their files stay on the disk, so to give up their history would make no space.
 
 use std::sync::{Arc, Weak};
 

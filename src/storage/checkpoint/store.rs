@@ -451,7 +451,7 @@ impl CheckpointStore {
         Ok(())
     }
 
-    /// Removes history files at once, also if the manifest still names them: the disk has no room for a
+    /// Removes history files at once, also if the manifest still names them: the disk has no space for a
     /// new one. A start before the next commit raises the floor of the whole history above them.
     pub(crate) fn replace_without_manifest(&self, parts: Parts) -> Checkpoint {
         let (group, checkpoint) = (parts.group, Checkpoint::new(parts));

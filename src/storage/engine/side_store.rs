@@ -91,7 +91,7 @@ impl SideStore for SledSideStore {
         isolated(SIDE_STORE_SAVE_MAX, move || {
             let busy = || io::Error::other("an earlier write has not finished");
             let mut open = open.try_lock().ok_or_else(busy)?;
-            *open = Some(match open.take().filter(Database::has_room) {
+            *open = Some(match open.take().filter(Database::has_space) {
                 Some(database) => database.update(rows)?,
                 None => rewrite(&root, rows)?,
             });
@@ -113,7 +113,7 @@ impl Drop for SledSideStore {
 
 impl Database {
     /// The rest of the limit is for one more update, and for the second directory.
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         directory_bytes(&self.dir).is_ok_and(|bytes| bytes < SIDE_STORE_BYTES_MAX / 3)
     }
 

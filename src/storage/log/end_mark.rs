@@ -75,7 +75,7 @@ impl EndMark {
 pub(super) struct EndMarkFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    /// `None` while the disk has no room for it.
+    /// `None` while the disk has no space for it.
     file: Option<Arc<dyn DiskFile>>,
     /// The segment of the last mark of this process.
     seq: Option<u64>,

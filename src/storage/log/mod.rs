@@ -63,7 +63,7 @@ pub use space::segment_bytes_for;
 pub use trouble::DiskProblem;
 pub use types::{EncodedLogId, Entry, FlushCallback, GroupState, LogOptions, LogStats};
 
-use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_RELEASED_ENTRY_PART, LOG_ROOM_RETRY};
+use crate::limits::{LOG_DEFERRED_WRITE, LOG_ENTRY_PART, LOG_RELEASED_ENTRY_PART, LOG_SPACE_RETRY};
 use crate::{Disk, GroupId, StorageError};
 use end_mark::EndMarkFile;
 use shared::Shared;
@@ -144,7 +144,7 @@ impl Log {
             fsyncs: AtomicU64::new(0),
             batches: AtomicU64::new(0),
             spares: AtomicUsize::new(0),
-            segment_room: 0.into(),
+            segment_space: 0.into(),
             is_shrinking: false.into(),
         });
         let (pool, position) = (recovered.pool, recovered.position);
@@ -347,7 +347,7 @@ impl Log {
         batches
     }
 
-    /// Returns whether [`Log::drive`] has left a batch that waits for room.
+    /// Returns whether [`Log::drive`] has left a batch that waits for space.
     pub fn is_waiting(&self) -> bool {
         self.inline.as_ref().is_some_and(|writer| writer.lock().is_waiting())
     }
@@ -428,7 +428,7 @@ fn run(shared: &Shared, mut writer: Writer) {
     while let Some(batch) = next_batch(shared, &writer) {
         writer.write_batch(batch);
         while writer.is_waiting() && !writer.resume() {
-            shared.wake.wait_for(&mut shared.queue.lock(), LOG_ROOM_RETRY);
+            shared.wake.wait_for(&mut shared.queue.lock(), LOG_SPACE_RETRY);
         }
     }
     // Dropped before the end is signalled: a caller that waits for it may remove the directory.

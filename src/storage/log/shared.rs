@@ -30,7 +30,7 @@ pub(super) struct Shared {
     pub(super) batches: AtomicU64,
     pub(super) spares: AtomicUsize,
     /// The unused bytes of the present segment.
-    pub(super) segment_room: AtomicU64,
+    pub(super) segment_space: AtomicU64,
     /// Whether the writer gives space back.
     pub(super) is_shrinking: AtomicBool,
 }

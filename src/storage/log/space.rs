@@ -40,7 +40,7 @@ impl LogSpace {
     pub(super) fn of(shared: &Shared) -> Self {
         let (segment, spares) =
             (shared.options.segment_bytes, shared.spares.load(Ordering::Relaxed));
-        let offset = segment.saturating_sub(shared.segment_room.load(Ordering::Relaxed));
+        let offset = segment.saturating_sub(shared.segment_space.load(Ordering::Relaxed));
         let older = shared.log_index.lock().segments.len().saturating_sub(1);
         let unallocated = match spares {
             0 if shared.queue.lock().full => segment,
@@ -57,25 +57,26 @@ impl Log {
         self.shared.options.segment_bytes
     }
 
-    /// Returns the bytes that the present segment has left, if the disk has no room for the next.
-    fn last_room(&self) -> Option<u64> {
+    /// Returns the bytes that the present segment has left, if the disk has no space for the next.
+    fn last_space(&self) -> Option<u64> {
         let queue = self.shared.queue.lock();
-        let room = self.shared.segment_room.load(Ordering::Relaxed);
-        queue.full.then(|| room.saturating_sub(queue.queue_bytes as u64))
+        let free_space = self.shared.segment_space.load(Ordering::Relaxed);
+        queue.full.then(|| free_space.saturating_sub(queue.queue_bytes as u64))
     }
 
     /// Returns the pressure of the disk, as far as the writer has met it.
     pub(crate) fn pressure(&self) -> DiskPressure {
-        match self.last_room() {
+        match self.last_space() {
             None => DiskPressure::None,
-            Some(room) if room > self.shared.chunk_max() as u64 => DiskPressure::Full,
+            Some(free_space) if free_space > self.shared.chunk_max() as u64 => DiskPressure::Full,
             Some(_) => DiskPressure::Exhausted,
         }
     }
 
-    /// Returns whether entries of so many bytes leave room for votes and purges.
-    pub fn has_room(&self, bytes: usize) -> bool {
-        self.last_room().is_none_or(|room| room > (bytes + self.shared.chunk_max() / 2) as u64)
+    /// Returns whether entries of so many bytes leave space for votes and purges.
+    pub fn has_space(&self, bytes: usize) -> bool {
+        self.last_space()
+            .is_none_or(|free_space| free_space > (bytes + self.shared.chunk_max() / 2) as u64)
     }
 
     /// Returns the first index of a group's newest durable entries that have at most so many bytes together;
@@ -102,10 +103,10 @@ impl Log {
         let can_shrink = self.shared.spares.load(Ordering::Relaxed) > 1
             || self.shared.log_index.lock().is_sparse();
         // Repeated records must not fill the last segment of a full disk.
-        let has_room = !self.shared.queue.lock().full
-            || self.shared.segment_room.load(Ordering::Relaxed)
+        let has_space = !self.shared.queue.lock().full
+            || self.shared.segment_space.load(Ordering::Relaxed)
                 > self.segment_bytes() / LOG_SPARSE_PART;
-        if can_shrink && has_room {
+        if can_shrink && has_space {
             let now = self.shared.clock.now();
             // Only a batch can raise the floor, so a record is written again.
             self.write_deferred(|queue| {

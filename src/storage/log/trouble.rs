@@ -14,10 +14,10 @@ use crate::limits::LOG_STALL_MAX;
 /// A problem of the disk that holds the log and the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskProblem {
-    /// Writes have no room.
+    /// Writes have no space.
     #[error("the disk is full, and the node takes only deletions and renewals")]
     Full,
-    /// Nothing has room.
+    /// Nothing has space.
     #[error("the disk is full and its reserve is used up, so the node waits for free space")]
     Exhausted,
     /// Requests are waiting, and none has become durable for longer than [`LOG_STALL_MAX`].

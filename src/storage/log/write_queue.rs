@@ -15,13 +15,13 @@ use super::index::LogIndex;
 use super::types::{EncodedLogId, Entry, FlushCallback, GroupState};
 use crate::limits::{LOG_DEFERRED_WRITE, LOG_EVICTED_PART};
 use crate::{GroupId, StorageError};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// Bytes that a request costs in the queue beside its record.
 const REQUEST_OVERHEAD: usize = 64;
 
-/// Entries for which a read has room from the start. Only a replica that lags reads more.
+/// Entries for which a read has space from the start. Only a replica that lags reads more.
 const READ_ENTRIES_USUAL: usize = 256;
 
 /// A record to write, or (without a record) only a completion to run in order.
@@ -92,19 +92,19 @@ pub(super) struct WriteQueue {
     taken: u64,
     deferred_commits: BTreeMap<GroupId, u64>,
     deferred_notes: BTreeSet<u64>,
-    pub(super) deferred_since: Option<Moment>,
+    pub(super) deferred_since: Option<Instant>,
     pub(super) cached_bytes: usize,
     evict_after: GroupId,
     pub(super) closing: bool,
     pub(super) closed: bool,
     pub(super) full: bool,
     /// Since when requests have been waiting without any becoming durable.
-    pub(super) waits_since: Option<Moment>,
+    pub(super) waits_since: Option<Instant>,
     /// The longest such wait that has ended since it was last asked for.
     pub(super) longest_write: Option<std::time::Duration>,
     pub(super) is_writer_waiting: bool,
     /// When the waiting writer wakes by itself.
-    pub(super) writer_wakes_at: Option<Moment>,
+    pub(super) writer_wakes_at: Option<Instant>,
     pub(super) poisoned: Option<String>,
     pub(super) on_poison: Vec<PoisonHook>,
 }
@@ -205,14 +205,14 @@ impl WriteQueue {
         self.push((!planted::active(Bug::SkipVoteFsync)).then_some(record), Some(done));
     }
 
-    pub(super) fn save_committed(&mut self, id: GroupId, committed: Bytes, now: Moment) {
+    pub(super) fn save_committed(&mut self, id: GroupId, committed: Bytes, now: Instant) {
         self.groups.entry(id).or_insert_with(|| QueuedGroup::new(self.queued)).committed =
             Some(committed);
         self.deferred_commits.insert(id, self.queued);
         self.deferred_since.get_or_insert(now);
     }
 
-    pub(super) fn note(&mut self, key: u64, value: Bytes, now: Moment) {
+    pub(super) fn note(&mut self, key: u64, value: Bytes, now: Instant) {
         self.notes.insert(key, value);
         self.deferred_notes.insert(key);
         self.deferred_since.get_or_insert(now);
@@ -338,7 +338,7 @@ impl WriteQueue {
     }
 
     /// Returns until when the deferred log ids and notes have to be written.
-    pub(super) fn deferred_due(&self) -> Option<Moment> {
+    pub(super) fn deferred_due(&self) -> Option<Instant> {
         self.deferred_since.map(|since| since + LOG_DEFERRED_WRITE)
     }
 

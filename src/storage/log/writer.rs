@@ -21,9 +21,9 @@ use super::shared::Shared;
 use super::space::prepared_bytes;
 use super::write_queue::QueuedWrite;
 use crate::StorageError;
-use crate::limits::{LOG_LARGE_BATCH_BYTES, LOG_ROOM_RETRY, LOG_SPARSE_PART};
+use crate::limits::{LOG_LARGE_BATCH_BYTES, LOG_SPACE_RETRY, LOG_SPARSE_PART};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_runtime::{Moment, Rng, Tasks, causes};
+use tetrarch_runtime::{Instant, Rng, Tasks, causes};
 
 /// The writer's state: its position in the log, and its buffers.
 #[derive(Debug)]
@@ -48,8 +48,8 @@ pub(super) struct Writer {
     /// When to try again to allocate a segment, set after an attempt found no space. The writer
     /// tries earlier if it needs the segment. New work is refused until then, so there may be no
     /// batch to trigger the attempt.
-    out_of_room: Option<Moment>,
-    /// The batch that waits until the disk has room for the next segment.
+    out_of_space: Option<Instant>,
+    /// The batch that waits until the disk has space for the next segment.
     waiting: Option<Vec<QueuedWrite>>,
 }
 
@@ -83,7 +83,7 @@ impl Writer {
             starts: Vec::new(),
             rewriting: None,
             poisoned: None,
-            out_of_room: None,
+            out_of_space: None,
             waiting: None,
         };
         writer.end_mark.open()?;
@@ -96,7 +96,7 @@ impl Writer {
         self.pool.fill_in_background(tasks);
     }
 
-    /// Returns whether a batch waits for room. No other one may be written before it.
+    /// Returns whether a batch waits for space. No other one may be written before it.
     pub(super) const fn is_waiting(&self) -> bool {
         self.waiting.is_some()
     }
@@ -118,7 +118,7 @@ impl Writer {
         };
         if matches!(result, Ok(false)) {
             (self.waiting, self.rewriting) = (Some(requests), None);
-            self.shared.segment_room.store(0, Ordering::Relaxed);
+            self.shared.segment_space.store(0, Ordering::Relaxed);
             return;
         }
         let result = result.map(drop).map_err(Arc::new);
@@ -140,7 +140,7 @@ impl Writer {
             }
         }
         if self.poisoned.is_none()
-            && let Err(error) = self.make_room()
+            && let Err(error) = self.make_space()
         {
             self.poison(&Arc::new(error));
         }
@@ -155,11 +155,11 @@ impl Writer {
     }
 
     /// Returns when to try again to allocate a segment, if the last attempt found no space.
-    pub(super) fn retry_at(&self) -> Option<Moment> {
-        self.out_of_room.filter(|_| self.poisoned.is_none())
+    pub(super) fn retry_at(&self) -> Option<Instant> {
+        self.out_of_space.filter(|_| self.poisoned.is_none())
     }
 
-    /// Writes a batch; returns false if it must wait for room, and nothing was written.
+    /// Writes a batch; returns false if it must wait for space, and nothing was written.
     fn commit(&mut self, requests: &[QueuedWrite]) -> Result<bool, StorageError> {
         // Rewritten records come first, because a request of this batch may remove them again.
         let rewritten = self.rewritten()?;
@@ -185,7 +185,7 @@ impl Writer {
             self.recycle()?;
             match self.pool.complete_next() {
                 Err(StorageError::Full { .. }) if !self.shared.queue.lock().closing => {
-                    self.note_no_room();
+                    self.note_no_space();
                     return Ok(false);
                 }
                 completed => completed?,
@@ -296,18 +296,18 @@ impl Writer {
             Numbers { seq: self.segment.seq + 1, lsn: self.lsn, reported_lsn, floor: self.floor };
         let position = roll(&self.shared, &self.rng, &mut self.pool, &next)?;
         (self.segment, self.salt, self.offset) = (position.segment, position.salt, position.offset);
-        self.out_of_room = None;
+        self.out_of_space = None;
         self.shared.queue.lock().full = false;
         Ok(())
     }
 
-    fn note_no_room(&mut self) {
-        if self.out_of_room.is_none() {
+    fn note_no_space(&mut self) {
+        if self.out_of_space.is_none() {
             tracing::error!(
                 "the disk has no room for the next log segment: this node takes only deletions until it has; make room, or delete keys"
             );
         }
-        self.out_of_room = Some(self.shared.clock.now() + LOG_ROOM_RETRY);
+        self.out_of_space = Some(self.shared.clock.now() + LOG_SPACE_RETRY);
         self.shared.queue.lock().full = true;
     }
 
@@ -315,31 +315,31 @@ impl Writer {
         while let Some(segment) = self.take_empty() {
             let max = self.shared.options.recycle_max;
             self.pool.recycle(&segment.path, segment.len, max)?;
-            self.out_of_room = None;
+            self.out_of_space = None;
         }
         Ok(())
     }
 
     /// Recycles empty segments, plans the next rewrite, and prepares the next segment.
-    fn make_room(&mut self) -> Result<(), StorageError> {
+    fn make_space(&mut self) -> Result<(), StorageError> {
         self.recycle()?;
         if self.shared.is_shrinking.load(Ordering::Relaxed) {
             self.pool.keep_one()?;
         }
         self.plan_rewrite();
         let now = self.shared.clock.now();
-        if self.out_of_room.is_none_or(|again| now >= again) {
+        if self.out_of_space.is_none_or(|again| now >= again) {
             let has_large_batches = self.batch_bytes >= LOG_LARGE_BATCH_BYTES;
             match self.pool.prepare(prepared_bytes(self.offset), has_large_batches) {
                 // New work is refused until the thread has found space.
-                Ok(false) if self.out_of_room.is_some() => {
-                    self.out_of_room = Some(now + LOG_ROOM_RETRY);
+                Ok(false) if self.out_of_space.is_some() => {
+                    self.out_of_space = Some(now + LOG_SPACE_RETRY);
                 }
                 Ok(_) => {
-                    self.out_of_room = None;
+                    self.out_of_space = None;
                     self.shared.queue.lock().full = false;
                 }
-                Err(StorageError::Full { .. }) => self.note_no_room(),
+                Err(StorageError::Full { .. }) => self.note_no_space(),
                 Err(error) => return Err(error),
             }
         }
@@ -376,9 +376,9 @@ impl Writer {
         let total: u64 = log_index.segments.values().map(|segment| segment.len).sum();
         let many = log_index.segments.len() > self.shared.options.segments_soft_max;
         let gains = 2 * (live + self.segment.len) < total;
-        // A rewrite that needs the next segment would hold up a log that has no room for one.
+        // A rewrite that needs the next segment would hold up a log that has no space for one.
         let needed = log_index.live_of(*seq).bytes + self.segment.len / LOG_SPARSE_PART;
-        let fits = self.out_of_room.is_none() || self.offset + needed <= self.segment.len;
+        let fits = self.out_of_space.is_none() || self.offset + needed <= self.segment.len;
         let shrinks = self.shared.is_shrinking.load(Ordering::Relaxed) && log_index.is_sparse();
         if fits
             && (many && gains || shrinks)
@@ -420,7 +420,7 @@ impl Writer {
         self.shared.metrics.segments.set(i64::try_from(segments).unwrap_or(i64::MAX));
         self.shared.metrics.spares.set(i64::try_from(self.pool.len()).unwrap_or(i64::MAX));
         self.shared.spares.store(self.pool.len(), Ordering::Relaxed);
-        self.shared.segment_room.store(self.segment.len - self.offset, Ordering::Relaxed);
+        self.shared.segment_space.store(self.segment.len - self.offset, Ordering::Relaxed);
     }
 }
 

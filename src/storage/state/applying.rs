@@ -78,7 +78,7 @@ impl Applying<'_> {
     /// Applies the changes of the entry `index`; they become visible when the closure returns.
     /// Changes with a `history` are recorded in the group's history. Keys and values may be kept
     /// without a copy, so they should own their memory and not be part of a larger buffer.
-    /// A mark is only recorded.
+    /// A control record is only recorded.
     ///
     /// # Panics
     ///
@@ -92,7 +92,7 @@ impl Applying<'_> {
         );
         let (before, mut bytes) = (self.layers.active.bytes(), 0);
         for effect in effects {
-            let is_row = !effect.is_mark();
+            let is_row = !effect.is_control_record();
             let Effect { key, value, history: recorded } = effect;
             assert!(is_row || value.is_none(), "a mark has no new value");
             assert!(

@@ -54,7 +54,7 @@ impl State {
     }
 
     /// Returns the recorded changes of the keys from the first bound on and below the second, like
-    /// [`State::changes`]. For the key of marks alone, it may leave out those that only have a time.
+    /// [`State::changes`]. For the key of control records alone, it may leave out those that only have a time.
     ///
     /// # Errors
     ///
@@ -250,7 +250,7 @@ impl Inner {
     }
 
     /// Enforces the node's limit for all histories. The caller holds no lock.
-    pub(super) fn make_history_room(&self) {
+    pub(super) fn make_history_space(&self) {
         let used = self.history_bytes.load(Ordering::Relaxed);
         self.stored_chunks.free_above((self.options.history_bytes / 2).saturating_sub(used));
         if !self.stores_history() {

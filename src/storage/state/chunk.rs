@@ -15,7 +15,7 @@ use super::times::{TimeOf, times_of};
 use crate::checkpoint::Times;
 use crate::limits::{HISTORY_BLOCK_BYTES, HISTORY_CHANGE_OVERHEAD, HISTORY_COPIED_BYTES_MAX};
 use crate::window::Window;
-use tetrarch_runtime::MARK_KIND_MIN;
+use tetrarch_runtime::CONTROL_KIND_MIN;
 
 /// Short keys and values, at most [`HISTORY_BLOCK_BYTES`] of them.
 pub(super) type Block = Vec<u8>;
@@ -30,7 +30,7 @@ pub(super) struct Chunk {
     pub(super) row_bytes: usize,
     /// The bytes of the old values that an earlier change has too.
     pub(super) shared_bytes: usize,
-    /// Numbers of the changes but the marks, sorted by key, then by age; computed at the first use.
+    /// Numbers of the changes but the control records, sorted by key, then by age; computed at the first use.
     by_key: OnceLock<Vec<u32>>,
     /// Computed at the first use as well.
     replaced: OnceLock<ReplacedBytes>,
@@ -55,7 +55,7 @@ enum Part {
 }
 
 impl Chunk {
-    /// Creates a chunk with room for so many changes.
+    /// Creates a chunk with space for so many changes.
     pub(super) fn for_changes(changes: usize) -> Self {
         Self { records: Vec::with_capacity(changes), ..Self::default() }
     }
@@ -156,14 +156,15 @@ impl Chunk {
         self.by_key.get_or_init(|| {
             let count = u32::try_from(self.len()).unwrap_or(u32::MAX);
             let mut numbers: Vec<u32> = (0..count).collect();
-            numbers.retain(|number| !self.change(*number).is_some_and(ChangeRef::is_mark));
+            numbers
+                .retain(|number| !self.change(*number).is_some_and(ChangeRef::is_control_record));
             // The sort is stable, so changes of one key stay in order.
             numbers.sort_by_key(|number| self.change(*number).map(ChangeRef::key));
             numbers
         })
     }
 
-    /// Returns the changes of the window but the marks, by key in its direction; those of one key in any order.
+    /// Returns the changes of the window but the control records, by key in its direction; those of one key in any order.
     pub(super) fn within<'a>(
         &'a self,
         window: &Window,
@@ -202,8 +203,8 @@ impl<'a> ChangeRef<'a> {
         self.record.change_kind
     }
 
-    pub(super) const fn is_mark(self) -> bool {
-        self.record.change_kind >= MARK_KIND_MIN
+    pub(super) const fn is_control_record(self) -> bool {
+        self.record.change_kind >= CONTROL_KIND_MIN
     }
 
     pub(super) fn key(self) -> &'a [u8] {
@@ -226,7 +227,7 @@ impl<'a> ChangeRef<'a> {
     /// Returns the bytes of the row that the change has replaced or removed.
     pub(super) fn replaced_bytes(self) -> u64 {
         self.before()
-            .filter(|_| !self.is_mark())
+            .filter(|_| !self.is_control_record())
             .map_or(0, |before| (self.key().len() + before.len()) as u64)
     }
 
@@ -235,14 +236,14 @@ impl<'a> ChangeRef<'a> {
         time_of(self.change_kind(), self.key(), self.before(), self.after())
     }
 
-    /// Returns the time of a mark that the change's entry has for its partition.
-    pub(super) fn marked_time(self, time_of: TimeOf) -> Option<u64> {
+    /// Returns the time of a control record that the change's entry has for its partition.
+    pub(super) fn recorded_time(self, time_of: TimeOf) -> Option<u64> {
         let chunk = self.chunk;
         let end = chunk.records.partition_point(|record| record.index <= self.index());
         let earlier = chunk.records.split_at(end).0.iter().rev();
         earlier
             .map(|record| Self { chunk, record })
-            .take_while(|it| it.index() == self.index() && it.is_mark())
+            .take_while(|it| it.index() == self.index() && it.is_control_record())
             .filter(|mark| mark.partition() == self.partition())
             .find_map(|mark| mark.time(time_of))
     }

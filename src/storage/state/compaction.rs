@@ -5,7 +5,7 @@
 //! removed rows that this is cheaper. Two threads merge, so that a long merge does not hold up short ones.
 //!
 //! Promises: a merge changes no row and no applied index, and holds `Group::moving` only to replace the
-//! manifest. A merge that finds no room, or whose files were replaced meanwhile, leaves nothing behind.
+//! manifest. A merge that finds no space, or whose files were replaced meanwhile, leaves nothing behind.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::budget::DiskPressure;
 use crate::checkpoint::{Checkpoint, Cursor, Parts, RowsFile};
 use crate::limits::{
     GARBAGE_BYTES_MIN, GARBAGE_CHECK_EVERY, GARBAGE_CHECK_PER_GROUP, GARBAGE_PERCENT,
-    GARBAGE_SHORT_PERCENT, INDEX_EMPTY_BYTES_MAX, MERGE_FILES, MERGE_ROOM_CHECK_BYTES,
-    MERGE_ROOM_RETRY, MERGE_SHORT_BYTES, MERGE_SIMILAR_BYTES, MERGE_SPREAD, MERGE_TICK,
+    GARBAGE_SHORT_PERCENT, INDEX_EMPTY_BYTES_MAX, MERGE_FILES, MERGE_SHORT_BYTES,
+    MERGE_SIMILAR_BYTES, MERGE_SPACE_CHECK_BYTES, MERGE_SPACE_RETRY, MERGE_SPREAD, MERGE_TICK,
     SKIPPED_ROW_BYTES,
 };
 use crate::window::Window;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// What is known of a group's files, and what is being done with them.
 #[derive(Debug, Default)]
@@ -34,28 +34,28 @@ pub(super) struct Compaction {
     /// The bytes that a new base would have, if it is due.
     base_due: Option<u64>,
     /// When the garbage was estimated, and the applied index, the sizes and the threshold at that time.
-    estimated: Option<(Moment, [u64; 4])>,
-    /// The disk had no room: nothing is merged before this moment.
-    paused_until: Option<Moment>,
-    /// The bytes of a new base that is due, and for which the disk had no room.
+    estimated: Option<(Instant, [u64; 4])>,
+    /// The disk had no space: nothing is merged before this moment.
+    paused_until: Option<Instant>,
+    /// The bytes of a new base that is due, and for which the disk had no space.
     refused_base: Option<u64>,
-    /// Whether the last base ran out of room although it seemed to fit.
+    /// Whether the last base ran out of space although it seemed to fit.
     has_base_failed: bool,
     /// The estimated bytes of garbage in the files.
     pub(super) garbage: u64,
 }
 
 impl Compaction {
-    fn is_paused(&self, now: Moment) -> bool {
+    fn is_paused(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| now < until)
     }
 
-    /// Returns the bytes of a new base that waits only for room.
-    pub(super) fn base_without_room(&self) -> Option<u64> {
+    /// Returns the bytes of a new base that waits only for space.
+    pub(super) fn base_without_space(&self) -> Option<u64> {
         self.refused_base.filter(|_| self.merging.is_empty())
     }
 
-    /// Makes the refused base due at once, since room was made for it.
+    /// Makes the refused base due at once, since space was made for it.
     pub(super) fn retry_base(&mut self) {
         (self.base_due, self.paused_until) = (self.refused_base.take().or(self.base_due), None);
     }
@@ -138,14 +138,14 @@ impl Inner {
 
     /// Removes expired history, and finds the groups with much garbage.
     pub(super) fn check_groups(&self) -> Result<(), StorageError> {
-        self.lacks_room.store(false, Ordering::Relaxed);
+        self.lacks_space.store(false, Ordering::Relaxed);
         self.stored_chunks.tick();
         let groups = self.all_groups();
         let checked = groups.iter().try_for_each(|group| {
             self.date_floor(group);
             self.remove_expired_history(group, groups.len())?;
             self.count_deletions(group)?;
-            self.retry_base_with_room(group);
+            self.retry_base_with_space(group);
             self.estimate(group, groups.len())
         });
         let checked = checked.and_then(|()| self.free_history_space(&groups));
@@ -163,12 +163,12 @@ impl Inner {
         shrunk.inspect_err(|error| self.fail_unless_closed(error))
     }
 
-    /// Makes a refused base due if it fits now, before writes take the room. One that has failed keeps its pause.
-    fn retry_base_with_room(&self, group: &Group) {
+    /// Makes a refused base due if it fits now, before writes take the space. One that has failed keeps its pause.
+    fn retry_base_with_space(&self, group: &Group) {
         let mut compaction = group.compaction.lock();
-        let Some(bytes) = compaction.base_without_room() else { return };
+        let Some(bytes) = compaction.base_without_space() else { return };
         if !compaction.has_base_failed
-            && self.check_room(bytes + self.checkpoint_bytes(group)).is_ok()
+            && self.check_space(bytes + self.checkpoint_bytes(group)).is_ok()
         {
             compaction.retry_base();
             self.wake_mergers();
@@ -237,12 +237,12 @@ impl Inner {
         }
         match self.try_merge(group, bytes_max) {
             Err(error)
-                if error.is_refused_write() || matches!(error, StorageError::NoRoom { .. }) =>
+                if error.is_refused_write() || matches!(error, StorageError::NoSpace { .. }) =>
             {
                 tracing::warn!(group = group.id, %error, "the disk has no room for a merge of checkpoint files: trying again later");
                 let mut compaction = group.compaction.lock();
                 (compaction.paused_until, compaction.estimated) =
-                    (Some(now + MERGE_ROOM_RETRY), None);
+                    (Some(now + MERGE_SPACE_RETRY), None);
                 Ok(false)
             }
             Err(StorageError::NoGroup) => Ok(false),
@@ -259,7 +259,7 @@ impl Inner {
             let is_free = compaction.merging.is_empty() && bytes <= bytes_max;
             compaction.base_due.take_if(|_| is_free && may_begin)
         };
-        let base_bytes = base_bytes.filter(|bytes| self.has_room_for_base(group, *bytes));
+        let base_bytes = base_bytes.filter(|bytes| self.has_space_for_base(group, *bytes));
         let _turn = turn.filter(|_| base_bytes.is_some());
         if base_bytes.is_some() {
             // The removals that are still in memory must be in the files.
@@ -275,7 +275,7 @@ impl Inner {
         let bytes =
             base_bytes.unwrap_or_else(|| inputs.iter().map(|file| file.table.bytes()).sum());
         let merged =
-            self.check_room(bytes).and_then(|()| self.merge_files(group, &inputs, is_base));
+            self.check_space(bytes).and_then(|()| self.merge_files(group, &inputs, is_base));
         let mut compaction = group.compaction.lock();
         if base_bytes.is_some() {
             compaction.has_base_failed = merged.is_err();
@@ -286,10 +286,10 @@ impl Inner {
 
     /// Returns whether a new base of about this size fits. If not, the garbage is estimated again later, and
     /// smaller merges go on.
-    fn has_room_for_base(&self, group: &Group, bytes: u64) -> bool {
+    fn has_space_for_base(&self, group: &Group, bytes: u64) -> bool {
         // A whole checkpoint is the new base.
         let merged = if self.checkpoints.is_incremental(group.id) { bytes } else { 0 };
-        let Err(error) = self.check_room(merged + self.checkpoint_bytes(group)) else {
+        let Err(error) = self.check_space(merged + self.checkpoint_bytes(group)) else {
             group.compaction.lock().refused_base = None;
             return true;
         };
@@ -316,9 +316,9 @@ impl Inner {
             if self.stopping.load(Ordering::Relaxed) {
                 return Err(StorageError::NoGroup);
             }
-            // Other files grow meanwhile, and the log must keep some room.
-            if unchecked >= MERGE_ROOM_CHECK_BYTES {
-                self.check_room(MERGE_ROOM_CHECK_BYTES)?;
+            // Other files grow meanwhile, and the log must keep some space.
+            if unchecked >= MERGE_SPACE_CHECK_BYTES {
+                self.check_space(MERGE_SPACE_CHECK_BYTES)?;
                 written.add(std::mem::take(&mut unchecked));
             }
             let row = rows.next()?;

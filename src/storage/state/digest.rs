@@ -24,7 +24,7 @@ use crate::engine::Engine;
 use crate::limits::{DIGEST_VALUES_MAX, PAGE_STEP_BYTES, PAGE_STEP_ROWS};
 use crate::window::Window;
 use crate::{GroupId, StorageError};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Digest of rows of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ impl State {
     /// # Errors
     ///
     /// When rows cannot be read.
-    pub fn digest(&self, group: GroupId, until: Moment) -> Result<Option<Digest>, StorageError> {
+    pub fn digest(&self, group: GroupId, until: Instant) -> Result<Option<Digest>, StorageError> {
         let inner = &*self.0.inner;
         let (keys_max, bytes_max) = (usize::MAX, usize::MAX);
         let all = DigestRange { from: Bytes::new(), to: None, keys_max, bytes_max };
@@ -188,7 +188,7 @@ impl State {
         &self,
         group: GroupId,
         range: &DigestRange,
-        until: Moment,
+        until: Instant,
     ) -> Result<Option<RunningDigest>, StorageError> {
         let Some(mut digest) = self.begin_digest(group, range) else { return Ok(None) };
         loop {

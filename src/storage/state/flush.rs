@@ -56,7 +56,7 @@ impl Inner {
 
     /// Returns whether histories are written to the disk when their memory is full, instead of dropped.
     pub(super) fn stores_history(&self) -> bool {
-        self.checkpoints.has_increments() && !self.lacks_room.load(Ordering::Relaxed)
+        self.checkpoints.has_increments() && !self.lacks_space.load(Ordering::Relaxed)
     }
 
     /// Returns whether more than so many bytes of history wait to be written.
@@ -85,7 +85,7 @@ impl Inner {
         self.wake_all();
     }
 
-    pub(super) fn wait_for_room(&self) -> Result<(), StorageError> {
+    pub(super) fn wait_out_write_stall(&self) -> Result<(), StorageError> {
         self.check()?;
         let max = self.options.memtable_bytes_max;
         let above = self.memtable_bytes.load(Ordering::Relaxed).saturating_sub(max / 2);
@@ -97,11 +97,11 @@ impl Inner {
         let delay = APPLY_DELAY_MAX.mul_f64((above as f64 / (max / 2) as f64).min(1.0));
         let mut guard = self.signals.lock.lock();
         self.signals.work.notify_one();
-        self.signals.room.wait_for(&mut guard, delay);
+        self.signals.stall_ended.wait_for(&mut guard, delay);
         while self.memtable_bytes.load(Ordering::Relaxed) >= max || has_full_history() {
             self.check()?;
             self.signals.work.notify_one();
-            self.signals.room.wait_for(&mut guard, RECHECK_INTERVAL);
+            self.signals.stall_ended.wait_for(&mut guard, RECHECK_INTERVAL);
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Inner {
                         // Each apply asks for a flush but frees no disk space, so a refused flush ignores these
                         // requests.
                         let signal = if self.has_waiting_rows() {
-                            &self.signals.room
+                            &self.signals.stall_ended
                         } else {
                             &self.signals.work
                         };
@@ -145,7 +145,7 @@ impl Inner {
         // Under the lock, so that no thread is between its check and its wait.
         let _guard = self.signals.lock.lock();
         self.signals.work.notify_all();
-        self.signals.room.notify_all();
+        self.signals.stall_ended.notify_all();
     }
 
     /// Flushes the group with the largest memtables, or the longest history if only the histories are too large. It
@@ -165,8 +165,8 @@ impl Inner {
         for (rank, (_, group)) in sizes.into_iter().enumerate() {
             self.limit_increments(&group)?;
             // Writes may have used up the free disk space since the last tick, and the working index needs much more.
-            if !is_refused && self.check_room(self.checkpoint_bytes(&group)).is_err() {
-                self.give_up_for_room(&self.all_groups())?;
+            if !is_refused && self.check_space(self.checkpoint_bytes(&group)).is_err() {
+                self.give_up_for_space(&self.all_groups())?;
             }
             let Some(_moving) = group.moving.try_lock() else { continue };
             if self.flush(&group, is_for_history)? {
@@ -179,7 +179,7 @@ impl Inner {
             is_refused = true;
             self.is_flush_refused.store(true, Ordering::Relaxed);
         }
-        if is_refused && !self.lacks_room.swap(true, Ordering::Relaxed) {
+        if is_refused && !self.lacks_space.swap(true, Ordering::Relaxed) {
             self.wake_all();
         }
         Ok(false)
@@ -196,15 +196,17 @@ impl Inner {
         let is_due =
             is_for_history || bytes >= least as u64 || self.pressure() > DiskPressure::None;
         if self.checkpoints.is_incremental(group.id) && is_due {
-            match self.check_room(bytes).and_then(|()| self.checkpoint(group)) {
+            match self.check_space(bytes).and_then(|()| self.checkpoint(group)) {
                 Ok(_) => return Ok(true),
                 // The index would take the disk space that deletions are freeing for the checkpoint.
-                Err(StorageError::NoRoom { .. })
+                Err(StorageError::NoSpace { .. })
                     if self.has_waiting_rows() && self.can_keep_rows() =>
                 {
                     return Ok(false);
                 }
-                Err(StorageError::NoRoom { .. }) => self.lacks_room.store(true, Ordering::Relaxed),
+                Err(StorageError::NoSpace { .. }) => {
+                    self.lacks_space.store(true, Ordering::Relaxed)
+                }
                 // Rows were changed before the first entry.
                 Err(StorageError::NoGroup) => {}
                 Err(error) => return Err(error),
@@ -214,7 +216,7 @@ impl Inner {
             self.wake_all();
             return Ok(true);
         }
-        if self.waits_for_index_room(group) {
+        if self.waits_for_index_space(group) {
             return Ok(false);
         }
         group.layers.write().freeze();
@@ -223,7 +225,7 @@ impl Inner {
 
     /// Returns whether the disk is too full to add a group's memtables to the working index, and they can stay in
     /// memory.
-    pub(super) fn waits_for_index_room(&self, group: &Group) -> bool {
+    pub(super) fn waits_for_index_space(&self, group: &Group) -> bool {
         let bytes = group.layers.read().memtable_row_bytes() as u64 * INDEX_BYTES_PER_BYTE;
         self.can_keep_rows() && self.free_bytes() < bytes
     }

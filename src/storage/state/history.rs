@@ -29,7 +29,7 @@ use crate::limits::{
     HISTORY_PARTITION_BYTES, PAGE_CHANGES_BYTES_MAX,
 };
 use crate::window::Window;
-use tetrarch_runtime::MARK_KIND_MIN;
+use tetrarch_runtime::CONTROL_KIND_MIN;
 
 /// A recorded change of one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,9 +49,9 @@ pub struct Change {
 }
 
 impl Change {
-    /// Returns whether this is a mark, and no change of a row; see [`MARK_KIND_MIN`].
-    pub const fn is_mark(&self) -> bool {
-        self.change_kind >= MARK_KIND_MIN
+    /// Returns whether this is a control record, and no change of a row; see [`CONTROL_KIND_MIN`].
+    pub const fn is_control_record(&self) -> bool {
+        self.change_kind >= CONTROL_KIND_MIN
     }
 
     /// Returns the bytes of key and values.
@@ -187,7 +187,7 @@ impl History {
     /// Seals the open chunk, so that it can be shared. The caller must be between two entries.
     pub(super) fn seal(&mut self) {
         if self.open.len() > 0 {
-            // With room for as many changes as this chunk has: a vector that grows copies them.
+            // With space for as many changes as this chunk has: a vector that grows copies them.
             let next = Chunk::for_changes(self.open.len());
             self.sealed.push_back(Arc::new(std::mem::replace(&mut self.open, next)));
         }

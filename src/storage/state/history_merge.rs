@@ -89,7 +89,7 @@ impl Inner {
             Ok(is_merged) => return Ok(is_merged),
             Err(error) => error,
         };
-        if !error.is_refused_write() && !matches!(error, StorageError::NoRoom { .. }) {
+        if !error.is_refused_write() && !matches!(error, StorageError::NoSpace { .. }) {
             self.lose_history(&base, error).inspect_err(|error| self.fail_unless_closed(error))?;
         }
         Ok(false)
@@ -105,7 +105,7 @@ impl Inner {
         let (older, inputs) = files.split_at(before(run.end)).0.split_at(before(run.start));
         let (previous, last) = older.last().zip(inputs.last()).expect("a run follows a checkpoint");
         self.check()?;
-        self.check_room(inputs.iter().map(|file| file.bytes).sum())?;
+        self.check_space(inputs.iter().map(|file| file.bytes).sum())?;
         // After a crash the floor is that of the manifest, which may be below the present one.
         let chunk = read_changes(base, previous.index.max(base.parts().floors.all), last.index)?;
         let outputs =

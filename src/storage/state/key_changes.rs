@@ -81,7 +81,8 @@ impl State {
         let (key, time_of) = (&query.key, inner.options.time_of);
         let window = Window { from: key.clone(), to: Some(successor(key)), reverse: false };
         let of_open = |history: &History, floor: u64| {
-            let own = history.open_since(floor).filter(|it| it.key() == key && !it.is_mark());
+            let own =
+                history.open_since(floor).filter(|it| it.key() == key && !it.is_control_record());
             versions_of(own.filter(|change| change.index() < query.below), time_of)
         };
         inner.search_history(group, partition_of(key), of_open, |history, open| {
@@ -118,7 +119,7 @@ fn versions_of<'a>(
     let entries = changes.chunk_by(|one, other| one.index() == other.index()).rev();
     let versions = entries.filter_map(|entry| {
         let (first, last) = (entry.first()?, entry.last()?);
-        let at_ms = last.time(time_of).or_else(|| last.marked_time(time_of));
+        let at_ms = last.time(time_of).or_else(|| last.recorded_time(time_of));
         let (index, kind, row) = (last.index(), last.change_kind(), last.owned_after());
         Some((KeyVersion { index, kind, at_ms, row }, first.owned_before()))
     });
@@ -230,7 +231,7 @@ fn stored_version(
         change = StoredChange::at(table, last)?.change;
     }
     let at_ms = match change.time(time_of) {
-        None => marked_time(table, &change, time_of)?,
+        None => recorded_time(table, &change, time_of)?,
         own => own,
     };
     // A copy does not keep the old value in memory.
@@ -238,13 +239,13 @@ fn stored_version(
     Ok((KeyVersion { index: change.index, kind: change.change_kind, at_ms, row }, before))
 }
 
-/// Returns the time of a mark that the entry of a stored change has for its partition. Marks end their entry.
-fn marked_time(table: &Table, of: &Change, time_of: TimeOf) -> Result<Option<u64>, StorageError> {
+/// Returns the time of a control record that the entry of a stored change has for its partition. Marks end their entry.
+fn recorded_time(table: &Table, of: &Change, time_of: TimeOf) -> Result<Option<u64>, StorageError> {
     let last = table.history_block_of(&change_key((of.index, u32::MAX)));
     for number in (table.history_blocks().start..=last).rev() {
         let changes = StoredChange::of_block(table, number)?.into_iter().map(|it| it.change);
         for change in changes.rev().skip_while(|change| change.index > of.index) {
-            if !change.is_mark() {
+            if !change.is_control_record() {
                 return Ok(None);
             }
             let is_own = partition_of(&change.key) == partition_of(&of.key);

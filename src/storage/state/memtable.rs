@@ -22,8 +22,8 @@ use indexmap::map::raw_entry_v1::{RawEntryApiV1, RawEntryMut};
 
 use crate::changed_row::Layered;
 use crate::limits::{
-    MEMTABLE_BLOCK_BYTES, MEMTABLE_PACKED_BYTES_MAX, MEMTABLE_ROOM_ROWS_MAX, MEMTABLE_ROW_OVERHEAD,
-    MEMTABLE_UNSORTED_ROWS_MAX,
+    MEMTABLE_BLOCK_BYTES, MEMTABLE_CAPACITY_ROWS_MAX, MEMTABLE_PACKED_BYTES_MAX,
+    MEMTABLE_ROW_OVERHEAD, MEMTABLE_UNSORTED_ROWS_MAX,
 };
 use crate::window::{Window, long_key_head};
 
@@ -86,11 +86,11 @@ pub(super) struct Memtable {
 }
 
 impl Memtable {
-    /// Creates an empty memtable with room for about this many rows, but at most
-    /// [`MEMTABLE_ROOM_ROWS_MAX`]. If it fills that room, it grows for the others in one step.
+    /// Creates an empty memtable with space for about this many rows, but at most
+    /// [`MEMTABLE_CAPACITY_ROWS_MAX`]. If it fills that space, it grows for the others in one step.
     pub(super) fn for_rows(expected_rows: usize) -> Self {
-        let room = expected_rows.min(MEMTABLE_ROOM_ROWS_MAX);
-        let rows = Rows::with_capacity_and_hasher(room, RandomState::new());
+        let free_space = expected_rows.min(MEMTABLE_CAPACITY_ROWS_MAX);
+        let rows = Rows::with_capacity_and_hasher(free_space, RandomState::new());
         Self { rows, expected_rows, ..Self::default() }
     }
 
@@ -132,8 +132,9 @@ impl Memtable {
                 let (section, number) = (key.first().copied(), row.index());
                 row.insert(key, value);
                 self.sections.entry(section).or_default().add(&self.rows, number);
-                if self.rows.len() == MEMTABLE_ROOM_ROWS_MAX {
-                    self.rows.reserve(self.expected_rows.saturating_sub(MEMTABLE_ROOM_ROWS_MAX));
+                if self.rows.len() == MEMTABLE_CAPACITY_ROWS_MAX {
+                    self.rows
+                        .reserve(self.expected_rows.saturating_sub(MEMTABLE_CAPACITY_ROWS_MAX));
                 }
             }
         }
@@ -230,10 +231,10 @@ mod tests {
     }
 
     #[test]
-    fn table_that_fills_its_room_grows_to_the_expected_rows() {
-        let expected = 4 * MEMTABLE_ROOM_ROWS_MAX;
+    fn table_that_fills_its_space_grows_to_the_expected_rows() {
+        let expected = 4 * MEMTABLE_CAPACITY_ROWS_MAX;
         let mut table = Memtable::for_rows(expected);
-        for number in 0..MEMTABLE_ROOM_ROWS_MAX {
+        for number in 0..MEMTABLE_CAPACITY_ROWS_MAX {
             assert!(table.rows.capacity() < expected);
             table.put(Bytes::copy_from_slice(&number.to_be_bytes()), None);
         }
@@ -273,10 +274,10 @@ mod tests {
         #[test]
         fn rows_bytes_and_order_are_those_of_an_ordered_map(
             puts in proptest::collection::vec((any::<u8>(), proptest::option::of(0..120usize)), 0..500),
-            room in 0..100usize,
+            free_space in 0..100usize,
             bounds: (u8, Option<u8>),
         ) {
-            let mut table = Memtable::for_rows(room);
+            let mut table = Memtable::for_rows(free_space);
             let mut expected = BTreeMap::new();
             for (key, value) in puts {
                 let (key, value) = (Bytes::from(vec![key]), value.map(|len| vec![key; len].into()));

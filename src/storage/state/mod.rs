@@ -115,13 +115,13 @@ struct Inner {
     history_index: HistoryIndex,
     /// See [`State::allow_history_times`].
     has_times: AtomicBool,
-    /// Whether a file with only marks of times and TTLs counts as one without marks.
-    skips_ttl_marks: AtomicBool,
-    /// Whether the disk had no room for a flush in the last second.
-    lacks_room: AtomicBool,
-    /// Held while history is given up, so that two threads do not both make the missing room.
-    making_room: Mutex<()>,
-    /// Whether the disk had no room for the last flush of the largest memtables.
+    /// Whether a file with only marks of times and TTLs counts as one without control records.
+    skips_ttl_records: AtomicBool,
+    /// Whether the disk had no space for a flush in the last second.
+    lacks_space: AtomicBool,
+    /// Held while history is given up, so that two threads do not both make the missing space.
+    making_space: Mutex<()>,
+    /// Whether the disk had no space for the last flush of the largest memtables.
     is_flush_refused: AtomicBool,
     space: Space,
     retention: Mutex<Option<Arc<dyn Retention>>>,
@@ -136,13 +136,13 @@ struct Inner {
     signals: FlushSignals,
 }
 
-/// Wakes the flusher and the merging threads when there is work, and waiting appliers when there is room.
+/// Wakes the flusher and the merging threads when there is work, and waiting appliers when there is space.
 #[derive(Debug, Default)]
 struct FlushSignals {
     lock: Mutex<()>,
     work: Condvar,
     merge: Condvar,
-    room: Condvar,
+    stall_ended: Condvar,
 }
 
 impl State {
@@ -163,7 +163,7 @@ impl State {
     }
 
     /// Runs `f` under the group's write lock. It never waits for a disk write, except when the
-    /// memtables are above their limit; then it waits until the flusher has made room.
+    /// memtables are above their limit; then it waits until the flusher has made space.
     ///
     /// If `f` fails half way, a part of its effects is there. The state then fails as a whole, so that
     /// no clean stop keeps them: the next start applies the entries again to the rows before them.
@@ -173,7 +173,7 @@ impl State {
         f: impl FnOnce(&mut Applying<'_>) -> Result<R, StorageError>,
     ) -> Result<R, StorageError> {
         let inner = &*self.0.inner;
-        inner.wait_for_room()?;
+        inner.wait_out_write_stall()?;
         let found = inner.find_or_create(group);
         let (result, index, forgotten) = {
             let mut layers = found.layers.write();
@@ -193,7 +193,7 @@ impl State {
         }
         found.announce(index);
         drop(forgotten);
-        inner.make_history_room();
+        inner.make_history_space();
         inner.measure_if_due();
         if inner.is_above_budget() {
             inner.request_flush()?;
@@ -300,13 +300,13 @@ impl State {
         Ok(self.0.inner.checkpoints.receive(group))
     }
 
-    /// Waits until there is room for more effects. Blocks the calling thread.
+    /// Waits until there is space for more effects. Blocks the calling thread.
     ///
     /// # Errors
     ///
     /// When the state has failed or is closed.
-    pub fn wait_for_room(&self) -> Result<(), StorageError> {
-        self.0.inner.wait_for_room()
+    pub fn wait_out_write_stall(&self) -> Result<(), StorageError> {
+        self.0.inner.wait_out_write_stall()
     }
 
     /// Returns whether the memtables or the histories are so far above their limit that callers should

@@ -105,7 +105,7 @@ impl State {
         let history_bytes = groups.values().map(|layers| layers.history.bytes()).sum();
         let group = |(id, layers)| (id, Arc::new(Group::new(id, layers)));
         let inner = Arc::new(Inner {
-            skips_ttl_marks: false.into(),
+            skips_ttl_records: false.into(),
             has_times: (checkpoints.has_increments() && groups.values().any(has_times)).into(),
             history_index: HistoryIndex::new(real_root.as_deref()),
             disk,
@@ -119,8 +119,8 @@ impl State {
             memtable_bytes: AtomicUsize::new(0),
             history_bytes: AtomicUsize::new(history_bytes),
             stored_chunks: StoredChunks::default(),
-            lacks_room: false.into(),
-            making_room: Mutex::default(),
+            lacks_space: false.into(),
+            making_space: Mutex::default(),
             is_flush_refused: false.into(),
             space: super::Space::default(),
             retention: Mutex::default(),

@@ -226,7 +226,9 @@ struct Changed {
 impl Changed {
     fn of(layers: &Layers, at: u64, window: &Window) -> Self {
         let history = &layers.history;
-        let open = history.open_since(at).filter(|it| !it.is_mark() && window.contains(it.key()));
+        let open = history
+            .open_since(at)
+            .filter(|it| !it.is_control_record() && window.contains(it.key()));
         Self {
             stored: layers.stored_after(at),
             chunks: history.sealed_since(at).cloned().collect(),

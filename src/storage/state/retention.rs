@@ -44,9 +44,9 @@ pub(super) struct Expiry {
     /// The checkpoint with the history files.
     stored: Option<Checkpoint>,
     now_ms: u64,
-    /// A partition whose files up to an index must make room.
+    /// A partition whose files up to an index must make space.
     given_up: Option<(Bytes, u64)>,
-    /// A class whose files must make room if they link to a segment up to this number.
+    /// A class whose files must make space if they link to a segment up to this number.
     given_up_segments: Option<(u32, u64)>,
     floor: u64,
 }
@@ -202,7 +202,7 @@ impl Inner {
             );
             self.give_up(&largest, surplus)?;
         }
-        if self.give_up_for_room(groups)? {
+        if self.give_up_for_space(groups)? {
             return Ok(());
         }
         let budget = self.measure();
@@ -210,30 +210,31 @@ impl Inner {
             return Ok(());
         }
         // No checkpoint could be written with the history in memory, and so no log be purged.
-        let bases = groups.iter().filter_map(|group| group.compaction.lock().base_without_room());
+        let bases = groups.iter().filter_map(|group| group.compaction.lock().base_without_space());
         let free = budget.free;
         let base = bases.min().filter(|bytes| *bytes < free).unwrap_or(0);
-        let room = free.saturating_sub(self.spare_bytes() + base) / 5 * 4;
+        let free_space = free.saturating_sub(self.spare_bytes() + base) / 5 * 4;
         let rows = groups.iter().map(|group| group.layers.read().changed_bytes()).max();
         // A shorter history does not help rows that are too large by themselves.
-        let room = room.checked_sub(rows.unwrap_or(0)).unwrap_or(room);
-        let room = usize::try_from(room.max(self.negligible_bytes())).unwrap_or(usize::MAX);
-        if self.history_bytes.load(Ordering::Relaxed) > room {
+        let free_space = free_space.checked_sub(rows.unwrap_or(0)).unwrap_or(free_space);
+        let free_space =
+            usize::try_from(free_space.max(self.negligible_bytes())).unwrap_or(usize::MAX);
+        if self.history_bytes.load(Ordering::Relaxed) > free_space {
             tracing::warn!(
                 free,
                 "the disk is nearly full: dropping the oldest changes of all namespaces in the groups with the longest histories; make room"
             );
-            self.forget_history_above(room);
+            self.forget_history_above(free_space);
         }
         Ok(())
     }
 
     /// Gives up files of the largest history if the disk is short; returns whether there was such a history,
     /// also if its files are in use and stay. The caller does not hold `moving`.
-    pub(super) fn give_up_for_room(&self, groups: &[Arc<Group>]) -> Result<bool, StorageError> {
-        let _making_room = self.making_room.lock();
+    pub(super) fn give_up_for_space(&self, groups: &[Arc<Group>]) -> Result<bool, StorageError> {
+        let _making_space = self.making_space.lock();
         let mut budget = self.measure();
-        if budget.missing() > 0 && self.remove_history_index_for_room() {
+        if budget.missing() > 0 && self.remove_history_index_for_space() {
             budget = self.measure();
         }
         let (free, missing) = (budget.free, budget.missing());
@@ -244,14 +245,14 @@ impl Inner {
         let Some(largest) = largest.filter(|found| found.size > self.negligible_bytes()) else {
             return Ok(false);
         };
-        // Files that are in use would make no room, and other partitions must not lose theirs instead.
-        let makes_room = |name: &Bytes, oldest: &HistoryFile| {
+        // Files that are in use would make no space, and other partitions must not lose theirs instead.
+        let makes_space = |name: &Bytes, oldest: &HistoryFile| {
             *name == largest.partition && !self.checkpoints.replaced.keep(oldest)
         };
-        let unused = largest_history(groups, HistoryFile::kept_bytes, makes_room);
+        let unused = largest_history(groups, HistoryFile::kept_bytes, makes_space);
         let Some(largest) = unused.filter(|found| found.size > self.negligible_bytes()) else {
             // The flusher tries ten times for each tick.
-            if !self.lacks_room.load(Ordering::Relaxed) {
+            if !self.lacks_space.load(Ordering::Relaxed) {
                 tracing::warn!(
                     free,
                     "the disk is nearly full, and the largest history is being read or sent to another node; make room"
@@ -269,7 +270,7 @@ impl Inner {
         );
         // A new base frees more than it takes. Without it, garbage would displace all of the history.
         let base = groups.iter().find_map(|group| {
-            let bytes = group.compaction.lock().base_without_room()?;
+            let bytes = group.compaction.lock().base_without_space()?;
             (missing + bytes <= largest.size).then_some((group, bytes))
         });
         let wanted = missing.max(base.map_or(0, |(_, bytes)| bytes));
@@ -342,7 +343,7 @@ impl Inner {
     }
 
     /// Replaces the checkpoint of a group by what `shortened` makes of it and of the floor of its history,
-    /// unless its rows are moving. It also writes a manifest that had no room earlier, or lacks times.
+    /// unless its rows are moving. It also writes a manifest that had no space earlier, or lacks times.
     fn remove_history(
         &self,
         group: &Group,
@@ -372,14 +373,14 @@ impl Inner {
         if is_changed {
             self.replace_checkpoint(group, parts.clone())?;
         }
-        // The files that were just removed may have made the room.
+        // The files that were just removed may have made the space.
         if is_outdated() {
             self.replace_checkpoint(group, parts)?;
         }
         Ok(())
     }
 
-    /// Makes these parts the checkpoint of a group, without a manifest if the disk has no room for one.
+    /// Makes these parts the checkpoint of a group, without a manifest if the disk has no space for one.
     /// The caller holds `moving`.
     fn replace_checkpoint(&self, group: &Group, parts: Parts) -> Result<(), StorageError> {
         let checkpoint = match self.checkpoints.commit(parts.clone()) {

@@ -71,25 +71,25 @@ impl State {
         self.0.inner.checkpoints.has_increments()
     }
 
-    /// Writes a checkpoint as [`State::checkpoint`] does, if the disk has room for it.
+    /// Writes a checkpoint as [`State::checkpoint`] does, if the disk has space for it.
     ///
     /// # Errors
     ///
-    /// [`StorageError::NoRoom`], and those of [`State::checkpoint`].
-    pub fn checkpoint_if_room(&self, group: GroupId) -> Result<Checkpoint, StorageError> {
-        self.check_room(group)?;
+    /// [`StorageError::NoSpace`], and those of [`State::checkpoint`].
+    pub fn checkpoint_if_space(&self, group: GroupId) -> Result<Checkpoint, StorageError> {
+        self.check_space(group)?;
         self.checkpoint(group)
     }
 
-    /// Returns the present rows of a group. It writes a checkpoint if the disk has room, and else keeps the
+    /// Returns the present rows of a group. It writes a checkpoint if the disk has space, and else keeps the
     /// changes since the last one in memory. Blocks.
     ///
     /// # Errors
     ///
-    /// Those of [`State::checkpoint`]; `NoRoom` only if the changes fit into neither.
+    /// Those of [`State::checkpoint`]; `NoSpace` only if the changes fit into neither.
     pub fn rows_of_now(&self, group: GroupId) -> Result<CheckpointRows, StorageError> {
-        let no_room = match self.checkpoint_if_room(group) {
-            Err(error @ StorageError::NoRoom { .. }) => error,
+        let no_space = match self.checkpoint_if_space(group) {
+            Err(error @ StorageError::NoSpace { .. }) => error,
             written => return written.map(CheckpointRows::from),
         };
         let inner = &*self.0.inner;
@@ -98,7 +98,7 @@ impl State {
         inner.check()?;
         let view = FrozenView::of(&found, inner.has_times())?;
         if view.delta.bytes > inner.options.memtable_bytes_max as u64 {
-            return Err(no_room);
+            return Err(no_space);
         }
         let mut merge = Merge::new(view.changes(inner, group), Window::all())?;
         let changes = std::iter::from_fn(|| merge.visit().transpose()).collect::<Result<_, _>>()?;
@@ -106,18 +106,18 @@ impl State {
         Ok(CheckpointRows { group, applied: view.applied.index, checkpoint, changes })
     }
 
-    /// Checks whether the disk has room for a new checkpoint of a group.
+    /// Checks whether the disk has space for a new checkpoint of a group.
     ///
     /// # Errors
     ///
-    /// [`StorageError::NoRoom`].
-    pub(super) fn check_room(&self, group: GroupId) -> Result<(), StorageError> {
+    /// [`StorageError::NoSpace`].
+    pub(super) fn check_space(&self, group: GroupId) -> Result<(), StorageError> {
         let current = self.current_checkpoint(group);
         if current.is_some_and(|current| self.applied(group).as_ref() == Some(current.applied())) {
             return Ok(());
         }
         let inner = &*self.0.inner;
-        inner.find(group).map_or(Ok(()), |found| inner.check_room(inner.checkpoint_bytes(&found)))
+        inner.find(group).map_or(Ok(()), |found| inner.check_space(inner.checkpoint_bytes(&found)))
     }
 
     /// Writes a checkpoint at the current applied index, while writes continue. It is durable and
@@ -127,7 +127,7 @@ impl State {
     /// # Errors
     ///
     /// [`StorageError::NoGroup`] if no entry was ever applied to the group, or it was deleted;
-    /// [`StorageError::NoRoom`] if the disk has filled meanwhile. Others stop the node.
+    /// [`StorageError::NoSpace`] if the disk has filled meanwhile. Others stop the node.
     pub fn checkpoint(&self, group: GroupId) -> Result<Checkpoint, StorageError> {
         let inner = &*self.0.inner;
         inner.check()?;
@@ -165,7 +165,7 @@ impl State {
             let layers = from_checkpoint(checkpoint, inner.options.history_bytes)?;
             inner.replace_layers(&found, |_old| layers)?;
             inner.damaged.lock().remove(&group);
-            inner.make_history_room();
+            inner.make_history_space();
             Ok(())
         });
         if let Err(error) = &installed {
@@ -242,7 +242,7 @@ impl Inner {
         };
         if written.as_ref().is_err_and(StorageError::is_refused_write) {
             let (needed, free) = (self.checkpoint_bytes(group), self.free_bytes());
-            return Err(StorageError::NoRoom { needed, free });
+            return Err(StorageError::NoSpace { needed, free });
         }
         // Only the blocks of chunks that are not shared can be reused.
         view.history.chunks.clear();

@@ -29,7 +29,7 @@ pub(super) struct Space {
     due_at: AtomicU64,
     /// The bytes that running merges have written.
     pub(super) merged: AtomicU64,
-    /// Held while a base is written: the reserve has room for one at a time.
+    /// Held while a base is written: the reserve has space for one at a time.
     pub(super) base_turn: Mutex<()>,
 }
 
@@ -75,7 +75,7 @@ impl State {
         let own = self.disk_pressure(log);
         let pressure = own.max(elsewhere);
         if pressure > DiskPressure::Short
-            && (pressure >= purpose().refused_at() || !log.has_room(bytes))
+            && (pressure >= purpose().refused_at() || !log.has_space(bytes))
         {
             return Err(Refusal::DiskFull);
         }
@@ -86,13 +86,13 @@ impl State {
         Ok(())
     }
 
-    /// Checks that so many bytes of a received checkpoint leave room for the log.
+    /// Checks that so many bytes of a received checkpoint leave space for the log.
     ///
     /// # Errors
     ///
-    /// [`StorageError::NoRoom`].
-    pub fn check_room_for(&self, bytes: u64) -> Result<(), StorageError> {
-        self.0.inner.check_room(bytes)
+    /// [`StorageError::NoSpace`].
+    pub fn check_space_for(&self, bytes: u64) -> Result<(), StorageError> {
+        self.0.inner.check_space(bytes)
     }
 
     /// Returns the bytes of a group's files: those of its rows, and those of its history.
@@ -101,14 +101,14 @@ impl State {
         current.map_or((0, 0), |found| (found.rows_files_bytes(), found.history_files_bytes()))
     }
 
-    /// Returns the bytes of a log or a history that are not worth giving up for room.
+    /// Returns the bytes of a log or a history that are not worth giving up for space.
     pub fn negligible_bytes(&self) -> u64 {
         self.0.inner.negligible_bytes()
     }
 }
 
 impl Inner {
-    /// Returns the bytes that can still be written. A disk that does not tell has room until a write fails.
+    /// Returns the bytes that can still be written. A disk that does not tell has space until a write fails.
     pub(super) fn free_bytes(&self) -> u64 {
         self.disk.free_bytes().unwrap_or(u64::MAX)
     }
@@ -142,7 +142,7 @@ impl Inner {
             budget.unwritten_history += file_bytes(layers.history.file_bytes() as u64);
             budget.reclaimable += history.saturating_sub(HISTORY_KEPT_BYTES_MIN);
             budget.refused_base =
-                budget.refused_base.into_iter().chain(compaction.base_without_room()).min();
+                budget.refused_base.into_iter().chain(compaction.base_without_space()).min();
             used += files + history;
         }
         // Read last, so that a checkpoint that ends meanwhile is not left out of both figures.
@@ -158,7 +158,7 @@ impl Inner {
     }
 
     /// On a full disk, takes the deleted rows of frozen memtables and of the working index out of the budget. They
-    /// stay there until a checkpoint, which would otherwise wait for room that it does not need.
+    /// stay there until a checkpoint, which would otherwise wait for space that it does not need.
     pub(super) fn count_deletions(&self, group: &Group) -> Result<(), StorageError> {
         if self.pressure() >= DiskPressure::Full
             && let Some(_moving) = group.moving.try_lock()
@@ -198,11 +198,11 @@ impl Inner {
         CHECKPOINT_SPARE_BYTES.min(self.options.log.segment_bytes().unwrap_or(0) / 2)
     }
 
-    /// Fails unless a file of so many bytes fits. It may use the reserve, but for some room for the log. A small
+    /// Fails unless a file of so many bytes fits. It may use the reserve, but for some space for the log. A small
     /// file leaves less: it may be what frees a full disk.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), StorageError> {
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), StorageError> {
         let (needed, free) =
             (bytes.saturating_add(self.spare_bytes().min(bytes)), self.free_bytes());
-        if free < needed { Err(StorageError::NoRoom { needed, free }) } else { Ok(()) }
+        if free < needed { Err(StorageError::NoSpace { needed, free }) } else { Ok(()) }
     }
 }

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn chunk_is_freed_for_room_or_by_the_second_tick() {
+    fn chunk_is_freed_for_space_or_by_the_second_tick() {
         let chunks = [5_000, 5_000, 100].map(chunk);
         let (stored, weak) = (StoredChunks::default(), chunks.each_ref().map(Arc::downgrade));
         let kept = || weak.each_ref().map(std::sync::Weak::strong_count);

@@ -65,7 +65,8 @@ impl Inner {
             let summary: Summary = of_class
                 .map(|(name, (_, summary))| (Bytes::copy_from_slice(name), *summary))
                 .collect();
-            let counted = changes.iter().copied().filter(|it| !self.skips_mark(it.change_kind()));
+            let counted =
+                changes.iter().copied().filter(|it| !self.skips_control_record(it.change_kind()));
             let times = self.has_times().then(|| times_of(counted, self.options.time_of));
             let metadata = HistoryHeader { written_ms, partitions: summary, times }.encode();
             let logged = self.logged_values(group, &changes, (expiry, class));
@@ -109,7 +110,11 @@ fn write_keys(
     let mut newest = IndexMap::with_hasher(RandomState::new());
     let numbered = changes.iter().zip(0u32..);
     let earlier: Vec<_> = numbered
-        .map(|(it, number)| if it.is_mark() { None } else { newest.insert(it.key(), number) })
+        .map(
+            |(it, number)| {
+                if it.is_control_record() { None } else { newest.insert(it.key(), number) }
+            },
+        )
         .collect();
     let mut keys: Vec<_> =
         newest.into_iter().map(|(key, last)| (long_key_head(key), key, last)).collect();
@@ -165,11 +170,11 @@ fn files_after<'a>(
 ) -> impl Iterator<Item = &'a Arc<HistoryFile>> {
     let files = &checkpoint.parts().history;
     let newer = files.iter().skip(files.partition_point(|file| file.index <= after));
-    let is_mark_key = window.from.len() == HISTORY_PARTITION_BYTES
+    let is_control_key = window.from.len() == HISTORY_PARTITION_BYTES
         && window.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(&window.from[..]);
     newer.filter(move |file| {
         within(&file.partitions, window).any(|partition| partition.last > after)
-            && (!is_mark_key || file.times(&window.from).is_none_or(|times| times.has_marks))
+            && (!is_control_key || file.times(&window.from).is_none_or(|times| times.has_marks))
     })
 }
 

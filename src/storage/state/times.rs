@@ -21,16 +21,16 @@ use super::{Inner, State};
 use crate::checkpoint::{Checkpoint, HistoryFile, HistoryFloors, Times};
 use crate::limits::HISTORY_FUTURE_MS_MAX;
 use crate::{GroupId, StorageError};
-use tetrarch_runtime::MARK_KIND_MIN;
+use tetrarch_runtime::CONTROL_KIND_MIN;
 
-/// The kind of the marks that have nothing but the time of their entry.
-pub(super) const TIME_MARK_KIND: u8 = MARK_KIND_MIN + 1;
+/// The kind of the control records that have nothing but the time of their entry.
+pub(super) const TIME_CONTROL_KIND: u8 = CONTROL_KIND_MIN + 1;
 
-/// The kind of the marks with the deadlines of replaced values.
-const TTL_MARK_KIND: u8 = MARK_KIND_MIN + 2;
+/// The kind of the control records with the deadlines of replaced values.
+const TTL_CONTROL_KIND: u8 = CONTROL_KIND_MIN + 2;
 
 /// Returns the time that a change itself carries, in milliseconds since 1970, from its kind, its key, its old value
-/// and its new value. Only a mark is sure to come with its old value.
+/// and its new value. Only a control record is sure to come with its old value.
 pub type TimeOf = fn(u8, &[u8], Option<&[u8]>, Option<&[u8]>) -> Option<u64>;
 
 /// The place of a time in the history of a partition. It is part of the peer protocol.
@@ -64,7 +64,8 @@ pub(super) fn times_of<'a>(changes: impl Iterator<Item = ChangeRef<'a>>, time_of
             let time = change.time(time_of);
             times.oldest_ms = earlier(times.oldest_ms, time);
             times.newest_ms = times.newest_ms.max(time.unwrap_or(0));
-            times.has_marks |= change.key() == partition && change.change_kind() != TIME_MARK_KIND;
+            times.has_marks |=
+                change.key() == partition && change.change_kind() != TIME_CONTROL_KIND;
         }
     }
     all
@@ -102,10 +103,10 @@ impl State {
         self.0.inner.has_times.store(true, Ordering::Relaxed);
     }
 
-    /// Lets a read of the key of marks leave out files that have only marks of times and TTLs. Release 0.4.0 reads
+    /// Lets a read of the key of control records leave out files that have only marks of times and TTLs. Release 0.4.0 reads
     /// the latter that way.
-    pub fn allow_skipping_ttl_marks(&self) {
-        self.0.inner.skips_ttl_marks.store(true, Ordering::Relaxed);
+    pub fn allow_skipping_ttl_records(&self) {
+        self.0.inner.skips_ttl_records.store(true, Ordering::Relaxed);
     }
 
     /// Returns where the changes of a partition begin that are later than a time. A change that is dated far in the
@@ -210,8 +211,8 @@ impl Inner {
     }
 
     /// Returns whether a change does not count for the summary of a file.
-    pub(super) fn skips_mark(&self, kind: u8) -> bool {
-        kind == TTL_MARK_KIND && self.skips_ttl_marks.load(Ordering::Relaxed)
+    pub(super) fn skips_control_record(&self, kind: u8) -> bool {
+        kind == TTL_CONTROL_KIND && self.skips_ttl_records.load(Ordering::Relaxed)
     }
 
     /// Returns the place of a time above a floor, and the last entry before it that is not later.

@@ -18,7 +18,7 @@ use super::store::{Fault, FaultyStore};
 
 const OLD_ID: &str = "2020-01-01T000000.000Z-00ff";
 
-pub(super) struct TestPlace {
+pub(super) struct TestLocation {
     place: Location,
     store: Arc<dyn ObjectStore>,
     /// Has the directory of the place, and what its links lead to.
@@ -27,7 +27,7 @@ pub(super) struct TestPlace {
     foreign: BTreeMap<String, String>,
 }
 
-impl TestPlace {
+impl TestLocation {
     pub(super) fn directory() -> Self {
         let root = TempDir::with_prefix("tetrarch-test-").unwrap();
         let directory = root.path().join("place");

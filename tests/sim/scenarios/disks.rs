@@ -202,12 +202,12 @@ fn lease_outlasts_refusals(full: &[u64]) {
 }
 
 #[test]
-fn lease_outlasts_a_leader_without_room_for_renewals() {
+fn lease_outlasts_a_leader_without_capacity_for_renewals() {
     lease_outlasts_refusals(&[1, 2, 3]);
 }
 
 #[test]
-fn lease_outlasts_followers_without_room_for_renewals() {
+fn lease_outlasts_followers_without_capacity_for_renewals() {
     lease_outlasts_refusals(&[2, 3]);
 }
 

@@ -51,13 +51,13 @@ pub(super) fn has_row(cluster: &Cluster, group: u64, key: &[u8]) -> bool {
 /// Lets one of the three roles fail at some steps.
 async fn fail_at(cluster: &Cluster, cases: impl IntoIterator<Item = (usize, Step)>) {
     let keys = [cluster.key_in(1, "a").await, cluster.key_in(2, "b").await];
-    let home =
+    let primary =
         cluster.expect(200, &transfer(&keys[0], &keys[1])).await.json()["group"].as_u64().unwrap();
-    let participant = 3 - home;
-    let leaders = [home, participant].map(|group| cluster.world.leader(group).unwrap());
+    let participant = 3 - primary;
+    let leaders = [primary, participant].map(|group| cluster.world.leader(group).unwrap());
     let coordinator = cluster.nodes().find(|node| !leaders.contains(node)).unwrap();
     let is_locked = || has_row(cluster, participant, LOCKS_KEY);
-    let is_decided = || has_row(cluster, home, DECISIONS_KEY);
+    let is_decided = || has_row(cluster, primary, DECISIONS_KEY);
     for (done, (role, step)) in (1..).zip(cases) {
         cluster.wait_until("no transaction is open", || !is_locked() && !is_decided()).await;
         let node = [coordinator, leaders[0], leaders[1]][role];

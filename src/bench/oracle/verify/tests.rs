@@ -18,7 +18,7 @@ use crate::load::operation_source::WorkloadLoad;
 use crate::load::workload::OperationPicker;
 use crate::oracle::{OracleBug, WriteOracle};
 use crate::targets::{Change, ReadValue, Replaces, StoreLossCount, Target, WriteAck};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// An error of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -180,7 +180,7 @@ async fn verified_run(memory: Memory, workload: Workload, oracle_bug: Option<Ora
     }
     let filled = runner.oracle.acked();
 
-    let stats = RunStats::new(3, env.clock.now(), Moment(u64::MAX), mode == Mode::Linearizable);
+    let stats = RunStats::new(3, env.clock.now(), Instant(u64::MAX), mode == Mode::Linearizable);
     let picker = OperationPicker::new(workload, workload.reads(), Zipf::new(keys, ZIPF), keys);
     let load = WorkloadLoad::new(runner, stats, picker, 11);
     let site = |site: u64| {

@@ -25,7 +25,7 @@ use crate::targets::tetrarch::TetrarchTarget;
 use crate::test_cluster::{self, TestCluster};
 use tetrarch_client::{Client, ClientOptions};
 use tetrarch_local_cluster::{Protection, pause_process};
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_wire::{ClusterView, GroupView};
 
 /// The usual number of nodes of each cluster.
@@ -193,7 +193,7 @@ impl TetrarchCluster {
         Ok(())
     }
 
-    async fn pause_before(&self, deadline: Moment, goal: &str) -> Result<(), String> {
+    async fn pause_before(&self, deadline: Instant, goal: &str) -> Result<(), String> {
         if self.env.clock.now() > deadline {
             return Err(format!("the groups did not {goal} in {} s", BENCH_SETTLE_MAX.as_secs()));
         }

@@ -16,7 +16,7 @@ use crate::fast_load::LoadConnection;
 use crate::limits::{
     BENCH_FAILURE_PAUSE, BENCH_GAP_WAIT_MAX, BENCH_GAP_WRITE_TIMEOUT, BENCH_GAP_WRITERS,
 };
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 
 /// How long the writers work before the fault.
 const WARMUP: Duration = Duration::from_secs(1);
@@ -149,7 +149,7 @@ pub(super) async fn gaps(
 /// The times that all writers share.
 struct GapClock<'a> {
     env: &'a Env,
-    failed_at: &'a OnceLock<Moment>,
+    failed_at: &'a OnceLock<Instant>,
     watched: Duration,
 }
 
@@ -187,20 +187,20 @@ impl GapClock<'_> {
 #[cfg(test)]
 mod tests {
     use async_trait::async_trait;
-    use tokio::time::Instant;
+    use tokio::time::Instant as TokioInstant;
 
     use super::*;
     use crate::targets::OperationError;
 
     /// A store that answers the writes of an outage only after seven seconds, with an error.
     struct Store {
-        outage: std::ops::Range<Instant>,
+        outage: std::ops::Range<TokioInstant>,
     }
 
     #[async_trait]
     impl LoadConnection for Store {
         async fn put(&mut self, _key: &str, _value: &[u8]) -> Result<(), OperationError> {
-            if !self.outage.contains(&Instant::now()) {
+            if !self.outage.contains(&TokioInstant::now()) {
                 return Ok(());
             }
             sleep(Duration::from_secs(7)).await;
@@ -214,7 +214,7 @@ mod tests {
 
     /// Returns the gap in whole seconds, for an outage of so many seconds.
     async fn gap(waits: bool, outage: u64) -> u64 {
-        let (env, now) = (Env::tokio(), Instant::now());
+        let (env, now) = (Env::tokio(), TokioInstant::now());
         let failed_at = OnceLock::from(env.clock.now());
         let clock = GapClock { env: &env, failed_at: &failed_at, watched: Duration::from_secs(2) };
         let mut store = Store { outage: now..now + Duration::from_secs(outage) };

@@ -34,7 +34,7 @@ struct World {
 struct Lease {
     state: LeaseState,
     /// When the renewal was acknowledged.
-    renewed_at: Moment,
+    renewed_at: Instant,
 }
 
 /// The state of one node, whose view of its leadership may be out of date.
@@ -43,7 +43,7 @@ struct Node {
     maintenance: RefCell<GroupMaintenance>,
     events: RefCell<Vec<LeaseEvent>>,
     believed_term: Cell<Option<u64>>,
-    paused_until: Moment,
+    paused_until: Instant,
 }
 
 struct NodeView<'a>(&'a World, &'a Node);
@@ -104,12 +104,12 @@ impl Group {
         });
         let node = || Node {
             maintenance: RefCell::new(GroupMaintenance::new(
-                Moment::default(),
+                Instant::default(),
                 SharedLeaseDeadlines::default(),
             )),
             events: RefCell::default(),
             believed_term: Cell::default(),
-            paused_until: Moment::default(),
+            paused_until: Instant::default(),
         };
         let nodes = vec![node(), node(), node()];
         let mut group = Self {
@@ -125,7 +125,7 @@ impl Group {
         group
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> Instant {
         self.clock.now()
     }
 

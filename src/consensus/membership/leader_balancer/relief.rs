@@ -20,7 +20,7 @@ use crate::limits::{
 use crate::raft::group::Group;
 use crate::raft::groups::Groups;
 use tetrarch_model::{GroupId, NodeId};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// Checks this node's disk and acts on its fitness, for ever.
 pub(super) async fn run(groups: Arc<Groups>) {
@@ -65,14 +65,14 @@ pub(super) async fn run(groups: Arc<Groups>) {
 struct Relief {
     groups: Arc<Groups>,
     /// Until when each group is not transferred.
-    postponed: BTreeMap<GroupId, Moment>,
+    postponed: BTreeMap<GroupId, Instant>,
     /// Groups in whose elections this node does not campaign.
     not_campaigning: BTreeSet<GroupId>,
 }
 
 impl Relief {
     /// Allows this node to campaign in its groups, or forbids it while it is unfit.
-    fn update_campaigning(&mut self, now: Moment, unfit_since: Option<Moment>) {
+    fn update_campaigning(&mut self, now: Instant, unfit_since: Option<Instant>) {
         if unfit_since.is_none() && self.not_campaigning.is_empty() {
             return;
         }
@@ -95,7 +95,7 @@ impl Relief {
 
     /// Returns whether no other node can be expected to win the election: no fit voter is
     /// connected, or the time for their elections has passed.
-    fn must_campaign(&self, group: &Group, now: Moment, unfit_since: Moment) -> bool {
+    fn must_campaign(&self, group: &Group, now: Instant, unfit_since: Instant) -> bool {
         let led = group.staleness().newest().map_or(unfit_since, |led| led.max(unfit_since));
         let timeout = self.groups.timing().heartbeat * UNFIT_ELECTION_BEATS;
         now.since(led) > timeout || self.candidates(group).is_empty()
@@ -109,7 +109,7 @@ impl Relief {
     }
 
     /// Transfers the groups that this node leads and another node can take now.
-    async fn transfer(&mut self, now: Moment) {
+    async fn transfer(&mut self, now: Instant) {
         self.postponed.retain(|_, until| now < *until);
         let (led, others): (Vec<_>, Vec<_>) =
             self.groups.all().into_iter().partition(|group| group.is_leader());

@@ -23,7 +23,7 @@ const ID: GroupId = GroupId(1);
 const LEADER: NodeId = NodeId(1);
 const FAR: NodeId = NodeId(3);
 const SECOND: Duration = Duration::from_secs(1);
-const PATIENCE: Duration = Duration::from_secs(600);
+const WAIT_MAX: Duration = Duration::from_secs(600);
 const VALUE_BYTES: usize = 50_000;
 
 impl Cluster {
@@ -48,7 +48,7 @@ impl Cluster {
         let led = cluster.led();
         let start = async |group: &Arc<Group>| {
             group.raft().initialize(voters.iter().copied().collect::<BTreeSet<_>>()).await.unwrap();
-            let wait = group.raft().wait(Some(PATIENCE));
+            let wait = group.raft().wait(Some(WAIT_MAX));
             wait.applied_index_at_least(Some(1), "an entry of its own").await.unwrap();
             let (first, last) = (Slot::new(0).unwrap(), Slot::new(9).unwrap());
             let own = Command::SetOwnership { ranges: vec![SlotRange { first, last }], epoch: 1 };
@@ -104,7 +104,7 @@ impl Cluster {
 
     /// Purges the log of a group, so that a follower that is behind needs a checkpoint.
     async fn purge(group: &Group) {
-        let (last, wait) = (group.last_index(), group.raft().wait(Some(PATIENCE)));
+        let (last, wait) = (group.last_index(), group.raft().wait(Some(WAIT_MAX)));
         wait.applied_index_at_least(Some(last), "all is applied").await.unwrap();
         group.raft().trigger().snapshot().await.unwrap();
         until(|| group.status().snapshot >= Some(last)).await;
@@ -129,11 +129,11 @@ impl Cluster {
 }
 
 async fn until(holds: impl Fn() -> bool) {
-    poll_until(SECOND / 20, PATIENCE, holds).await;
+    poll_until(SECOND / 20, WAIT_MAX, holds).await;
 }
 
 async fn propose(node: &Groups, id: GroupId, command: &Command) -> bool {
-    let (group, deadline) = (node.group(id).unwrap(), node.env().clock.now() + PATIENCE);
+    let (group, deadline) = (node.group(id).unwrap(), node.env().clock.now() + WAIT_MAX);
     group.proposals().propose(node.env(), command.encode(), deadline).await.is_ok()
 }
 

@@ -18,7 +18,7 @@ use super::Group;
 use crate::error::ReadError;
 use crate::raft::types::LeaderId;
 use crate::reads::check_leader::{LeadershipCheck, LeadershipClaim};
-use tetrarch_runtime::clock::Moment;
+use tetrarch_runtime::clock::Instant;
 use tetrarch_runtime::planted::{self, Bug};
 
 /// The index that a linearizable read must reflect.
@@ -38,7 +38,7 @@ impl Group {
     /// # Errors
     ///
     /// See [`ReadError`].
-    pub async fn barrier(&self, deadline: Moment) -> Result<u64, ReadError> {
+    pub async fn barrier(&self, deadline: Instant) -> Result<u64, ReadError> {
         let ReadIndex { index, applied } = self.read_index(deadline).await?;
         if applied < index {
             self.wait_applied(index, deadline).await?;
@@ -53,7 +53,7 @@ impl Group {
     /// # Errors
     ///
     /// See [`ReadError`].
-    pub async fn read_index(&self, deadline: Moment) -> Result<ReadIndex, ReadError> {
+    pub async fn read_index(&self, deadline: Instant) -> Result<ReadIndex, ReadError> {
         self.count_read();
         loop {
             if let Some(claim) = self.claim()
@@ -66,7 +66,7 @@ impl Group {
         }
     }
 
-    async fn pass_raft_barrier(&self, deadline: Moment) -> Result<(), ReadError> {
+    async fn pass_raft_barrier(&self, deadline: Instant) -> Result<(), ReadError> {
         let remaining = deadline.since(self.env.clock.now());
         let elected = self.quiesce_state.wait_for_first_quorum();
         tokio::time::timeout(remaining, elected).await.map_err(|_elapsed| ReadError::TimedOut)?;
@@ -87,7 +87,7 @@ impl Group {
     async fn confirmed_index(
         &self,
         claim: LeadershipClaim,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<Option<ReadIndex>, ReadError> {
         // The index is read before the peers are asked.
         let leader = claim.leader;
@@ -175,7 +175,11 @@ impl Group {
     }
 
     /// Waits until this replica has applied an index that is committed.
-    pub(super) async fn wait_applied(&self, index: u64, deadline: Moment) -> Result<(), ReadError> {
+    pub(super) async fn wait_applied(
+        &self,
+        index: u64,
+        deadline: Instant,
+    ) -> Result<(), ReadError> {
         let remaining = deadline.since(self.env.clock.now());
         let mut applied = self.state.applied_watch(self.id.0);
         let reached = applied.wait_for(|applied| *applied >= index);

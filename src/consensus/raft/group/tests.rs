@@ -17,7 +17,7 @@ use tetrarch_model::{
     Precondition, Request, ReturnRow, Slot, SlotRange, WriteOp, data_key,
 };
 use tetrarch_peer::MemoryNetwork;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 const ID: GroupId = GroupId(4);
 
@@ -79,7 +79,7 @@ impl Pair {
         pair
     }
 
-    fn deadline(&self) -> Moment {
+    fn deadline(&self) -> Instant {
         self.leader.env.clock.now() + WAIT_MAX
     }
 
@@ -214,7 +214,7 @@ async fn read_at_lagging_leader_ends_at_deadline() {
     // Another replica can read at this index; the leader cannot yet.
     let index = pair.leader.read_index(pair.deadline()).await.unwrap();
     assert!(index.index >= shown && index.applied < shown, "{index:?}");
-    assert_eq!(pair.leader.wait_applied(shown, Moment(0)).await, Err(ReadError::TimedOut));
+    assert_eq!(pair.leader.wait_applied(shown, Instant(0)).await, Err(ReadError::TimedOut));
     pair.held.send_replace(false);
     assert_eq!(pair.leader.barrier(pair.deadline()).await, Ok(shown));
 }

@@ -1,7 +1,7 @@
 //! Tests which commands are admitted, when a batch may be submitted, and how long a busy group pauses, in virtual time.
 
 use futures_util::poll;
-use tokio::time::{Instant, advance};
+use tokio::time::{Instant as TokioInstant, advance};
 
 use super::*;
 use crate::testing::{test_env, test_node};
@@ -37,7 +37,7 @@ async fn command_that_does_not_fit_into_the_log_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_group_grants_one_batch_slot_at_once() {
-    let (slots, began) = (slots(), Instant::now());
+    let (slots, began) = (slots(), TokioInstant::now());
     let one = acquire_batch_slot(&slots, false).await.unwrap();
     assert_eq!((one.num_permits(), began.elapsed()), (1, Duration::ZERO));
     assert_eq!(slots.available_permits(), PROPOSAL_QUEUE_BATCHES_MAX - 1);
@@ -49,7 +49,7 @@ async fn idle_group_grants_one_batch_slot_at_once() {
 async fn batch_waits_for_batch_in_flight() {
     let slots = slots();
     let first = acquire_batch_slot(&slots, false).await.unwrap();
-    let (began, mut second) = (Instant::now(), Box::pin(acquire_batch_slot(&slots, false)));
+    let (began, mut second) = (TokioInstant::now(), Box::pin(acquire_batch_slot(&slots, false)));
     assert!(poll!(&mut second).is_pending());
     advance(PROPOSAL_QUEUE_LINGER_MAX - MOMENT).await;
     assert!(poll!(&mut second).is_pending());
@@ -68,7 +68,7 @@ async fn batch_waits_for_batch_in_flight() {
 async fn batch_follows_a_slow_one_after_the_bound() {
     let slots = slots();
     let slow = acquire_batch_slot(&slots, false).await.unwrap();
-    let began = Instant::now();
+    let began = TokioInstant::now();
     let second = acquire_batch_slot(&slots, false).await.unwrap();
     let waited = began.elapsed();
     assert!(
@@ -87,7 +87,7 @@ async fn batch_follows_a_slow_one_after_the_bound() {
 async fn full_batch_does_not_wait() {
     let slots = slots();
     let _first = acquire_batch_slot(&slots, false).await.unwrap();
-    let began = Instant::now();
+    let began = TokioInstant::now();
     let second = acquire_batch_slot(&slots, true).await.unwrap();
     assert_eq!((second.num_permits(), began.elapsed()), (1, Duration::ZERO));
 }
@@ -148,7 +148,7 @@ fn batch_is_full_by_its_entries_or_its_bytes() {
             let reply_to = ProposalReply { send, _permit: None };
             QueuedProposal {
                 command: Bytes::from(vec![0; bytes]).into(),
-                deadline: Moment::default(),
+                deadline: Instant::default(),
                 stage: Arc::default(),
                 reply_to,
             }

@@ -6,8 +6,8 @@ use tetrarch_model::transaction::Settle;
 
 const OWN: NamespaceId = NamespaceId(7);
 
-fn at(ms: u64) -> Moment {
-    Moment::default() + Duration::from_millis(ms)
+fn at(ms: u64) -> Instant {
+    Instant::default() + Duration::from_millis(ms)
 }
 
 fn expiry() -> Command {

@@ -17,7 +17,7 @@ use crate::raft::types::{LogId, Membership, Vote, VoteRequest};
 use crate::rpc_server::check_leader;
 use crate::testing::{TIMING, WAIT_MAX, test_env, test_node};
 use tetrarch_peer::{Channel, MemoryNetwork, PeerError, PeerStream, Priority};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 fn pending_check(configs: &[&[u64]]) -> PendingCheck {
     let configs: Vec<BTreeSet<u64>> =
@@ -75,7 +75,7 @@ impl Transport for Silent {
         true
     }
 
-    fn connected_since(&self, _: NodeId) -> Option<Moment> {
+    fn connected_since(&self, _: NodeId) -> Option<Instant> {
         None
     }
 }

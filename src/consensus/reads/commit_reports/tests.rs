@@ -98,8 +98,8 @@ async fn suspended_leader_ignores_earlier_replies() {
 async fn report_of_a_group_without_a_replica_is_kept() {
     let (config, _rpc_server) = test_node(&MemoryNetwork::new(1), NodeId(1), test_env());
     let groups = Groups::new(config).unwrap();
-    record(&groups, &[CommitReport { group: ID, committed: 7, age_us: 1 }], Moment(3_000));
-    let commit = ConfirmedCommit { index: 7, at: Moment(2_000) };
+    record(&groups, &[CommitReport { group: ID, committed: 7, age_us: 1 }], Instant(3_000));
+    let commit = ConfirmedCommit { index: 7, at: Instant(2_000) };
     assert_eq!(groups.newest_commits().of(ID), Some(commit));
 }
 
@@ -109,9 +109,9 @@ async fn confirmation_before_start_gives_no_bound() {
     let groups = Groups::new(config).unwrap();
     lead(&groups, &[1]).await;
     let report = |age_us| [CommitReport { group: ID, committed: 0, age_us }];
-    record(&groups, &report(2_000_000), Moment(1_000_000_000));
+    record(&groups, &report(2_000_000), Instant(1_000_000_000));
     assert_eq!(groups.staleness(ID), None);
-    record(&groups, &report(1_000_000), Moment(1_000_000_000));
+    record(&groups, &report(1_000_000), Instant(1_000_000_000));
     assert!(groups.staleness(ID).is_some());
 }
 

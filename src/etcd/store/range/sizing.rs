@@ -167,7 +167,7 @@ impl<'a> Sizing<'a> {
         }
         // Its span is a slice of the request, and would keep the memory of that.
         self.plan.ranges.push((Range { span: Span::default(), ..*range }, self.encoded - before));
-        let more = !range.count_only && selection.admitted >= range.room();
+        let more = !range.count_only && selection.admitted >= range.capacity_left();
         let result = RangeResult { keys: Vec::new(), count: selection.count, more };
         Ok((self.pages.snapshot(slot).await?.state.revision, StepResult::Range(result)))
     }
@@ -229,7 +229,7 @@ impl<'a> Sizing<'a> {
 
     /// Drops the unsorted keys that are beyond the limit, and the values of a result that is not short.
     fn reduce_unsorted(&mut self, range: &Range, selection: &mut Selection) {
-        if selection.unsorted.len() / 2 >= range.room() {
+        if selection.unsorted.len() / 2 >= range.capacity_left() {
             selection.sort(range);
         }
         if selection.unsorted_bytes > ETCD_PAGE_BYTES
@@ -247,7 +247,7 @@ impl<'a> Sizing<'a> {
     fn append(&mut self, range: &Range, measured: Measured, selection: &mut Selection) {
         let Measured { mut found, encoded, bytes } = measured;
         selection.admitted += 1;
-        if selection.admitted >= range.room() {
+        if selection.admitted >= range.capacity_left() {
             return;
         }
         let number = self.plan.ranges.len();
@@ -325,7 +325,7 @@ impl Selection {
     /// Sorts the keys, and drops those that cannot be in the result.
     fn sort(&mut self, range: &Range) {
         self.unsorted.sort_by(|a, b| range.order(&a.found, &b.found));
-        self.unsorted.truncate(range.room());
+        self.unsorted.truncate(range.capacity_left());
         self.unsorted_bytes = self.unsorted.iter().map(|it| it.found.bytes()).sum();
     }
 }

@@ -291,7 +291,7 @@ async fn each_resource_type_has_its_own_watches_and_progress() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_user_gets_the_whole_limit_and_leaves_room_for_another() {
+async fn one_user_gets_the_whole_limit_and_leaves_capacity_for_another() {
     let etcd = TestEtcd::new(Layout::Etcd).await;
     etcd.service.set_watches_max(10);
     let [ann, bob] = ["ann", "bob"].map(|name| etcd.user(name, &[("", &[Right::Watch])]));

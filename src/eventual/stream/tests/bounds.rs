@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::for_seeds;
 use super::world::{SPACE, World, until};
 use crate::decode_op;
-use crate::export::{ImportErrorKind, ImportOptions, NamespaceExport, take};
+use crate::export::{self, ImportErrorKind, ImportOptions, NamespaceExport};
 use crate::limits::SESSION_ACTORS_UNTRIMMED_MAX;
 use crate::shard::worker::ShardCommand;
 use tetrarch_model::NodeId;
@@ -162,12 +162,15 @@ fn slow_import_does_not_block_other_syncs() {
         });
         let start = Instant::now();
         let imported =
-            take(&sync, world.homes(), ImportOptions::default(), Box::pin(trickle)).await;
+            export::import(&sync, world.homes(), ImportOptions::default(), Box::pin(trickle)).await;
         assert!(matches!(imported.unwrap_err().why, ImportErrorKind::Body(_)));
         assert!(start.elapsed() < Duration::from_secs(120), "{:?}", start.elapsed());
         let whole = stream::iter([Ok::<_, String>(copy)]);
         assert_eq!(
-            take(&sync, world.homes(), ImportOptions::default(), whole).await.unwrap().pages,
+            export::import(&sync, world.homes(), ImportOptions::default(), whole)
+                .await
+                .unwrap()
+                .pages,
             1
         );
     });

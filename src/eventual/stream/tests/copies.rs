@@ -10,8 +10,8 @@ use futures_util::stream;
 use super::world::{SPACE, World, lose_writes, until};
 use super::{for_seeds, with_all_seeds};
 use crate::export::{
-    ExportFormatError, ImportError, ImportErrorKind, ImportOptions, ImportSummary, NamespaceExport,
-    take,
+    self, ExportFormatError, ImportError, ImportErrorKind, ImportOptions, ImportSummary,
+    NamespaceExport,
 };
 use tetrarch_model::eventual::{DataType, KeyChange, Ttl, Vector};
 use tetrarch_placement::Topology;
@@ -30,8 +30,13 @@ pub(super) async fn export(world: &World, node: u64, since: &Vector) -> Vec<Byte
 async fn import(world: &World, node: u64, copy: &[Bytes]) -> Result<ImportSummary, ImportError> {
     let sync = world.run(node).streams.namespace_sync(SPACE).unwrap();
     let pieces = copy.iter().cloned().map(Ok::<_, String>);
-    take(&sync, world.homes(), ImportOptions::default(), stream::iter(pieces.collect::<Vec<_>>()))
-        .await
+    export::import(
+        &sync,
+        world.homes(),
+        ImportOptions::default(),
+        stream::iter(pieces.collect::<Vec<_>>()),
+    )
+    .await
 }
 
 /// Exports what one cluster's node has, and imports it at the other's.

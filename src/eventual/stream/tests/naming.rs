@@ -6,7 +6,7 @@ use futures_util::stream;
 use super::copies::export;
 use super::for_seeds;
 use super::world::{SPACE, World};
-use crate::export::{ImportErrorKind, ImportOptions, NameConflict, take};
+use crate::export::{self, ImportErrorKind, ImportOptions, NameConflict};
 use tetrarch_model::eventual::{
     Actor, CellChange, Content, DataType, Dot, Field, FieldKind, Hlc, KeyChange, Op, OpKind, Put,
     Vector,
@@ -43,7 +43,7 @@ async fn released(seed: u64, homes: u32, key: &'static str, by_rows: bool) -> (W
 async fn refusal(world: &World, copy: &[Bytes], options: ImportOptions) -> Option<NameConflict> {
     let sync = world.run(1).streams.namespace_sync(SPACE).unwrap();
     let pieces = stream::iter(copy.iter().cloned().map(Ok));
-    let error = take(&sync, world.homes(), options, pieces).await.err()?;
+    let error = export::import(&sync, world.homes(), options, pieces).await.err()?;
     match error.why {
         ImportErrorKind::Names(conflict) if !error.partially_applied => Some(conflict),
         other => panic!("{other}"),

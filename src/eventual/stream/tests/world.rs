@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant as TokioInstant, sleep};
 
 use crate::shard::Shard;
 use crate::shard::types::{ShardWriteResult, WriteError, WriteRequest};
@@ -23,7 +23,7 @@ use tetrarch_placement::{
 };
 use tetrarch_runtime::limits::EVENTUAL_LOG_BYTES;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Clock, Env, Moment, Rng, Tasks};
+use tetrarch_runtime::{Clock, Env, Instant, Rng, Tasks};
 use tetrarch_storage::disk::SimDisk;
 use tetrarch_storage::log::{Log, LogMetrics, LogOptions};
 use tetrarch_storage::state::{State, StateMetrics, StateOptions};
@@ -31,18 +31,18 @@ use tetrarch_storage::state::{State, StateMetrics, StateOptions};
 pub(super) const SPACE: NamespaceId = NamespaceId(5);
 
 /// Longer than any test may take, in virtual time.
-const PATIENCE: Duration = Duration::from_secs(600);
+const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Virtual time, and a wall clock that may be wrong.
 #[derive(Debug)]
 pub(super) struct TestClock {
-    start: Instant,
+    start: TokioInstant,
     ahead_ms: AtomicU64,
 }
 
 impl Clock for TestClock {
-    fn now(&self) -> Moment {
-        Moment(u64::try_from(self.start.elapsed().as_nanos()).unwrap())
+    fn now(&self) -> Instant {
+        Instant(u64::try_from(self.start.elapsed().as_nanos()).unwrap())
     }
 
     fn wall_ms(&self) -> u64 {
@@ -76,7 +76,7 @@ pub(super) struct World {
     /// Bytes of a log segment; an entry is at most an eighth of it.
     segment_bytes: u64,
     /// When the clocks of all nodes began.
-    began: Instant,
+    began: TokioInstant,
     pub(super) nodes: BTreeMap<u64, Node>,
 }
 
@@ -155,7 +155,7 @@ impl World {
         let catalog = watch::Sender::new(Some(Arc::new(catalog)));
         let rng = Rng::seeded(seed ^ 0x5eed);
         let segment_bytes = 256 * 1024;
-        let (began, nodes) = (Instant::now(), BTreeMap::new());
+        let (began, nodes) = (TokioInstant::now(), BTreeMap::new());
         Self { network, rng, catalog, homes, segment_bytes, began, nodes }
     }
 
@@ -352,9 +352,9 @@ impl World {
 
     /// Waits until all nodes have the same operations, and checks that their rows are equal.
     pub(super) async fn converge(&self) {
-        let start = Instant::now();
+        let start = TokioInstant::now();
         while !self.is_equal() {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > WAIT_MAX {
                 for (id, node) in self.nodes.iter().filter(|(_, node)| node.run.is_some()) {
                     let held =
                         node.run.as_ref().unwrap().streams.namespace_sync(SPACE).unwrap().held();
@@ -415,9 +415,9 @@ pub(super) fn cut(world: &World, one: u64, other: u64) {
 
 /// Waits, in virtual time, until a condition holds.
 pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let start = Instant::now();
+    let start = TokioInstant::now();
     while !is_so() {
-        assert!(start.elapsed() < PATIENCE, "timed out: {what}");
+        assert!(start.elapsed() < WAIT_MAX, "timed out: {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::server::{Builder, Connection, Handshake};
 use tokio::task::coop::has_budget_remaining;
-use tokio::time::{Instant, Sleep};
+use tokio::time::{Instant as TokioInstant, Sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::connection_limits::ConnectionLimits;
@@ -40,7 +40,7 @@ use crate::limits::{
     HTTP2_GOODBYE_MAX, HTTP2_RESET_MEMORY, HTTP2_RESETS_PENDING_MAX, HTTP2_STREAM_ERRORS_MAX,
     HTTP2_STREAM_WINDOW_BYTES, HTTP2_STREAMS_MAX, HTTP2_UNREAD_BYTES_MAX,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The connection of the HTTP/2 library.
 enum Protocol<S> {
@@ -119,7 +119,7 @@ struct Driver<'a, M, S: ClientStream> {
     limits: ConnectionLimits,
     pings: Option<Pings>,
     /// Since when the connection takes no new requests.
-    closing_since: Option<Moment>,
+    closing_since: Option<Instant>,
     /// Whether the client was told to use another connection, because too many requests wait.
     is_full: bool,
     /// Whether requests began since `activity` was told.
@@ -234,7 +234,7 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
         }
         while self.timer.as_mut().poll(&mut cx).is_ready() {
             let Some(next) = self.check() else { return Poll::Ready(()) };
-            self.timer.as_mut().reset(Instant::now() + next);
+            self.timer.as_mut().reset(TokioInstant::now() + next);
         }
         Poll::Pending
     }
@@ -261,7 +261,7 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
                 connection.graceful_shutdown();
             }
             self.streams.set(CONNECTION);
-            self.timer.as_mut().reset(Instant::now());
+            self.timer.as_mut().reset(TokioInstant::now());
             self.streams.set(TIMER);
         }
     }
@@ -269,15 +269,15 @@ impl<M: Future<Output = ()>, S: ClientStream> Driver<'_, M, S> {
     /// Ends what is late. Returns when to check again; `None` if the connection must end.
     fn check(&mut self) -> Option<Duration> {
         let now = self.activity.now();
-        let left = |since: Moment, max: Duration| {
+        let left = |since: Instant, max: Duration| {
             let left = (since + max).since(now);
             (!left.is_zero()).then_some(left)
         };
-        let (unread, lacks_room) = self.streams.drop_unread(self.limits.stall);
+        let (unread, lacks_capacity) = self.streams.drop_unread(self.limits.stall);
         let mut next = unread.min(self.limits.idle);
         if let Some(stalled) = self.activity.stalled_since() {
             // The frame that is stuck before a full socket holds the memory of its response even after a reset.
-            let max = if lacks_room { GRPC_PAUSED_AFTER / 2 } else { self.limits.stall };
+            let max = if lacks_capacity { GRPC_PAUSED_AFTER / 2 } else { self.limits.stall };
             next = next.min(left(stalled, max)?);
         }
         if let Some(pings) = &mut self.pings {

@@ -19,7 +19,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::connection::connection_activity::http2::{BodyStep, Http2Requests};
 use crate::limits::{GRPC_PAUSED_AFTER, HTTP2_STREAMS_MAX};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 type BoxedStream = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -81,7 +81,7 @@ struct Slot {
 
 /// A response whose client has not read enough for the body to be asked for more.
 struct Unread {
-    since: Moment,
+    since: Instant,
     step: BodyStep,
     /// The length of the data that is being sent.
     bytes: usize,
@@ -234,7 +234,7 @@ impl StreamSet {
         let mut all = self.slots.iter().flat_map(|slot| &slot.unread);
         let is_contended = all.any(|unread| now.since(unread.since) < recent);
         let first = share.map_or(stall, |_| GRPC_PAUSED_AFTER);
-        let (mut next, mut lacks_room) = (first, false);
+        let (mut next, mut lacks_capacity) = (first, false);
         for (index, slot) in self.slots.iter_mut().enumerate() {
             let Some(Unread { since, step, bytes, paused }) = &mut slot.unread else { continue };
             // A client that sends before it reads is not stalled.
@@ -251,13 +251,13 @@ impl StreamSet {
             if left.is_zero() && is_contended {
                 next = next.min(recent);
             } else if left.is_zero() {
-                lacks_room |= share.is_some() && paused.is_none();
+                lacks_capacity |= share.is_some() && paused.is_none();
                 *slot = Slot::default();
                 self.free.push(index);
             } else {
                 next = next.min(left);
             }
         }
-        (next, lacks_room)
+        (next, lacks_capacity)
     }
 }

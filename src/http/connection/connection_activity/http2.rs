@@ -35,7 +35,7 @@ use crate::request::error::HttpError;
 use crate::request::parameters::query::FOLLOW;
 use crate::request::parse::Query;
 use crate::request::{audit, trace};
-use tetrarch_runtime::{Moment, Tasks};
+use tetrarch_runtime::{Instant, Tasks};
 use tetrarch_service::ErrorCode;
 use tetrarch_wire::OVERVIEW_PATH;
 
@@ -46,18 +46,18 @@ impl ConnectionActivity {
     }
 
     /// Returns since when no request is in progress; `None` while one is.
-    pub(crate) fn idle_from(&self) -> Option<Moment> {
-        self.idle_since().map(Moment)
+    pub(crate) fn idle_from(&self) -> Option<Instant> {
+        self.idle_since().map(Instant)
     }
 
-    pub(crate) fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Instant {
         self.clock.now()
     }
 
     /// Returns since when the client reads nothing; `None` if it reads.
-    pub(crate) fn stalled_since(&self) -> Option<Moment> {
+    pub(crate) fn stalled_since(&self) -> Option<Instant> {
         let since = self.stalled.load(Ordering::Relaxed);
-        (since != 0).then_some(Moment(since))
+        (since != 0).then_some(Instant(since))
     }
 }
 
@@ -120,7 +120,7 @@ impl Http2Requests {
         })
     }
 
-    pub(crate) fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> Instant {
         self.activity.now()
     }
 
@@ -154,8 +154,8 @@ impl Http2Requests {
     }
 
     /// Returns when a client last sent data that may come before it reads the response.
-    pub(crate) fn received(&self) -> Moment {
-        Moment(self.received.load(Ordering::Relaxed))
+    pub(crate) fn received(&self) -> Instant {
+        Instant(self.received.load(Ordering::Relaxed))
     }
 
     pub(super) fn set_received(&self) {

@@ -97,7 +97,7 @@ pub(super) async fn send_body(
         let length = data.len();
         while !data.is_empty() {
             record(length);
-            room(stream).await?;
+            capacity_left(stream).await?;
             let mut part = data.split_to(data.len().min(HTTP2_BODY_PART_BYTES));
             if length > 2 * HTTP2_UNREAD_BYTES_MAX && data.len() < HTTP2_UNREAD_BYTES_MAX {
                 // Nobody notices if the last parts stay unread, so they must not keep all of long data in memory.
@@ -115,7 +115,7 @@ pub(super) async fn send_body(
 
 /// Waits until a stream may send. Only one byte is reserved: what a waiting stream reserves of the
 /// connection's window is missing for the others.
-async fn room(stream: &mut SendStream<Bytes>) -> Result<(), Broken> {
+async fn capacity_left(stream: &mut SendStream<Bytes>) -> Result<(), Broken> {
     stream.reserve_capacity(1);
     poll_fn(|cx| {
         while stream.capacity() == 0 {

@@ -171,7 +171,7 @@ impl BatchRun {
     /// Waits until the client has room for more results, and for the memory of so many values.
     async fn reserve_values(&self, count: usize) -> Result<Reservation, String> {
         let unread = |_unread| "the client does not read its results".to_owned();
-        self.results.wait_for_room().await.map_err(unread)?;
+        self.results.wait_for_capacity().await.map_err(unread)?;
         self.reserve(Purpose::BatchValues, text_bytes(count * self.backend.view_bytes_max())).await
     }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::limits::{BATCH_HEAD_DELAY_MAX, BATCH_ROOM_CHECK};
+use crate::limits::{BATCH_CAPACITY_CHECK, BATCH_HEAD_DELAY_MAX};
 use crate::request::context::NeedsReader;
 use crate::request::json_text::Pieces;
 use tetrarch_service::memory::{MemoryBudget, Purpose};
@@ -101,17 +101,17 @@ impl Results {
     }
 
     /// Returns whether there is room for further results.
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         let bytes = self.waiting.lock().bytes;
         bytes == 0 || (bytes < self.bytes_max && !self.is_crowded())
     }
 
     /// Waits until there is room. Fails when the client reads nothing for too long.
-    pub(super) async fn wait_for_room(&self) -> Result<(), Unread> {
+    pub(super) async fn wait_for_capacity(&self) -> Result<(), Unread> {
         let began = Instant::now();
         loop {
             let taken = pin!(self.taken.notified());
-            if self.has_room() {
+            if self.has_capacity() {
                 return Ok(());
             }
             let (bytes, read_at) = {
@@ -127,7 +127,7 @@ impl Results {
                 return Err(Unread { bytes });
             }
             // Other batches make room without a signal.
-            drop(tokio::time::timeout(BATCH_ROOM_CHECK, taken).await);
+            drop(tokio::time::timeout(BATCH_CAPACITY_CHECK, taken).await);
         }
     }
 }
@@ -150,16 +150,16 @@ mod tests {
         let budget = MemoryBudget::new(160);
         let [first, second, third] = [(); 3].map(|()| Results::new(&budget, 60, UNREAD_MAX));
         first.add(lines(&budget, 40));
-        assert!(first.has_room());
+        assert!(first.has_capacity());
         first.add(lines(&budget, 20));
-        assert!(!first.has_room(), "the limit of one batch");
-        assert!(second.has_room());
+        assert!(!first.has_capacity(), "the limit of one batch");
+        assert!(second.has_capacity());
         second.add(lines(&budget, 20));
-        assert!(!second.has_room(), "the limit of all batches");
-        assert!(third.has_room(), "no result of this batch waits");
-        assert_eq!(first.wait_for_room().await, Err(Unread { bytes: 60 }));
+        assert!(!second.has_capacity(), "the limit of all batches");
+        assert!(third.has_capacity(), "no result of this batch waits");
+        assert_eq!(first.wait_for_capacity().await, Err(Unread { bytes: 60 }));
         let take = async { first.next().await.map(|lines| lines.bytes()) };
-        assert_eq!(tokio::join!(second.wait_for_room(), take), (Ok(()), Some(40)));
+        assert_eq!(tokio::join!(second.wait_for_capacity(), take), (Ok(()), Some(40)));
         drop((first, second));
         assert_eq!(budget.reserved(), 0, "dropped results make room");
     }

@@ -30,7 +30,7 @@ use crate::request::parse::{Query, segment};
 use tetrarch_eventual::WriteFate;
 use tetrarch_model::eventual::{Content, Dot, Fate, LostRecord, Vector};
 use tetrarch_service::memory::Purpose;
-use tetrarch_service::{Context, Place, ServiceError};
+use tetrarch_service::{Context, ServiceError, UserPermit};
 use tetrarch_wire::{
     ConflictBookmark, ConflictDetails, ConflictDetailsPage, Duplicate, DuplicatePage, LossTotals,
     NDJSON, ReceiptView, Restored, StreamError,
@@ -224,7 +224,7 @@ struct ConflictStream {
     prefix: Bytes,
     cursor: Option<String>,
     follow: bool,
-    permit: Place,
+    permit: UserPermit,
 }
 
 impl ConflictStream {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::super::keys::envelope::json;
-use super::super::scan::{link, prefix_to_delete, room_in_link, short_line};
+use super::super::scan::{capacity_in_link, link, prefix_to_delete, short_line};
 use super::{EventualRequest, read_query, render};
 use crate::limits::SCAN_LIMIT_DEFAULT;
 use crate::request::error::HttpError;
@@ -33,7 +33,7 @@ use tetrarch_model::eventual::Vector;
 use tetrarch_service::eventual::{EventualScanItem, EventualScanPage, EventualScanRequest};
 use tetrarch_service::limits::SCAN_LIMIT_MAX;
 use tetrarch_service::overload::STREAM_WAIT_MAX;
-use tetrarch_service::{Place, Session};
+use tetrarch_service::{Session, UserPermit};
 use tetrarch_wire::{ENTRY_TYPE, NDJSON, PrefixDeleted, ScanEnd, ScanName, ScanPage, StreamError};
 
 const JSON: &str = "application/json";
@@ -108,8 +108,9 @@ pub(crate) async fn list(eventual: &EventualRequest, parts: &Parts) -> Result<Re
     if scanned.next.is_some() {
         let mut seen = Session::default();
         seen.note_vector(eventual.namespace.id(), &scanned.vector);
-        let room = room_in_link(parts, &eventual.request_ctx, &seen);
-        Box::pin(eventual.namespace.shorten_cursor(&scan, &mut scanned, room, &context)).await;
+        let capacity_left = capacity_in_link(parts, &eventual.request_ctx, &seen);
+        Box::pin(eventual.namespace.shorten_cursor(&scan, &mut scanned, capacity_left, &context))
+            .await;
     }
     let link = scanned.next.as_ref().and_then(|next| link(parts, next));
     let item = |found: &EventualScanItem| item(eventual.namespace.id(), found, fields);
@@ -160,7 +161,7 @@ fn lines(
     eventual: EventualRequest,
     scan: EventualScanRequest,
     fields: Fields,
-    permit: Place,
+    permit: UserPermit,
 ) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
     async_stream::stream! {
         let (mut count, mut cursor) = (0u64, None::<String>);

@@ -14,7 +14,7 @@ use crate::request::key_selection::text_or_64;
 use crate::request::parse::accept::Form;
 use crate::request::parse::etag;
 use crate::request::parse::time::{http_date, rfc3339};
-use crate::request::response_headers::{REVISION, VERSION, response_with_room};
+use crate::request::response_headers::{REVISION, VERSION, response_with_capacity};
 use tetrarch_model::{GroupId, Row};
 use tetrarch_runtime::transient;
 use tetrarch_service::EntityTag;
@@ -86,7 +86,7 @@ pub(crate) fn row_response(key: &[u8], group: GroupId, row: &Row, form: Form) ->
         Form::Value => {
             let kind =
                 HeaderValue::from_maybe_shared(transient::copy(content_type(row).as_bytes()));
-            let mut response = response_with_room(Body::from(row.value.clone()), ROW_HEADERS);
+            let mut response = response_with_capacity(Body::from(row.value.clone()), ROW_HEADERS);
             let kind = kind.unwrap_or(HeaderValue::from_static(OCTETS));
             response.headers_mut().insert(header::CONTENT_TYPE, kind);
             response

@@ -31,7 +31,9 @@ use crate::request::parameters::query::{PREV, TARGET_KEY64, TTL};
 use crate::request::parameters::sets;
 use crate::request::parse::accept::{Accept, Prefer};
 use crate::request::parse::{self, Query, etag, lease_id, special_headers, text_header};
-use crate::request::response_headers::{KvHeaders, REVISION, response_with_room, reuse_headers};
+use crate::request::response_headers::{
+    KvHeaders, REVISION, response_with_capacity, reuse_headers,
+};
 use tetrarch_model::{KeyExpiry, KeyReply, ReturnRow, Row, WriteOp};
 use tetrarch_service::limits::MEMORY_UNRESERVED_BYTES;
 use tetrarch_service::memory::result_bytes;
@@ -324,7 +326,7 @@ pub(crate) fn refuse_encodings(headers: &HeaderMap) -> Result<(), HttpError> {
 
 fn empty() -> Response {
     // A write adds its ETag, its revision and, if it creates the key, a location.
-    let mut response = response_with_room(Body::empty(), 3);
+    let mut response = response_with_capacity(Body::empty(), 3);
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }

@@ -22,7 +22,7 @@ use tetrarch_eventual::storage_group_id;
 use tetrarch_model::NamespaceId;
 use tetrarch_service::eventual::{EventualChange, EventualEvent, EventualWatch};
 use tetrarch_service::limits::{REQUEST_TIMEOUT_MAX, WATCH_BOOKMARK_EVERY};
-use tetrarch_service::{Kind, Place, Service, WatchMemory, WatchReservation, WatchShare};
+use tetrarch_service::{Kind, Service, UserPermit, WatchMemory, WatchReservation, WatchShare};
 use tetrarch_wire::{KV_CURSOR, ScanName, WatchEvent};
 
 /// The JSON of a change: it has the row of its key, or else the name.
@@ -92,7 +92,7 @@ pub(super) async fn respond(
     watch: EventualWatch,
     wait: Option<Duration>,
     is_sse: bool,
-    permit: Place,
+    permit: UserPermit,
 ) -> Response {
     if let Some(wait) = wait {
         return long_poll(service, watch, wait.min(REQUEST_TIMEOUT_MAX), permit).await;
@@ -184,7 +184,7 @@ async fn long_poll(
     service: &Service,
     mut watch: EventualWatch,
     wait: Duration,
-    permit: Place,
+    permit: UserPermit,
 ) -> Response {
     let events = available(&mut watch, wait).await;
     let cursor = watch.cursor();

@@ -21,7 +21,7 @@ use crate::limits::{
 use crate::request::error::HttpError;
 use tetrarch_model::Row;
 use tetrarch_service::memory::MemoryExhausted;
-use tetrarch_service::{Place, ServiceError, Watch, WatchEvent, WatchReservation, WatchShare};
+use tetrarch_service::{ServiceError, UserPermit, Watch, WatchEvent, WatchReservation, WatchShare};
 use tetrarch_wire::KV_CURSOR;
 
 /// The content of a response.
@@ -36,7 +36,7 @@ pub(super) async fn respond(
     state: &ApiState,
     watch: Watch,
     wait: Duration,
-    permit: Place,
+    permit: UserPermit,
 ) -> Result<Response, HttpError> {
     let polled = poll(state, watch, wait).await.map_err(ServiceError::from)?;
     let mut response = Response::new(Body::empty());

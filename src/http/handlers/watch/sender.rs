@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::limits::{WATCH_FRAME_BYTES, WATCH_FRAME_BYTES_MIN, WATCH_FRAME_GROWTH};
 use tetrarch_runtime::planted::{self, Bug};
-use tetrarch_service::{Place, Service, WatchMemory, WatchReservation, WatchShare};
+use tetrarch_service::{Service, UserPermit, WatchMemory, WatchReservation, WatchShare};
 
 /// The client reads too slowly, and other watches need the memory of its events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ impl Drop for BodyEnd {
 
 struct WatchBody {
     outbox: Arc<Outbox>,
-    permit: Option<Place>,
+    permit: Option<UserPermit>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -120,7 +120,7 @@ impl HttpBody for WatchBody {
 /// Returns the body that a task sends. If the task fails, the body breaks off. Dropping the body ends the task.
 pub(super) fn body_of<F>(
     service: &Service,
-    permit: Place,
+    permit: UserPermit,
     send: impl FnOnce(FrameSender) -> F,
 ) -> Body
 where

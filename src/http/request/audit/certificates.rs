@@ -11,16 +11,16 @@ use super::text::cut;
 use super::{AuditRecord, Kind, outcome_name};
 use crate::ApiState;
 use crate::request::parse::time::rfc3339;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::Outcome;
 
 /// When a refused certificate was last reported, and how many were refused since.
 #[derive(Debug, Default)]
-pub(crate) struct RefusedCertificates(Mutex<Option<(Moment, u64)>>);
+pub(crate) struct RefusedCertificates(Mutex<Option<(Instant, u64)>>);
 
 impl RefusedCertificates {
     /// Counts a refusal. If it is to be reported, returns how many were not since the last report.
-    fn count(&self, now: Moment) -> Option<u64> {
+    fn count(&self, now: Instant) -> Option<u64> {
         let mut last = self.0.lock();
         if let Some((at, unreported)) = last.as_mut()
             && now.since(*at) < AUDIT_CERTIFICATE_PAUSE

@@ -42,7 +42,7 @@ impl AuditFiles {
 
     /// Appends a line. If no new file can be begun, only an administrative record is added to the old one.
     pub(super) fn write(&mut self, kind: Kind, line: &[u8]) -> io::Result<()> {
-        match self.make_room(line.len()) {
+        match self.make_capacity(line.len()) {
             Err(error) if kind != Kind::Admin => Err(error),
             _ => self.series.file.write_all(line),
         }
@@ -80,7 +80,7 @@ impl AuditFiles {
         all.into_iter().try_for_each(|(line, number)| self.write_final(number, Kind::Admin, &line))
     }
 
-    fn make_room(&mut self, bytes: usize) -> io::Result<()> {
+    fn make_capacity(&mut self, bytes: usize) -> io::Result<()> {
         if !self.series.is_full(bytes)? {
             return Ok(());
         }

@@ -132,8 +132,8 @@ impl AuditedRequest {
         let known = Arc::clone(&self.known);
         let noted = std::mem::take(request.body_mut()).map_frame(move |frame| {
             let body = &mut known.notes.lock().body;
-            let room = ADMIN_BODY_BYTES_MAX.saturating_sub(body.len());
-            body.extend(frame.data_ref().into_iter().flatten().take(room));
+            let capacity_left = ADMIN_BODY_BYTES_MAX.saturating_sub(body.len());
+            body.extend(frame.data_ref().into_iter().flatten().take(capacity_left));
             frame
         });
         *request.body_mut() = Body::new(noted);

@@ -332,7 +332,7 @@ async fn refused_certificates_are_recorded_at_a_limited_rate() {
 }
 
 #[test]
-fn refusals_that_fill_the_queue_are_counted_and_leave_room() {
+fn refusals_that_fill_the_queue_are_counted_and_leave_capacity() {
     let (log, queue) = AuditLog::with_queue(false);
     (0..AUDIT_QUEUE_RECORDS + 3).for_each(|_| log.add(AuditRecord::default()));
     log.add(AuditRecord { kind: Kind::Admin, ..AuditRecord::default() });

@@ -22,7 +22,7 @@ use crate::request::parameters::query::{KEY, KEY64, PREFIX, PREFIX64};
 use crate::request::parse::{Query, lock_of};
 use tetrarch_model::end_of_prefix;
 use tetrarch_model::etcd::Span;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_wire::TRACE_RANGE;
 
 /// Collects the keys of a request, and records them when its last clone is dropped.
@@ -34,7 +34,7 @@ struct Collected {
     recordings: Vec<Arc<Recording>>,
     /// Each key, and whether it is the prefix of a range.
     keys: BTreeSet<(Bytes, bool)>,
-    answered: Option<(FinishedRecord, (Moment, Moment))>,
+    answered: Option<(FinishedRecord, (Instant, Instant))>,
     /// The bytes of the response, if they are counted while it is sent.
     sent: Option<u64>,
 }
@@ -80,7 +80,7 @@ impl KeyTrace {
         self.add(whole.or(span.from.get(..common)).unwrap_or_default(), true);
     }
 
-    pub(super) fn answered(&self, record: FinishedRecord, span: (Moment, Moment)) {
+    pub(super) fn answered(&self, record: FinishedRecord, span: (Instant, Instant)) {
         self.0.lock().answered = Some((record, span));
     }
 

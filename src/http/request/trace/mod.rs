@@ -30,7 +30,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant as TokioInstant, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::parse::{Query, namespace_path};
@@ -46,7 +46,7 @@ use crate::request::parameters::sets;
 use crate::request::response_headers::KvHeaders;
 use record::{PendingRecord, op};
 use tetrarch_runtime::limits::TRACE_RECORDS_MAX;
-use tetrarch_runtime::{Env, Moment};
+use tetrarch_runtime::{Env, Instant};
 use tetrarch_service::Outcome;
 use tetrarch_wire::{
     NDJSON, TRACE_PER_KEY, TRACE_VERSION, TraceEnd, TraceHead, TraceMissed, TraceRecord,
@@ -71,7 +71,7 @@ pub(crate) struct TraceRecorder(Arc<Mutex<Vec<Arc<Recording>>>>);
 #[derive(Debug)]
 struct Recording {
     namespace: String,
-    began: Moment,
+    began: Instant,
     salt: Option<u64>,
     is_per_key: bool,
     queue: mpsc::Sender<TraceRecord>,
@@ -124,7 +124,7 @@ impl TraceRecorder {
         &self,
         namespace: &str,
         lines: &[FinishedRecord],
-        span: (Moment, Moment),
+        span: (Instant, Instant),
     ) {
         let recordings = self.recordings(namespace, true);
         lines.iter().for_each(|line| line.add_to(&recordings, span));
@@ -156,7 +156,7 @@ impl TraceRecorder {
 
 impl TracedRequest {
     /// Adds the answered request to the recordings.
-    pub(crate) fn answered(self, response: &Response, outcome: Outcome, span: (Moment, Moment)) {
+    pub(crate) fn answered(self, response: &Response, outcome: Outcome, span: (Instant, Instant)) {
         let answered = self.record.answered(response, outcome);
         answered.add_to(&self.recordings, span);
         if let Some(keys) = self.keys {
@@ -229,7 +229,7 @@ pub(crate) async fn trace(
     let guard = guard.ok_or_else(|| {
         HttpError::overloaded("this node is at its limit of concurrent recordings")
     })?;
-    let lines = lines(head, guard, receiver, Instant::now() + duration, max, env.clone());
+    let lines = lines(head, guard, receiver, TokioInstant::now() + duration, max, env.clone());
     let mut response = Response::new(Body::from_stream(lines));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(NDJSON));
@@ -246,7 +246,7 @@ fn lines(
     head: TraceHead,
     guard: RecordingGuard,
     mut receiver: mpsc::Receiver<TraceRecord>,
-    until: Instant,
+    until: TokioInstant,
     max: u64,
     env: Env,
 ) -> impl futures_util::Stream<Item = Result<Bytes, Infallible>> {
@@ -259,13 +259,13 @@ fn lines(
             if records >= max {
                 break "records";
             }
-            let tick = until.min(Instant::now() + TRACE_TICK);
+            let tick = until.min(TokioInstant::now() + TRACE_TICK);
             let record = tokio::select! {
                 biased;
                 () = env.tasks.waits_ended() => break "stopping",
                 record = receiver.recv() => record,
                 () = sleep_until(tick) => {
-                    if Instant::now() >= until {
+                    if TokioInstant::now() >= until {
                         break "time";
                     }
                     // The empty line shows the client that the recording goes on, and this node
@@ -286,11 +286,11 @@ fn lines(
             while let Some(record) = next {
                 line(&mut text, &record);
                 records += 1;
-                let room = records < max && text.len() < CHUNK_BYTES;
-                next = room.then(|| receiver.try_recv().ok()).flatten();
+                let capacity_left = records < max && text.len() < CHUNK_BYTES;
+                next = capacity_left.then(|| receiver.try_recv().ok()).flatten();
             }
             yield Ok(Bytes::from(text));
-            if Instant::now() >= until {
+            if TokioInstant::now() >= until {
                 break "time";
             }
         };

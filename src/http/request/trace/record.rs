@@ -21,7 +21,7 @@ use crate::limits::{TRACE_PEEK_BYTES, TRACE_TAG_BYTES_MAX};
 use crate::request::key_selection::{key_address, text_or_64};
 use crate::request::parameters::query::READ;
 use crate::request::parameters::{Names, ParameterSet, sets};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 use tetrarch_service::Outcome;
 use tetrarch_wire::{
     self as wire, BatchResult, JSON_PATCH, KV_CONTEXT, KV_OP, KV_RECEIPT, MERGE_PATCH, TraceRecord,
@@ -172,10 +172,10 @@ impl FinishedRecord {
     }
 
     /// Adds the record to the recordings that have room, and counts it as missed in the others.
-    pub(super) fn add_to(&self, recordings: &[Arc<Recording>], span: (Moment, Moment)) {
+    pub(super) fn add_to(&self, recordings: &[Arc<Recording>], span: (Instant, Instant)) {
         for recording in recordings {
-            if let Ok(room) = recording.queue.try_reserve() {
-                room.send(self.for_recording(recording.began, span, recording.salt));
+            if let Ok(capacity_left) = recording.queue.try_reserve() {
+                capacity_left.send(self.for_recording(recording.began, span, recording.salt));
             } else {
                 recording.missed.fetch_add(1, Ordering::Relaxed);
             }
@@ -186,11 +186,11 @@ impl FinishedRecord {
     /// a salt.
     fn for_recording(
         &self,
-        began: Moment,
-        span: (Moment, Moment),
+        began: Instant,
+        span: (Instant, Instant),
         salt: Option<u64>,
     ) -> TraceRecord {
-        let micros = |from: Moment, to: Moment| {
+        let micros = |from: Instant, to: Instant| {
             u64::try_from(to.since(from).as_micros()).unwrap_or(u64::MAX)
         };
         let mut record = self.record.clone();
@@ -222,8 +222,8 @@ impl ObservedBody {
         self.bytes.fetch_add(u64::try_from(data.len()).unwrap_or(u64::MAX), Ordering::Relaxed);
         if keeps_head {
             let mut head = self.head.lock();
-            let room = TRACE_PEEK_BYTES.saturating_sub(head.len()).min(data.len());
-            head.extend_from_slice(data.get(..room).unwrap_or_default());
+            let capacity_left = TRACE_PEEK_BYTES.saturating_sub(head.len()).min(data.len());
+            head.extend_from_slice(data.get(..capacity_left).unwrap_or_default());
         }
     }
 }

@@ -105,11 +105,11 @@ impl StoredReply {
 
 impl Record {
     pub(super) fn encode(&self, reply: &[u8]) -> Bytes {
-        codec::seal(self, &[reply])
+        codec::encode(self, &[reply])
     }
 
     pub(super) fn decode(row: &Bytes) -> Result<(Self, Bytes), CodecError> {
-        codec::open(WHAT_RECORD, row)
+        codec::decode(WHAT_RECORD, row)
     }
 }
 
@@ -151,14 +151,14 @@ impl ListEntry {
 
     /// Returns a list with this entry at its end.
     pub(super) fn append_to(&self, list: Option<&[u8]>) -> Bytes {
-        let entry = codec::seal_as(Self::version(self.has_further_keys), self);
+        let entry = codec::encode_as(Self::version(self.has_further_keys), self);
         [list.unwrap_or_default(), &entry].concat().into()
     }
 
     /// Returns the first entry of a list, and the rest of the list.
     pub(super) fn split_first(list: &Bytes) -> Result<(Self, Bytes), CodecError> {
         let has_further_keys = list.first() == Some(&FURTHER_KEYS_VERSION);
-        let (entry, rest) = codec::open_as(Self::version(has_further_keys), WHAT_LIST, list)?;
+        let (entry, rest) = codec::decode_as(Self::version(has_further_keys), WHAT_LIST, list)?;
         Ok((Self { has_further_keys, ..entry }, rest))
     }
 
@@ -191,7 +191,7 @@ pub(super) struct GroupCounts {
 
 impl GroupCounts {
     pub(super) fn of_row(row: Option<&Bytes>) -> Result<Self, CodecError> {
-        row.map_or_else(|| Ok(Self::default()), |row| codec::open_whole(WHAT_COUNTS, row))
+        row.map_or_else(|| Ok(Self::default()), |row| codec::decode_whole(WHAT_COUNTS, row))
     }
 
     pub(super) const fn has_records(&self) -> bool {
@@ -235,7 +235,7 @@ struct Cached<T> {
 
 impl<T: Copy + Default + PartialEq + Serialize + DeserializeOwned> Cached<T> {
     fn read(view: &dyn View, key: &[u8]) -> Result<Self, ApplyError> {
-        let row = view.get(key)?.map(|row| codec::open_whole::<T>(WHAT_COUNTS, &row));
+        let row = view.get(key)?.map(|row| codec::decode_whole::<T>(WHAT_COUNTS, &row));
         let stored = row.transpose()?.unwrap_or_default();
         Ok(Self { stored, now: stored })
     }
@@ -243,7 +243,7 @@ impl<T: Copy + Default + PartialEq + Serialize + DeserializeOwned> Cached<T> {
     fn flush(&mut self, key: impl FnOnce() -> Bytes) -> Option<Effect> {
         (self.now != self.stored).then(|| {
             self.stored = self.now;
-            Effect::plain(key(), (self.now != T::default()).then(|| codec::seal(&self.now, &[])))
+            Effect::plain(key(), (self.now != T::default()).then(|| codec::encode(&self.now, &[])))
         })
     }
 }
@@ -260,7 +260,9 @@ fn namespace_counts_key(namespace: NamespaceId) -> Bytes {
 pub fn stored_count(namespace: Option<NamespaceId>, get: impl Fn(&[u8]) -> Option<Bytes>) -> u64 {
     let key = namespace.map_or(Bytes::from_static(GROUP_COUNTS_KEY), namespace_counts_key);
     // Both kinds of counts begin with this number.
-    get(&key).and_then(|row| codec::open(WHAT_COUNTS, &row).ok()).map_or(0, |(records, _)| records)
+    get(&key)
+        .and_then(|row| codec::decode(WHAT_COUNTS, &row).ok())
+        .map_or(0, |(records, _)| records)
 }
 
 impl CountsCache {

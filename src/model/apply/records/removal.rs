@@ -99,7 +99,7 @@ fn uncount_large(counts: &mut NamespaceCounts, index: u64, bytes: u64) {
 
 /// Removes the oldest large replies of a namespace if one more would exceed their limit: some more
 /// than necessary, to scan less often.
-pub(super) fn make_room(
+pub(super) fn make_capacity(
     batch: &mut EntryWriteBatch<'_>,
     namespace: NamespaceId,
     bytes: u64,

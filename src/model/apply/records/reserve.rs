@@ -31,7 +31,7 @@ fn row_key(asked: &RequestV2) -> Option<Bytes> {
 }
 
 fn read(view: &dyn View, key: &[u8], expired: u64) -> Result<Option<Taken>, ApplyError> {
-    let taken = view.get(key)?.map(|row| codec::open_whole::<Taken>("reserve of records", &row));
+    let taken = view.get(key)?.map(|row| codec::decode_whole::<Taken>("reserve of records", &row));
     Ok(taken.transpose()?.filter(|taken| taken.first_index > expired))
 }
 
@@ -63,6 +63,6 @@ pub(super) fn count(
     let mut taken =
         read(batch.view, &key, expired)?.unwrap_or(Taken { first_index: batch.index, records: 0 });
     taken.records += 1;
-    batch.put(key, Some(codec::seal(&taken, &[])));
+    batch.put(key, Some(codec::encode(&taken, &[])));
     Ok(true)
 }

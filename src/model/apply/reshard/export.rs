@@ -13,8 +13,8 @@ use crate::lease::{LeaseId, LeaseRow};
 use crate::lease_clock::{ClockReading, stated_start_ms};
 use crate::reshard::{GroupUsage, MovedLease, MovedRow, Summary};
 use crate::rows::{
-    DATA, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LEASE, LEASE_MARK, LOCK, RECORD, kind_rows,
-    lease_mark_key, lease_user_key, split_lease_key, split_numbered,
+    DATA, ETCD_PARTITION, ETCD_PAST, IDEMPOTENCY, LEASE, LEASE_CHECKPOINT, LOCK, RECORD, kind_rows,
+    lease_checkpoint_key, lease_user_key, split_lease_key, split_numbered,
 };
 use tetrarch_runtime::planted::{self, Bug};
 
@@ -149,10 +149,13 @@ impl Exporter<'_> {
         let reading = ClockReading::read(self.view)?;
         let mut start = stated_start_ms(row.renewed);
         if start.is_none() {
-            let marks =
-                self.view.scan(&lease_mark_key(row.renewed), &kind_rows(LEASE_MARK).1, 1)?;
+            let marks = self.view.scan(
+                &lease_checkpoint_key(row.renewed),
+                &kind_rows(LEASE_CHECKPOINT).1,
+                1,
+            )?;
             let time =
-                marks.first().map(|(_, time)| codec::open_whole("mark of the lease clock", time));
+                marks.first().map(|(_, time)| codec::decode_whole("mark of the lease clock", time));
             start = time.transpose()?;
         }
         let age_ms = start.map_or(0, |start| reading.time_ms.saturating_sub(start));

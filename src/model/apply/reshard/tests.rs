@@ -59,7 +59,8 @@ impl Group {
             (Command::decode(&command.encode()).unwrap(), MetadataCache::default());
         let Outcome { reply, effects, .. } =
             crate::apply(&mut cache, self, self.index, &command).unwrap();
-        let changed = effects.iter().filter(|it| !it.is_mark()).map(|it| it.key.clone()).collect();
+        let changed =
+            effects.iter().filter(|it| !it.is_control_record()).map(|it| it.key.clone()).collect();
         for effect in effects.into_iter().chain(cache.flush()) {
             match effect.value {
                 Some(row) => self.rows.insert(effect.key, row),

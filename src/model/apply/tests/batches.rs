@@ -1,7 +1,7 @@
 //! Batches of transactions in two groups, compared with the same transactions one after the other in one group.
 
+mod control_records;
 mod fencing;
-mod marks;
 
 use super::*;
 use crate::NodeId;
@@ -11,7 +11,7 @@ use crate::transaction::batch::{Batch, Candidate, Decide, Member, Verdict};
 use crate::transaction::{Commit, Prepare, Settle, TxnId, TxnPart, TxnStatus};
 use tetrarch_runtime::Rng;
 
-/// The keys of the home, and those of the participant.
+/// The keys of the primary, and those of the participant.
 const KEYS: [[&str; 2]; 2] = [["a", "b"], ["x", "y"]];
 
 fn id(position: usize) -> TxnId {
@@ -54,7 +54,7 @@ fn batch(parts: impl IntoIterator<Item = Txn>, decide: Option<Decide>) -> Comman
         quoted_key: None,
     };
     let members = parts.into_iter().enumerate().map(member).collect();
-    let asked = Batch { home: slot(0), waits: true, known_index: 0, members, decide };
+    let asked = Batch { primary: slot(0), waits: true, known_index: 0, members, decide };
     command(None, Action::Batch(spread(), Box::new(asked)))
 }
 
@@ -78,7 +78,7 @@ fn finish(position: usize, intent: u64, succeeded: bool) -> Command {
 }
 
 fn prepare(position: usize, txn: Txn) -> Command {
-    let asked = Prepare { part: part(position, txn), home: slot(0), waits: true };
+    let asked = Prepare { part: part(position, txn), primary: slot(0), waits: true };
     command(None, Action::Prepare(spread(), Box::new(asked)))
 }
 
@@ -101,7 +101,7 @@ fn random_part(rng: &Rng, keys: [&'static str; 2]) -> Txn {
 }
 
 /// Prepares and decides transactions, of which some are withdrawn or aborted in between.
-fn decide(rng: &Rng, [home, other]: &mut [Group; 2], txns: &[[Txn; 2]]) -> Vec<Verdict> {
+fn decide(rng: &Rng, [primary, other]: &mut [Group; 2], txns: &[[Txn; 2]]) -> Vec<Verdict> {
     let votes = verdicts(other, &batch(txns.iter().map(|it| it[1].clone()), None));
     let candidate = |(position, verdict)| {
         let Verdict::Prepared(ballot) = verdict else { panic!("{verdict:?}") };
@@ -113,9 +113,9 @@ fn decide(rng: &Rng, [home, other]: &mut [Group; 2], txns: &[[Txn; 2]]) -> Vec<V
     };
     let candidates = votes.into_iter().enumerate().map(candidate).collect();
     let aborted = 1 + usize::try_from(rng.below(9)).unwrap();
-    home.run(&Command::Settle(Settle::Resolve(id(aborted))));
+    primary.run(&Command::Settle(Settle::Resolve(id(aborted))));
     let decide = Decide { coordinator: NodeId(1), candidates, forget: Vec::new() };
-    let decided = verdicts(home, &batch(txns.iter().map(|it| it[0].clone()), Some(decide)));
+    let decided = verdicts(primary, &batch(txns.iter().map(|it| it[0].clone()), Some(decide)));
     assert_eq!([&decided[6], &decided[aborted]], [&Verdict::Later; 2]);
     assert_ne!(decided[0], Verdict::Later, "the first member depends on none");
     decided
@@ -211,7 +211,7 @@ fn only_commands_of_transactions_hold_locks() {
     assert_eq!(kind(Command::Settle(Settle::Forget(Vec::new()))), (false, false));
     assert_eq!(kind(request(write.clone())), (false, false));
     let part = part(0, only(add("a")));
-    let prepare = Prepare { part: part.clone(), home: slot(0), waits: true };
+    let prepare = Prepare { part: part.clone(), primary: slot(0), waits: true };
     let commit =
         Commit { part, known_index: 0, vote: None, intents: Vec::new(), forget: Vec::new() };
     for (action, holds) in [

@@ -11,7 +11,7 @@ fn group_with(leases: u64, free: u64) -> Group {
     let mut group = Group::new();
     let totals = GroupTotals { leases, ..GroupTotals::default() };
     group.rows.rows.insert(TOTALS_KEY.into(), totals.encode());
-    let used = codec::seal(&(GRANTED_LEASES_RESERVE - free), &[]);
+    let used = codec::encode(&(GRANTED_LEASES_RESERVE - free), &[]);
     group.rows.rows.insert(vec![LEASE_RESERVE].into(), used);
     group
 }

@@ -10,8 +10,8 @@ use crate::rows::lease_user_key;
 #[test]
 fn record_counted_from_an_outdated_reading_has_no_effect() {
     let mut group = Group::new();
-    let record = |previous, time_ms, mark, unused_marks| {
-        Command::LeaseClock(ClockRecord { previous, time_ms, mark: Some(mark), unused_marks })
+    let record = |previous, time_ms, mark, unused_checkpoints| {
+        Command::LeaseClock(ClockRecord { previous, time_ms, mark: Some(mark), unused_checkpoints })
     };
     group.run(&record(0, 100, (1, 90), vec![]));
     let first = group.index;

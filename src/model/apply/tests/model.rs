@@ -180,7 +180,7 @@ fn check_outcome(before: &Rows, outcome: &Outcome, command: &Command) {
     ) {
         assert!(outcome.effects.is_empty());
     }
-    for effect in outcome.effects.iter().filter(|effect| !effect.is_mark()) {
+    for effect in outcome.effects.iter().filter(|effect| !effect.is_control_record()) {
         // Every change in a namespace with a change history is recorded, except purges.
         let data = split_data_key(&effect.key).is_some_and(|(ns, _)| ns == spread().id);
         let purged = matches!(command, Command::Maintenance(_)) && effect.value.is_none();

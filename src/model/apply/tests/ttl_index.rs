@@ -3,8 +3,8 @@
 use super::*;
 use crate::limits::{LEASES_MAX, MAINTENANCE_BYTES_MAX};
 use crate::rows::{LEASE, TOTALS_KEY, TTL_INDEX, split_lease_key};
+use crate::ttl_control_record::TtlControlRecord;
 use crate::ttl_index::{IndexTtls, TtlEntry, TtlStart, TtlSummary};
-use crate::ttl_mark::TtlMark;
 use crate::{ClockReading, ClockRecord, GroupTotals, LeaseOp, LeaseRow, Maintenance};
 
 /// Returns the command that indexes all keys at a time.
@@ -69,8 +69,8 @@ fn plain_put_marks_only_an_indexed_ttl() {
     let mut group = Group::new();
     let write = |group: &mut Group, expiry| {
         let outcome = group.outcome(&request(Action::Key(spread(), put_on("a", "1", expiry))));
-        let mark = outcome.effects.into_iter().find(Effect::is_mark);
-        mark.map(|it| TtlMark::decode(&it.history.unwrap().before.unwrap()).unwrap())
+        let mark = outcome.effects.into_iter().find(Effect::is_control_record);
+        mark.map(|it| TtlControlRecord::decode(&it.history.unwrap().before.unwrap()).unwrap())
     };
     write(&mut group, KeyExpiry::Ttl(900));
     assert_eq!(write(&mut group, KeyExpiry::None), None, "this may be an earlier format");
@@ -80,7 +80,7 @@ fn plain_put_marks_only_an_indexed_ttl() {
     }
     group.run(&index_all(&group.rows, 400));
     let row = group.row(&spread(), "a").unwrap();
-    let expected = TtlMark(vec![(row.lease.unwrap(), row.modified_ms + 600)]);
+    let expected = TtlControlRecord(vec![(row.lease.unwrap(), row.modified_ms + 600)]);
     assert_eq!(write(&mut group, KeyExpiry::None), Some(expected));
 }
 

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{has_room, is_aborted, locks_of, marks, rejection, store_intent, vote};
+use super::{has_capacity, is_aborted, locks_of, rejection, store_intent, vote};
+use crate::apply::transaction::control_records;
 use crate::apply::write_batch::{Changes, EntryWriteBatch};
 use crate::apply::{ApplyError, records};
 use crate::command::Command;
+use crate::control_record::Committed;
 use crate::id::Slot;
 use crate::limits::{DECISIONS_MAX, TXN_BATCH_MEMBERS_MAX, TXN_BATCH_RESULT_BYTES_MAX};
-use crate::mark::Committed;
 use crate::op::{Compare, KeyOp, NamespaceSpec, Precondition, RowTest, TxnOp, WriteIndex};
 use crate::reply::Reply;
 use crate::transaction::batch::{Ballot, Batch, Decide, Member, Positions, Verdict, of_branch};
@@ -42,12 +43,12 @@ struct Chain<'a> {
     /// What no later member may use: idempotency keys, and keys with a new lease, which could end between two
     /// members.
     closed: BTreeSet<KeyHash>,
-    /// At the home: the intents of the committed members in all groups.
+    /// At the primary: the intents of the committed members in all groups.
     committed: Vec<(Slot, u64)>,
     result_bytes: usize,
 }
 
-/// Applies a batch at a participant or at the home.
+/// Applies a batch at a participant or at the primary.
 pub(in crate::apply) fn run(
     entry: &mut EntryWriteBatch<'_>,
     command: &Command,
@@ -62,7 +63,7 @@ pub(in crate::apply) fn run(
     let (Command::RequestV2(outer), true) = (command, is_valid) else {
         return Ok(TxnStatus::Aborted);
     };
-    if !has_room(entry, asked.members.len())?
+    if !has_capacity(entry, asked.members.len())?
         || (candidates > 0
             && entry.metadata.decisions.get(entry.view)?.len() + candidates > DECISIONS_MAX)
     {
@@ -85,7 +86,7 @@ pub(in crate::apply) fn run(
         }
     };
     entry.clear();
-    marks::decided(entry, space, &chain.committed)?;
+    control_records::decided(entry, space, &chain.committed)?;
     for Admitted { command, locks, .. } in chain.members {
         store_intent(entry, locks, &command)?;
     }
@@ -126,7 +127,7 @@ impl<'a> Chain<'a> {
         })
     }
 
-    /// Decides all candidates at the home, and prepares the home's parts of those that it commits.
+    /// Decides all candidates at the primary, and prepares the primary's parts of those that it commits.
     fn decide(
         &mut self,
         entry: &mut EntryWriteBatch<'_>,
@@ -152,14 +153,16 @@ impl<'a> Chain<'a> {
             let decided = own.and_then(|own| {
                 let others = candidate.ballots.iter().map(|(slot, ballot)| (*slot, ballot));
                 let ballots: Vec<_> =
-                    own.iter().map(|it| (asked.home, &it.ballot)).chain(others).collect();
+                    own.iter().map(|it| (asked.primary, &it.ballot)).chain(others).collect();
                 let succeeded = outcomes.count(&ballots, self.space)?;
                 let intents = ballots.iter().map(|(slot, ballot)| (*slot, ballot.intent)).collect();
                 if let Some(own) = own {
                     self.append(entry, own, Some(succeeded));
                 }
-                let outcome =
-                    Committed { succeeded, decided_at: marks::decided_at(entry, self.space) };
+                let outcome = Committed {
+                    succeeded,
+                    decided_at: control_records::decided_at(entry, self.space),
+                };
                 Ok(Decision { id, coordinator: *coordinator, outcome, intents })
             });
             let outcome = decided.as_ref().ok().map(|decision| decision.outcome.succeeded);
@@ -257,11 +260,11 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// What the home has decided so far.
+/// What the primary has decided so far.
 struct Outcomes {
     /// For each participant, the members whose writes are not those that it has assumed.
     refuted: BTreeMap<Slot, Positions>,
-    /// The bytes of the namespace at the home, plus the growth of the committed members.
+    /// The bytes of the namespace at the primary, plus the growth of the committed members.
     used: u64,
     result_bytes: usize,
 }
@@ -291,7 +294,7 @@ impl Outcomes {
         }
         let (growth, result_bytes) =
             (trial.growth, self.result_bytes.saturating_add(trial.result_bytes));
-        // A rejection may name an ETag, and needs a record at the transaction's own home.
+        // A rejection may name an ETag, and needs a record at the transaction's own primary.
         if trial.result_bytes > TXN_BATCH_RESULT_BYTES_MAX
             || rejection(trial, space, self.used).is_some()
         {

@@ -222,17 +222,17 @@ impl Cluster {
         }
     }
 
-    /// Returns the reply of the home, with all results if it has committed, and the records of all groups.
+    /// Returns the reply of the primary, with all results if it has committed, and the records of all groups.
     fn across_groups(
         &mut self,
         parts: &[(Slot, TxnPart)],
         key: &Key,
     ) -> (Reply, Vec<Option<StoredPart>>) {
-        let ((home, own), others) = parts.split_first().unwrap();
+        let ((primary, own), others) = parts.split_first().unwrap();
         let (space, id) = (self.space(), own.id);
         let (mut sum, mut intents, mut records) = (Some(Vote::default()), Vec::new(), Vec::new());
         for (slot, part) in others {
-            let prepare = Prepare { part: part.clone(), home: *home, waits: false };
+            let prepare = Prepare { part: part.clone(), primary: *primary, waits: false };
             let (reply, record) =
                 self.propose(*slot, Action::Prepare(space, prepare.into()), Some(key));
             records.push(record);
@@ -246,7 +246,7 @@ impl Cluster {
         let (part, known_index, forget) = (own.clone(), u64::MAX, Vec::new());
         let commit = Commit { part, known_index, vote: sum, intents: intents.clone(), forget };
         let (mut reply, record) =
-            self.propose(*home, Action::Commit(space, commit.into()), Some(key));
+            self.propose(*primary, Action::Commit(space, commit.into()), Some(key));
         records.insert(0, record);
         if let Reply::Txn(TxnReply { succeeded, results, failed: None, .. }) = &mut reply {
             let positions = |part: &TxnPart| part.positions[usize::from(!*succeeded)].clone();

@@ -29,7 +29,7 @@ pub(super) fn version_2(action: Action) -> Command {
 }
 
 fn prepare_of(space: NamespaceSpec, part: TxnPart) -> Command {
-    version_2(Action::Prepare(space, Box::new(Prepare { part, home: SLOT, waits: true })))
+    version_2(Action::Prepare(space, Box::new(Prepare { part, primary: SLOT, waits: true })))
 }
 
 fn commit_of(space: NamespaceSpec, part: TxnPart, intents: Vec<(Slot, u64)>) -> Command {
@@ -127,7 +127,7 @@ fn batch_of(space: NamespaceSpec, first: u8, key: u8, ops: [WriteOp; 2], decides
     let candidates = members.iter().map(candidate).collect();
     let decide =
         decides.then_some(Decide { coordinator: NodeId(1), candidates, forget: Vec::new() });
-    let batch = Batch { home: SLOT, waits: true, known_index: 0, members, decide };
+    let batch = Batch { primary: SLOT, waits: true, known_index: 0, members, decide };
     version_2(Action::Batch(space, Box::new(batch)))
 }
 

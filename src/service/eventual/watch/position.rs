@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::gone;
-use crate::cursor::{CursorError, CursorScope, EVENTUAL_WATCH, check_scope, open, seal};
+use crate::cursor::{CursorError, CursorScope, EVENTUAL_WATCH, check_scope, decode, encode};
 use crate::error::{ErrorKind, ServiceError};
 use crate::watch::limits::WATCH_CURSOR_RUNS;
 use tetrarch_eventual::{FeedPosition, LocalPosition};
@@ -93,7 +93,7 @@ impl Position {
         let (local, listing) = (*local, self.listing.clone());
         let cursor =
             Cursor { scope, local, actors, omitted, hash, count, time_ms, read_ms, listing };
-        seal(EVENTUAL_WATCH, &cursor)
+        encode(EVENTUAL_WATCH, &cursor)
     }
 
     /// Parses a cursor at a node that has this vector.
@@ -102,7 +102,7 @@ impl Position {
         scope: CursorScope,
         own: &Vector,
     ) -> Result<Self, ServiceError> {
-        let cursor: Cursor = open(EVENTUAL_WATCH, text).map_err(invalid)?;
+        let cursor: Cursor = decode(EVENTUAL_WATCH, text).map_err(invalid)?;
         check_scope(cursor.scope, scope).map_err(invalid)?;
         let (mut done, mut hash) = (Vector::default(), 0);
         for last in cursor.omitted {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::limits::{BATCH_BLOCKED_KEYS_MAX, BATCH_UNCERTAIN_KEY_MAX};
 use crate::{ErrorKind, Outcome, ServiceError};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The keys on which a batch starts no operation, by their xxh3 hashes.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub struct BlockedKeys(Mutex<Blocked>);
 struct Blocked {
     /// Without an idempotency key: until when the write of each key may take effect. They are few, since a portion
     /// waits for the outcomes of its writes.
-    uncertain: BTreeMap<u64, Moment>,
+    uncertain: BTreeMap<u64, Instant>,
     /// With one: the keys that wait for the retry of the batch.
     awaiting_retry: BTreeSet<u64>,
     /// The latest refusal of such a key, which tells the client how to retry.
@@ -45,12 +45,12 @@ impl BlockedKeys {
     }
 
     /// Records an unknown outcome in a batch without one.
-    pub(super) fn record_unknown(&self, key_hash: u64, now: Moment) {
+    pub(super) fn record_unknown(&self, key_hash: u64, now: Instant) {
         self.0.lock().uncertain.insert(key_hash, now + BATCH_UNCERTAIN_KEY_MAX);
     }
 
     /// Unblocks the keys whose writes can no longer take effect; returns whether any key is still blocked.
-    pub(super) fn expire(&self, now: Moment) -> bool {
+    pub(super) fn expire(&self, now: Instant) -> bool {
         let mut blocked = self.0.lock();
         blocked.uncertain.retain(|_, until| *until > now);
         !blocked.uncertain.is_empty() || !blocked.awaiting_retry.is_empty()

@@ -24,11 +24,11 @@ use tetrarch_model::compat::idempotency_v1;
 use tetrarch_model::{
     Command, GroupId, NamespaceId, OWNED_KEY, Reply, Request, idempotency_row_key,
 };
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// For each group an index that it has committed, and when this node learned that.
 #[derive(Debug, Default)]
-pub(crate) struct KnownIndexes(Mutex<BTreeMap<GroupId, (u64, Moment)>>);
+pub(crate) struct KnownIndexes(Mutex<BTreeMap<GroupId, (u64, Instant)>>);
 
 /// A proposal of version 1 with an idempotency key.
 #[derive(Debug)]

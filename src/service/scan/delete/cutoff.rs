@@ -104,9 +104,9 @@ impl Service {
         let slot = slot_of(entry.id, entry.layout, &range.row_bounds(entry.id).0);
         let notes = Notes { namespace: entry.id, slot, key };
         let present = self.newest_writes(&routes, name, context).await?;
-        let present = codec::seal(&present, &[]);
+        let present = codec::encode(&present, &[]);
         let (first, _) = self.note(name, &notes, &notes.key, present, context).await?;
-        let newest = codec::open_whole("cutoff of a deletion", &first);
+        let newest = codec::decode_whole("cutoff of a deletion", &first);
         Ok(Some(Cutoff { notes, newest: newest.map_err(|error| damaged(&error))? }))
     }
 
@@ -118,9 +118,9 @@ impl Service {
         keys: u64,
         context: &Context,
     ) -> Result<Option<u64>, ServiceError> {
-        let (key, own) = (key_of_count(&notes.key), codec::seal(&keys, &[]));
+        let (key, own) = (key_of_count(&notes.key), codec::encode(&keys, &[]));
         let (first, replayed) = self.note(name, notes, &key, own, context).await?;
-        let keys = codec::open_whole("number of deleted keys", &first);
+        let keys = codec::decode_whole("number of deleted keys", &first);
         Ok(replayed.then_some(keys.map_err(|error| damaged(&error))?))
     }
 

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 use super::{MergeScan, MergedItem, share};
-use crate::cursor::Vector;
+use crate::cursor::SnapshotPosition;
 use crate::limits::SCAN_PAGE_BYTES_MAX;
 use crate::replica_read::first_pages::{FirstPages, GroupAt};
 use crate::replica_read::{PageQuery, ReplicaReadError};
@@ -28,7 +28,7 @@ impl MergeScan {
     }
 
     /// Raises the indexes that the first pages of a new merge must reflect.
-    pub(crate) fn require(&mut self, indexes: &Vector) {
+    pub(crate) fn require(&mut self, indexes: &SnapshotPosition) {
         for cursor in &mut self.cursors {
             cursor.at_least = cursor.at_least.max(indexes.get(&cursor.group).copied().unwrap_or(0));
         }
@@ -63,7 +63,7 @@ impl MergeScan {
         &mut self,
         page: &mut Vec<MergedItem>,
         limit: usize,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<(), ReplicaReadError> {
         loop {
             let bytes: usize = page.iter().map(|merged| merged.item.bytes()).sum();

@@ -41,7 +41,7 @@ impl ReplicaReader for LongValues {
         &self,
         group: GroupId,
         query: ReplicaQuery,
-        deadline: Moment,
+        deadline: Instant,
     ) -> Result<ReplicaResponse, ReplicaReadError> {
         let mut response = self.0.query(group, query, deadline).await?;
         let ReplicaResponse::Page(page) = &mut response else { unreachable!("a page") };
@@ -94,8 +94,8 @@ async fn scan_within(groups: u64, reverse: bool, bytes: usize, reserved: Option<
     let reserved = reserved.unwrap_or_else(|| merge.bytes_max(100, bytes));
     merge.fit_into(reserved, bytes);
     let mut found = Vec::new();
-    while merge.has_more(Moment(0)).await.unwrap() {
-        let taken = merge.take(100, bytes, Moment(0)).await.unwrap();
+    while merge.has_more(Instant(0)).await.unwrap() {
+        let taken = merge.take(100, bytes, Instant(0)).await.unwrap();
         found.extend(taken.into_iter().map(|merged| merged.item.key));
     }
     if reverse {

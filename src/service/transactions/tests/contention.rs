@@ -299,7 +299,7 @@ async fn batch_is_not_proposed_while_its_keys_are_locked() {
 async fn write_that_waits_for_a_lock_holds_up_no_forwarded_batch() {
     let world = World::new();
     let (leader, node) = (Node::start(&world, 1), Node::start(&world, 2));
-    let [(home, group), _, (locked, _)] = keys_in_order(&node);
+    let [(primary, group), _, (locked, _)] = keys_in_order(&node);
     let free = format!("{{{locked}}}free");
     world.silence(Some(group));
     // The first writes meet the lock, and the second ones their queue.
@@ -317,7 +317,7 @@ async fn write_that_waits_for_a_lock_holds_up_no_forwarded_batch() {
         assert_eq!(world.forwards().iter().filter(|to| **to == 1).count(), 4 + (1 + 4) + (1 + 6));
         world.silence(None);
     };
-    let holder = async { leader.txn(all([add(&locked, 100), add(&home, 1)])).await.unwrap() };
+    let holder = async { leader.txn(all([add(&locked, 100), add(&primary, 1)])).await.unwrap() };
     tokio::join!(Box::pin(holder), writes(10), writes(20), release);
     assert_eq!(node.value(&locked).await.unwrap(), "112");
 }

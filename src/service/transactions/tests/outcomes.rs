@@ -12,7 +12,7 @@ fn keyed(service: &Service, is_keyed: bool) -> Context {
     Context { idempotency_key, ..within(service, 1_000) }
 }
 
-/// Sets the keys `a` and `b` to 5, and returns their home and their other group.
+/// Sets the keys `a` and `b` to 5, and returns their primary and their other group.
 async fn open_accounts(node: &Node) -> (GroupId, GroupId) {
     let TxnResult { group, groups, .. } = node.txn(all([add("a", 5), add("b", 5)])).await.unwrap();
     (group, groups.into_iter().find(|other| *other != group).unwrap())
@@ -67,11 +67,11 @@ async fn transaction_that_only_reads_has_no_unknown_outcome() {
 async fn transaction_for_one_group_is_replayed_after_a_split() {
     let world = World::new();
     let node = Node::start(&world, 1);
-    let (home, other) = open_accounts(&node).await;
+    let (primary, other) = open_accounts(&node).await;
     let split = world.catalog.borrow().as_ref().unwrap().groups.clone();
     let mut merged = split.clone();
     let ranges = std::mem::take(&mut merged.get_mut(&other).unwrap().ranges);
-    merged.get_mut(&home).unwrap().ranges.extend(ranges);
+    merged.get_mut(&primary).unwrap().ranges.extend(ranges);
     let set_groups = |groups| {
         world.edit_catalog(|it| {
             (it.groups, it.epoch, it.resharding.founding_groups) = (groups, it.epoch + 1, 8);

@@ -11,8 +11,8 @@ async fn watch_all(service: &Service, since: Since) -> Result<Watch, ServiceErro
 
 /// Asserts that the watch has nothing but bookmarks for this long.
 async fn assert_idle(watch: &mut Watch, time: Duration) {
-    let end = Instant::now() + time;
-    while Instant::now() < end {
+    let end = tokio::time::Instant::now() + time;
+    while tokio::time::Instant::now() < end {
         let next = watch.next().await;
         assert!(matches!(next, Some(WatchEvent::Bookmark { .. })), "{next:?}");
     }

@@ -9,7 +9,7 @@ async fn next_key(watch: &mut Watch) -> Bytes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_initial_state_makes_room_and_then_continues() {
+async fn slow_initial_state_makes_capacity_and_then_continues() {
     let world = World::new();
     let service = world.service(1, true);
     let keys: Vec<String> = (0..20).map(|n| format!("k{n:02}")).collect();

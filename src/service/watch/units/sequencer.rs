@@ -9,18 +9,17 @@
 
 use std::collections::BTreeMap;
 
-use tetrarch_model::mark::{MarkedPart, TxnMark};
+use super::windows::{Next, Read, Stream, Windows};
+use crate::causal_cut::lineage::SlotOwners;
+use crate::causal_cut::txn_control_record;
+use crate::cursor::{OpenUnit, SnapshotPosition};
+use crate::watch::EndReason;
+use crate::watch::position::Position;
+use tetrarch_model::control_record::{DecidedPart, TxnControlRecord};
 use tetrarch_model::{GroupId, Slot};
 use tetrarch_placement::Catalog;
 use tetrarch_runtime::planted::{self, Bug};
 use tetrarch_storage::state::Change;
-
-use super::windows::{Next, Read, Stream, Windows};
-use crate::causal_cut::lineage::SlotOwners;
-use crate::causal_cut::txn_mark;
-use crate::cursor::{OpenUnit, Vector};
-use crate::watch::EndReason;
-use crate::watch::position::Position;
 
 /// What the watch must do before its next step.
 #[derive(Debug, PartialEq, Eq)]
@@ -55,16 +54,16 @@ pub(super) struct Sequencer {
 struct Log {
     /// The last entry that may concern the watch.
     known: u64,
-    /// The entries up to this one have no mark.
+    /// The entries up to this one have no control record.
     unmarked: u64,
-    /// The mark of the entry after that, if it was read.
-    mark: Option<TxnMark>,
+    /// The control record of the entry after that, if it was read.
+    mark: Option<TxnControlRecord>,
 }
 
 #[derive(Debug)]
 struct Unit {
     open: OpenUnit,
-    /// The parts with finishes that are not found yet; `None` until the mark of the head is known.
+    /// The parts with finishes that are not found yet; `None` until the control record of the head is known.
     parts: Option<Vec<Part>>,
     /// The entries so far, ascending.
     entries: Vec<(GroupId, u64)>,
@@ -113,7 +112,7 @@ impl Sequencer {
     }
 
     /// Moves the idle groups to a vector up to which all notifications are noted.
-    pub(super) fn skip_idle(&self, position: &mut Position, noted: &Vector) {
+    pub(super) fn skip_idle(&self, position: &mut Position, noted: &SnapshotPosition) {
         // The position is the view of the initial state.
         if self.open_unit().is_some_and(|open| open.head.is_none()) {
             return;
@@ -182,8 +181,8 @@ impl Sequencer {
         windows: &Windows,
     ) -> Result<bool, Step> {
         let after = position.of_group(group);
-        let unmarked = self.find_mark(group, after, windows)?;
-        match self.mark_after(group, after) {
+        let unmarked = self.find_control_record(group, after, windows)?;
+        match self.control_record_after(group, after) {
             None => match first(windows, Read { group, stream: Stream::Keys, after })? {
                 Next::Entry(index, _) if index <= unmarked => {
                     position.reach(group, index - 1);
@@ -192,15 +191,15 @@ impl Sequencer {
                 Next::Entry(..) => position.reach(group, unmarked),
                 Next::NoneUpTo(index) => position.reach(group, index.min(unmarked)),
             },
-            Some(TxnMark::Decided { parts, .. }) => {
+            Some(TxnControlRecord::Decided { parts, .. }) => {
                 if !self.has_intents(group, parts, position)? {
                     return Ok(false);
                 }
                 self.open(group, None, position);
             }
-            Some(TxnMark::Finished { home, decided_at, .. }) => {
+            Some(TxnControlRecord::Finished { primary, decided_at, .. }) => {
                 let decided_at = decided_at.ok_or(Step::End(EndReason::HistoryOff))?;
-                if position.of_group(self.owner(*home)?) < decided_at {
+                if position.of_group(self.owner(*primary)?) < decided_at {
                     return Ok(false);
                 }
                 position.reach(group, after + 1);
@@ -209,19 +208,25 @@ impl Sequencer {
         Ok(true)
     }
 
-    /// Finds out whether the entry after an index has a mark. Returns the index up to which none has.
-    fn find_mark(&mut self, group: GroupId, after: u64, windows: &Windows) -> Result<u64, Step> {
+    /// Finds out whether the entry after an index has a control record. Returns the index up to which none has.
+    fn find_control_record(
+        &mut self,
+        group: GroupId,
+        after: u64,
+        windows: &Windows,
+    ) -> Result<u64, Step> {
         let log = self.logs.entry(group).or_default();
         if log.unmarked < after || (log.unmarked == after && log.mark.is_none()) {
-            let (index, mark) = next_mark(windows, Read { group, stream: Stream::Marks, after })?;
+            let (index, mark) =
+                next_control_record(windows, Read { group, stream: Stream::Marks, after })?;
             log.unmarked = index - u64::from(mark.is_some());
             log.mark = mark;
         }
         Ok(log.unmarked)
     }
 
-    /// Returns that mark.
-    fn mark_after(&self, group: GroupId, after: u64) -> Option<&TxnMark> {
+    /// Returns that control record.
+    fn control_record_after(&self, group: GroupId, after: u64) -> Option<&TxnControlRecord> {
         self.logs.get(&group).filter(|log| log.unmarked == after)?.mark.as_ref()
     }
 
@@ -232,13 +237,13 @@ impl Sequencer {
     /// Returns whether the position has passed the intents of the next entry of a group, apart from its own.
     fn has_intents(
         &self,
-        home: GroupId,
-        parts: &[MarkedPart],
+        primary: GroupId,
+        parts: &[DecidedPart],
         at: &Position,
     ) -> Result<bool, Step> {
         for part in parts {
             let group = self.owner(part.slot)?;
-            if at.of_group(group) + u64::from(group == home) < part.intent {
+            if at.of_group(group) + u64::from(group == primary) < part.intent {
                 return Ok(false);
             }
         }
@@ -298,14 +303,18 @@ impl Sequencer {
         at: &Position,
         windows: &Windows,
     ) -> Result<Vec<Part>, Step> {
-        self.find_mark(head, at.of_group(head), windows)?;
-        let parts = match self.mark_after(head, at.of_group(head)) {
+        self.find_control_record(head, at.of_group(head), windows)?;
+        let parts = match self.control_record_after(head, at.of_group(head)) {
             None => return Ok(Vec::new()),
-            Some(TxnMark::Decided { parts, .. }) if self.has_intents(head, parts, at)? => parts,
+            Some(TxnControlRecord::Decided { parts, .. })
+                if self.has_intents(head, parts, at)? =>
+            {
+                parts
+            }
             // Only a forged cursor names such a unit.
             Some(_) => return Err(Step::End(EndReason::Broken)),
         };
-        let search = |part: &MarkedPart| {
+        let search = |part: &DecidedPart| {
             self.owner(part.slot).map(|group| Part {
                 read: Read { group, stream: Stream::Marks, after: at.of_group(group) },
                 intent: part.intent,
@@ -318,10 +327,12 @@ impl Sequencer {
     /// Returns the index of the next finish of a part.
     fn next_finish(&self, part: &mut Part, windows: &Windows) -> Result<u64, Step> {
         while part.read.after < self.known(part.read.group) {
-            let (index, mark) = next_mark(windows, part.read)?;
+            let (index, mark) = next_control_record(windows, part.read)?;
             part.read.after = index;
             match mark {
-                Some(TxnMark::Finished { intent, is_recorded, .. }) if intent == part.intent => {
+                Some(TxnControlRecord::Finished { intent, is_recorded, .. })
+                    if intent == part.intent =>
+                {
                     return is_recorded.then_some(index).ok_or(Step::End(EndReason::HistoryOff));
                 }
                 // The intent has ended before the position.
@@ -341,10 +352,13 @@ fn first(windows: &Windows, read: Read) -> Result<Next<'_>, Step> {
 }
 
 /// Returns the next mark and its index, or an index up to which there is none.
-fn next_mark(windows: &Windows, read: Read) -> Result<(u64, Option<TxnMark>), Step> {
+fn next_control_record(
+    windows: &Windows,
+    read: Read,
+) -> Result<(u64, Option<TxnControlRecord>), Step> {
     match first(windows, read)? {
         Next::NoneUpTo(index) => Ok((index, None)),
-        Next::Entry(index, changes) => match changes.first().map(txn_mark) {
+        Next::Entry(index, changes) => match changes.first().map(txn_control_record) {
             Some(Ok(mark)) => Ok((index, Some(mark))),
             _ => Err(Step::End(EndReason::Broken)),
         },

@@ -1,23 +1,22 @@
 //! Starts a watch in units: as an ordinary watch from the cursor of a causal cut.
 //!
-//! Promises: a new watch begins after the transactions that have no marks. A refusal names no cursor to restart from,
+//! Promises: a new watch begins after the transactions that have no control records. A refusal names no cursor to restart from,
 //! which would be no cut.
 
 use std::sync::Arc;
 
-use tetrarch_model::mark::mark_rows;
-use tetrarch_placement::Feature;
-
 use super::sequencer::Sequencer;
 use super::{Units, Windows};
 use crate::causal_cut::lineage::{raised, spans};
-use crate::cursor::{OpenUnit, UnitCursor, Vector, WatchCursor};
+use crate::cursor::{OpenUnit, SnapshotPosition, UnitCursor, WatchCursor};
 use crate::replica_read::{PageQuery, ReplicaQuery, read_page, scan_error};
 use crate::scan::Scan;
 use crate::watch::limits::UNIT_START_ATTEMPTS;
 use crate::watch::start::{WatchStart, initial_from_start};
 use crate::watch::{Since, Watch, WatchRequest, scan_of};
 use crate::{Context, ErrorKind, ExpiredCursor, Service, ServiceError};
+use tetrarch_model::control_record::control_rows;
+use tetrarch_placement::Feature;
 
 impl Service {
     pub(in crate::watch) async fn begin_unit_watch(
@@ -26,7 +25,7 @@ impl Service {
         request: &WatchRequest,
         context: &Context,
     ) -> Result<Watch, ServiceError> {
-        self.require_format(Feature::Marks.min_format(), context).await?;
+        self.require_format(Feature::ControlRecords.min_format(), context).await?;
         let mut attempts =
             if matches!(request.since, Since::Cursor(_)) { 1 } else { UNIT_START_ATTEMPTS };
         loop {
@@ -80,7 +79,7 @@ impl WatchStart<'_> {
         Ok(watch)
     }
 
-    fn first_cursor(&self, at: &Vector) -> UnitCursor {
+    fn first_cursor(&self, at: &SnapshotPosition) -> UnitCursor {
         let Self { service, namespace, request, .. } = *self;
         let query_context = &*service.query_context;
         let query = Scan { query_context, namespace, request: &scan_of(&request.range) }.query();
@@ -97,7 +96,7 @@ impl WatchStart<'_> {
     }
 
     /// Returns the indexes at or after which a new watch begins.
-    async fn first_indexes(&self) -> Result<Vector, ServiceError> {
+    async fn first_indexes(&self) -> Result<SnapshotPosition, ServiceError> {
         let Self { service, namespace, request, context } = *self;
         if request.since == Since::Start {
             return if request.initial { Err(initial_from_start()) } else { self.oldest().await };
@@ -106,7 +105,7 @@ impl WatchStart<'_> {
         let now = service.indexes(&namespace.groups, context).await?;
         if let Some((group, index)) = now.first_key_value() {
             // This node may not know yet that the namespace was deleted.
-            let query = ReplicaQuery::Page(PageQuery::of_keys(mark_rows(namespace.id), *index));
+            let query = ReplicaQuery::Page(PageQuery::of_keys(control_rows(namespace.id), *index));
             let page = read_page(&*queries.reader, *group, query, context.deadline).await;
             let epoch = page.map_err(scan_error)?.epoch;
             if !queries.is_current(namespace, epoch, context.deadline).await? {
@@ -117,20 +116,21 @@ impl WatchStart<'_> {
     }
 
     /// Returns the oldest indexes after which all changes are retained.
-    async fn oldest(&self) -> Result<Vector, ServiceError> {
+    async fn oldest(&self) -> Result<SnapshotPosition, ServiceError> {
         let Self { service, namespace, context, .. } = *self;
         let (_, catalog, _) = Box::pin(service.history_of(&namespace.name, context)).await?;
         let now = service.indexes(&namespace.groups, context).await?;
         if namespace.slot.is_some() {
             let groups = self.oldest_groups(&catalog).await?;
-            let unbounded: Vector = groups.into_iter().map(|group| (group, u64::MAX)).collect();
+            let unbounded: SnapshotPosition =
+                groups.into_iter().map(|group| (group, u64::MAX)).collect();
             return self.floors(&unbounded).await;
         }
         let earliest = namespace.earlier_groups(&catalog).last();
         let groups = earliest.unwrap_or_else(|| namespace.groups.clone());
-        let first: Vector = groups.into_iter().map(|group| (group, 0)).collect();
+        let first: SnapshotPosition = groups.into_iter().map(|group| (group, 0)).collect();
         let all = spans(&catalog, &first, &now)?;
-        let ends: Vector = all.iter().map(|span| (span.group, span.up_to)).collect();
+        let ends: SnapshotPosition = all.iter().map(|span| (span.group, span.up_to)).collect();
         let mut floors = self.floors(&ends).await?;
         for span in &all {
             if floors.get(&span.group) <= Some(&span.after) {

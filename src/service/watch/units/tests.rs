@@ -21,7 +21,8 @@ use crate::{
 /// Returns the units of a watch that learns of entries late, keeps few windows, and often resumes or rewinds.
 fn units_of(logs: &TestLogs, bounds: &(Bytes, Bytes), rng: &mut fastrand::Rng) -> Vec<Vec<Change>> {
     let groups: Vec<GroupId> = logs.end.keys().copied().collect();
-    let (mut position, mut known) = (Position::at(Vector::new()), logs.moments[0].clone());
+    let (mut position, mut known) =
+        (Position::at(SnapshotPosition::new()), logs.instants[0].clone());
     let (mut sequencer, mut windows) = (Sequencer::default(), Windows::default());
     sequencer.set_groups(&logs.catalog, &groups);
     let (mut units, mut unit) = (Vec::new(), Vec::new());
@@ -31,7 +32,7 @@ fn units_of(logs: &TestLogs, bounds: &(Bytes, Bytes), rng: &mut fastrand::Rng) -
             Step::Read(read) => {
                 assert!(read.after >= position.of_group(read.group), "its window may be dropped");
                 let up_to = logs.end[&read.group].min(read.after + rng.u64(1..9));
-                let marks = mark_rows(NAMESPACE);
+                let marks = control_rows(NAMESPACE);
                 let bounds = if read.stream == Stream::Marks { &marks } else { bounds };
                 windows.insert(read, up_to, logs.read(read.group, (read.after, up_to), bounds));
                 windows.trim(|group| position.of_group(group), rng.usize(0..8_000));
@@ -60,7 +61,7 @@ fn units_of(logs: &TestLogs, bounds: &(Bytes, Bytes), rng: &mut fastrand::Rng) -
                     let mut changes = logs.changes.get(group).into_iter().flatten();
                     (*group, changes.find(|it| it.index > *index).map_or(*index, |it| it.index - 1))
                 };
-                let noted: Vector = known.iter().map(before_next).collect();
+                let noted: SnapshotPosition = known.iter().map(before_next).collect();
                 sequencer.skip_idle(&mut position, &noted);
                 let group = groups[rng.usize(..groups.len())];
                 known.insert(group, logs.end[&group].min(known[&group] + rng.u64(1..9)));
@@ -162,7 +163,8 @@ async fn initial_state_includes_a_late_finish() {
     let first = watch(&services[0], Since::Now, true).await.unwrap();
     write_both(&services[0], "2").await;
     // All groups share one index, and the last entry is the finish.
-    let at: Vector = first.namespace.groups.iter().map(|it| (*it, world.index() - 1)).collect();
+    let at: SnapshotPosition =
+        first.namespace.groups.iter().map(|it| (*it, world.index() - 1)).collect();
     let mut cursor = UnitCursor::decode(&first.cursor(), first.namespace.scope()).unwrap();
     cursor.watch.at = (&at).into();
     write_both(&services[0], "3").await;

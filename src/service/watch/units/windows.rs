@@ -8,14 +8,14 @@ use std::collections::VecDeque;
 use tetrarch_model::GroupId;
 use tetrarch_storage::state::Change;
 
-use crate::causal_cut::is_txn_mark;
+use crate::causal_cut::is_txn_control_record;
 use crate::watch::change_buffer::cost;
 use crate::watch::limits::UNIT_WINDOW_OVERHEAD;
 
 /// The changes that a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stream {
-    /// The marks of the namespace's transactions.
+    /// The control records of the namespace's transactions.
     Marks,
     /// The changes of the watched keys.
     Keys,
@@ -65,8 +65,8 @@ impl Windows {
     /// Adds the result of a read, which is complete up to an index.
     pub(super) fn insert(&mut self, read: Read, up_to: u64, mut changes: Vec<Change>) {
         changes.retain(|change| match read.stream {
-            Stream::Marks => is_txn_mark(change),
-            Stream::Keys => !change.is_mark(),
+            Stream::Marks => is_txn_control_record(change),
+            Stream::Keys => !change.is_control_record(),
         });
         changes.shrink_to_fit();
         let bytes = changes.iter().map(cost).sum::<usize>() + UNIT_WINDOW_OVERHEAD;

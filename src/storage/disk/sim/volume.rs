@@ -7,7 +7,7 @@ use super::{Inner, SimDisk, UnsyncedFile};
 
 impl SimDisk {
     /// Limits the size of all files together; `None` removes the limit. Unlike with a budget, the
-    /// removal of a file makes room.
+    /// removal of a file makes space.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.inner.lock().capacity = bytes;
     }
@@ -47,7 +47,7 @@ impl Inner {
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
-        let room = self.capacity.map(|capacity| capacity.saturating_sub(self.used_bytes()));
-        room.into_iter().chain(self.budget).min().unwrap_or(u64::MAX)
+        let free_space = self.capacity.map(|capacity| capacity.saturating_sub(self.used_bytes()));
+        free_space.into_iter().chain(self.budget).min().unwrap_or(u64::MAX)
     }
 }

@@ -127,7 +127,7 @@ fn whole_log_opens_without_a_present_mark() {
 }
 
 #[test]
-fn log_opens_on_a_disk_without_room_for_the_mark() {
+fn log_opens_on_a_disk_without_space_for_the_mark() {
     let disk = written(3);
     truncate(&disk, Path::new(MARK), 0);
     disk.set_budget(Some(0));

@@ -20,11 +20,11 @@ use super::index::{GroupIndex, LogIndex};
 use super::write_queue::WriteQueue;
 use super::{EncodedLogId, Entry, FlushCallback, GroupState, Log, LogMetrics, LogOptions};
 use crate::disk::SimDisk;
-use crate::limits::LOG_ROOM_RETRY;
+use crate::limits::LOG_SPACE_RETRY;
 use crate::{Disk, StorageError};
 use tetrarch_runtime::clock::ManualClock;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Env, Moment, Rng};
+use tetrarch_runtime::{Env, Instant, Rng};
 
 type Outcomes = Arc<Mutex<Vec<(u64, bool)>>>;
 
@@ -242,7 +242,7 @@ fn full_log_accepts_writes_after_space_is_freed() {
     log.drive();
     assert!(is_full(&log), "it does not check for space at every call");
     // No write happens meanwhile, because refused work never reaches the log.
-    clock.advance(LOG_ROOM_RETRY);
+    clock.advance(LOG_SPACE_RETRY);
     log.drive();
     assert!(!is_full(&log));
 }
@@ -332,20 +332,20 @@ fn threaded_log_refuses_work_until_it_has_space() {
     log.append(1, entries(0, 2, 100_000), no_callback());
     while !is_overloaded() {}
     for _ in 0..10 {
-        clock.advance(LOG_ROOM_RETRY);
+        clock.advance(LOG_SPACE_RETRY);
         assert!(is_overloaded() && is_overloaded(), "the disk is still full");
     }
     disk.set_budget(None);
     while is_overloaded() {
-        clock.advance(LOG_ROOM_RETRY);
+        clock.advance(LOG_SPACE_RETRY);
     }
 }
 
 #[test]
 fn group_drop_writes_committed_ids_of_other_groups() {
     let mut queue = WriteQueue::default();
-    queue.save_committed(0, Bytes::from_static(b"7"), Moment(0));
-    queue.save_committed(5, Bytes::from_static(b"9"), Moment(0));
+    queue.save_committed(0, Bytes::from_static(b"7"), Instant(0));
+    queue.save_committed(5, Bytes::from_static(b"9"), Instant(0));
     queue.drop_group(5, no_callback());
     let records = queue.take_queued(usize::MAX).into_iter().filter_map(|write| write.record);
     let committed = Record::Committed { group: 0, committed: Bytes::from_static(b"7") };

@@ -133,12 +133,12 @@ fn full_log_takes_a_deletion_only_if_it_fits_into_the_present_segment() {
     disk.set_budget(Some(0));
     log.append(1, entries(0, 2, 4_800), no_callback());
     log.drive();
-    assert!(is_full(&log) && log.has_room(100));
-    assert!(!log.has_room(6_000));
+    assert!(is_full(&log) && log.has_space(100));
+    assert!(!log.has_space(6_000));
 }
 
 #[tokio::test(start_paused = true)]
-async fn batch_without_a_segment_waits_for_room() {
+async fn batch_without_a_segment_waits_for_space() {
     let disk = SimDisk::new();
     let (log, done) = (open(&disk), Arc::new(Mutex::new(Vec::new())));
     disk.set_budget(Some(0));
@@ -151,9 +151,9 @@ async fn batch_without_a_segment_waits_for_room() {
         );
         log.drive();
     }
-    assert!(done.lock().len() < 20 && !log.has_room(0) && log.poisoned().is_none());
+    assert!(done.lock().len() < 20 && !log.has_space(0) && log.poisoned().is_none());
     disk.set_budget(None);
-    tokio::time::advance(LOG_ROOM_RETRY).await;
+    tokio::time::advance(LOG_SPACE_RETRY).await;
     log.drive();
     assert_eq!(*done.lock(), Vec::from_iter(0..40));
     drop(log);

@@ -1,7 +1,7 @@
 //! Writes the history index in short steps. Adding the files of a new checkpoint and a rebuild are the same work.
 //!
 //! Promises: no failure of a step stops the node. Nothing is written while the disk is short or the state is
-//! overloaded, and the index is removed before any history is given up for room. The database of an earlier
+//! overloaded, and the index is removed before any history is given up for space. The database of an earlier
 //! process is used only after all its rows were compared with its marker: sled may open damaged files with a part
 //! of their rows.
 
@@ -23,7 +23,7 @@ use crate::limits::{
 };
 use crate::state::Inner;
 use crate::window::{Window, successor};
-use tetrarch_runtime::{Moment, causes};
+use tetrarch_runtime::{Instant, causes};
 
 /// The progress of the work on the index.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(super) struct Builder {
     job: Option<Job>,
     /// The next files, the newest one last. The queue keeps none of them on the disk.
     queue: Vec<Weak<HistoryFile>>,
-    paused_until: Moment,
+    paused_until: Instant,
 }
 
 /// Work of several steps.
@@ -50,8 +50,8 @@ impl Inner {
     pub(in crate::state) fn index_history_in_background(&self) {
         let index = &self.history_index;
         if index.dir.as_ref().is_some_and(|dir| dir.exists()) {
-            let has_room = self.measure().pressure() < DiskPressure::Tight;
-            self.change_history_index(|builder| index.reopen(builder, has_room).map(|()| true));
+            let has_space = self.measure().pressure() < DiskPressure::Tight;
+            self.change_history_index(|builder| index.reopen(builder, has_space).map(|()| true));
         }
         while self.check().is_ok() {
             let started = self.env.clock.now();
@@ -79,7 +79,7 @@ impl Inner {
     /// Makes the next step; returns false if there is nothing to do now.
     pub(in crate::state) fn index_history_step(&self) -> bool {
         if self.pressure() >= DiskPressure::Tight {
-            self.remove_history_index_for_room();
+            self.remove_history_index_for_space();
         }
         self.change_history_index(|builder| {
             let is_paused = self.env.clock.now() < builder.paused_until || self.is_overloaded();
@@ -99,8 +99,8 @@ impl Inner {
         })
     }
 
-    /// Removes the index because the disk lacks room; returns whether there was one.
-    pub(in crate::state) fn remove_history_index_for_room(&self) -> bool {
+    /// Removes the index because the disk lacks space; returns whether there was one.
+    pub(in crate::state) fn remove_history_index_for_space(&self) -> bool {
         let index = &self.history_index;
         let builder = index.builder.try_lock_for(HISTORY_INDEX_REMOVAL_WAIT);
         let Some(mut builder) = builder.filter(|_| index.database.read().is_some()) else {
@@ -207,9 +207,9 @@ fn hashes_of(file: &HistoryFile) -> Result<Vec<u64>, StorageError> {
 
 impl HistoryIndex {
     /// Opens the database that an earlier process has closed, or else removes its files.
-    fn reopen(&self, builder: &mut Builder, has_room: bool) -> Result<(), StorageError> {
+    fn reopen(&self, builder: &mut Builder, has_space: bool) -> Result<(), StorageError> {
         let Some(dir) = &self.dir else { return Ok(()) };
-        let Some(marker) = Marker::consume(dir).filter(|_| has_room) else {
+        let Some(marker) = Marker::consume(dir).filter(|_| has_space) else {
             tracing::info!("the history index cannot be reused: rebuilding it in the background");
             return directory::remove(dir);
         };

@@ -224,7 +224,7 @@ fn full_disk_keeps_the_old_checkpoint() {
     let state = prepare(&disk);
     disk.set_budget(Some(1000));
     let files = disk.paths();
-    assert!(matches!(state.checkpoint(1), Err(StorageError::NoRoom { .. })));
+    assert!(matches!(state.checkpoint(1), Err(StorageError::NoSpace { .. })));
     assert_eq!(disk.paths(), files);
     drop(state);
     assert_eq!(check(&disk, &[&at_round(1)], "full disk"), at_round(1));
@@ -237,15 +237,15 @@ fn full_disk_keeps_the_old_checkpoint() {
 }
 
 #[test]
-fn optional_checkpoint_is_refused_without_room() {
+fn optional_checkpoint_is_refused_without_space() {
     let disk = SimDisk::new();
     let state = prepare(&disk);
     disk.set_budget(Some(1000));
-    assert!(matches!(state.checkpoint_if_room(1), Err(StorageError::NoRoom { free: 1000, .. })));
+    assert!(matches!(state.checkpoint_if_space(1), Err(StorageError::NoSpace { free: 1000, .. })));
     disk.set_budget(None);
-    let copy = state.checkpoint_if_room(1).unwrap();
+    let copy = state.checkpoint_if_space(1).unwrap();
     disk.set_budget(Some(1000));
-    let again = state.checkpoint_if_room(1).unwrap();
+    let again = state.checkpoint_if_space(1).unwrap();
     assert_eq!(again.applied(), copy.applied(), "nothing has to be copied");
 }
 

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::fixture::{Fixture, flush_all, put};
 use crate::state::digest::Step;
 use crate::state::{Digest, DigestRange, State};
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
-const LATE: Moment = Moment(u64::MAX);
+const LATE: Instant = Instant(u64::MAX);
 
 fn digest(state: &State) -> Digest {
     state.digest(1, LATE).unwrap().unwrap()
@@ -65,7 +65,7 @@ fn digest_ends_at_deadline() {
     for index in 1..=2000 {
         put(&state, 1, index, &format!("{index}"), Some("v"));
     }
-    assert_eq!(state.digest(1, Moment(0)).unwrap(), None);
+    assert_eq!(state.digest(1, Instant(0)).unwrap(), None);
     assert_eq!(digest(&state).rows, 2000);
     assert_eq!(state.digest(9, LATE).unwrap().unwrap().rows, 0, "nothing is known of this group");
 }

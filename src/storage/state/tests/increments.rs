@@ -10,7 +10,7 @@ use super::fixture::{Fixture, flush_all, merge, put, send, transfer, value_of};
 use crate::budget::DiskPressure;
 use crate::checkpoint::{RowPart, RowReader, RowStream};
 use crate::disk::SimDisk;
-use crate::limits::{GARBAGE_CHECK_EVERY, MERGE_FILES, MERGE_ROOM_RETRY};
+use crate::limits::{GARBAGE_CHECK_EVERY, MERGE_FILES, MERGE_SPACE_RETRY};
 use crate::state::{State, StateMetrics, StateOptions};
 use crate::{Disk, OpenMode, StorageError};
 use tetrarch_runtime::Env;
@@ -88,7 +88,7 @@ async fn removed_and_shortened_rows_free_their_space() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn merge_without_room_is_made_later() {
+async fn merge_without_space_is_made_later() {
     let disk = SimDisk::new();
     let state = incremental(&disk);
     for number in 1..=MERGE_FILES as u64 {
@@ -99,13 +99,13 @@ async fn merge_without_room_is_made_later() {
     state.compact().unwrap();
     assert_eq!(state.stats().rows_files, MERGE_FILES as u64);
     disk.set_budget(None);
-    tokio::time::advance(MERGE_ROOM_RETRY).await;
+    tokio::time::advance(MERGE_SPACE_RETRY).await;
     state.compact().unwrap();
     assert_eq!((state.stats().rows_files, whole(&state, 1)), (1, at_round(MERGE_FILES as u64)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn base_without_room_is_written_as_soon_as_it_fits() {
+async fn base_without_space_is_written_as_soon_as_it_fits() {
     let disk = SimDisk::new();
     let state = incremental(&disk);
     write(&state, 0..20, Some(50_000));
@@ -122,30 +122,30 @@ async fn base_without_room_is_written_as_soon_as_it_fits() {
 #[test]
 fn disk_that_fills_during_a_merge_or_increment_loses_nothing() {
     let mut refused = 0;
-    for room in (0..26_000).step_by(1_700) {
+    for free_space in (0..26_000).step_by(1_700) {
         let disk = SimDisk::new();
         let state = prepare_increments(&disk);
-        disk.set_budget(Some(room));
+        disk.set_budget(Some(free_space));
         if let Err(error) = merge(&state, 1, (0, 3)) {
             assert!(error.is_refused_write(), "{error}");
             refused += 1;
         }
         let durable = match state.checkpoint(1) {
             Ok(_) => at_round(4),
-            Err(StorageError::NoRoom { .. }) => at_round(3),
+            Err(StorageError::NoSpace { .. }) => at_round(3),
             Err(error) => panic!("{error}"),
         };
         assert_eq!(whole(&state, 1), at_round(4));
         round(&state, 1, 5);
         drop(state);
-        disk.power_cut(room);
-        check(&disk, &[&durable], &format!("room for {room} bytes"));
+        disk.power_cut(free_space);
+        check(&disk, &[&durable], &format!("room for {free_space} bytes"));
     }
     assert!((3..16).contains(&refused), "{refused} merges were refused");
 }
 
 #[test]
-fn rows_without_room_stay_in_memory_up_to_its_limit() {
+fn rows_without_space_stay_in_memory_up_to_its_limit() {
     for is_incremental in [false, true] {
         let disk = SimDisk::new();
         let options = StateOptions {
@@ -216,7 +216,7 @@ fn rows_of_one_moment_need_no_disk_space() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn reserve_has_room_to_compact_after_a_small_deletion() {
+async fn reserve_has_space_to_compact_after_a_small_deletion() {
     let disk = SimDisk::new();
     let state =
         open_with(&disk, StateOptions { memtable_bytes: 1 << 20, ..Default::default() }).unwrap();

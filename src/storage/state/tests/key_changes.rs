@@ -11,20 +11,20 @@ use super::increments::flip;
 use super::retention::{LONG, SHORT, Times};
 use crate::disk::SimDisk;
 use crate::limits::{HISTORY_FUTURE_MS_MAX, KEY_CHANGES_VERSIONS_MAX};
-use crate::state::times::TIME_MARK_KIND;
+use crate::state::times::TIME_CONTROL_KIND;
 use crate::state::{
     KeyChanges, KeyChangesQuery, KeyVersion, State, StateMetrics, StateOptions, TimeIndex,
 };
 use crate::{Effect, Recorded};
 use tetrarch_runtime::clock::ManualClock;
 use tetrarch_runtime::metrics::Metrics;
-use tetrarch_runtime::{Env, MARK_KIND_MIN};
+use tetrarch_runtime::{CONTROL_KIND_MIN, Env};
 
 const NOW_MS: u64 = 1_000_000;
 
-/// A row or a mark begins with its time.
+/// A row or a control record begins with its time.
 fn time_of(kind: u8, _key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) -> Option<u64> {
-    let timed = if kind >= MARK_KIND_MIN { before } else { after };
+    let timed = if kind >= CONTROL_KIND_MIN { before } else { after };
     timed?.first_chunk().copied().map(u64::from_be_bytes)
 }
 
@@ -67,7 +67,7 @@ pub(super) fn write(state: &State, changes: &[(Bytes, bool)], at_ms: u64) -> u64
             applying.put_effects(index, [Effect { key: key.clone(), value, history }]);
         }
         if let Some((key, _)) = changes.iter().find(|(_, is_put)| !is_put) {
-            let history = Some(Recorded { before: Some(timed(0)), change_kind: TIME_MARK_KIND });
+            let history = Some(Recorded { before: Some(timed(0)), change_kind: TIME_CONTROL_KIND });
             let key = key.slice(..LONG.len());
             applying.put_effects(index, [Effect { key, value: None, history }]);
         }
@@ -282,7 +282,9 @@ fn removal_has_the_time_of_a_mark_some_blocks_later() {
 #[test]
 fn reader_of_marks_skips_only_files_with_nothing_but_times() {
     let state = open(&SimDisk::new());
-    for (index, change_kind) in [(1, TIME_MARK_KIND), (2, MARK_KIND_MIN), (3, TIME_MARK_KIND + 1)] {
+    for (index, change_kind) in
+        [(1, TIME_CONTROL_KIND), (2, CONTROL_KIND_MIN), (3, TIME_CONTROL_KIND + 1)]
+    {
         let done = state.apply(1, |applying| {
             let history = Some(Recorded { before: Some("content".into()), change_kind });
             applying.put_effects(index, [Effect { key: LONG.into(), value: None, history }]);

@@ -190,13 +190,13 @@ fn long_values_are_written_once_and_outlive_the_log() {
 }
 
 #[test]
-fn replaced_value_counts_once_for_memory_and_room() {
+fn replaced_value_counts_once_for_memory_and_space() {
     let node = Node::filled(1);
     (0..10).for_each(|_| node.write(1, SHORT).unwrap());
     // The values before the first entry are copies from the checkpoint.
     assert_eq!(node.state.stats().history_bytes / ENTRY_BYTES, 11);
     node.disk.set_budget(Some(32 * ENTRY_BYTES));
-    node.state.check_room(1).unwrap();
+    node.state.check_space(1).unwrap();
     node.checkpoint_and_purge(1).unwrap();
     assert_eq!(node.state.stats().history_bytes, 0);
 }

@@ -133,7 +133,7 @@ fn a_mark_is_a_change_but_no_row_in_memory_and_in_files() {
     let last = crate::limits::HISTORY_CHUNK_CHANGES as u64 + 2;
     let marked = state.apply(1, |applying| {
         for index in 2..=last {
-            let change_kind = tetrarch_runtime::MARK_KIND_MIN;
+            let change_kind = tetrarch_runtime::CONTROL_KIND_MIN;
             let history = Some(Recorded { before: Some("content".into()), change_kind });
             applying.put_effects(index, [Effect { key: LONG.into(), value: None, history }]);
         }
@@ -187,7 +187,7 @@ fn full_disk_ends_the_oldest_history_and_expiry_frees_it() {
 }
 
 #[test]
-fn manifest_without_room_is_written_later() {
+fn manifest_without_space_is_written_later() {
     let disk = SimDisk::new();
     let state = open(&disk);
     let long = fill(&state);
@@ -269,7 +269,7 @@ fn wall_clock_ends_the_history_from_before_a_restart() {
 }
 
 #[test]
-fn largest_history_makes_room_on_a_nearly_full_disk() {
+fn largest_history_makes_space_on_a_nearly_full_disk() {
     let disk = SimDisk::new();
     let long = fill(&open(&disk));
     disk.set_budget(Some(1 << 20));
@@ -289,7 +289,7 @@ fn largest_history_makes_room_on_a_nearly_full_disk() {
 }
 
 #[test]
-fn history_with_the_most_files_makes_room_at_their_limit() {
+fn history_with_the_most_files_makes_space_at_their_limit() {
     let options = StateOptions { history_files_max: 4, ..Default::default() };
     let state = open_with(&SimDisk::new(), options).unwrap();
     state.allow_increments();
@@ -305,7 +305,7 @@ fn history_with_the_most_files_makes_room_at_their_limit() {
 }
 
 #[test]
-fn history_makes_room_for_the_rows_in_memory() {
+fn history_makes_space_for_the_rows_in_memory() {
     let triggers: [fn(&State); 2] = [|state| state.compact().unwrap(), flush_all];
     for trigger in triggers {
         let disk = SimDisk::new();
@@ -342,7 +342,7 @@ fn history_stays_while_a_transfer_keeps_its_files() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn history_makes_room_for_a_base_without_garbage() {
+async fn history_makes_space_for_a_base_without_garbage() {
     let disk = SimDisk::new();
     fill(&open(&disk));
     let options = StateOptions { headroom_bytes: 1 << 20, ..Default::default() };
@@ -385,21 +385,21 @@ fn clean_restart_keeps_a_history_whose_values_were_shared() {
 }
 
 #[test]
-fn history_in_memory_leaves_room_for_the_rows() {
+fn history_in_memory_leaves_space_for_the_rows() {
     let disk = SimDisk::new();
     let options = StateOptions { headroom_bytes: 16 << 20, ..Default::default() };
     let state = open_with(&disk, options).unwrap();
     state.allow_increments();
     (0..60).for_each(|key| _ = write(&state, &format!("{LONG}{key}"), VALUE_BYTES));
     disk.set_budget(Some(28 << 20));
-    state.check_room(1).unwrap_err();
+    state.check_space(1).unwrap_err();
     state.compact().unwrap();
-    state.check_room(1).unwrap();
+    state.check_space(1).unwrap();
     assert_eq!(indexes(&state, LONG, 40), Ok((41..=60).collect()));
 }
 
 #[test]
-fn stop_without_room_for_the_history_leaves_no_marker() {
+fn stop_without_space_for_the_history_leaves_no_marker() {
     let (disk, fixture) = (SimDisk::new(), Fixture::on_sled());
     let (root, metrics) = (Some(fixture.root().into()), StateMetrics::new(&Metrics::default()));
     let (options, env) = (StateOptions::default(), Env::tokio());

@@ -1,4 +1,4 @@
-//! The disk budget of a state whose rows have no room for a checkpoint.
+//! The disk budget of a state whose rows have no space for a checkpoint.
 
 use super::fixture::{put, value_of};
 use super::increments::incremental;
@@ -25,7 +25,7 @@ fn deletions_free_the_reserve_of_frozen_and_indexed_rows() {
         (1..50).for_each(|key| set(key, None));
         state.compact().unwrap();
         assert!(state.disk_budget().pressure() < DiskPressure::Full);
-        state.checkpoint_if_room(1).unwrap();
+        state.checkpoint_if_space(1).unwrap();
         assert!(value_of(&state, 1, "0").is_some() && value_of(&state, 1, "1").is_none());
     }
 }

@@ -63,7 +63,7 @@ fn leave_free(cluster: &Cluster, bytes: u64) {
 }
 
 #[test]
-fn resharding_waits_for_room_and_an_abort_frees_its_space() {
+fn resharding_waits_for_capacity_and_an_abort_frees_its_space() {
     run_with(small(1), async |cluster| {
         let says = |field: &'static str, text: &'static str| {
             move |all: &Value| all["resharding"][field].as_str().is_some_and(|it| it.contains(text))
@@ -170,7 +170,7 @@ fn recovery_names_the_keys_that_a_purged_parent_lacks() {
 }
 
 #[test]
-fn retired_parent_makes_room_on_a_full_disk() {
+fn retired_parent_makes_capacity_on_a_full_disk() {
     run_with(small(3), async |cluster| {
         fill(cluster, "1h").await;
         split(cluster).await;

@@ -32,7 +32,7 @@ impl Group {
             let (index, clock) = (self.world.index, &mut self.world.clock);
             if clock.reading.index == record.previous {
                 clock.reading = ClockReading { index, time_ms: record.time_ms };
-                clock.marks.retain(|index, _| !record.unused_marks.contains(index));
+                clock.marks.retain(|index, _| !record.unused_checkpoints.contains(index));
                 clock.marks.extend(record.mark);
             }
             let node = &self.nodes[number];

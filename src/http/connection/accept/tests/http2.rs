@@ -238,7 +238,7 @@ async fn an_idle_connection_closes_and_a_busy_one_does_not() {
 }
 
 #[tokio::test]
-async fn idle_connections_make_room_for_new_ones() {
+async fn idle_connections_make_capacity_for_new_ones() {
     let limits = ConnectionLimits { connections: 1, ..high_limits() };
     let server = TestServer::start(done(), limits).await;
     let get = || request("GET", "/").body(Body::empty()).unwrap();

@@ -95,7 +95,7 @@ async fn a_streamed_response_begins_after_a_body_of_known_length() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_response_begins_when_a_batch_has_no_room_for_results() {
+async fn the_response_begins_when_a_batch_has_no_capacity_for_results() {
     // The results fill the budget alone, or those of other batches have filled it.
     for (of_others, wait_ms) in [(0, 500), (16 * MIB, 2_000)] {
         let api = crate::tests::TestApi::new(8);

@@ -1,9 +1,9 @@
 //! Divides a limit between users, so that none of them can take all of it.
 //!
-//! Up to the limit every user gets a place. A reserve follows, in which a user gets another place only while it
+//! Up to the limit every user gets a permit. A reserve follows, in which a user gets another permit only while it
 //! holds fewer than are free.
 //!
-//! Promises: a single user gets the whole limit. A place is held until it is dropped; getting one never waits.
+//! Promises: a single user gets the whole limit. A permit is held until it is dropped; getting one never waits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,31 +13,31 @@ use serde::{Deserialize, Serialize};
 
 use crate::Access;
 
-/// Returns whether a user that holds `held` of the `used` places gets another one.
+/// Returns whether a user that holds `held` of the `used` permits gets another one.
 pub(crate) const fn has_share(held: usize, used: usize, limit: usize, reserve: usize) -> bool {
     used < limit || held + used < limit + reserve
 }
 
-/// Places that users share. Cheap to clone.
+/// Permits that users share. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct SharedPlaces(Arc<Mutex<Account>>);
+pub struct SharedPermits(Arc<Mutex<Account>>);
 
 #[derive(Debug, Default)]
 struct Account {
     limit: usize,
     reserve: usize,
     used: usize,
-    /// The places of each user that holds some. Clients of a cluster without users count as one.
+    /// The permits of each user that holds some. Clients of a cluster without users count as one.
     held: BTreeMap<String, usize>,
 }
 
-impl SharedPlaces {
-    /// Creates `limit` places for anybody, and `reserve` more for users that hold few.
+impl SharedPermits {
+    /// Creates `limit` permits for anybody, and `reserve` more for users that hold few.
     pub fn new(limit: usize, reserve: usize) -> Self {
         Self(Arc::new(Mutex::new(Account { limit, reserve, ..Account::default() })))
     }
 
-    /// Changes both numbers. Places that are held stay.
+    /// Changes both numbers. Permits that are held stay.
     pub(crate) fn resize(&self, limit: usize, reserve: usize) {
         let mut account = self.0.lock();
         (account.limit, account.reserve) = (limit, reserve);
@@ -48,8 +48,8 @@ impl SharedPlaces {
         self.0.lock().limit
     }
 
-    /// Returns a place; `None` if the user has its share.
-    pub fn take(&self, access: &Access) -> Option<Place> {
+    /// Returns a permit; `None` if the user has its share.
+    pub fn take(&self, access: &Access) -> Option<UserPermit> {
         let user = access.user().unwrap_or_default();
         let Account { limit, reserve, used, held } = &mut *self.0.lock();
         if !has_share(held.get(user).copied().unwrap_or(0), *used, *limit, *reserve) {
@@ -57,26 +57,26 @@ impl SharedPlaces {
         }
         *used += 1;
         *held.entry(user.to_owned()).or_default() += 1;
-        Some(Place { places: self.clone(), access: access.clone() })
+        Some(UserPermit { permits: self.clone(), access: access.clone() })
     }
 
-    /// Returns the places in use, and the limit without the reserve.
+    /// Returns the permits in use, and the limit without the reserve.
     pub fn usage(&self) -> LimitUsage {
         let account = self.0.lock();
         LimitUsage::of(account.used, account.limit)
     }
 }
 
-/// A user's place; dropping it frees it.
+/// A user's permit; dropping it frees it.
 #[derive(Debug)]
-pub struct Place {
-    places: SharedPlaces,
+pub struct UserPermit {
+    permits: SharedPermits,
     access: Access,
 }
 
-impl Drop for Place {
+impl Drop for UserPermit {
     fn drop(&mut self) {
-        let (user, mut account) = (self.access.user().unwrap_or_default(), self.places.0.lock());
+        let (user, mut account) = (self.access.user().unwrap_or_default(), self.permits.0.lock());
         account.used -= 1;
         match account.held.get_mut(user) {
             Some(count) if *count > 1 => *count -= 1,

@@ -24,29 +24,29 @@ use crate::codec::{self, CodecError};
 use crate::id::{NamespaceId, Slot};
 use crate::rows::data_key;
 
-/// Kind of a change in the change history: a [`TxnMark`], which takes the place of the previous value.
-pub const CHANGE_TXN_MARK: u8 = tetrarch_runtime::MARK_KIND_MIN;
+/// Kind of a change in the change history: a [`TxnControlRecord`], which takes the place of the previous value.
+pub const CHANGE_TXN_CONTROL: u8 = tetrarch_runtime::CONTROL_KIND_MIN;
 
 /// Returns the row key under which the history has the control records of a namespace.
-pub fn mark_key(namespace: NamespaceId) -> Bytes {
+pub fn control_key(namespace: NamespaceId) -> Bytes {
     data_key(namespace, b"")
 }
 
-/// Returns the range of row keys that has only [`mark_key`].
-pub fn mark_rows(namespace: NamespaceId) -> (Bytes, Bytes) {
-    (mark_key(namespace), data_key(namespace, &[0]))
+/// Returns the range of row keys that has only [`control_key`].
+pub fn control_rows(namespace: NamespaceId) -> (Bytes, Bytes) {
+    (control_key(namespace), data_key(namespace, &[0]))
 }
 
 /// The role of a log entry in a transaction across groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TxnMark {
+pub enum TxnControlRecord {
     /// The primary has committed a transaction, or members of a batch.
     Decided {
         /// Wall clock of the coordinator.
         at_ms: u64,
         /// The intents that remain to be finished. Those of a batch at its primary have the index of this entry.
-        parts: Vec<MarkedPart>,
-        /// See [`TxnMark::open_from`].
+        parts: Vec<DecidedPart>,
+        /// See [`TxnControlRecord::open_from`].
         open_from: u64,
     },
     /// A group has applied its part, which may have changed nothing.
@@ -54,21 +54,21 @@ pub enum TxnMark {
         /// Wall clock of the coordinator at the `Prepare`.
         at_ms: u64,
         /// A slot of the primary.
-        home: Slot,
+        primary: Slot,
         /// The index of the intent.
         intent: u64,
         /// See [`Committed::decided_at`].
         decided_at: Option<u64>,
         /// Whether the history has the changes of the part.
         is_recorded: bool,
-        /// See [`TxnMark::open_from`].
+        /// See [`TxnControlRecord::open_from`].
         open_from: u64,
     },
 }
 
 /// The intents in one group that one entry of the primary has committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MarkedPart {
+pub struct DecidedPart {
     /// A slot of the group.
     pub slot: Slot,
     /// The index of the intents.
@@ -77,10 +77,10 @@ pub struct MarkedPart {
     pub finishes: u8,
 }
 
-impl TxnMark {
+impl TxnControlRecord {
     /// Returns the encoded control record.
     pub fn encode(&self) -> Bytes {
-        codec::seal(self, &[])
+        codec::encode(self, &[])
     }
 
     /// Decodes a control record.
@@ -89,7 +89,7 @@ impl TxnMark {
     ///
     /// When it is damaged.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole("mark of a transaction", bytes)
+        codec::decode_whole("mark of a transaction", bytes)
     }
 
     /// Returns the time of the entry's changes.
@@ -158,11 +158,14 @@ mod tests {
     #[test]
     fn an_outcome_without_an_index_is_encoded_as_a_bool() {
         for succeeded in [false, true] {
-            assert_eq!(codec::seal(&Committed::from(succeeded), &[]), codec::seal(&succeeded, &[]));
+            assert_eq!(
+                codec::encode(&Committed::from(succeeded), &[]),
+                codec::encode(&succeeded, &[])
+            );
             for decided_at in [None, Some(300)] {
                 let outcome = Committed { succeeded, decided_at };
                 let read: Committed =
-                    codec::open_whole("outcome", &codec::seal(&outcome, &[])).unwrap();
+                    codec::decode_whole("outcome", &codec::encode(&outcome, &[])).unwrap();
                 assert_eq!(read, outcome);
             }
         }

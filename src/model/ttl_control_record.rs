@@ -27,25 +27,25 @@ use serde::{Deserialize, Serialize};
 use crate::apply::{ApplyError, CHANGE_EXPIRE, View};
 use crate::change_time::time_of;
 use crate::codec::{self, CodecError};
+use crate::control_record::control_key;
 use crate::lease::{LeaseId, LeaseRow};
 use crate::limits::TTL_ESTIMATE_ERROR_MS;
-use crate::mark::mark_key;
 use crate::row::Row;
 use crate::rows::split_data_key;
 use crate::ttl_index::{TtlEntry, TtlSummary};
 use tetrarch_runtime::{Effect, Recorded};
 
-/// Kind of a change in the change history: a [`TtlMark`].
-pub const CHANGE_TTL_MARK: u8 = 0x82;
+/// Kind of a change in the change history: a [`TtlControlRecord`].
+pub const CHANGE_TTL_CONTROL: u8 = 0x82;
 
 /// Single-key leases that an entry has ended early, each with its deadline in milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TtlMark(pub Vec<(LeaseId, u64)>);
+pub struct TtlControlRecord(pub Vec<(LeaseId, u64)>);
 
-impl TtlMark {
+impl TtlControlRecord {
     /// Decodes the payload of the control record.
     pub fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
-        codec::open_whole("mark of TTLs", bytes)
+        codec::decode_whole("mark of TTLs", bytes)
     }
 }
 
@@ -57,7 +57,7 @@ pub fn ttl_lease_of(row: &Bytes) -> Option<LeaseId> {
 /// Returns the lease that a recorded change ends early, and the time of the row that had it.
 fn ended_ttl(effect: &Effect) -> Option<(LeaseId, u64)> {
     let Recorded { before, change_kind } = effect.history.as_ref()?;
-    if *change_kind == CHANGE_EXPIRE || effect.is_mark() {
+    if *change_kind == CHANGE_EXPIRE || effect.is_control_record() {
         return None;
     }
     split_data_key(&effect.key)?;
@@ -96,7 +96,7 @@ pub(crate) fn add(
         ended.first_key_value().and_then(|_| effects.iter().find(|it| ended_ttl(it).is_some()));
     let Some((namespace, _)) = first.and_then(|it| split_data_key(&it.key)) else { return Ok(()) };
     let Some(at_ms) = effects.iter().rev().find_map(time_of_effect) else { return Ok(()) };
-    let other_mark = effects.iter().position(Effect::is_mark);
+    let other_control_record = effects.iter().position(Effect::is_control_record);
     let (clock_ms, mut deadlines) =
         (TtlSummary::read(view)?.time_ms, Vec::with_capacity(ended.len()));
     for (id, written_ms) in effects.iter().filter_map(ended_ttl) {
@@ -104,16 +104,16 @@ pub(crate) fn add(
         // Only format 4 has a TTL index or other control records.
         let left_ms = match TtlEntry::of(id, lease) {
             Some(entry) => entry.deadline_ms.saturating_sub(clock_ms),
-            None if is_format_4 || other_mark.is_some() => lease.ttl_ms,
+            None if is_format_4 || other_control_record.is_some() => lease.ttl_ms,
             None => continue,
         };
         deadlines.push((id, deadline_ms(lease, written_ms, at_ms, left_ms)));
     }
     if !deadlines.is_empty() {
-        let before = Some(codec::seal(&TtlMark(deadlines), &[]));
-        let history = Some(Recorded { before, change_kind: CHANGE_TTL_MARK });
-        let position = other_mark.unwrap_or(effects.len());
-        effects.insert(position, Effect { key: mark_key(namespace), value: None, history });
+        let before = Some(codec::encode(&TtlControlRecord(deadlines), &[]));
+        let history = Some(Recorded { before, change_kind: CHANGE_TTL_CONTROL });
+        let position = other_control_record.unwrap_or(effects.len());
+        effects.insert(position, Effect { key: control_key(namespace), value: None, history });
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use super::{Facts, Problem, Severity};
 
 /// What a node has found out about the place of the scheduled backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupPlace {
+pub struct BackupLocation {
     /// Whether the node does not find the backup that the cluster has recorded for this place.
     pub lacks_backup: bool,
     /// Whether the place is on the file system of the node's data directory.
@@ -14,7 +14,7 @@ pub struct BackupPlace {
 }
 
 pub(super) fn problem(facts: &Facts) -> Option<Problem> {
-    let first = |has: fn(BackupPlace) -> bool| {
+    let first = |has: fn(BackupLocation) -> bool| {
         facts.reports.iter().find_map(|(node, report)| {
             let backups = report.machine.backups.as_ref()?;
             has(backups.found).then_some((*node, &backups.place))

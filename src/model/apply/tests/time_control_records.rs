@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::Maintenance;
-use crate::change_time::{CHANGE_TIME_MARK, time_of};
-use crate::mark::{CHANGE_TXN_MARK, TxnMark, mark_key};
+use crate::change_time::{CHANGE_TIME_CONTROL, time_of};
+use crate::control_record::{CHANGE_TXN_CONTROL, TxnControlRecord, control_key};
 use tetrarch_runtime::Recorded;
 
 /// Returns the kind and the time of each recorded change.
@@ -31,7 +31,7 @@ fn only_removals_of_format_4_get_a_time_mark() {
     assert_eq!(times(&write(group, false, vec![delete("a")])), [deleted]);
     assert!(times(&write(group, true, vec![delete("a")])).is_empty());
     let both = write(group, true, vec![delete("b"), delete("c")]);
-    assert_eq!(times(&both), [deleted, deleted, (CHANGE_TIME_MARK, Some(7))]);
+    assert_eq!(times(&both), [deleted, deleted, (CHANGE_TIME_CONTROL, Some(7))]);
 }
 
 #[test]
@@ -39,11 +39,12 @@ fn mark_of_a_transaction_needs_no_time_mark() {
     let group = &mut Group::new();
     group.key(&spread(), put("a", "1"));
     let mut effects = write(group, false, vec![delete("a")]);
-    let before = Some(TxnMark::Decided { at_ms: 5, parts: Vec::new(), open_from: 1 }.encode());
-    let history = Some(Recorded { before, change_kind: CHANGE_TXN_MARK });
-    effects.push(Effect { key: mark_key(spread().id), value: None, history });
+    let before =
+        Some(TxnControlRecord::Decided { at_ms: 5, parts: Vec::new(), open_from: 1 }.encode());
+    let history = Some(Recorded { before, change_kind: CHANGE_TXN_CONTROL });
+    effects.push(Effect { key: control_key(spread().id), value: None, history });
     mark_removals(&mut effects, 9);
-    assert_eq!(times(&effects), [(CHANGE_DELETE, None), (CHANGE_TXN_MARK, Some(5))]);
+    assert_eq!(times(&effects), [(CHANGE_DELETE, None), (CHANGE_TXN_CONTROL, Some(5))]);
 }
 
 #[test]
@@ -55,7 +56,7 @@ fn expiry_has_one_time_mark_for_each_namespace() {
     let expired_leases = group.leases.values().map(|it| (it.id, it.renewed)).collect();
     let work = Maintenance { expired_leases, ..Maintenance::default() };
     let effects = group.outcome(&Command::TimedMaintenance(work, 99)).effects;
-    let (expired, mark) = ((CHANGE_EXPIRE, None), (CHANGE_TIME_MARK, Some(99)));
+    let (expired, mark) = ((CHANGE_EXPIRE, None), (CHANGE_TIME_CONTROL, Some(99)));
     assert_eq!(times(&effects), [expired, expired, mark, mark]);
 }
 

@@ -19,36 +19,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use crate::maintenance::limits::LEASE_MARKS_FORGET_MAX;
+use crate::maintenance::limits::LEASE_CHECKPOINTS_FORGET_MAX;
 use tetrarch_model::ClockRecord;
 use tetrarch_model::lease_clock::stated_start_ms;
-use tetrarch_runtime::Moment;
+use tetrarch_runtime::Instant;
 
 /// The stored checkpoints, and the renewals from which the leases count.
 #[derive(Debug, Default)]
-pub struct LeaseMarks {
+pub struct LeaseCheckpoints {
     /// The time of each checkpoint in milliseconds, by its log index.
     stored: BTreeMap<u64, u64>,
     /// For the log index of each renewal: when it counts as applied, and the number of its leases.
-    renewals: BTreeMap<u64, (Moment, usize)>,
+    renewals: BTreeMap<u64, (Instant, usize)>,
     unused: BTreeSet<u64>,
 }
 
-impl LeaseMarks {
+impl LeaseCheckpoints {
     /// Creates the state of these stored checkpoints, without any lease.
     pub fn of(stored: BTreeMap<u64, u64>) -> Self {
         Self { unused: stored.keys().copied().collect(), stored, renewals: BTreeMap::new() }
     }
 
     /// Adds a lease that is seen at `time`, and returns the time from which it counts.
-    pub fn add(&mut self, renewed: u64, time: Moment) -> Moment {
+    pub fn add(&mut self, renewed: u64, time: Instant) -> Instant {
         if let Some(start_ms) = stated_start_ms(renewed) {
-            return Moment::default() + Duration::from_millis(start_ms);
+            return Instant::default() + Duration::from_millis(start_ms);
         }
         let mut start = time;
         if let Some((index, time_ms)) = self.stored.range(renewed..).next() {
             self.unused.remove(index);
-            start = Moment::default() + Duration::from_millis(*time_ms);
+            start = Instant::default() + Duration::from_millis(*time_ms);
         }
         self.renewals.entry(renewed).or_insert((start, 0)).1 += 1;
         start
@@ -83,12 +83,12 @@ impl LeaseMarks {
 
     /// Returns as many unused checkpoints as one record removes.
     pub fn unused(&self) -> Vec<u64> {
-        self.unused.iter().take(LEASE_MARKS_FORGET_MAX).copied().collect()
+        self.unused.iter().take(LEASE_CHECKPOINTS_FORGET_MAX).copied().collect()
     }
 
     /// Makes the changes of a record that the group has stored.
     pub fn apply(&mut self, record: &ClockRecord) {
-        for index in &record.unused_marks {
+        for index in &record.unused_checkpoints {
             self.stored.remove(index);
             self.unused.remove(index);
         }
@@ -99,5 +99,5 @@ impl LeaseMarks {
     }
 }
 
-/// The nanoseconds of a [`Moment`] in a millisecond.
+/// The nanoseconds of a [`Instant`] in a millisecond.
 pub const NANOS_PER_MS: u64 = 1_000_000;

@@ -1,21 +1,21 @@
-//! Records the marks of transactions across groups; [`crate::mark`] describes them.
+//! Records the control records of transactions across groups; [`crate::control_record`] describes them.
 //!
-//! Relies on the caller to record a mark after all changes of keys in its entry.
+//! Relies on the caller to record a control record after all changes of keys in its entry.
 
 use std::collections::BTreeMap;
 
 use crate::apply::ApplyError;
 use crate::apply::write_batch::EntryWriteBatch;
 use crate::command::{Command, RequestRules};
+use crate::control_record::{CHANGE_TXN_CONTROL, DecidedPart, TxnControlRecord, control_key};
 use crate::id::Slot;
 use crate::limits::TXN_BATCH_MEMBERS_MAX;
-use crate::mark::{CHANGE_TXN_MARK, MarkedPart, TxnMark, mark_key};
 use crate::op::NamespaceSpec;
 use crate::transaction::Intent;
 
 const _: () = assert!(TXN_BATCH_MEMBERS_MAX <= u8::MAX as usize, "a mark counts members in a byte");
 
-/// Returns whether a request leaves a mark. The rule is set in all requests from catalog format 4 on.
+/// Returns whether a request leaves a control record. The rule is set in all requests from catalog format 4 on.
 const fn is_marked(rules: RequestRules, space: &NamespaceSpec) -> bool {
     rules.has_lease_reserve && space.recorded
 }
@@ -36,12 +36,17 @@ pub(super) fn decided(
     }
     let mut parts = BTreeMap::new();
     for &(slot, intent) in intents {
-        parts.entry((slot, intent)).or_insert(MarkedPart { slot, intent, finishes: 0 }).finishes +=
-            1;
+        parts
+            .entry((slot, intent))
+            .or_insert(DecidedPart { slot, intent, finishes: 0 })
+            .finishes += 1;
     }
     let open_from = open_from(batch, space)?;
-    let mark =
-        TxnMark::Decided { at_ms: batch.at_ms, parts: parts.into_values().collect(), open_from };
+    let mark = TxnControlRecord::Decided {
+        at_ms: batch.at_ms,
+        parts: parts.into_values().collect(),
+        open_from,
+    };
     record(batch, space, &mark);
     Ok(())
 }
@@ -55,9 +60,16 @@ pub(super) fn finished(
     if let (Command::RequestV2(stored), Some((space, asked))) = (&intent.command, intent.prepared())
         && (decided_at.is_some() || is_marked(stored.rules, space))
     {
-        let (at_ms, home, is_recorded) = (stored.request.at_ms, asked.home, space.recorded);
+        let (at_ms, primary, is_recorded) = (stored.request.at_ms, asked.primary, space.recorded);
         let (intent, open_from) = (intent.index, open_from(batch, space)?);
-        let mark = TxnMark::Finished { at_ms, home, intent, decided_at, is_recorded, open_from };
+        let mark = TxnControlRecord::Finished {
+            at_ms,
+            primary,
+            intent,
+            decided_at,
+            is_recorded,
+            open_from,
+        };
         record(batch, space, &mark);
     }
     Ok(())
@@ -69,6 +81,6 @@ fn open_from(batch: &mut EntryWriteBatch<'_>, space: &NamespaceSpec) -> Result<u
     Ok(open.map(|locks| locks.intent).fold(index, u64::min))
 }
 
-fn record(batch: &mut EntryWriteBatch<'_>, space: &NamespaceSpec, mark: &TxnMark) {
-    batch.put_recorded(mark_key(space.id), Some(mark.encode()), None, CHANGE_TXN_MARK);
+fn record(batch: &mut EntryWriteBatch<'_>, space: &NamespaceSpec, mark: &TxnControlRecord) {
+    batch.put_recorded(control_key(space.id), Some(mark.encode()), None, CHANGE_TXN_CONTROL);
 }
