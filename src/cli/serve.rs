@@ -173,7 +173,7 @@ pub struct RejectedNode(pub String);
 pub struct WrongSettings(pub String);
 
 fn start_log_lines(config: &Config) {
-    let filter = EnvFilter::new(&config.log_level);
+    let filter = EnvFilter::new(tetrarch_config::with_moved_modules(&config.log_level));
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // A second subscriber can only be that of a test, which then receives the log lines.
     drop(match config.log_format {

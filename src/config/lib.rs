@@ -40,6 +40,7 @@ use tetrarch_tls::NodeFiles;
 pub use checks::Findings;
 pub use checks::resolve;
 pub use declaration::SettingArgs;
+pub use log_targets::with_moved_modules;
 pub use machine::Machine;
 pub use sample::sample;
 
